@@ -1,15 +1,17 @@
-//! One bookie as a process, in its production configuration, with metadata of its own in a file: for a client that brings
-//! its own list of bookies, and for measurements that need no other process.
+//! Runs one bookie as a process, in its production configuration but with its own file-based metadata store.
+//! It serves clients that bring their own list of bookies, and benchmarks that need no other process.
 //!
-//! Called by the Java suites, `bench bookie` and `bench peer`. It must never set what a user could not, and never know
-//! ledgers: the client's metadata are elsewhere, so what this bookie would collect as garbage is everything, and it is told
-//! never to finish doing so.
+//! The Java suites, `bench bookie` and `bench peer` use it. It must not use settings that a user could not,
+//! and it knows no ledgers, because the client keeps its metadata elsewhere. Every ledger therefore looks
+//! like garbage, so garbage collection is configured never to delete anything.
 //!
-//! `lone_bookie DIR [PORT [JOURNAL_BYTES]]` serves on 127.0.0.1:PORT, or on any free port, over DIR/journal, DIR/ledgers and
-//! DIR/metadata, prints one line when it is ready, and stops in order on SIGTERM. JOURNAL_BYTES of journal start a
-//! checkpoint, and its segments are an eighth of that: for a test that wants many of them. With LONE_BOOKIE_TLS=FILES in
-//! the environment it takes requests over TLS only, from clients whose certificate the authority in FILES/ca.pem signed;
-//! its own is FILES/bookie.pem with FILES/bookie.key.
+//! `lone_bookie DIR [PORT [JOURNAL_BYTES]]` listens on 127.0.0.1:PORT, or on any free port, and stores its
+//! data in DIR/journal, DIR/ledgers and DIR/metadata. It prints one line when it is ready and shuts down
+//! gracefully on SIGTERM. For tests that need many checkpoints, JOURNAL_BYTES is the journal size that
+//! triggers one; the segment size is an eighth of it.
+//!
+//! If LONE_BOOKIE_TLS=FILES is set, the bookie accepts only TLS clients whose certificate is signed by
+//! FILES/ca.pem. Its own certificate and key are FILES/bookie.pem and FILES/bookie.key.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -23,7 +25,8 @@ use magnetar_common::net::tls::TlsConfig;
 use magnetar_common::{Environment, runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Longer than any test or measurement. A sweep runs at every start; what keeps its finds is the grace.
+/// A garbage collection interval and grace period longer than any test or benchmark. A collection still runs
+/// at every start, and the grace period keeps it from deleting ledgers.
 const NO_COLLECTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 fn main() -> Result<()> {

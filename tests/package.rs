@@ -1,6 +1,7 @@
-//! What `deploy/package` makes is unpacked or installed in a folder of its own, and does its main job from there.
+//! Tests the packages that `deploy/package` builds. Each is unpacked or installed in its own folder, and must
+//! publish and consume a message from there.
 //!
-//! The program that the other tests use is packed, so that no release has to be built.
+//! The packages contain the binary that the other tests use, so no release build is needed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ fn deploy() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy")
 }
 
-/// Runs a command to its end, and gives what it printed.
+/// Runs a command and returns its stdout. Fails if the command fails.
 fn output(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("run {command:?}"))?;
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -25,17 +26,17 @@ fn output(command: &mut Command) -> Result<String> {
 fn has(tools: &[&str]) -> bool {
     tools
         .iter()
-        .all(|tool| Command::new(tool).arg("--version").output().is_ok_and(|told| told.status.success()))
+        .all(|tool| Command::new(tool).arg("--version").output().is_ok_and(|output| output.status.success()))
 }
 
-/// What in `folder` ends so.
+/// Returns a file in `folder` whose name ends with `end`.
 fn find(folder: &Path, end: &str) -> Result<PathBuf> {
     let files = fs::read_dir(folder)?.map(|file| Ok(file?.path())).collect::<Result<Vec<_>>>()?;
     files.into_iter().find(|file| file.to_string_lossy().ends_with(end)).with_context(|| format!("no {end}"))
 }
 
-/// Starts the whole system with a program and its config file, publishes a message and receives it.
-fn does_its_main_job(program: &Path, config: &Path, data: &Path) -> Result<()> {
+/// Starts a standalone with the given binary and config file, publishes a message and consumes it.
+fn publishes_and_consumes(program: &Path, config: &Path, data: &Path) -> Result<()> {
     let words = ["standalone", "--broker-port", "0", "--http-port", "0"].map(Into::into);
     let paths = ["--config".into(), config.as_os_str().to_owned(), "--data-dir".into(), data.into()];
     let standalone = Role::start_program(program, words.into_iter().chain(paths))?;
@@ -49,7 +50,7 @@ fn does_its_main_job(program: &Path, config: &Path, data: &Path) -> Result<()> {
 }
 
 #[test]
-fn the_packages_do_their_main_job_where_they_are_installed() -> Result<()> {
+fn installed_packages_publish_and_consume() -> Result<()> {
     if !has(&["strip", "tar"]) {
         println!("SKIPPED package: strip or tar is missing");
         return Ok(());
@@ -59,32 +60,37 @@ fn the_packages_do_their_main_job_where_they_are_installed() -> Result<()> {
     // At the default level, compressing the program takes most of this test's time.
     package.env("DPKG_DEB_COMPRESSOR_LEVEL", "0");
     output(package.arg(made.path()).env("MAGNETAR_BIN", binary()))?;
-    the_archive(&find(made.path(), ".tar.gz")?, &roots.path().join("archive"))?;
+    check_archive(&find(made.path(), ".tar.gz")?, &roots.path().join("archive"))?;
     if !has(&["dpkg", "dpkg-deb", "systemd-sysusers"]) {
         println!("SKIPPED package/debian: dpkg or systemd-sysusers is missing");
         return Ok(());
     }
-    the_debian_package(&find(made.path(), ".deb")?, &roots.path().join("debian"))
+    check_debian_package(&find(made.path(), ".deb")?, &roots.path().join("debian"))
 }
 
-fn the_archive(archive: &Path, root: &Path) -> Result<()> {
+fn check_archive(archive: &Path, root: &Path) -> Result<()> {
     fs::create_dir(root)?;
     output(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(root))?;
     let folder = find(root, "")?;
     for completion in ["magnetar.bash", "_magnetar", "magnetar.fish"] {
         let script = fs::read_to_string(folder.join("completions").join(completion))?;
-        ensure!(script.contains("standalone"), "{completion} knows no command");
+        ensure!(script.contains("standalone"), "{completion} does not list the subcommands");
     }
-    does_its_main_job(&folder.join("magnetar"), &folder.join("systemd/magnetar.toml"), &root.join("data"))
+    publishes_and_consumes(
+        &folder.join("magnetar"),
+        &folder.join("systemd/magnetar.toml"),
+        &root.join("data"),
+    )
 }
 
-fn the_debian_package(package: &Path, root: &Path) -> Result<()> {
+fn check_debian_package(package: &Path, root: &Path) -> Result<()> {
     fs::create_dir_all(root.join("var/lib/dpkg/updates"))?;
     fs::create_dir_all(root.join("var/lib/dpkg/info"))?;
     fs::write(root.join("var/lib/dpkg/status"), "")?;
     let dpkg = |action: &str, what: &Path| {
         let mut dpkg = Command::new("dpkg");
-        // Its scripts run outside of the root and are told where it is. What it depends on is this machine's.
+        // The maintainer scripts run outside the root and receive its path. Dependencies are not checked
+        // because this machine provides them.
         dpkg.arg("--force-not-root,script-chrootless,depends,bad-path");
         dpkg.arg(format!("--root={}", root.display())).arg(format!("--log={}/dpkg.log", root.display()));
         output(dpkg.arg(action).arg(what))
@@ -99,11 +105,11 @@ fn the_debian_package(package: &Path, root: &Path) -> Result<()> {
     }
     let (program, config) = (root.join("usr/bin/magnetar"), root.join("etc/magnetar/magnetar.toml"));
     let data = root.join("var/lib/magnetar");
-    does_its_main_job(&program, &config, &data)?;
+    publishes_and_consumes(&program, &config, &data)?;
 
     dpkg("--remove", Path::new("magnetar"))?;
-    ensure!(!program.exists() && config.exists(), "settings outlive the program");
+    ensure!(!program.exists() && config.exists(), "--remove must delete the binary and keep the config file");
     dpkg("--purge", Path::new("magnetar"))?;
-    ensure!(!config.exists() && data.exists(), "messages outlive the settings");
+    ensure!(!config.exists() && data.exists(), "--purge must delete the config file and keep the data");
     Ok(())
 }

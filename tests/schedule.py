@@ -37,7 +37,7 @@ OTHERS_NICENESS = 5
 # These jobs can take half a minute or more. They start early, so that the run does not end with one of them alone.
 LONG = (
     "access::expiry::",
-    "access::links::a_stranger_gets_little_room",
+    "access::links::an_unauthenticated_client_is_limited",
     "bookkeeper::",
     "chaos::ledger::",
     "kafka::",

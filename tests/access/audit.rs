@@ -1,19 +1,19 @@
-//! What the log tells of changes, and what it never tells.
+//! Tests that the audit log records changes, and that no log line contains a secret.
 
 use anyhow::Result;
 use magnetar_tests::secured::{PASSWORD, Secrets, Secured, TOPIC};
 
-use super::{SOON, assert_refused};
+use super::{STEP_TIMEOUT, assert_refused};
 
 #[test]
-fn each_change_is_one_line_with_who_from_where_before_and_after() -> Result<()> {
+fn each_change_logs_one_line_with_role_address_and_old_and_new_value() -> Result<()> {
     let mut broker = Secured::start()?;
     let url = format!("{}/admin/v2/namespaces/acme/shop/messageTTL", broker.url("http"));
     for seconds in 1..=100 {
         broker.secrets.call(Some("tenant"), "POST", &url, &seconds.to_string())?;
     }
     broker.secrets.call(Some("tenant"), "GET", &url, "")?;
-    broker.process.terminate(SOON)?;
+    broker.process.terminate(STEP_TIMEOUT)?;
     let mut lines = broker.process.log();
     lines.retain(|line| line.contains(r#" audit: role="tenant" from="127.0.0.1:"#));
     assert_eq!(lines.len(), 100, "{lines:#?}");
@@ -56,10 +56,11 @@ fn no_secret_is_in_the_log_at_any_level() -> Result<()> {
         let url = format!("{}/admin/v2/{path}", broker.url("http"));
         assert_eq!(broker.secrets.call(Some("superuser"), "PUT", &url, body)?.status, 204);
     }
-    broker.process.terminate(SOON)?;
+    broker.process.terminate(STEP_TIMEOUT)?;
     let log = broker.process.log();
     assert!(log.iter().any(|line| line.contains("authenticationParameters")));
-    // How every token begins, and the two logins in a header.
+    // The last three strings are the prefix of every JWT and the Base64 prefixes of the two basic-auth
+    // logins.
     for secret in ["canary", PASSWORD, "eyJ0", "bmFtZXNwYWNl", "c3RyYW5n"] {
         assert_eq!(log.iter().find(|line| line.contains(secret)), None);
     }

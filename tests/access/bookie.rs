@@ -1,4 +1,5 @@
-//! Every operation, path and method of a bookie with every role. The lists are read from the sources, so that none is without a row.
+//! Tests every operation, HTTP route and gRPC method of a bookie with every role. The lists are read from the
+//! sources, so that none can be missed.
 
 use std::fs;
 
@@ -33,7 +34,8 @@ const HTTP: [(&str, &str, &str); 10] = [
     (SUPERUSERS, "GET", "/api/v1/bookie/state/readonly"),
     (SUPERUSERS, "PUT", "/api/v1/bookie/state/readonly"),
 ];
-/// Beside these, every method of the control service is for superusers.
+/// The roles that may call the standard gRPC services. Every method of the control service is restricted to
+/// superusers.
 const GRPC: [(&str, &str); 4] = [
     (ALL, "/grpc.health.v1.Health/Check"),
     (ALL, "/grpc.health.v1.Health/Watch"),
@@ -68,14 +70,14 @@ async fn a_bookie_serves_the_roles_of_each_row_and_no_other() -> Result<()> {
     };
     let (etcd, secrets) = (Etcd::start(program)?, Secrets::new()?);
     let bookie = start_bookie(&secrets, &etcd, "--grpc-port 0")?;
-    let told = |name| bookie.told(name).and_then(|url| url.rsplit('/').next()).context("an address");
+    let address_of = |name| bookie.told(name).and_then(|url| url.rsplit('/').next()).context("an address");
     let mut silent = Vec::new();
     for port in ["bookie", "http", "grpc"] {
-        silent.push(Connection::open(told(port)?)?);
+        silent.push(Connection::open(address_of(port)?)?);
     }
-    walk_operations(&secrets, told("bookie")?).await?;
-    walk_http(&secrets, told("http")?)?;
-    walk_grpc(&secrets, told("grpc")?).await?;
+    walk_operations(&secrets, address_of("bookie")?).await?;
+    walk_http(&secrets, address_of("http")?)?;
+    walk_grpc(&secrets, address_of("grpc")?).await?;
     assert!(silent.iter_mut().all(Connection::is_closed_by_broker));
     let is_audit =
         |line: &String| ["audit", "role=\"superuser\"", "SetReadOnly"].iter().all(|part| line.contains(part));
@@ -83,7 +85,7 @@ async fn a_bookie_serves_the_roles_of_each_row_and_no_other() -> Result<()> {
     Ok(())
 }
 
-async fn ask(stream: &mut Stream, operation: OperationType) -> Result<()> {
+async fn request(stream: &mut Stream, operation: OperationType) -> Result<()> {
     let mut bytes = BytesMut::new();
     let start_tls_request = (operation == OperationType::StartTls).then_some(v3::StartTlsRequest {});
     v3::encode(
@@ -99,16 +101,20 @@ async fn ask(stream: &mut Stream, operation: OperationType) -> Result<()> {
 
 async fn walk_operations(secrets: &Secrets, address: &str) -> Result<()> {
     for operation in (0..128).filter_map(|number| OperationType::try_from(number).ok()) {
-        let in_clear = ask(&mut TcpNetwork.connect(address).await?, operation).await;
+        let in_clear = request(&mut TcpNetwork.connect(address).await?, operation).await;
         assert_eq!(in_clear.is_ok(), operation == OperationType::StartTls, "{operation:?}");
         for (role, is_allowed) in cells(SUPERUSERS).chain([(Some("forged"), false)]) {
             let mut stream = TcpNetwork.connect(address).await?;
-            ask(&mut stream, OperationType::StartTls).await?;
+            request(&mut stream, OperationType::StartTls).await?;
             let mut stream = TlsClient::load(secrets.tls(role))?.connect(stream, address).await?;
-            assert_eq!(ask(&mut stream, operation).await.is_ok(), is_allowed, "{operation:?} as {role:?}");
+            assert_eq!(
+                request(&mut stream, operation).await.is_ok(),
+                is_allowed,
+                "{operation:?} as {role:?}"
+            );
         }
     }
-    // READ_ENTRY in version 2, of ledger 0.
+    // These bytes are a version 2 READ_ENTRY request for ledger 0.
     let mut older = Connection::open(address)?;
     older.send_bytes(&[&[0, 0, 0, 20, 2, 2, 0, 0][..], &[0; 16]].concat())?;
     assert!(older.is_closed_by_broker() && older.bytes_received() == 0);
@@ -116,8 +122,8 @@ async fn walk_operations(secrets: &Secrets, address: &str) -> Result<()> {
 }
 
 fn walk_http(secrets: &Secrets, address: &str) -> Result<()> {
-    for (who, method, path) in HTTP {
-        for (role, is_allowed) in cells(who) {
+    for (roles, method, path) in HTTP {
+        for (role, is_allowed) in cells(roles) {
             let body = r#"{"readOnly":false}"#;
             let by_token = secrets.call(role, method, &format!("http://{address}{path}"), body)?;
             let by_certificate =
@@ -134,17 +140,17 @@ fn walk_http(secrets: &Secrets, address: &str) -> Result<()> {
 }
 
 async fn walk_grpc(secrets: &Secrets, address: &str) -> Result<()> {
-    let mut rows = GRPC.map(|(who, path)| (who, path.to_owned())).to_vec();
+    let mut rows = GRPC.map(|(roles, path)| (roles, path.to_owned())).to_vec();
     for method in
         Regex::new(r"rpc (\w+)\(")?.captures_iter(include_str!("../../proto/schema/bookie_control.proto"))
     {
         rows.push((SUPERUSERS, format!("/magnetar.bookie.control.v1.BookieControl/{}", &method[1])));
     }
-    for (who, path) in rows {
-        for (role, is_allowed) in cells(who) {
+    for (roles, path) in rows {
+        for (role, is_allowed) in cells(roles) {
             for by_token in [true, false] {
                 let code = call_grpc(secrets, address, &path, role, by_token).await?;
-                let refusal = code.filter(|code| {
+                let denial = code.filter(|code| {
                     matches!(
                         code,
                         Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented | Code::Unknown
@@ -152,14 +158,14 @@ async fn walk_grpc(secrets: &Secrets, address: &str) -> Result<()> {
                 });
                 let expected =
                     (!is_allowed).then_some(role.map_or(Code::Unauthenticated, |_| Code::PermissionDenied));
-                assert_eq!(refusal, expected, "{path} as {role:?}");
+                assert_eq!(denial, expected, "{path} as {role:?}");
             }
         }
     }
     Ok(())
 }
 
-/// With an empty message; the code of its error.
+/// Calls a gRPC method with an empty message, and returns the status code if the call fails.
 async fn call_grpc(
     secrets: &Secrets,
     address: &str,
@@ -184,7 +190,7 @@ async fn call_grpc(
     let channel = Channel::from_shared(format!("https://{address}"))?.tls_config(tls)?.connect().await?;
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await?;
-    let answer =
+    let response =
         client.server_streaming(request, path.parse()?, tonic_prost::ProstCodec::<(), ()>::default()).await;
-    Ok(answer.err().map(|status| status.code()))
+    Ok(response.err().map(|status| status.code()))
 }

@@ -1,7 +1,9 @@
-//! The official clients and `pulsar-admin` over TLS, with each kind of credentials and with wrong ones.
+//! Tests the official clients and `pulsar-admin` over TLS, with each kind of credentials and with invalid
+//! ones.
 //!
-//! Each program takes `URL TOPIC LOGIN...` in the folder of the secrets. For each login it sends a message to itself, and prints
-//! `LOGIN: ok` or its error. With `renewed` it has tokens of a few seconds made, and goes on until the third was asked for.
+//! Each client program runs in the directory of the credentials and takes `URL TOPIC LOGIN...`. For each
+//! login it sends a message to itself and prints `LOGIN: ok` or the error. The login `renewed` uses tokens
+//! that expire after a few seconds, and continues until the third token has been requested.
 
 use std::fs;
 use std::process::Command;
@@ -33,15 +35,15 @@ fn log_in(client: &str, program: Option<Command>) -> Result<()> {
     ];
     program.args([broker.url("broker-tls"), TOPIC]).args(logins.map(|(login, _)| login));
     let output = program.current_dir(broker.secrets.path("")).output()?;
-    let (said, errors) = (String::from_utf8(output.stdout)?, String::from_utf8_lossy(&output.stderr));
+    let (printed, errors) = (String::from_utf8(output.stdout)?, String::from_utf8_lossy(&output.stderr));
     for (login, expected) in logins {
         let outcome =
-            said.lines().find_map(|line| line.strip_prefix(&format!("{login}: "))).unwrap_or_default();
+            printed.lines().find_map(|line| line.strip_prefix(&format!("{login}: "))).unwrap_or_default();
         let is_right = if expected == "ok" { outcome == "ok" } else { outcome.contains(expected) };
-        assert!(is_right, "{login}:\n{said}{errors}");
+        assert!(is_right, "{login}:\n{printed}{errors}");
     }
     assert_eq!(broker.process.log().iter().find(|line| line.contains("lost its rights")), None);
-    println!("{said}RAN interop access/{client}");
+    println!("{printed}RAN interop access/{client}");
     Ok(())
 }
 
@@ -114,10 +116,10 @@ fn pulsar_admin_logs_in() -> Result<()> {
             .args(["client.conf", "namespaces", "list", "acme"])
             .current_dir(broker.secrets.path(""))
             .output()?;
-        let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+        let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
         assert!(
-            said.contains(expected) && output.status.success() == (expected == "acme/shop"),
-            "{parameters}: {said}"
+            printed.contains(expected) && output.status.success() == (expected == "acme/shop"),
+            "{parameters}: {printed}"
         );
     }
     Ok(())

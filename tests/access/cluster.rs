@@ -1,4 +1,4 @@
-//! Two brokers and three bookies that take nothing without TLS and a role.
+//! Tests a cluster of two brokers and three bookies that require TLS and authentication.
 
 use anyhow::{Context, Result};
 use magnetar_tests::etcd::{self, Etcd};
@@ -7,7 +7,7 @@ use magnetar_tests::role::Role;
 use magnetar_tests::secured::{FLAGS, Secrets, Secured, TOPIC};
 use magnetar_tests::{http, wait};
 
-use super::{SOON, assert_refused};
+use super::{STEP_TIMEOUT, assert_refused};
 
 pub(crate) fn start_bookie(secrets: &Secrets, etcd: &Etcd, flags: &str) -> Result<Role> {
     let (port, metadata) = (free_ports()?.0, etcd.url());
@@ -18,7 +18,7 @@ pub(crate) fn start_bookie(secrets: &Secrets, etcd: &Etcd, flags: &str) -> Resul
 }
 
 #[test]
-fn members_prove_themselves_to_each_other_and_lend_no_caller_their_rights() -> Result<()> {
+fn servers_authenticate_to_each_other_and_do_not_pass_their_permissions_to_callers() -> Result<()> {
     let Ok(program) = etcd::program().inspect_err(|why| println!("SKIPPED interop access/cluster: {why}"))
     else {
         return Ok(());
@@ -37,7 +37,7 @@ fn members_prove_themselves_to_each_other_and_lend_no_caller_their_rights() -> R
     assert_refused(first.connect("superuser"), "requires TLS");
     assert_eq!(http::get(&format!("{}/status.html", first.url("http")))?.status, 200);
 
-    // Calls about all partitions go on to their owners.
+    // Requests for a partitioned topic are forwarded to the owner of each partition.
     first.admin("tenant", &format!("topics create-partitioned-topic {TOPIC} -p 16"))?;
     first.admin("consume", &format!("topics create-subscription {TOPIC} -s billing"))?;
     let client = |role: &str, url: &str, line: &str| {
@@ -50,7 +50,8 @@ fn members_prove_themselves_to_each_other_and_lend_no_caller_their_rights() -> R
     let elsewhere = r#"{"maxRedeliverCount":1,"deadLetterTopic":"rival/shop/orders"}"#;
     assert_eq!(secrets.call(Some("tenant"), "POST", &policy, elsewhere)?.status, 403);
 
-    // One of the two is not the owner: it redirects, or forwards for a caller that dials it by another name.
+    // One of the two brokers is not the owner. It redirects, or forwards the request if the caller addressed
+    // it by another host name.
     let mut redirects = Vec::new();
     for base in [first.url("https"), &of_second] {
         let url = format!(
@@ -66,11 +67,11 @@ fn members_prove_themselves_to_each_other_and_lend_no_caller_their_rights() -> R
 
     first.admin("tenant", &format!("topics revoke-permission {TOPIC} --role produce"))?;
     let partitions = format!("{of_second}/admin/v2/persistent/acme/shop/orders/partitions");
-    wait::until("the other broker refuses too", SOON, || {
-        secrets.call(Some("produce"), "GET", &partitions, "").ok().filter(|answer| answer.status == 403)
+    wait::until("the other broker refuses too", STEP_TIMEOUT, || {
+        secrets.call(Some("produce"), "GET", &partitions, "").ok().filter(|response| response.status == 403)
     });
 
-    assert!(second.terminate(SOON)?.success());
+    assert!(second.terminate(STEP_TIMEOUT)?.success());
     assert_eq!(
         client("consume", first.url("broker-tls"), "consume -s billing -n 32")?.matches("paid").count(),
         32

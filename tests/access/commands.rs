@@ -1,4 +1,5 @@
-//! Every command of the binary protocol with every role. A command without its row does not compile.
+//! Tests every command of the binary protocol with every role. The match is exhaustive, so a new command does
+//! not compile until it has a row.
 
 use anyhow::Result;
 use magnetar_proto::pulsar::api::base_command::Type;
@@ -8,13 +9,15 @@ use magnetar_tests::secured::{Secured, TOPIC};
 
 use super::cells;
 
-/// What comes of a command once CONNECT has succeeded. Before it, each ends the connection.
+/// The expected reaction to a command after a successful CONNECT. Before CONNECT, every command closes the
+/// connection.
 enum Row {
-    /// It is served for these roles; the others get AuthorizationError.
+    /// The command is served for these roles. Other roles receive AuthorizationError.
     For(&'static str, Command),
-    /// It names a producer, consumer or watcher of its own connection, where there is none, or is refused to all. The answer says so.
+    /// Every role receives a response that contains this text. The command either refers to a producer,
+    /// consumer or watcher that does not exist on the connection, or is rejected for everyone.
     Answered(&'static str),
-    /// The same without an answer.
+    /// The broker ignores the command and sends no response.
     Ignored,
     Closes,
 }
@@ -26,8 +29,8 @@ fn row(kind: Type) -> Row {
         ("billing".to_owned(), "one".to_owned(), ".*".to_owned());
     let sub_type = api::command_subscribe::SubType::Shared as i32;
     macro_rules! of {
-        ($who:literal, $command:ident: $($field:ident),*) => {
-            Row::For($who, api::$command { $($field,)* ..Default::default() }.into())
+        ($roles:literal, $command:ident: $($field:ident),*) => {
+            Row::For($roles, api::$command { $($field,)* ..Default::default() }.into())
         };
     }
     match kind {
@@ -101,7 +104,8 @@ fn row(kind: Type) -> Row {
     }
 }
 
-/// A command with an empty body, whose field has the number of its type. The tag takes two bytes, whether it needs them or not.
+/// Encodes a command with an empty body. The body's field number equals the command type, and its tag is
+/// always encoded in two bytes.
 fn empty(kind: Type) -> [u8; 13] {
     let tag = (kind as u16) << 3 | 2;
     [0, 0, 0, 9, 0, 0, 0, 5, 8, kind as u8, tag as u8 | 0x80, (tag >> 7) as u8, 0]
@@ -110,13 +114,13 @@ fn empty(kind: Type) -> [u8; 13] {
 #[test]
 fn every_command_serves_the_roles_of_its_row_and_no_other() -> Result<()> {
     let broker = Secured::start()?;
-    // With the ids that the others name.
+    // The bystander uses id 0, which is also the id in the other connections' commands.
     let mut bystander = broker.connect("namespace")?;
     bystander.create_producer(0, TOPIC)?;
     bystander.subscribe(0, TOPIC, "bystander", api::command_subscribe::SubType::Exclusive)?;
     for kind in (0..128).filter_map(|number| Type::try_from(number).ok()) {
         let row = row(kind);
-        for (role, is_allowed) in cells(if let Row::For(who, _) = row { who } else { "-opcntms" }) {
+        for (role, is_allowed) in cells(if let Row::For(roles, _) = row { roles } else { "-opcntms" }) {
             let mut connection =
                 role.map_or_else(|| Connection::open(broker.address("broker")), |role| broker.connect(role))?;
             match &row {
@@ -125,21 +129,21 @@ fn every_command_serves_the_roles_of_its_row_and_no_other() -> Result<()> {
                 Row::Ignored => connection.send_bytes(&[empty(kind), empty(Type::Ping)].concat())?,
                 _ => connection.send_bytes(&empty(kind))?,
             }
-            let answer =
+            let response =
                 connection.receive().map_or_else(|error| format!("{error:#}"), |frame| format!("{frame:?}"));
-            let is_closed = answer.contains("closed by the broker");
+            let is_closed = response.contains("closed by the broker");
             let is_right = match (&row, role) {
                 (_, None) if kind == Type::Connect => {
-                    answer.contains("AuthenticationError") && connection.is_closed_by_broker()
+                    response.contains("AuthenticationError") && connection.is_closed_by_broker()
                 }
                 (_, None) | (Row::Closes, _) => is_closed,
                 (Row::For(..), _) => {
-                    answer.starts_with("Frame") && answer.contains("AuthorizationError") != is_allowed
+                    response.starts_with("Frame") && response.contains("AuthorizationError") != is_allowed
                 }
-                (Row::Answered(part), _) => answer.contains(part),
-                (Row::Ignored, _) => answer.contains("Pong"),
+                (Row::Answered(part), _) => response.contains(part),
+                (Row::Ignored, _) => response.contains("Pong"),
             };
-            assert!(is_right, "{kind:?} as {role:?}: {answer}");
+            assert!(is_right, "{kind:?} as {role:?}: {response}");
         }
     }
     bystander.publish(0, 0, b"the only one")?;
@@ -149,18 +153,18 @@ fn every_command_serves_the_roles_of_its_row_and_no_other() -> Result<()> {
 }
 
 #[test]
-fn a_stranger_that_is_told_connected_for_its_librarys_sake_is_served_nothing() -> Result<()> {
+fn an_unauthenticated_cpp_client_receives_connected_but_is_not_served() -> Result<()> {
     let broker = Secured::start()?;
-    let mut strangers = Vec::new();
+    let mut connections = Vec::new();
     for kind in (0..128).filter_map(|number| Type::try_from(number).ok()) {
         let Row::For(_, command) = row(kind) else { continue };
         let connect = api::CommandConnect { client_version: "Pulsar-CPP".into(), ..Default::default() };
-        let mut stranger = Connection::connect_with(broker.address("broker"), connect)?;
-        stranger.send(command.clone())?;
-        assert!(format!("{:?}", stranger.receive()?).contains("AuthenticationError"), "{kind:?}");
-        stranger.send(command)?;
-        strangers.push(stranger);
+        let mut unauthenticated = Connection::connect_with(broker.address("broker"), connect)?;
+        unauthenticated.send(command.clone())?;
+        assert!(format!("{:?}", unauthenticated.receive()?).contains("AuthenticationError"), "{kind:?}");
+        unauthenticated.send(command)?;
+        connections.push(unauthenticated);
     }
-    assert!(strangers.iter_mut().all(|stranger| stranger.receive().is_err()));
+    assert!(connections.iter_mut().all(|unauthenticated| unauthenticated.receive().is_err()));
     Ok(())
 }

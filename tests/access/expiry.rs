@@ -1,4 +1,5 @@
-//! Rights that end while their connection is open. The times are printed.
+//! Tests tokens that expire and permissions that are revoked while a connection is open. The tests print how
+//! long each took to take effect.
 
 use anyhow::Result;
 use magnetar_common::clock::{Clock, SystemClock};
@@ -14,7 +15,7 @@ fn now_ms() -> u64 {
     SystemClock::default().unix_ms()
 }
 
-/// How long after its token's end a connection was renewed, or closed.
+/// Returns how many milliseconds after its token expired a connection was renewed or closed.
 fn outlive_token(broker: &Secured, number: usize) -> Result<u64> {
     let token =
         |role: &str, end_ms: u64| broker.secrets.sign(&json!({ "sub": role, "exp": end_ms as f64 / 1e3 }));
@@ -47,7 +48,10 @@ fn a_hundred_connections_are_renewed_or_closed_when_their_tokens_end() -> Result
         let all: Vec<_> = (0..100).map(|number| scope.spawn(move || outlive_token(broker, number))).collect();
         all.into_iter().map(|one| one.join().expect("a connection")).collect()
     });
-    println!("renewed or closed {} ms after the token's end at most", late?.into_iter().fold(0, u64::max));
+    println!(
+        "all connections were renewed or closed within {} ms of the token's expiry",
+        late?.into_iter().fold(0, u64::max)
+    );
     Ok(())
 }
 
@@ -80,7 +84,7 @@ fn a_revoked_grant_ends_what_was_opened_with_it_and_nothing_else() -> Result<()>
         let began_ms = now_ms();
         broker.admin("superuser", revocation)?;
         assert!(connection.is_closed_by_broker(), "{role}");
-        println!("the revocation for {role} bit after {} ms", now_ms() - began_ms);
+        println!("the revocation for {role} took effect after {} ms", now_ms() - began_ms);
         assert_refused(open(&mut broker.connect(role)?), "may not");
     }
     done.send(api::CommandPing {})?;

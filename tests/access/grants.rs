@@ -1,4 +1,5 @@
-//! What the tables of roles do not show: subscriptions, proxies, and ways to have the broker act with its own rights.
+//! Tests authorization rules that the role tables do not cover: subscription permissions, proxies, and
+//! requests that make the broker act with its own permissions.
 
 use anyhow::Result;
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
@@ -10,7 +11,7 @@ use serde_json::json;
 use super::assert_refused;
 
 #[test]
-fn subscriptions_are_kept_for_their_roles_on_every_way_to_them() -> Result<()> {
+fn subscription_permissions_apply_to_every_operation_on_a_subscription() -> Result<()> {
     let broker = Secured::start()?;
     let subscribe = |role, name| broker.connect(role)?.subscribe(1, TOPIC, name, SubType::Shared);
     broker.admin(
@@ -43,7 +44,7 @@ fn subscriptions_are_kept_for_their_roles_on_every_way_to_them() -> Result<()> {
 }
 
 #[test]
-fn a_grant_on_a_topic_is_for_no_other_and_ends_with_it() -> Result<()> {
+fn a_topic_grant_covers_only_that_topic_and_is_deleted_with_it() -> Result<()> {
     let broker = Secured::start()?;
     let produce = |topic: &str| broker.connect("produce")?.create_producer(1, topic);
     produce(TOPIC)?;
@@ -119,7 +120,7 @@ fn publishing_over_http_keeps_to_the_namespaces_rules_for_schemas() -> Result<()
         broker
             .secrets
             .call(Some(role), "POST", &format!("{}/{path}", broker.url("http")), &body.to_string())
-            .map(|answer| answer.status)
+            .map(|response| response.status)
     };
     let publish = |schema: Option<String>| {
         post(

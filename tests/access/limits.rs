@@ -1,4 +1,5 @@
-//! Limits above those that a tenant sets for itself. How well rates hold is measured by `bench security`.
+//! Tests the limits that an operator imposes above a tenant's own policies. `bench security` measures how
+//! accurate the rate limits are.
 
 use anyhow::Result;
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
@@ -7,13 +8,13 @@ use magnetar_tests::raw::metadata;
 use magnetar_tests::secured::{Secrets, Secured, TOPIC};
 use magnetar_tests::{usage, wait};
 
-use super::{SOON, assert_refused};
+use super::{STEP_TIMEOUT, assert_refused};
 
 #[test]
 fn the_tightest_rate_of_the_chain_holds_and_is_named() -> Result<()> {
     let broker = Secured::start()?;
     let named = |what: &str| {
-        wait::until(what, SOON, || {
+        wait::until(what, STEP_TIMEOUT, || {
             broker.admin("metrics", "brokers top").ok().filter(|top| top.contains(what))
         })
     };
@@ -45,7 +46,7 @@ fn the_tightest_rate_of_the_chain_holds_and_is_named() -> Result<()> {
 }
 
 #[test]
-fn a_tenant_cannot_raise_its_counts_and_others_do_not_have_them() -> Result<()> {
+fn a_tenant_cannot_raise_its_count_limits_and_other_tenants_are_unaffected() -> Result<()> {
     let broker = Secured::start()?;
     broker.admin(
         "superuser",
@@ -69,7 +70,7 @@ fn a_tenant_cannot_raise_its_counts_and_others_do_not_have_them() -> Result<()> 
 }
 
 #[test]
-fn lists_that_are_not_read_wait_and_keep_no_other_tenant_waiting() -> Result<()> {
+fn unread_topic_lists_do_not_delay_other_tenants() -> Result<()> {
     let broker = Secured::start_with(Secrets::new()?, "standalone --bookies 1 --memory 128MiB")?;
     assert!(broker.process.log().iter().any(|line| line.contains("only 128 MiB")));
     broker.admin(
@@ -77,7 +78,7 @@ fn lists_that_are_not_read_wait_and_keep_no_other_tenant_waiting() -> Result<()>
         &format!("topics create-partitioned-topic rival/shop/{} -p 1000", "long".repeat(50)),
     )?;
     let mut lister = broker.connect("other")?;
-    // Together far more than a connection may have unread.
+    // The responses together far exceed the limit of unread bytes per connection.
     for request_id in 0..500 {
         lister.send(api::CommandGetTopicsOfNamespace {
             request_id,
@@ -101,7 +102,7 @@ fn lists_that_are_not_read_wait_and_keep_no_other_tenant_waiting() -> Result<()>
 }
 
 #[test]
-fn messages_that_wait_for_a_rate_take_no_room_from_another_tenant() -> Result<()> {
+fn throttled_messages_take_no_capacity_from_another_tenant() -> Result<()> {
     let broker = Secured::start_with(Secrets::new()?, "standalone --bookies 1 --memory 128MiB")?;
     broker.admin("superuser", "tenants set-limits rival --byte-publish-rate 1")?;
     let publish = |role, topic: &str| {
@@ -110,7 +111,7 @@ fn messages_that_wait_for_a_rate_take_no_room_from_another_tenant() -> Result<()
         connection.publish(1, 0, &vec![0; 1 << 20])?;
         anyhow::Ok(connection)
     };
-    // Twice of what all may have under way.
+    // These messages are twice the broker's limit of bytes in flight.
     let _waiting = (0..16).map(|_| publish("other", "rival/shop/flood")).collect::<Result<Vec<_>>>()?;
     assert!(matches!(publish("produce", TOPIC)?.receive()?.command, Command::SendReceipt(_)));
     Ok(())

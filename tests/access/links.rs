@@ -1,4 +1,4 @@
-//! TLS and QUIC, and what a connection may cost before it has a role.
+//! Tests TLS and QUIC, and the resources that a connection may use before it authenticates.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -14,9 +14,9 @@ use magnetar_tests::secured::{Secrets, Secured, TOPIC};
 use magnetar_tests::{http, wait};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{SOON, assert_refused};
+use super::{STEP_TIMEOUT, assert_refused};
 
-async fn ask(stream: &mut Stream, command: impl Into<Command>) -> Result<Command> {
+async fn request(stream: &mut Stream, command: impl Into<Command>) -> Result<Command> {
     let mut bytes = BytesMut::new();
     frame::encode(command.into(), &mut bytes);
     stream.writer.write_all_buf(&mut bytes).await?;
@@ -30,8 +30,8 @@ async fn ask(stream: &mut Stream, command: impl Into<Command>) -> Result<Command
 }
 
 async fn connected(mut stream: Stream) -> Result<Stream> {
-    let answer = ask(&mut stream, api::CommandConnect::default()).await?;
-    anyhow::ensure!(matches!(answer, Command::Connected(_)), "{answer:?}");
+    let response = request(&mut stream, api::CommandConnect::default()).await?;
+    anyhow::ensure!(matches!(response, Command::Connected(_)), "{response:?}");
     Ok(stream)
 }
 
@@ -70,7 +70,7 @@ async fn a_replaced_certificate_is_shown_to_new_connections_and_cuts_none() -> R
     for url in ["broker-tls", "quic"].map(|name| broker.url(name)) {
         secrets.run(&format!("client produce {TOPIC} -m paid --service-url {url} --token-file produce.jwt --tls-ca stranger.pem"))?;
     }
-    assert_eq!(ask(&mut open, api::CommandPing {}).await?, api::CommandPong {}.into());
+    assert_eq!(request(&mut open, api::CommandPing {}).await?, api::CommandPong {}.into());
     Ok(())
 }
 
@@ -84,13 +84,14 @@ async fn streams_of_quic_do_not_wait_for_each_other_and_outlive_the_clients_addr
     stuck.writer.write_all(&[0, 0, 1, 0]).await?;
     let mut other = connected(quic.open().await?).await?;
     quic.migrate(UdpSocket::bind("127.0.0.2:0")?)?;
-    let answer = ask(&mut other, api::CommandProducer { topic: TOPIC.into(), ..Default::default() }).await?;
-    assert!(matches!(answer, Command::ProducerSuccess(_)), "{answer:?}");
+    let response =
+        request(&mut other, api::CommandProducer { topic: TOPIC.into(), ..Default::default() }).await?;
+    assert!(matches!(response, Command::ProducerSuccess(_)), "{response:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_gets_little_room_and_little_time() -> Result<()> {
+async fn an_unauthenticated_client_is_limited_in_size_and_time() -> Result<()> {
     let broker = Secured::start()?;
     let mut admitted = broker.connect("produce")?;
     let mut slow = Vec::new();
@@ -109,20 +110,20 @@ async fn a_stranger_gets_little_room_and_little_time() -> Result<()> {
         ..magnetar_tests::secured::login(broker.secrets.token("produce"))
     };
     assert!(Connection::connect_with(broker.address("broker"), large).is_err());
-    wait::until("the reason", SOON, || {
+    wait::until("the log line about the oversized frame", STEP_TIMEOUT, || {
         broker.process.log().into_iter().find(|line| line.contains("exceeds the limit"))
     });
-    let answer = http::call(
+    let response = http::call(
         "GET",
         &format!("{}/status.html", broker.url("http")),
         &[("x", &"x".repeat(64 << 10))],
         "",
         None,
     );
-    assert!(answer.ok().is_none_or(|answer| answer.status == 431));
+    assert!(response.ok().is_none_or(|response| response.status == 431));
 
     assert!(slow.iter_mut().all(Connection::is_closed_by_broker));
-    assert!(tokio::time::timeout(SOON, quic.open()).await?.is_err());
+    assert!(tokio::time::timeout(STEP_TIMEOUT, quic.open()).await?.is_err());
     admitted.create_producer(1, TOPIC)
 }
 
@@ -135,18 +136,18 @@ fn the_bookies_of_a_standalone_have_no_port() -> Result<()> {
     let sockets = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let listening = sockets
         .filter(|socket| socket[3] == "0A" && files.contains(&format!("socket:[{}]", socket[9]).into()));
-    let told = ["broker", "http", "broker-tls", "https"].map(|name| broker.address(name));
+    let addresses = ["broker", "http", "broker-tls", "https"].map(|name| broker.address(name));
     let ports: Vec<_> =
         listening.map(|socket| u16::from_str_radix(&socket[1][9..], 16)).collect::<Result<_, _>>()?;
     assert!(
-        !ports.is_empty() && ports.iter().all(|port| told.contains(&&*format!("localhost:{port}"))),
+        !ports.is_empty() && ports.iter().all(|port| addresses.contains(&&*format!("localhost:{port}"))),
         "{ports:?}"
     );
     Ok(())
 }
 
 #[test]
-fn half_a_configuration_is_refused_and_none_is_warned_of() -> Result<()> {
+fn incomplete_security_flags_are_rejected_and_an_open_server_logs_a_warning() -> Result<()> {
     let secrets = Secrets::new()?;
     let start = "standalone --bookies 1 --broker-port 0 --http-port 0";
     for (flags, advice) in [
@@ -165,23 +166,23 @@ fn half_a_configuration_is_refused_and_none_is_warned_of() -> Result<()> {
     }
     for (bind, warnings) in [("127.0.0.1", 0), ("0.0.0.0", 1)] {
         let mut open = secrets.start(&format!("{start} --bind {bind}"))?;
-        open.terminate(SOON)?;
+        open.terminate(STEP_TIMEOUT)?;
         assert_eq!(open.log().iter().filter(|line| line.contains("authentication is off")).count(), warnings);
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_stranger_that_stops_within_its_first_frame_holds_at_most_64_kib() -> Result<()> {
+async fn an_unauthenticated_client_that_stalls_in_its_first_frame_holds_at_most_64_kib() -> Result<()> {
     use magnetar_common::net::{Network, TcpNetwork};
     use tokio::io::AsyncWriteExt;
-    const STRANGERS: u32 = 300;
+    const CLIENTS: u32 = 300;
     let broker = Secured::start()?;
     let tls = TlsClient::load(broker.secrets.tls(None))?;
     let frame = [&(24_u32 << 10).to_be_bytes()[..], &[0; (24 << 10) - 1]].concat();
-    let (mut strangers, mut resident) = (Vec::new(), Vec::new());
-    // The first one brings in the code.
-    for count in [1, STRANGERS] {
+    let (mut clients, mut resident) = (Vec::new(), Vec::new());
+    // The first connection pages in the code, so it is excluded from the measurement.
+    for count in [1, CLIENTS] {
         for _ in 0..count {
             let mut stream = tls
                 .connect(
@@ -191,13 +192,13 @@ async fn a_stranger_that_stops_within_its_first_frame_holds_at_most_64_kib() -> 
                 .await?;
             stream.writer.write_all(&frame).await?;
             stream.writer.flush().await?;
-            strangers.push(stream);
+            clients.push(stream);
         }
         broker.connect("produce")?;
         resident.push(magnetar_tests::usage::peak_rss_mb(broker.process.pid())?);
     }
-    let kib = (resident[1] - resident[0]) * 1e6 / 1024.0 / f64::from(STRANGERS);
-    println!("a stranger over TLS holds {kib:.0} KiB");
+    let kib = (resident[1] - resident[0]) * 1e6 / 1024.0 / f64::from(CLIENTS);
+    println!("an unauthenticated TLS connection holds {kib:.0} KiB");
     assert!(kib <= 64.0);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Who may do what, over which links and within which limits: running processes with authentication and TLS.
+//! Tests authentication, authorization, TLS and tenant limits against running processes.
 
 mod audit;
 mod bookie;
@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use magnetar_tests::secured::ROLES;
 
-/// Bounds what should take a second, on a busy machine.
-const SOON: Duration = Duration::from_secs(60);
+/// Timeout for steps that normally take a second. Generous because the machine may be busy.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The cells of a row such as `--pcnt-s`: the anonymous caller, then each of [`ROLES`]; a letter where it is allowed.
+/// Parses a permission row such as `--pcnt-s` into (role, allowed) pairs. The first cell is the anonymous
+/// caller, followed by each of [`ROLES`]. A letter means allowed.
 fn cells(row: &str) -> impl Iterator<Item = (Option<&'static str>, bool)> {
     assert_eq!(row.len(), 1 + ROLES.len(), "{row}");
     [None].into_iter().chain(ROLES.map(Some)).zip(row.chars().map(|cell| cell != '-'))
@@ -26,6 +27,9 @@ fn cells(row: &str) -> impl Iterator<Item = (Option<&'static str>, bool)> {
 
 #[track_caller]
 fn assert_refused<T>(outcome: anyhow::Result<T>, reason: &str) {
-    let said = outcome.err().map(|error| format!("{error:#}"));
-    assert!(said.as_ref().is_some_and(|said| said.contains(reason)), "not refused with '{reason}': {said:?}");
+    let message = outcome.err().map(|error| format!("{error:#}"));
+    assert!(
+        message.as_ref().is_some_and(|message| message.contains(reason)),
+        "expected an error that contains '{reason}', but got: {message:?}"
+    );
 }

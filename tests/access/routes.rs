@@ -1,4 +1,5 @@
-//! Every route of the broker's REST with every role. A test of the broker fails for a route without its row.
+//! Tests every route of the broker's REST API with every role. A unit test in the broker fails if a route has
+//! no row in `routes.txt`.
 
 use anyhow::Result;
 use magnetar_tests::secured::Secured;
@@ -25,23 +26,23 @@ fn every_route_serves_the_roles_of_its_row_and_no_other() -> Result<()> {
     let broker = Secured::start()?;
     let (mut calls, mut wrong) = (Vec::new(), Vec::new());
     for row in include_str!("routes.txt").lines().filter(|line| !line.starts_with('#')) {
-        let [who, methods, route] = row.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{row}") };
+        let [roles, methods, route] = row.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{row}") };
         for domain in ["persistent", "non-persistent"] {
             let methods = methods.split(',').chain(methods.contains("GET").then_some("HEAD"));
             calls.extend(
-                methods.map(|method| (route.ends_with("/shutdown"), filled(route, domain), method, who)),
+                methods.map(|method| (route.ends_with("/shutdown"), filled(route, domain), method, roles)),
             );
         }
     }
-    // What ends the process comes last.
+    // Sorting puts the shutdown route last.
     calls.sort_unstable();
     calls.dedup();
-    for (_, path, method, who) in &calls {
-        for (role, is_allowed) in cells(who) {
+    for (_, path, method, roles) in &calls {
+        for (role, is_allowed) in cells(roles) {
             let status =
                 broker.secrets.call(role, method, &format!("{}{path}", broker.url("http")), "")?.status;
-            let refusal = (!is_allowed).then_some(if role.is_some() { 403 } else { 401 });
-            if Some(status).filter(|status| matches!(status, 401 | 403)) != refusal {
+            let denial = (!is_allowed).then_some(if role.is_some() { 403 } else { 401 });
+            if Some(status).filter(|status| matches!(status, 401 | 403)) != denial {
                 wrong.push(format!("{method} {path} as {role:?}: {status}"));
             }
             if is_allowed && *method == "DELETE" {
@@ -55,7 +56,7 @@ fn every_route_serves_the_roles_of_its_row_and_no_other() -> Result<()> {
 }
 
 #[test]
-fn what_has_no_route_and_names_in_disguise_open_nothing() -> Result<()> {
+fn unknown_routes_and_percent_encoded_names_do_not_bypass_authorization() -> Result<()> {
     let broker = Secured::start()?;
     for (role, method, path, status) in [
         (None, "GET", "nothing", 401),
@@ -65,9 +66,9 @@ fn what_has_no_route_and_names_in_disguise_open_nothing() -> Result<()> {
         (Some("other"), "GET", "namespaces/rival%2F..%2Facme", 412),
         (Some("other"), "GET", "namespaces/rival/..%2Facme%2Fshop", 412),
     ] {
-        let answer =
+        let response =
             broker.secrets.call(role, method, &format!("{}/admin/v2/{path}", broker.url("http")), "")?;
-        assert_eq!(answer.status, status, "{method} {path}: {answer:?}");
+        assert_eq!(response.status, status, "{method} {path}: {response:?}");
     }
     Ok(())
 }

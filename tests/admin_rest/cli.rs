@@ -1,4 +1,4 @@
-//! `magnetar admin` against a real standalone.
+//! Tests `magnetar admin` against a real standalone.
 
 use std::process::{Command, Output};
 
@@ -48,11 +48,11 @@ fn the_command_line_creates_shows_changes_and_deletes() -> Result<()> {
 }
 
 #[test]
-fn a_refusal_is_one_line_that_tells_why() -> Result<()> {
+fn an_error_is_one_line_that_gives_the_reason() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let process = Standalone::start(dir.path())?;
     let url = process.http_url();
-    for (url, line, told) in [
+    for (url, line, expected) in [
         (url.as_str(), "topics stats missing", "topics stats: "),
         (url.as_str(), "topics stats a/b", "persistent://tenant/namespace/topic"),
         ("http://127.0.0.1:1", "brokers version", "name one with --admin-url"),
@@ -60,7 +60,7 @@ fn a_refusal_is_one_line_that_tells_why() -> Result<()> {
         let output = admin(url, line)?;
         let text = String::from_utf8(output.stderr)?;
         ensure!(
-            !output.status.success() && text.lines().count() == 1 && text.contains(told),
+            !output.status.success() && text.lines().count() == 1 && text.contains(expected),
             "{line}: {text}"
         );
     }

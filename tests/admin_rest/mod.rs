@@ -1,4 +1,4 @@
-//! The admin REST of a real standalone, as pulsar-admin and pulsarctl call it.
+//! Tests the admin REST API of a real standalone with the requests that pulsar-admin and pulsarctl send.
 
 mod cli;
 mod scalable;
@@ -56,7 +56,7 @@ fn tenants_namespaces_and_topics_are_created_listed_and_deleted() -> Result<()> 
 }
 
 #[test]
-fn a_subscription_creates_its_topic_if_the_first_use_may() -> Result<()> {
+fn a_subscription_creates_its_topic_if_auto_creation_is_allowed() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let process = Standalone::start(dir.path())?;
     let admin = format!("{}/admin/v2", process.http_url());
@@ -79,7 +79,7 @@ fn a_subscription_creates_its_topic_if_the_first_use_may() -> Result<()> {
 }
 
 #[test]
-fn messages_are_examined_counted_and_expired_by_their_places() -> Result<()> {
+fn messages_are_examined_counted_and_expired_by_position() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let process = Standalone::start(dir.path())?;
     let topic = format!("{}/admin/v2/persistent/public/default/places", process.http_url());
@@ -158,12 +158,12 @@ fn messages_are_published_over_http() -> Result<()> {
     let schema = json!({"type": "STRING", "schema": "", "properties": {}}).to_string();
     let messages = json!([{"payload": "first", "key": "k", "properties": {"a": "b"}}, {"payload": "second"}]);
     let batch = json!({"producerName": "me", "valueSchema": schema, "messages": messages});
-    let answer = http::post(&topic, Some(&batch))?.json()?;
-    let results = &answer["messagePublishResults"];
+    let response = http::post(&topic, Some(&batch))?.json()?;
+    let results = &response["messagePublishResults"];
     ensure!(
         results[0]["errorCode"] == 0
             && results[1]["messageId"].as_str().is_some_and(|id| id.ends_with(":1:-1")),
-        "{answer}"
+        "{response}"
     );
     for expected in ["first", "second"] {
         let stored = connection.expect(|frame| match frame.command {
@@ -182,7 +182,7 @@ fn messages_are_published_over_http() -> Result<()> {
 }
 
 #[test]
-fn rates_are_told_as_they_were_set_and_a_namespace_has_no_more_topics_than_it_may() -> Result<()> {
+fn rates_are_returned_as_set_and_the_topic_limit_of_a_namespace_is_enforced() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let process = Standalone::start(dir.path())?;
     let admin = format!("{}/admin/v2", process.http_url());
@@ -214,7 +214,7 @@ fn rates_are_told_as_they_were_set_and_a_namespace_has_no_more_topics_than_it_ma
 }
 
 #[test]
-fn stats_and_metrics_tell_what_clients_do_and_lookup_answers_over_http() -> Result<()> {
+fn stats_and_metrics_reflect_client_activity_and_lookup_works_over_http() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let process = Standalone::start(dir.path())?;
     let admin = format!("{}/admin/v2", process.http_url());
@@ -242,16 +242,16 @@ fn stats_and_metrics_tell_what_clients_do_and_lookup_answers_over_http() -> Resu
     ensure!(stats["subscriptions"]["s"]["msgBacklog"] == 0, "{stats}");
 
     let lookup = format!("{}/lookup/v2/topic/persistent/public/default/stats", process.http_url());
-    let answer = http::get(&lookup)?.json()?;
-    ensure!(answer["brokerUrl"] == process.service_url(), "{answer}");
-    ensure!(answer["brokerUrlTls"].is_string(), "{answer}");
+    let response = http::get(&lookup)?.json()?;
+    ensure!(response["brokerUrl"] == process.service_url(), "{response}");
+    ensure!(response["brokerUrlTls"].is_string(), "{response}");
     let metrics = http::get(&format!("{}/metrics/", process.http_url()))?.body;
     ensure!(metrics.contains("pulsar_topics_count"), "{metrics}");
     Ok(())
 }
 
 #[test]
-fn what_does_not_exist_is_404_and_what_is_wrong_is_412_or_400() -> Result<()> {
+fn missing_resources_return_404_and_invalid_requests_return_412_or_400() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let process = Standalone::start(dir.path())?;
     let admin = format!("{}/admin/v2", process.http_url());
@@ -261,10 +261,11 @@ fn what_does_not_exist_is_404_and_what_is_wrong_is_412_or_400() -> Result<()> {
         "tenants/missing",
         "no/such/thing",
     ] {
-        let answer = http::get(&format!("{admin}/{path}"))?;
-        ensure!(answer.status == 404, "{path}: {answer:?}");
+        let response = http::get(&format!("{admin}/{path}"))?;
+        ensure!(response.status == 404, "{path}: {response:?}");
     }
-    let answer = http::put(&format!("{admin}/persistent/public/default/t/partitions"), Some(&json!("many")))?;
-    ensure!((400..500).contains(&answer.status), "{answer:?}");
+    let response =
+        http::put(&format!("{admin}/persistent/public/default/t/partitions"), Some(&json!("many")))?;
+    ensure!((400..500).contains(&response.status), "{response:?}");
     Ok(())
 }

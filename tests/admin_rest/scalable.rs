@@ -1,4 +1,4 @@
-//! Scalable topics as an operator handles them.
+//! Tests the administration of scalable topics with `magnetar admin`.
 
 use anyhow::{Result, ensure};
 use magnetar_proto::pulsar::Command;
@@ -42,7 +42,11 @@ fn the_command_line_creates_changes_shows_and_deletes_and_all_outlives_a_kill() 
         shown(&process, "scalable-topics list public/default -p team=x")?,
         json!(["topic://public/default/a"])
     );
-    assert_eq!(shown(&process, "topics list public/default")?, json!([]), "older clients see nothing of it");
+    assert_eq!(
+        shown(&process, "topics list public/default")?,
+        json!([]),
+        "scalable topics are not listed for older clients"
+    );
     let metadata = shown(&process, "scalable-topics get-metadata a")?;
     let last = json!({
         "segmentId": 5, "hashRange": {"start": 0x4000, "end": 0xffff}, "state": "ACTIVE", "parentIds": [4], "childIds": [],
@@ -82,7 +86,7 @@ fn the_command_line_creates_changes_shows_and_deletes_and_all_outlives_a_kill() 
 }
 
 #[test]
-fn what_cannot_be_done_is_refused_with_what_to_do() -> Result<()> {
+fn invalid_operations_are_rejected_with_advice() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let process = Standalone::start(dir.path())?;
     for line in [
@@ -94,7 +98,7 @@ fn what_cannot_be_done_is_refused_with_what_to_do() -> Result<()> {
     }
     let mut connection = Connection::connect(&process.broker_address())?;
     connection.subscribe(1, "segment://public/default/orders/0000-ffff-0", "s", SubType::Exclusive)?;
-    for (line, told) in [
+    for (line, expected) in [
         ("scalable-topics create orders", "exists already"),
         ("scalable-topics create plain", "exists already"),
         ("scalable-topics create t --segments 0", "1 to 1024 segments"),
@@ -114,8 +118,8 @@ fn what_cannot_be_done_is_refused_with_what_to_do() -> Result<()> {
         ("topics create-partitioned-topic orders -p 1", "V5 client"),
         ("topics delete orders", "V5 client"),
     ] {
-        let said = String::from_utf8(admin(&process.http_url(), line)?.stderr)?;
-        ensure!(said.contains(told), "{line}: {said}");
+        let stderr_text = String::from_utf8(admin(&process.http_url(), line)?.stderr)?;
+        ensure!(stderr_text.contains(expected), "{line}: {stderr_text}");
     }
     printed(&process, "topics delete plain")?;
     ensure!(
@@ -123,7 +127,7 @@ fn what_cannot_be_done_is_refused_with_what_to_do() -> Result<()> {
             .contains("not empty")
     );
     for name in ["orders", "topic://public/default/orders", "segment://public/default/orders/0000-7fff-0"] {
-        ensure!(connection.create_producer(1, name).is_err(), "{name} takes no messages");
+        ensure!(connection.create_producer(1, name).is_err(), "a producer on {name} must be rejected");
     }
     Ok(())
 }

@@ -1,7 +1,9 @@
-//! `bench ledger`: what appending to one replicated ledger costs, in CPU time of the client and of its three bookies.
+//! Implements `bench ledger`, which measures the CPU time that the client and three bookies spend on appends
+//! to one replicated ledger.
 //!
-//! Called by: the bench's main. The client is this very process, with nothing in it but the ledger client and a loop that
-//! appends; the bookies are processes. Must never copy a payload: that none is copied on the way is what it is to show.
+//! This process is the client, and runs only the ledger client and an append loop. The bookies are separate
+//! processes. The benchmark must never copy a payload, because it is meant to show that the write path copies
+//! none.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -25,11 +27,11 @@ use magnetar_tests::usage;
 const USAGE: &str =
     "usage: bench ledger [--seconds N] [--rounds N] [--payload BYTES] [--in-flight N] [--dir DIRECTORY]
   --seconds    how long each round lasts after a warm-up of 2 s (default 10)
-  --rounds     rounds, of which the median is printed (default 5)
-  --payload    bytes of an entry's payload (default 1024)
-  --in-flight  entries that are not acknowledged at a time (default 2000)
-  --dir        where the bookies' data goes (default: a temporary directory)
-LONE_BOOKIE_BIN names a bookie process other than the one built here.";
+  --rounds     number of rounds; the median is printed (default 5)
+  --payload    payload size of an entry in bytes (default 1024)
+  --in-flight  maximum number of unacknowledged entries (default 2000)
+  --dir        data directory of the bookies (default: a temporary directory)
+Set LONE_BOOKIE_BIN to use another bookie binary instead of building one.";
 
 const BOOKIES: usize = 3;
 const WARMUP: Duration = Duration::from_secs(2);
@@ -43,7 +45,7 @@ struct Settings {
     dir: Option<String>,
 }
 
-/// CPU seconds for a million entries.
+/// The result of one round. `client` and `bookies` are CPU seconds per million entries.
 #[derive(Clone, Copy, Debug)]
 struct Round {
     entries_per_second: f64,
@@ -59,7 +61,7 @@ pub(super) fn run(arguments: &[String]) -> Result<()> {
         Some(dir) => tempfile::tempdir_in(dir),
         None => tempfile::tempdir(),
     };
-    let scratch = scratch.context("a directory for data")?;
+    let scratch = scratch.context("create the data directory")?;
     let start = |number: usize| Bookie::start(&binary, &scratch.path().join(format!("bookie-{number}")));
     let bookies = (0..BOOKIES).map(start).collect::<Result<Vec<_>>>()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
@@ -78,7 +80,7 @@ fn parse(arguments: &[String]) -> Result<Settings> {
     };
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
-        let mut value = || arguments.next().with_context(|| format!("{argument} takes a value\n{USAGE}"));
+        let mut value = || arguments.next().with_context(|| format!("{argument} needs a value\n{USAGE}"));
         match argument.as_str() {
             "--seconds" => settings.span = Duration::from_secs(value()?.parse()?),
             "--rounds" => settings.rounds = value()?.parse()?,
@@ -136,7 +138,7 @@ fn options() -> LedgerOptions {
     }
 }
 
-/// Appends for `span`; gives how many were acknowledged.
+/// Appends entries for `span` and returns the number that were acknowledged.
 async fn append(writer: &mut Writer, payload: &Bytes, in_flight: u64, span: Duration) -> Result<u64> {
     let clock = SystemClock::default();
     let pushed = |writer: &Writer| writer.last_add_pushed().map_or(0, |last| last.0 + 1);
@@ -154,7 +156,7 @@ async fn append(writer: &mut Writer, payload: &Bytes, in_flight: u64, span: Dura
     Ok(confirmed - first)
 }
 
-/// CPU seconds so far.
+/// The CPU seconds that the client and the bookies have used so far.
 struct Cpu {
     client: f64,
     bookies: f64,
@@ -168,7 +170,7 @@ impl Cpu {
     }
 }
 
-/// Killed when dropped: its data are of no use afterwards.
+/// A bookie process. Dropping it kills the process, because its data is not needed afterwards.
 struct Bookie {
     child: Child,
     address: String,

@@ -1,7 +1,6 @@
-//! One load: a consumer and a producer of `magnetar perf` on a topic of their own.
+//! Runs one load: a `magnetar perf` producer and consumer on a dedicated topic.
 //!
-//! Called by: the bench's main.
-//! Must never know: how the table looks.
+//! The benchmark's main function uses this module. It must not depend on the format of the output table.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -13,18 +12,18 @@ use serde_json::Value;
 
 use crate::server::Server;
 
-/// A line of the table.
+/// The parameters of one load, which is one row of the output table.
 pub(crate) struct Load {
     pub(crate) name: &'static str,
-    /// Messages a second; None is flat-out.
+    /// Messages per second, or `None` for no rate limit.
     pub(crate) rate: Option<u32>,
     pub(crate) batching: bool,
-    /// Payload bytes.
+    /// Payload size in bytes.
     pub(crate) size: u32,
     pub(crate) producers: u32,
 }
 
-/// What one side saw.
+/// The throughput and latency that the producer or the consumer measured.
 pub(crate) struct Side {
     pub(crate) messages: f64,
     pub(crate) messages_per_second: f64,
@@ -34,7 +33,7 @@ pub(crate) struct Side {
     pub(crate) p999_ms: f64,
 }
 
-/// What a load showed.
+/// The result of one load.
 pub(crate) struct Outcome {
     pub(crate) publish: Side,
     pub(crate) end_to_end: Side,
@@ -42,7 +41,8 @@ pub(crate) struct Outcome {
 }
 
 impl Load {
-    /// Runs for `seconds`. `phase` makes the topic a different one. CPU time covers publishing and receiving.
+    /// Runs the load for `seconds` on a topic whose name includes `phase`. The CPU time covers both
+    /// publishing and delivery.
     pub(crate) fn run(&self, binary: &Path, server: &Server, seconds: u64, phase: &str) -> Result<Outcome> {
         let topic = format!("bench-{}-{phase}", self.name.replace([' ', ','], "-"));
         let consumer = Perf::start(binary, server, &["consume", &topic])?;
@@ -66,7 +66,7 @@ impl Load {
             produce.push("--no-batching");
         }
         let publish = Perf::start(binary, server, &produce)?.finish()?;
-        // Interrupted, a consumer ends where it stands: at a fixed rate that is the end of the topic.
+        // An interrupted consumer stops at once. At a fixed rate it has caught up with the topic by then.
         let end_to_end = consumer.interrupt()?;
         let cpu_seconds = server.cpu_seconds()? - before;
         let cpu_seconds_per_million = cpu_seconds / publish.messages * 1e6;
@@ -74,18 +74,18 @@ impl Load {
     }
 }
 
-/// A running `magnetar perf`. Killed when dropped.
+/// A running `magnetar perf`. Dropping it kills the process.
 pub(crate) struct Perf(Child);
 
 impl Perf {
-    /// Starts it, and waits until it works (a consumer: until it is subscribed).
+    /// Starts `magnetar perf` and waits until it is running. A consumer is subscribed by then.
     pub(crate) fn start(binary: &Path, server: &Server, arguments: &[&str]) -> Result<Self> {
         Self::spawn(
             Command::new(binary).arg("perf").args(arguments).args(["--service-url", server.service_url()]),
         )
     }
 
-    /// The same with a whole command line.
+    /// Like [`start`](Self::start), but with a complete command line.
     pub(crate) fn spawn(command: &mut Command) -> Result<Self> {
         let mut child = command
             .arg("--json")
@@ -99,7 +99,8 @@ impl Perf {
         if line.starts_with("magnetar:") {
             bail!("{command:?}: {line}");
         }
-        // The rest is a line a second, and must be read so that the pipe never fills.
+        // The process prints a progress line every second. They must be read so that the pipe does not fill
+        // up.
         std::thread::spawn(move || {
             for line in stderr.lines().map_while(Result::ok) {
                 eprintln!("  {line}");
@@ -113,7 +114,7 @@ impl Perf {
         self.finish()
     }
 
-    /// Waits for the end and reads the summary.
+    /// Waits for the process to exit and parses its summary.
     pub(crate) fn finish(mut self) -> Result<Side> {
         let stdout = self.0.stdout.take().context("piped stdout")?;
         let summary = std::io::read_to_string(stdout)?;
@@ -121,7 +122,8 @@ impl Perf {
         if !status.success() {
             bail!("magnetar perf ended with {status}");
         }
-        let summary = serde_json::from_str::<Value>(&summary).context("the summary")?;
+        let summary =
+            serde_json::from_str::<Value>(&summary).context("parse the summary of magnetar perf")?;
         let number = |path: &str| {
             summary.pointer(path).and_then(Value::as_f64).with_context(|| format!("{path} in {summary}"))
         };

@@ -1,13 +1,23 @@
-//! Prints the figures of docs/benchmarks.md: start, idle cost, and what `magnetar perf` shows of a fresh standalone; as
-//! `bench bookie`, those of one bookie.
+//! Runs the benchmarks whose results are in docs/benchmarks.md.
 //!
-//! Run as `cargo run --release -p magnetar-tests --bin bench`; `-- --seconds N` sets how long each load lasts, `-- bookie`
-//! measures a bookie, `-- peer` one beside Apache BookKeeper's, `-- cluster` many topics over two brokers, `-- fanout` what
-//! consumers cost, `-- ledger` the ledger client, `-- security` TLS, QUIC and noisy neighbours,
-//! `-- pulsar` a standalone beside Apache Pulsar's, `-- kafka` beside Apache Kafka, `-- topics` one with 100,000 topics,
-//! `-- scalable` runs the suite for scalable topics on either, `-- sim` runs seeds of the simulation, `-- soak` watches a cluster
-//! for an hour. It must never link the servers it measures: they are processes. (The simulation is not measured, and links what
-//! it runs.)
+//! Run it with `cargo run --release -p magnetar-tests --bin bench`. Without a subcommand it measures the
+//! startup time, idle cost and `magnetar perf` results of a fresh standalone; `-- --seconds N` sets the
+//! duration of each load. The subcommands are:
+//! - `bookie`: one bookie.
+//! - `peer`: one bookie compared with Apache BookKeeper's.
+//! - `cluster`: many topics on two brokers.
+//! - `fanout`: the cost of consumers.
+//! - `ledger`: the ledger client.
+//! - `security`: TLS, QUIC and noisy neighbours.
+//! - `pulsar`: a standalone compared with Apache Pulsar's.
+//! - `kafka`: a standalone compared with Apache Kafka.
+//! - `topics`: a standalone with 100,000 topics.
+//! - `scalable`: the suite for scalable topics, against Magnetar or Apache Pulsar.
+//! - `sim`: many seeds of the simulation.
+//! - `soak`: a one-hour soak test of a cluster.
+//!
+//! This program must not link the servers that it measures; they run as separate processes. The simulation is
+//! not measured, and links the code that it runs.
 
 mod bookie;
 mod cluster;
@@ -30,11 +40,11 @@ use anyhow::{Context, Result};
 use self::load::{Load, Outcome};
 use self::server::Server;
 
-/// How long each load lasts unless told otherwise: long enough for a few thousand samples above p99.9 at the lowest rate.
+/// Default duration of each load. Long enough for a few thousand samples above p99.9 at the lowest rate.
 const LOAD_SECONDS: u64 = 20;
-/// A short load beforehand, whose figures are dropped: connections, ledgers and caches exist afterwards.
+/// Duration of the unmeasured warm-up load that creates connections and ledgers and fills caches.
 const WARMUP_SECONDS: u64 = 3;
-/// How long the idle process is watched.
+/// Duration of the idle measurement.
 const IDLE: Duration = Duration::from_secs(10);
 const STARTS: usize = 7;
 const PAYLOAD_BYTES: u32 = 1024;
@@ -54,13 +64,13 @@ fn main() -> Result<()> {
         Some((command, rest)) if command == "security" => security::run(rest),
         Some((command, rest)) if command == "sim" => sim::run(rest),
         Some((command, rest)) if command == "soak" => soak::run(rest),
-        _ => standalone(seconds_wanted(&arguments)?),
+        _ => standalone(parse_seconds(&arguments)?),
     }
 }
 
 fn standalone(seconds: u64) -> Result<()> {
     let binary = server::build()?;
-    let scratch = tempfile::tempdir().context("a directory for data")?;
+    let scratch = tempfile::tempdir().context("create the data directory")?;
 
     let mut starts_ms = Vec::new();
     for number in 0..STARTS {
@@ -94,7 +104,7 @@ fn standalone(seconds: u64) -> Result<()> {
     server.stop()
 }
 
-/// What is measured; docs/benchmarks.md shows it in this order.
+/// Returns the loads to measure, in the order of docs/benchmarks.md.
 fn loads() -> Vec<Load> {
     let load = |name, rate, batching| Load { name, rate, batching, size: PAYLOAD_BYTES, producers: 1 };
     vec![
@@ -107,7 +117,7 @@ fn loads() -> Vec<Load> {
 
 fn row(load: &Load, outcome: &Outcome) -> String {
     let Outcome { publish, end_to_end, cpu_seconds_per_million } = outcome;
-    // Flat-out latency is only the length of the queue that the client allows itself.
+    // Latency is omitted without a rate limit, because it then reflects only the client's queue length.
     let latencies = |side: &load::Side| match load.rate {
         Some(_) => format!("{:.2} / {:.2} / {:.2}", side.p50_ms, side.p99_ms, side.p999_ms),
         None => "-".to_owned(),
@@ -123,7 +133,7 @@ fn row(load: &Load, outcome: &Outcome) -> String {
     )
 }
 
-fn seconds_wanted(arguments: &[String]) -> Result<u64> {
+fn parse_seconds(arguments: &[String]) -> Result<u64> {
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => Ok(LOAD_SECONDS),
         ["--seconds", number] => number.parse().context("--seconds takes a whole number"),

@@ -1,7 +1,6 @@
-//! The packaged binary and a standalone process of it, with what the kernel tells about its cost.
+//! Builds the packaged binary, runs it as a standalone and reads its resource usage.
 //!
-//! Called by: the bench's main and its loads.
-//! Must never know: which load is running.
+//! The benchmark's main function and its loads use this module. It must not depend on which load is running.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -14,12 +13,13 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use magnetar_tests::usage;
 
-/// Builds the binary as it is packaged, and tells where it is. `MAGNETAR_BIN` names another one.
+/// Builds `magnetar` with the packaging profile and returns its path. `MAGNETAR_BIN` overrides the binary.
 pub(crate) fn build() -> Result<PathBuf> {
     packaged("magnetar", "magnetar", "MAGNETAR_BIN")
 }
 
-/// Builds `binary` of `package` with the profile of packages, unless the environment variable `instead` names one that is built.
+/// Builds `binary` of `package` with the packaging profile and returns its path. If the environment variable
+/// `instead` is set, returns its value without building.
 pub(crate) fn packaged(package: &str, binary: &str, instead: &str) -> Result<PathBuf> {
     if let Some(path) = std::env::var_os(instead) {
         return Ok(path.into());
@@ -31,11 +31,11 @@ pub(crate) fn packaged(package: &str, binary: &str, instead: &str) -> Result<Pat
         bail!("the build failed");
     }
     let here = std::env::current_exe()?;
-    let target = here.ancestors().nth(2).context("the bench lies in target/<profile>")?;
+    let target = here.ancestors().nth(2).context("the bench executable must be in target/<profile>")?;
     Ok(target.join("dist").join(binary))
 }
 
-/// Killed when dropped.
+/// A child process that is killed when dropped.
 pub(crate) struct Running(pub(crate) Child);
 
 impl Drop for Running {
@@ -52,7 +52,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts over `data_dir`, and tells how long it took from before the spawn to the ready line.
+    /// Starts a standalone in `data_dir`. Also returns the time from the spawn to the ready line.
     #[expect(clippy::disallowed_methods, reason = "a bench measures the real time")]
     pub(crate) fn start(binary: &Path, data_dir: &Path) -> Result<(Self, Duration)> {
         fs::create_dir_all(data_dir)?;
@@ -80,7 +80,8 @@ impl Server {
         &self.service_url
     }
 
-    /// Watches the idle process for `span`: percent of a core, and resident memory in 10^6 bytes.
+    /// Measures the idle process for `span`. Returns its CPU usage in percent of a core and its resident
+    /// memory in MB.
     #[expect(clippy::disallowed_methods, reason = "a bench measures over real time")]
     pub(crate) fn idle(&self, span: Duration) -> Result<(f64, f64)> {
         let before = self.cpu_seconds()?;
@@ -89,22 +90,23 @@ impl Server {
         Ok((used / span.as_secs_f64() * 100.0, self.rss_mb()?))
     }
 
-    /// CPU time of the process so far, in user and system mode.
+    /// Returns the CPU time of the process so far, in user and system mode.
     pub(crate) fn cpu_seconds(&self) -> Result<f64> {
         usage::cpu_seconds(self.child.id())
     }
 
-    /// The same, to the nanosecond, of all threads but the bookie's journal and flushes, which go on when all is published.
-    pub(crate) fn cpu_seconds_beside_bookie(&self) -> Result<f64> {
+    /// Returns the CPU time with nanosecond resolution, excluding the bookie's journal and flush threads,
+    /// which keep working after publishing ends.
+    pub(crate) fn cpu_seconds_without_bookie(&self) -> Result<f64> {
         usage::cpu_seconds_of_threads(self.child.id(), "bookie-")
     }
 
-    /// Resident memory in 10^6 bytes.
+    /// Returns the resident memory in MB (10^6 bytes).
     pub(crate) fn rss_mb(&self) -> Result<f64> {
         usage::rss_mb(self.child.id())
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the process to exit.
     pub(crate) fn stop(&mut self) -> Result<()> {
         kill_process(Pid::from_child(&self.child), Signal::TERM)?;
         let status = self.child.wait()?;

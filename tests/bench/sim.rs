@@ -1,8 +1,8 @@
-//! `bench sim`: many seeds of the simulation, and wider bounds of the model than a test has time for.
+//! Implements `bench sim`, which runs more simulation seeds and larger models than the tests have time for.
 //!
-//! `bench sim [--seeds N] [--from S] [--minutes M] [--threads T]` ends with an error when a seed shows a violation, having
-//! told which and how to see it again. `bench sim model` visits every state of each model. It must never go on quietly
-//! after a violation.
+//! `bench sim [--seeds N] [--from S] [--minutes M] [--threads T]` fails if a seed violates an invariant, and
+//! prints the seed and how to reproduce it. `bench sim model` explores every state of each model. A violation
+//! must never go unreported.
 
 use std::time::Duration;
 
@@ -13,10 +13,11 @@ use magnetar_test_sim::{Campaign, Model, explore};
 const SEEDS: u64 = 20_000;
 const THREADS: usize = 2;
 
-/// Memory for so many states is there on a small machine.
+/// Maximum number of states to explore. This many fit in the memory of a small machine.
 const STATES_MAX: usize = 40_000_000;
 
-/// All copies on all bookies; two copies and a spare bookie; one entry on two of three bookies.
+/// The (ensemble, write quorum, ack quorum) sizes to check: full replication, two replicas with a spare
+/// bookie, and striping over three bookies.
 const SIZES: [(u32, u32, u32); 3] = [(3, 3, 2), (2, 2, 2), (3, 2, 2)];
 
 pub(crate) fn run(arguments: &[String]) -> Result<()> {
@@ -44,7 +45,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     print!("{}", campaign.report());
     match campaign.violations.len() {
         0 => Ok(()),
-        count => bail!("{count} of {} seeds violate what must hold", campaign.runs),
+        count => bail!("{count} of {} seeds violate an invariant", campaign.runs),
     }
 }
 

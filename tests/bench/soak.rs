@@ -1,18 +1,17 @@
-//! `bench soak`: a day's shape in short time against a cluster of processes; see `magnetar_tests::soak`.
-//!
-//! Called by: the bench's main.
+//! Implements `bench soak`, which runs a compressed day of load against a cluster of processes. See
+//! `magnetar_tests::soak`.
 
 use anyhow::{Context, Result, bail};
 use magnetar_tests::soak::{self, Plan};
 use std::time::Duration;
 
 const USAGE: &str = "usage: bench soak [--minutes N] [--rate N] [--brokers N] [--logs DIR]
-  --minutes    how long (default 60); slopes are judged from 8 on
-  --rate       messages a second over the topics with traffic all day (default 500)
-  --brokers    brokers, of which the last is restarted now and then (default 3)
-  --logs       a folder for the logs of all processes
+  --minutes    duration (default 60); growth is checked only in runs of at least 8 minutes
+  --rate       total messages per second on the long-lived topics (default 500)
+  --brokers    number of brokers; the last one is restarted periodically (default 3)
+  --logs       directory for the logs of all processes
 Prints each process's memory, open files, threads, disk, etcd's size and p99 every minute, and fails if one of them grows
-or a message is lost. Needs etcd: in PATH, or named by MAGNETAR_ETCD. MAGNETAR_BIN names a binary other than the one built here.";
+or a message is lost. Needs etcd in PATH or in MAGNETAR_ETCD. Set MAGNETAR_BIN to use another magnetar binary.";
 
 /// Runs `bench soak` with these arguments.
 pub(super) fn run(arguments: &[String]) -> Result<()> {

@@ -1,4 +1,5 @@
-//! `bench topics`: a standalone with very many topics, each with a subscription and a backlog, of which a thousand are active.
+//! Implements `bench topics`, which measures a standalone with very many topics. Each has a subscription and
+//! a backlog, and 1,000 are active.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
         let (before, sent) = (server.cpu_seconds()?, producer.finish()?);
         let (micros, mb) = ((server.cpu_seconds()? - before) * 1e6 / sent.messages, server.rss_mb()?);
         println!(
-            "| 2,000 msg/s over 1,000 topics, {when} | {micros:.0} µs a message, p50 {:.1} ms, p99 {:.1} ms, {mb:.0} MB |",
+            "| 2,000 msg/s over 1,000 topics, {when} | {micros:.0} µs per message, p50 {:.1} ms, p99 {:.1} \
+             ms, {mb:.0} MB |",
             sent.p50_ms, sent.p99_ms
         );
         anyhow::Ok(())
@@ -43,14 +45,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
         .finish()?;
     }
     println!(
-        "| the others are created in | {:.0?}; {:.0} MB of metadata |",
+        "| time to create the idle topics | {:.0?}; {:.0} MB of metadata |",
         clock.now() - begun,
         usage::folder_mb(&data.join("metadata"))
     );
-    active(&server, "right after that")?;
+    active(&server, "right after the idle topics were created")?;
     drop(server);
     let (server, ready) = Server::start(&binary, &data)?;
     let (percent, mb) = server.idle(Duration::from_secs(10))?;
     println!("| start after SIGKILL | {ready:.1?}; in the next 10 s {percent:.0} % of a core, {mb:.0} MB |");
-    active(&server, "the others not in memory")
+    active(&server, "with the idle topics unloaded")
 }

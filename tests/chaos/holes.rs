@@ -1,15 +1,16 @@
-//! Every other message of a topic acknowledged, one by one, with SIGKILLs among the acknowledgements.
+//! Acknowledges every other message of a topic individually, and kills the broker with SIGKILL in between.
 //!
-//! What must hold: no acknowledgement that was confirmed is ever undone, every message that was not acknowledged comes, and
-//! the broker counts both right. What may happen: an acknowledgement that was sent and not confirmed is kept, or is not.
+//! A confirmed acknowledgement must never be undone, every unacknowledged message must be delivered, and the
+//! broker must count both correctly. An acknowledgement that was sent but not confirmed may or may not be
+//! kept.
 //!
-//! `MAGNETAR_CHAOS_HOLES=1000000` makes so many, with twenty kills.
+//! `MAGNETAR_CHAOS_HOLES=1000000` sets the number of acknowledgements, and raises the number of kills to 20.
 
 use anyhow::{Context, Result, ensure};
 use magnetar_proto::pulsar::api::MessageIdData;
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
 use magnetar_proto::pulsar::{Command, entry};
-use magnetar_tests::counters::{self, Known};
+use magnetar_tests::counters::{self, ExpectedSubscription};
 use magnetar_tests::process::Standalone;
 use magnetar_tests::raw::{Connection, metadata};
 use magnetar_tests::{http, usage};
@@ -18,11 +19,11 @@ use std::time::{Duration, Instant};
 
 const TOPIC: &str = "persistent://public/default/holes";
 const SUBSCRIPTION: &str = "holed";
-/// Sends or acknowledgements that may be unanswered at once.
+/// Maximum number of sends or acknowledgements in flight.
 const WINDOW: u64 = 10_000;
-/// Of these, so many go out in one write.
+/// Number of sends or acknowledgements per socket write.
 const BURST: u64 = 500;
-/// Messages looked at after each restart.
+/// Number of messages that are checked after each restart.
 const SAMPLE: usize = 2_000;
 
 struct Plan {
@@ -31,7 +32,7 @@ struct Plan {
 }
 
 impl Plan {
-    fn told() -> Self {
+    fn from_env() -> Self {
         match std::env::var("MAGNETAR_CHAOS_HOLES").ok() {
             Some(text) => Self { holes: text.parse().expect("MAGNETAR_CHAOS_HOLES is a number"), kills: 20 },
             None => Self { holes: 20_000, kills: 3 },
@@ -41,13 +42,13 @@ impl Plan {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ack {
-    /// Odd messages never are.
+    /// No acknowledgement was sent. Odd messages stay in this state.
     Unsent,
     Sent,
     Confirmed,
 }
 
-/// Messages are numbered from 0 in the order of the log.
+/// The id and acknowledgement state of each message, numbered from 0 in log order.
 struct History {
     ids: Vec<MessageIdData>,
     acks: Vec<Ack>,
@@ -58,10 +59,12 @@ impl History {
         self.acks.iter().filter(|ack| **ack == what).count() as u64
     }
 
-    /// What the subscription may deliver: the number is that of a message which comes next, after those in front of it.
-    fn ensure_owed(&self, number: u64) -> Result<()> {
-        let ack = self.acks.get(usize::try_from(number)?).context("it was never published")?;
-        ensure!(*ack != Ack::Confirmed, "{number} came again after its confirmed ack");
+    /// Checks that the subscription may deliver message `number`: it was published, and has no confirmed
+    /// acknowledgement.
+    fn ensure_deliverable(&self, number: u64) -> Result<()> {
+        let ack =
+            self.acks.get(usize::try_from(number)?).context("received a message that was never published")?;
+        ensure!(*ack != Ack::Confirmed, "{number} was redelivered after its ack was confirmed");
         Ok(())
     }
 }
@@ -91,22 +94,22 @@ fn publish(address: &str, count: u64) -> Result<Vec<MessageIdData>> {
             Command::SendReceipt(receipt) => Some(receipt),
             _ => None,
         })?;
-        ensure!(receipt.sequence_id == ids.len() as u64, "receipts in order");
-        ids.push(receipt.message_id.context("a receipt with an id")?);
+        ensure!(receipt.sequence_id == ids.len() as u64, "receipts must arrive in order");
+        ids.push(receipt.message_id.context("the receipt has no message id")?);
     }
     Ok(ids)
 }
 
-/// Acknowledges even messages of the range, and those before it that were not confirmed, until `enough` of them are: the
-/// others may be under way.
+/// Acknowledges the unconfirmed even messages below `range.end`. Returns once `enough` are confirmed, while
+/// others may still be in flight.
 fn acknowledge(address: &str, history: &mut History, range: Range<u64>, enough: u64) -> Result<()> {
     let mut connection = Connection::connect(address)?;
     connection.subscribe(1, TOPIC, SUBSCRIPTION, SubType::Shared)?;
     let open = |number: &u64| history.acks[*number as usize] != Ack::Confirmed;
     let todo: Vec<u64> = (0..range.end).step_by(2).filter(open).collect();
-    let (mut sent, mut answered, mut first_request) = (0, 0, None);
-    while answered < enough.min(todo.len() as u64) {
-        if sent < todo.len() && sent as u64 - answered + BURST <= WINDOW {
+    let (mut sent, mut acknowledged, mut first_request) = (0, 0, None);
+    while acknowledged < enough.min(todo.len() as u64) {
+        if sent < todo.len() && sent as u64 - acknowledged + BURST <= WINDOW {
             let burst = &todo[sent..todo.len().min(sent + BURST as usize)];
             burst.iter().for_each(|number| history.acks[*number as usize] = Ack::Sent);
             let requests =
@@ -121,24 +124,26 @@ fn acknowledge(address: &str, history: &mut History, range: Range<u64>, enough: 
         })?;
         ensure!(response.error.is_none(), "ACK_RESPONSE {:?}", response.message);
         let index = response.request_id.zip(first_request).map(|(id, first)| (id - first) as usize);
-        let number = index.and_then(|index| todo.get(index)).context("an unknown ack")?;
+        let number =
+            index.and_then(|index| todo.get(index)).context("received a response to an unknown ack")?;
         history.acks[*number as usize] = Ack::Confirmed;
-        answered += 1;
+        acknowledged += 1;
     }
     Ok(())
 }
 
-/// What comes first after a restart: the lowest messages that are not acknowledged, none of them confirmed.
-fn look(address: &str, history: &History) -> Result<()> {
+/// Checks the first deliveries after a restart. They must be the lowest unacknowledged messages, and none may
+/// have a confirmed acknowledgement.
+fn check_first_deliveries(address: &str, history: &History) -> Result<()> {
     let mut connection = Connection::connect(address)?;
     connection.subscribe(1, TOPIC, SUBSCRIPTION, SubType::Shared)?;
     connection.flow(1, u32::try_from(SAMPLE)?)?;
     let mut from = 0;
     for _ in 0..SAMPLE.min(history.acks.len() / 4) {
         let number = number_of(&next_message(&mut connection)?.1)?;
-        history.ensure_owed(number)?;
+        history.ensure_deliverable(number)?;
         let skipped = (from..number).find(|n| history.acks[*n as usize] == Ack::Unsent);
-        ensure!(skipped.is_none(), "{number} came, but not {skipped:?}, which was never acknowledged");
+        ensure!(skipped.is_none(), "{number} was delivered, but the unacknowledged {skipped:?} was skipped");
         from = number + 1;
     }
     Ok(())
@@ -151,19 +156,20 @@ fn next_message(connection: &mut Connection) -> Result<(MessageIdData, bytes::By
     })
 }
 
-/// Takes and acknowledges everything that is owed: each message that was not acknowledged, once, and nothing else.
+/// Receives and acknowledges the whole backlog. Checks that it contains each unacknowledged message exactly
+/// once and nothing else.
 fn drain(address: &str, history: &History) -> Result<u64> {
     let mut connection = Connection::connect(address)?;
     connection.subscribe(1, TOPIC, SUBSCRIPTION, SubType::Shared)?;
-    let owed = history.count(Ack::Unsent);
-    let mut came = vec![false; history.acks.len()];
-    let (mut left, mut batch, mut last_request) = (owed, Vec::new(), None);
+    let backlog = history.count(Ack::Unsent);
+    let mut delivered = vec![false; history.acks.len()];
+    let (mut left, mut batch, mut last_request) = (backlog, Vec::new(), None);
     connection.flow(1, u32::try_from(WINDOW)?)?;
     while left > 0 {
         let (id, payload) = next_message(&mut connection)?;
         let number = number_of(&payload)?;
-        history.ensure_owed(number)?;
-        ensure!(!std::mem::replace(&mut came[number as usize], true), "{number} came twice");
+        history.ensure_deliverable(number)?;
+        ensure!(!std::mem::replace(&mut delivered[number as usize], true), "{number} was delivered twice");
         batch.push(id);
         left -= 1;
         if batch.len() as u64 == BURST || left == 0 {
@@ -175,13 +181,13 @@ fn drain(address: &str, history: &History) -> Result<u64> {
         Command::AckResponse(response) => (response.request_id == last_request).then_some(()),
         _ => None,
     })?;
-    Ok(owed)
+    Ok(backlog)
 }
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the time it took is printed")]
 fn holes_survive_kills_and_no_confirmed_acknowledgement_is_undone() -> Result<()> {
-    let Plan { holes, kills } = Plan::told();
+    let Plan { holes, kills } = Plan::from_env();
     let dir = tempfile::tempdir()?;
     let mut process = Standalone::start(dir.path())?;
     Connection::connect(&process.broker_address())?.subscribe(1, TOPIC, SUBSCRIPTION, SubType::Shared)?;
@@ -194,7 +200,8 @@ fn holes_survive_kills_and_no_confirmed_acknowledgement_is_undone() -> Result<()
     for kill in 0..kills {
         let of = |kill: u64| 2 * (holes * kill / kills);
         let range = of(kill)..of(kill + 1);
-        // A tenth is under way when the kill comes, but for the last one: then it is known what is owed.
+        // A tenth of the acknowledgements is in flight at each kill. The last round confirms all of them, so
+        // that the final backlog is known exactly.
         let piece = (range.end - range.start) / 2;
         let enough = if kill + 1 == kills { u64::MAX } else { piece - piece / 10 };
         acknowledge(&process.broker_address(), &mut history, range, enough)
@@ -204,7 +211,8 @@ fn holes_survive_kills_and_no_confirmed_acknowledgement_is_undone() -> Result<()
         process.kill()?;
         let restart = Instant::now();
         process.restart().context("start")?;
-        look(&process.broker_address(), &history).with_context(|| format!("after kill {kill}"))?;
+        check_first_deliveries(&process.broker_address(), &history)
+            .with_context(|| format!("after kill {kill}"))?;
         longest = longest.max(restart.elapsed());
     }
     let (address, http_url) = (process.broker_address(), process.http_url());
@@ -217,16 +225,17 @@ fn holes_survive_kills_and_no_confirmed_acknowledgement_is_undone() -> Result<()
     );
     let ranges = "nonContiguousDeletedMessagesRanges";
     let stats = http::get(&format!("{http_url}/admin/v2/{}/stats", TOPIC.replace("://", "/")))?.json()?;
-    // The first one is no hole: it is before everything that is left.
+    // The first acknowledged message is not a separate range, because it lies before the whole backlog.
     ensure!(stats[ranges] == holes - 1, "{holes} acknowledgements, but {ranges} {}", stats[ranges]);
-    let is_left = |payload: &[u8]| number_in(payload).is_some_and(|number| number % 2 == 1);
-    let known = Known { subscription: SUBSCRIPTION, is_left: &is_left, unacked: 0 };
+    let is_unacked = |payload: &[u8]| number_in(payload).is_some_and(|number| number % 2 == 1);
+    let known = ExpectedSubscription { subscription: SUBSCRIPTION, is_unacked: &is_unacked, unacked: 0 };
     counters::check_blocking(&address, &http_url, TOPIC, &[known])?;
     let began = Instant::now();
-    let owed = drain(&address, &history)?;
-    counters::check_blocking(&address, &http_url, TOPIC, &[Known::done(SUBSCRIPTION)])?;
+    let backlog = drain(&address, &history)?;
+    counters::check_blocking(&address, &http_url, TOPIC, &[ExpectedSubscription::done(SUBSCRIPTION)])?;
     println!(
-        "all {owed} messages that were not acknowledged came once, and none of the {holes} others; {:.1} s",
+        "all {backlog} unacknowledged messages were delivered once, and none of the {holes} acknowledged \
+         ones; {:.1} s",
         began.elapsed().as_secs_f64()
     );
     Ok(())

@@ -1,5 +1,5 @@
-//! Real processes that are killed, stopped or cut off in the middle of their work; and bookies and a network that fail under
-//! a ledger.
+//! Tests real processes that are killed, suspended or partitioned under load, and ledgers whose bookies or
+//! network fail.
 
 mod bookie;
 mod cluster;
@@ -11,11 +11,11 @@ mod sigterm;
 /// The number of different amounts of work after which a process is killed.
 const STEPS: u64 = 20;
 
-/// How often each process is killed. MAGNETAR_CHAOS_ROUNDS sets another number.
+/// Returns how often each process is killed. MAGNETAR_CHAOS_ROUNDS overrides the number.
 fn rounds() -> u64 {
-    let told = std::env::var("MAGNETAR_CHAOS_ROUNDS").ok();
+    let configured = std::env::var("MAGNETAR_CHAOS_ROUNDS").ok();
     let default = magnetar_tests::sample_or_full(8, STEPS);
-    told.map_or(default, |text| text.parse().expect("MAGNETAR_CHAOS_ROUNDS is a number"))
+    configured.map_or(default, |text| text.parse().expect("MAGNETAR_CHAOS_ROUNDS is a number"))
 }
 
 /// Returns the amount of work of a round, below [`STEPS`]. A run with fewer rounds covers the same range in larger steps.

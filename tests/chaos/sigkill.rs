@@ -1,16 +1,20 @@
-//! SIGKILL in the middle of publishing and acknowledging, round after round over one data directory.
+//! Kills a standalone with SIGKILL while clients publish and acknowledge, repeatedly and on the same data
+//! directory.
 //!
-//! What must hold after every round: each message whose receipt arrived is read back, in order; no message whose
-//! acknowledgement was confirmed comes again; no message that was never acknowledged is skipped; the process starts
-//! by itself. What may happen: a message whose receipt did not arrive exists, or does not.
+//! After every round:
+//! - The process starts without help.
+//! - Every message with a receipt is read back, in order.
+//! - No message with a confirmed acknowledgement is redelivered.
+//! - No unacknowledged message is skipped.
 //!
-//! A topic is used for twenty rounds, so that reading it back takes no longer in a long run; all are read at the end.
+//! A message without a receipt may or may not be stored. Each topic is used for 20 rounds, so that reading it
+//! back does not get slower in a long run. All topics are read again at the end.
 
 use super::{rounds, step};
 use anyhow::{Context, Result, ensure};
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
 use magnetar_proto::pulsar::{Command, entry};
-use magnetar_tests::counters::{self, Known};
+use magnetar_tests::counters::{self, ExpectedSubscription};
 use magnetar_tests::process::Standalone;
 use magnetar_tests::raw::Connection;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +22,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 const ROUNDS_PER_TOPIC: u64 = 20;
-/// Sends that may be unanswered at once: keeps many group commits under way when the kill comes.
+/// Maximum number of sends in flight. Large enough that many group commits are in progress at the kill.
 const WINDOW: u64 = 200;
 const PERMITS: u32 = 1_000_000;
 
@@ -26,7 +30,8 @@ fn topic(round: u64) -> String {
     format!("persistent://public/default/sigkill-{}", round / ROUNDS_PER_TOPIC)
 }
 
-/// What the clients of all rounds over one topic know. Message numbers are unique over all rounds and rise in publishing order.
+/// The clients' record of all rounds on one topic. Message numbers are unique across rounds and increase in
+/// publish order.
 #[derive(Default)]
 struct History {
     /// Numbers whose receipt arrived.
@@ -35,8 +40,8 @@ struct History {
     acknowledged: BTreeSet<u64>,
     /// Numbers whose acknowledgement was confirmed.
     confirmed: BTreeSet<u64>,
-    /// What the subscription `half` still owed after the last round.
-    owed: BTreeSet<u64>,
+    /// The backlog of the subscription `half` after the last round.
+    backlog: BTreeSet<u64>,
 }
 
 fn number_of(frame_payload: &bytes::Bytes) -> Result<u64> {
@@ -44,7 +49,7 @@ fn number_of(frame_payload: &bytes::Bytes) -> Result<u64> {
     Ok(u64::from_be_bytes(parts.payload.as_ref().try_into().context("a message of 8 bytes")?))
 }
 
-/// Publishes numbers from `first` on until the connection breaks.
+/// Publishes consecutive numbers, starting at `first`, until the connection breaks.
 fn publish(
     address: &str,
     topic: &str,
@@ -55,14 +60,14 @@ fn publish(
     let mut connection = Connection::connect(address)?;
     connection.create_producer(1, topic)?;
     let mut next = first;
-    let mut unanswered = 0;
+    let mut in_flight = 0;
     loop {
-        while unanswered < WINDOW {
+        while in_flight < WINDOW {
             if connection.publish(1, next - first, &next.to_be_bytes()).is_err() {
                 return Ok(());
             }
             next += 1;
-            unanswered += 1;
+            in_flight += 1;
         }
         let received = connection.expect(|frame| match frame.command {
             Command::SendReceipt(receipt) => Some(Ok(receipt.sequence_id)),
@@ -71,7 +76,7 @@ fn publish(
         });
         match received {
             Ok(Ok(sequence_id)) => {
-                unanswered -= 1;
+                in_flight -= 1;
                 history.lock().expect("history").published.insert(first + sequence_id);
                 receipts.fetch_add(1, Ordering::Relaxed);
             }
@@ -81,13 +86,13 @@ fn publish(
     }
 }
 
-/// Consumes and acknowledges every other message with a receipt until the connection breaks, and checks that nothing
-/// confirmed earlier comes again.
-fn consume(address: &str, topic: &str, history: &Mutex<History>, is_there: &AtomicBool) -> Result<()> {
+/// Consumes until the connection breaks, and acknowledges every other message with a receipt. Fails if a
+/// message with a confirmed acknowledgement is redelivered.
+fn consume(address: &str, topic: &str, history: &Mutex<History>, is_subscribed: &AtomicBool) -> Result<()> {
     let mut connection = Connection::connect(address)?;
     connection.subscribe(1, topic, "half", SubType::Shared)?;
     connection.flow(1, PERMITS)?;
-    is_there.store(true, Ordering::Relaxed);
+    is_subscribed.store(true, Ordering::Relaxed);
     let mut waiting = BTreeMap::new();
     loop {
         let Ok(frame) = connection.receive() else { return Ok(()) };
@@ -95,7 +100,10 @@ fn consume(address: &str, topic: &str, history: &Mutex<History>, is_there: &Atom
             Command::Message(message) => {
                 let number = number_of(&frame.payload.context("MESSAGE without payload")?)?;
                 let mut history = history.lock().expect("history");
-                ensure!(!history.confirmed.contains(&number), "{number} came again after its confirmed ack");
+                ensure!(
+                    !history.confirmed.contains(&number),
+                    "{number} was redelivered after its ack was confirmed"
+                );
                 if number % 2 == 0 {
                     history.acknowledged.insert(number);
                     drop(history);
@@ -106,9 +114,12 @@ fn consume(address: &str, topic: &str, history: &Mutex<History>, is_there: &Atom
                 }
             }
             Command::AckResponse(response) => {
-                let number =
-                    response.request_id.and_then(|id| waiting.remove(&id)).context("an unknown ack")?;
-                // One that a slow disk could not make durable in time is refused, and may be kept or not.
+                let number = response
+                    .request_id
+                    .and_then(|id| waiting.remove(&id))
+                    .context("received a response to an unknown ack")?;
+                // The broker rejects an ack that a slow disk could not persist in time. Such an ack may or
+                // may not be kept.
                 if response.error.is_none() {
                     history.lock().expect("history").confirmed.insert(number);
                 }
@@ -119,7 +130,7 @@ fn consume(address: &str, topic: &str, history: &Mutex<History>, is_there: &Atom
     }
 }
 
-/// Reads the whole topic from the start up to a message published now, and gives all earlier numbers in order.
+/// Publishes `marker`, reads the topic from the start up to it, and returns all earlier numbers in order.
 fn read_back(address: &str, topic: &str, subscription: &str, marker: u64) -> Result<Vec<u64>> {
     let mut connection = Connection::connect(address)?;
     connection.create_producer(1, topic)?;
@@ -140,8 +151,8 @@ fn read_back(address: &str, topic: &str, subscription: &str, marker: u64) -> Res
     }
 }
 
-/// The numbers the subscription `half` still owes: what it delivers until `marker` comes.
-fn still_owed(address: &str, topic: &str, marker: u64) -> Result<BTreeSet<u64>> {
+/// Returns the backlog of the subscription `half`: all numbers that it delivers up to and including `marker`.
+fn read_backlog(address: &str, topic: &str, marker: u64) -> Result<BTreeSet<u64>> {
     let mut connection = Connection::connect(address)?;
     connection.subscribe(1, topic, "half", SubType::Shared)?;
     connection.flow(1, PERMITS)?;
@@ -156,7 +167,7 @@ fn still_owed(address: &str, topic: &str, marker: u64) -> Result<BTreeSet<u64>> 
     Ok(numbers)
 }
 
-/// The subscription exists before the first message, so that it owes every one.
+/// Creates the subscription `half` before the first publish, so that it retains every message.
 fn subscribe(address: &str, topic: &str) -> Result<()> {
     Connection::connect(address)?.subscribe(1, topic, "half", SubType::Shared)
 }
@@ -167,7 +178,7 @@ fn kills_lose_no_acknowledged_message_and_no_cursor_position() -> Result<()> {
 }
 
 #[test]
-fn kills_lose_nothing_of_a_single_copy() -> Result<()> {
+fn kills_lose_nothing_with_a_single_replica() -> Result<()> {
     kills(Standalone::start)
 }
 
@@ -194,46 +205,50 @@ fn kills(start: fn(&std::path::Path) -> Result<Standalone>) -> Result<()> {
         let numbers = read_back(&process.broker_address(), &topic(round), "last-reader", marker)?;
         let found: BTreeSet<u64> = numbers.into_iter().collect();
         ensure!(history.published.is_subset(&found), "{}: lost acknowledged messages", topic(round));
-        // The readers of the rounds, and this one, have acknowledged nothing.
+        // The readers of the individual rounds and the final reader have acknowledged nothing.
         let readers = (round..rounds.min(round + ROUNDS_PER_TOPIC)).map(|round| format!("reader-{round}"));
         let readers: Vec<String> = readers.chain(["last-reader".to_owned()]).collect();
-        let reader = |name| Known { subscription: name, is_left: &|_| true, unacked: 0 };
-        let is_owed = |payload: &[u8]| match payload.try_into().map(u64::from_be_bytes) {
-            Ok(number) => number == marker || history.owed.contains(&number),
+        let reader = |name| ExpectedSubscription { subscription: name, is_unacked: &|_| true, unacked: 0 };
+        let is_in_backlog = |payload: &[u8]| match payload.try_into().map(u64::from_be_bytes) {
+            Ok(number) => number == marker || history.backlog.contains(&number),
             Err(_) => false,
         };
-        let half = Known { subscription: "half", is_left: &is_owed, unacked: 0 };
-        let known: Vec<Known<'_>> = readers.iter().map(|name| reader(name)).chain([half]).collect();
+        let half = ExpectedSubscription { subscription: "half", is_unacked: &is_in_backlog, unacked: 0 };
+        let known: Vec<ExpectedSubscription<'_>> =
+            readers.iter().map(|name| reader(name)).chain([half]).collect();
         counters::check_blocking(&process.broker_address(), &process.http_url(), &topic(round), &known)?;
     }
     println!(
         "{rounds} kills: {published} messages published and read back, {confirmed} acknowledgements confirmed and kept"
     );
-    // Some hundreds: a round begins with what the ones before it left, and may be over before much is acknowledged.
+    // Typically only a few hundred acks are confirmed, because a round starts with the earlier rounds'
+    // backlog and may end soon.
     ensure!(confirmed > 0, "no acknowledgement was confirmed in any round");
     Ok(())
 }
 
-/// One round of publishing and consuming, a kill, and the check of everything that the topic has seen so far.
+/// Runs one round of publishing and consuming, kills and restarts the process, and verifies the topic's whole
+/// history.
 fn kill_once(process: &mut Standalone, round: u64, history: &Mutex<History>) -> Result<()> {
     let (first, topic) = ((round + 1) << 32, &topic(round));
     let address = &process.broker_address();
-    let (receipts, is_there) = (&AtomicUsize::new(0), &AtomicBool::new(false));
-    // Every round dies after another amount of work: from the first receipts to some thousands.
+    let (receipts, is_subscribed) = (&AtomicUsize::new(0), &AtomicBool::new(false));
+    // Each round is killed after a different amount of work, from a few receipts to a few thousand.
     let step = usize::try_from(step(round))?;
     let enough = 10 + step * step * 12;
     std::thread::scope(|scope| -> Result<()> {
         let publisher = scope.spawn(|| publish(address, topic, first, history, receipts));
-        let consumer = scope.spawn(|| consume(address, topic, history, is_there));
-        let came = magnetar_tests::wait::holds_within(std::time::Duration::from_secs(300), || {
-            let is_under_way = is_there.load(Ordering::Relaxed) && receipts.load(Ordering::Relaxed) >= enough;
-            is_under_way || publisher.is_finished() || consumer.is_finished()
+        let consumer = scope.spawn(|| consume(address, topic, history, is_subscribed));
+        let in_time = magnetar_tests::wait::holds_within(std::time::Duration::from_secs(300), || {
+            let has_progressed =
+                is_subscribed.load(Ordering::Relaxed) && receipts.load(Ordering::Relaxed) >= enough;
+            has_progressed || publisher.is_finished() || consumer.is_finished()
         });
-        // In any case: the two end only with it.
+        // The process is killed even after a timeout, because both clients stop only when it exits.
         process.kill()?;
         publisher.join().expect("publisher")?;
         consumer.join().expect("consumer")?;
-        ensure!(came, "{enough} receipts: not in time");
+        ensure!(in_time, "timed out waiting for {enough} receipts");
         Ok(())
     })?;
     process.restart().context("start")?;
@@ -242,21 +257,21 @@ fn kill_once(process: &mut Standalone, round: u64, history: &Mutex<History>) -> 
     let marker = first + (1 << 31);
     let numbers = read_back(address, topic, &format!("reader-{round}"), marker)?;
     let mut history = history.lock().expect("history");
-    ensure!(numbers.is_sorted_by(|a, b| a < b), "out of order, or twice");
+    ensure!(numbers.is_sorted_by(|a, b| a < b), "messages are out of order or duplicated");
     let found: BTreeSet<u64> = numbers.into_iter().collect();
     let lost: Vec<_> = history.published.difference(&found).take(5).collect();
     ensure!(lost.is_empty(), "lost acknowledged messages {lost:?}");
 
-    let owed = still_owed(address, topic, marker)?;
-    let again: Vec<_> = history.confirmed.intersection(&owed).take(5).collect();
-    ensure!(again.is_empty(), "{again:?} came again after their confirmed acks");
+    let backlog = read_backlog(address, topic, marker)?;
+    let redelivered: Vec<_> = history.confirmed.intersection(&backlog).take(5).collect();
+    ensure!(redelivered.is_empty(), "{redelivered:?} were redelivered after their acks were confirmed");
     let skipped: Vec<_> = history
         .published
         .iter()
-        .filter(|number| !history.acknowledged.contains(number) && !owed.contains(number))
+        .filter(|number| !history.acknowledged.contains(number) && !backlog.contains(number))
         .take(5)
         .collect();
-    ensure!(skipped.is_empty(), "{skipped:?} were never acknowledged and are not owed");
-    history.owed = owed;
+    ensure!(skipped.is_empty(), "{skipped:?} were never acknowledged but are not in the backlog");
+    history.backlog = backlog;
     Ok(())
 }

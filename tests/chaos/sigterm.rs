@@ -1,4 +1,4 @@
-//! SIGTERM: the end comes soon, and everything is flushed.
+//! Tests that SIGTERM stops the process promptly and flushes messages and cursors.
 
 use anyhow::{Context, Result, ensure};
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
@@ -7,8 +7,9 @@ use magnetar_tests::process::Standalone;
 use magnetar_tests::raw::Connection;
 use std::time::Duration;
 
-/// The command line promises 5 s; a disk that others keep busy may hold up its last sync for longer.
-const END_LIMIT: Duration = Duration::from_secs(20);
+/// Timeout for the exit. The documented limit is 5 s, but a disk that other jobs keep busy can delay the last
+/// sync.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 const TOPIC: &str = "persistent://public/default/sigterm";
 
 #[test]
@@ -27,26 +28,27 @@ fn a_stop_with_clients_connected_flushes_messages_and_cursors_and_exits_with_zer
             Command::Message(message) => Some(message.message_id),
             _ => None,
         })?;
-        // No receipt is asked for: a clean stop must keep these acknowledgements all the same.
+        // The acks request no receipt. A clean shutdown must persist them anyway.
         connection.send(Command::Ack(magnetar_proto::pulsar::api::CommandAck {
             consumer_id: 1,
             message_id: vec![id],
             ..Default::default()
         }))?;
     }
-    // An answer to a later request shows that the acks before it were taken.
+    // The response to a later request proves that the broker has processed the acks.
     connection.send(Command::Ping(Default::default()))?;
     loop {
         if matches!(connection.receive()?.command, Command::Pong(_)) {
             break;
         }
     }
-    let status = process.terminate(END_LIMIT)?;
+    let status = process.terminate(EXIT_TIMEOUT)?;
     let log = process.log().join("\n");
     ensure!(status.success(), "exit {status}; log:\n{log}");
-    // A stop is bounded: when every sync takes a second, it says what it left undone, and only the messages are sure.
+    // The shutdown has a deadline. On a very slow disk the broker logs that it did not finish, and then only
+    // the messages are guaranteed, not the acks.
     let was_cut_short = ["did not close in time", "not every topic closed in time"];
-    let was_cut_short = was_cut_short.iter().any(|said| log.contains(said));
+    let was_cut_short = was_cut_short.iter().any(|text| log.contains(text));
 
     process.restart()?;
     let mut connection = Connection::connect(&process.broker_address())?;
@@ -63,7 +65,10 @@ fn a_stop_with_clients_connected_flushes_messages_and_cursors_and_exits_with_zer
         if number < expected && expected == 10 && was_cut_short {
             continue;
         }
-        ensure!(number == expected, "{number} came, {expected} was next; log of the stop:\n{log}");
+        ensure!(
+            number == expected,
+            "received {number}, but expected {expected}; log of the shutdown:\n{log}"
+        );
         expected += 1;
     }
     Ok(())
@@ -73,8 +78,8 @@ fn a_stop_with_clients_connected_flushes_messages_and_cursors_and_exits_with_zer
 fn an_idle_stop_is_quick_and_the_next_start_needs_no_repair() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut process = Standalone::start(dir.path())?;
-    ensure!(process.terminate(END_LIMIT)?.success());
+    ensure!(process.terminate(EXIT_TIMEOUT)?.success());
     process.restart()?;
-    ensure!(process.terminate(END_LIMIT)?.success());
+    ensure!(process.terminate(EXIT_TIMEOUT)?.success());
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! A client's source in a folder where it can be built: package managers keep theirs read-only, or for all projects.
+//! Copies a client's source to a folder where it can be built, because package managers keep their copy
+//! read-only or share it between projects.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-/// Where everything about the client of this language lies, below the build's target directory.
+/// Returns the working folder for the client of `language`, below cargo's target directory.
 pub(crate) fn folder(language: &str) -> Result<PathBuf> {
     let target = std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
     let target = target.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"));
@@ -15,7 +16,7 @@ pub(crate) fn folder(language: &str) -> Result<PathBuf> {
     Ok(folder.canonicalize()?)
 }
 
-/// A copy of `source` in `folder`, made at most once.
+/// Copies `source` into `folder` unless the copy exists, and returns its path.
 pub(crate) fn copy(source: &Path, folder: &Path) -> Result<PathBuf> {
     let copy = folder.join(source.file_name().context("a package's folder has a name")?);
     if !copy.exists() {
@@ -29,7 +30,7 @@ pub(crate) fn copy(source: &Path, folder: &Path) -> Result<PathBuf> {
     Ok(copy)
 }
 
-/// Contents alone: the copy can be written to.
+/// Copies a directory tree without its permissions, so that the copy is writable.
 fn copy_tree(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir(to)?;
     for entry in fs::read_dir(from)? {
@@ -43,7 +44,7 @@ fn copy_tree(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What the command writes to its standard output; its errors are shown.
+/// Runs a command and returns its stdout. Its stderr is passed through.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let output = command.stderr(std::process::Stdio::inherit()).output();
     let output = output.with_context(|| format!("run {}", command.get_program().display()))?;

@@ -1,4 +1,4 @@
-//! The tests of `github.com/twmb/franz-go/pkg/kgo`, a client of Kafka.
+//! Builds the tests of the Kafka client `github.com/twmb/franz-go/pkg/kgo`.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,11 +13,14 @@ use super::suite::Suite;
 
 const MODULE: &str = "github.com/twmb/franz-go@v1.22.3";
 
-/// Builds the tests in `folder`. They will ask the broker at `address`.
+/// Builds the tests in `folder`, configured for the broker at `address`.
 pub(crate) fn suite(folder: &Path, address: &str) -> Result<Suite> {
     let module: Value =
         serde_json::from_str(&output(go().args(["mod", "download", "-json", MODULE]).current_dir(folder))?)?;
-    let source = copy(Path::new(module["Dir"].as_str().context("go tells where the module is")?), folder)?;
+    let source = copy(
+        Path::new(module["Dir"].as_str().context("`go mod download` did not print the module's directory")?),
+        folder,
+    )?;
     let program = folder.join("tests");
     output(go().args(["test", "-c", "-o"]).arg(&program).arg("./pkg/kgo").current_dir(&source))?;
     let start = [

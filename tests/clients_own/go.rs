@@ -1,4 +1,4 @@
-//! The tests of `github.com/apache/pulsar-client-go`, in the version that `interop/go` uses.
+//! Builds the tests of `github.com/apache/pulsar-client-go`, in the version that `interop/go` uses.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,15 +15,15 @@ use super::suite::Suite;
 
 const MODULE: &str = "github.com/apache/pulsar-client-go";
 
-/// Some wait 30 s for a server that is not there.
-const LIMIT: Duration = Duration::from_secs(90);
+/// Timeout for one test. Some tests wait 30 s for a server that does not exist.
+const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Builds the tests in `folder`.
 pub(crate) fn suite(folder: &Path) -> Result<Suite> {
     let ours = Path::new(env!("CARGO_MANIFEST_DIR")).join("interop/go");
-    let told = output(go().args(["mod", "download", "-json", MODULE]).current_dir(ours))?;
-    let module: Value = serde_json::from_str(&told)?;
-    let source = module["Dir"].as_str().context("go tells where the module is")?;
+    let printed = output(go().args(["mod", "download", "-json", MODULE]).current_dir(ours))?;
+    let module: Value = serde_json::from_str(&printed)?;
+    let source = module["Dir"].as_str().context("`go mod download` did not print the module's directory")?;
     let source = copy(Path::new(source), folder)?;
     let program = folder.join("tests");
     output(go().args(["test", "-c", "-o"]).arg(&program).arg("./pulsar").current_dir(&source))?;
@@ -34,11 +34,12 @@ pub(crate) fn suite(folder: &Path) -> Result<Suite> {
         tests: names.lines().map(str::to_owned).collect(),
         arguments: Box::new(|test| vec!["-test.v".into(), "-test.run".into(), format!("^{test}$")]),
         at_a_time: 8,
-        limit: LIMIT,
+        limit: TEST_TIMEOUT,
     })
 }
 
-/// A standalone as the module's own scripts set Pulsar up: with its certificates, secret, users and grants. Its tests lie in `folder`.
+/// Starts a standalone with the certificates, secret, users and permissions that the module's own scripts
+/// configure for Pulsar. `folder` is the directory of the module's tests.
 pub(crate) fn serve(folder: &Path, data: &Path) -> Result<Role> {
     let files = folder.join("../integration-tests");
     let start = "standalone --advertise localhost --tls-cert certs/broker-cert.pem --tls-key certs/broker-key.pem \
@@ -61,7 +62,7 @@ pub(crate) fn serve(folder: &Path, data: &Path) -> Result<Role> {
     Ok(role)
 }
 
-/// Also where its installer puts it, which is in nobody's PATH at first.
+/// Returns a `go` command. It also searches the default installation directory, which is usually not in PATH.
 pub(crate) fn go() -> Command {
     let mut path = std::env::var_os("PATH").unwrap_or_default();
     path.push(":/usr/local/go/bin");

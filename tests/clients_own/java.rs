@@ -1,5 +1,5 @@
-//! The tests of Apache Pulsar's Java client. They come with its broker, which they start in their own process; a class of
-//! ours by the same name starts a standalone instead, a fresh one for each test or class (`java/`).
+//! Builds the tests of Apache Pulsar's Java client. Upstream, they start a broker in their own process. A
+//! class of the same name in `java/` starts a fresh standalone instead, for each test or test class.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,11 +11,11 @@ use magnetar_tests::process::binary;
 use super::client::output;
 use super::suite::Suite;
 
-/// Those that need little else than a client, below `org.apache.pulsar.client`.
+/// The test classes that need little besides a client, relative to `org.apache.pulsar.client`.
 const CLASSES: &str = include_str!("java/classes.txt");
 
-/// The longest class takes a third of it on two cores.
-const LIMIT: Duration = Duration::from_secs(600);
+/// Timeout for one test class. The slowest takes a third of it on two cores.
+const CLASS_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Builds the tests in `folder`.
 pub(crate) fn suite(folder: &Path) -> Result<Suite> {
@@ -45,7 +45,7 @@ pub(crate) fn suite(folder: &Path) -> Result<Suite> {
             options.iter().cloned().chain([format!("org.apache.pulsar.client.{class}")]).collect()
         }),
         at_a_time: 2,
-        limit: LIMIT,
+        limit: CLASS_TIMEOUT,
     })
 }
 

@@ -1,4 +1,4 @@
-//! The integration tests of `kafka-python`, a client of Kafka.
+//! Fetches the integration tests of the Kafka client `kafka-python`.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,11 +12,12 @@ use super::suite::Suite;
 const VERSION: &str = "3.0.13";
 const NEEDS: &str = "pytest pytest-mock pytest-timeout lz4 python-snappy xxhash zstandard";
 
-/// The package lacks the module that starts brokers, which its tests import even where a broker is given.
+/// A stub for the module that starts brokers. The package does not ship it, but its tests import it even when
+/// a broker is provided.
 const SERVICE: &str =
     "from unittest.mock import Mock\nExternalService, SpawnedService = lambda *_: Mock(), None\n";
 
-/// Fetches the tests into `folder`. They will ask the broker at `address`.
+/// Fetches the tests into `folder`, configured for the broker at `address`.
 pub(crate) fn suite(folder: &Path, address: &str) -> Result<Suite> {
     let source = format!("kafka_python-{VERSION}");
     if !folder.join(&source).exists() {

@@ -1,6 +1,7 @@
-//! What is known of a client's tests, and whether it still holds.
+//! Parses the list of a client's known test failures and compares it with the actual results.
 //!
-//! A line that is not indented begins with a [`Kind`] and a colon, and tells the reason for the tests named below it.
+//! An unindented line starts with a [`Kind`] and a colon, followed by the reason for the tests that are named
+//! on the indented lines below it.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -11,26 +12,27 @@ use super::suite::{Outcome, Outcomes};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// Fails always.
+    /// The test always fails.
     Fails,
-    /// Fails now and then, whatever the server does.
-    Luck,
-    /// Must pass, and would disturb others that run at the same time.
+    /// The test is flaky regardless of the server.
+    Flaky,
+    /// The test must pass, but runs alone because it would disturb concurrent tests.
     Alone,
 }
 
-/// Kind and reason by the test's name.
+/// The kind and reason of each listed test, by test name.
 #[derive(Debug, Default)]
-pub(crate) struct Known(BTreeMap<String, (Kind, String)>);
+pub(crate) struct KnownFailures(BTreeMap<String, (Kind, String)>);
 
-impl FromStr for Known {
+impl FromStr for KnownFailures {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let (mut known, mut heading) = (Known::default(), None);
+        let (mut known, mut heading) = (KnownFailures::default(), None);
         for line in text.lines().filter(|line| !line.is_empty()) {
             if let Some(names) = line.strip_prefix(' ') {
-                let heading: &(Kind, String) = heading.as_ref().context("tests without a reason")?;
+                let heading: &(Kind, String) =
+                    heading.as_ref().context("test names appear before the first reason")?;
                 for name in names.split_whitespace() {
                     known.0.insert(name.to_owned(), heading.clone());
                 }
@@ -38,39 +40,39 @@ impl FromStr for Known {
             }
             heading = Some(match line.split_once(": ") {
                 Some(("fails", reason)) => (Kind::Fails, reason.to_owned()),
-                Some(("luck", reason)) => (Kind::Luck, reason.to_owned()),
+                Some(("luck", reason)) => (Kind::Flaky, reason.to_owned()),
                 Some(("alone", reason)) => (Kind::Alone, reason.to_owned()),
-                _ => bail!("neither `fails: `, `luck: ` nor `alone: ` begins {line:?}"),
+                _ => bail!("{line:?} must start with `fails: `, `luck: ` or `alone: `"),
             });
         }
         Ok(known)
     }
 }
 
-impl Known {
+impl KnownFailures {
     pub(crate) fn kind(&self, test: &str) -> Option<Kind> {
         self.0.get(test).map(|(kind, _)| *kind)
     }
 
-    /// Prints what came out, and counts the failures that are not known.
+    /// Prints the results and returns the number of unexpected failures.
     pub(crate) fn report(&self, outcomes: &Outcomes) -> usize {
         let (mut unknown, mut by_reason) = (Vec::new(), BTreeMap::<&str, usize>::new());
         println!();
         for (test, outcome) in outcomes {
             match (outcome, self.0.get(test)) {
-                (Outcome::Failed, Some((Kind::Fails | Kind::Luck, reason))) => {
+                (Outcome::Failed, Some((Kind::Fails | Kind::Flaky, reason))) => {
                     *by_reason.entry(reason).or_default() += 1;
                 }
                 (Outcome::Failed, _) => unknown.push(test),
                 (_, Some((Kind::Fails, reason))) => {
-                    println!("passes now, take it off the list: {test} ({reason})")
+                    println!("listed as failing but passed; remove it from the list: {test} ({reason})")
                 }
                 _ => {}
             }
         }
         let count = |wanted| outcomes.values().filter(|outcome| **outcome == wanted).count();
         println!(
-            "{} tests: {} passed, {} skipped themselves, {} failed as is known, {} FAILED",
+            "{} tests: {} passed, {} skipped themselves, {} failed as expected, {} FAILED",
             outcomes.len(),
             count(Outcome::Passed),
             count(Outcome::Skipped),
@@ -89,7 +91,7 @@ mod tests {
 
     #[test]
     fn only_failures_without_a_reason_count() {
-        let known: Known =
+        let known: KnownFailures =
             "fails: no TLS\n  a b\nluck: by chance\n  c\nalone: disturbs\n  d\n".parse().expect("a list");
         assert_eq!(
             (known.kind("b"), known.kind("d"), known.kind("e")),
@@ -103,8 +105,8 @@ mod tests {
     #[test]
     fn the_lists_can_be_read() {
         for (language, list) in crate::LISTS {
-            assert!(list.parse::<Known>().is_ok(), "{language}");
+            assert!(list.parse::<KnownFailures>().is_ok(), "{language}");
         }
-        assert!("broken: reason".parse::<Known>().is_err());
+        assert!("broken: reason".parse::<KnownFailures>().is_err());
     }
 }

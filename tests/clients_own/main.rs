@@ -1,7 +1,8 @@
-//! Runs the tests that come with official clients, as they are, against a standalone, and compares the outcome with the list
-//! of those that are known to fail, each with its reason.
+//! Runs the unmodified test suites of official clients against a standalone, and compares the results with a
+//! list of known failures and their reasons.
 //!
-//! Run as `cargo run -p magnetar-tests --bin clients_own -- go`, or `rust`, `java`, `franz-go`, `kafka-python`. It must never change a test.
+//! Run it as `cargo run -p magnetar-tests --bin clients_own --
+//! go`, or with `rust`, `java`, `franz-go` or `kafka-python`. It must never modify a test.
 
 mod client;
 mod franz_go;
@@ -18,15 +19,15 @@ use anyhow::{Context, Result, bail};
 use magnetar_tests::process::free_block;
 use magnetar_tests::role::Role;
 
-use self::known::Known;
+use self::known::KnownFailures;
 
 const USAGE: &str = "usage: clients_own go|java|rust|franz-go|kafka-python [WORD …]
-Runs the tests that come with Pulsar's official client of this language or with that client of Kafka, or those with one of the words in their names.
-Fails if one fails that tests/clients_own/LANGUAGE.txt does not name. For Go and Rust ports 6650, 6651, 8080 and 8443 must be free: their
-tests know no others.
-MAGNETAR_BIN names a binary other than the one built here.";
+Runs the test suite of the named Pulsar or Kafka client. With WORDs, runs only the tests whose names contain one of them.
+Fails if a test fails that is not listed in tests/clients_own/LANGUAGE.txt. For Go and Rust, ports 6650, 6651, 8080 and 8443 must be free,
+because their tests hard-code them.
+Set MAGNETAR_BIN to use another magnetar binary.";
 
-/// What is known of the tests of each language.
+/// The list of known failures for each client.
 const LISTS: [(&str, &str); 5] = [
     ("go", include_str!("go.txt")),
     ("java", include_str!("java.txt")),
@@ -38,7 +39,7 @@ const LISTS: [(&str, &str); 5] = [
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let Some((language, words)) = arguments.split_first() else { bail!("{USAGE}") };
-    let known = LISTS.iter().find(|(name, _)| name == language).context(USAGE)?.1.parse::<Known>()?;
+    let known = LISTS.iter().find(|(name, _)| name == language).context(USAGE)?.1.parse::<KnownFailures>()?;
     let folder = client::folder(language)?;
     let kafka_port = free_block(1)?.to_string();
     let mut suite = match language.as_str() {
@@ -53,8 +54,8 @@ fn main() -> Result<()> {
     }
     let logs = folder.join("logs");
     fs::create_dir_all(&logs)?;
-    let data = tempfile::tempdir().context("a directory for data")?;
-    // Java's tests start their own.
+    let data = tempfile::tempdir().context("create the data directory")?;
+    // The Java tests start their own standalone.
     let _standalone = match language.as_str() {
         "java" => None,
         "go" => Some(go::serve(&suite.folder, data.path())?),
@@ -69,6 +70,6 @@ fn main() -> Result<()> {
     let outcomes = suite.run(&known, &logs)?;
     match known.report(&outcomes) {
         0 => Ok(()),
-        failed => bail!("{failed} tests failed that should pass; what they said is in {}", logs.display()),
+        failed => bail!("{failed} tests failed unexpectedly; their logs are in {}", logs.display()),
     }
 }

@@ -1,4 +1,4 @@
-//! Runs a client's tests, a process each: one that hangs or panics takes no other with it.
+//! Runs a client's tests, each in its own process, so that a hang or panic does not affect other tests.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,40 +11,40 @@ use anyhow::{Context, Result};
 use magnetar_tests::wait;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::known::{Kind, Known};
+use super::known::{Kind, KnownFailures};
 
-/// What came out of each test.
+/// The outcome of each test, by name.
 pub(crate) type Outcomes = BTreeMap<String, Outcome>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
     Passed,
-    /// By the test's own decision.
+    /// The test skipped itself.
     Skipped,
     Failed,
 }
 
-/// By the name of what a process is asked for.
+/// A function that returns the command-line arguments for a test or test class.
 type Arguments = dyn Fn(&str) -> Vec<String> + Sync;
 
 /// The built tests of a client.
 pub(crate) struct Suite {
     pub(crate) program: PathBuf,
-    /// Where the program runs: tests read files beside their sources.
+    /// The working directory of the test program. Tests read files next to their sources.
     pub(crate) folder: PathBuf,
-    /// What a process is asked for: a test, or a class of them.
+    /// The names of the tests or test classes. Each gets its own process.
     pub(crate) tests: Vec<String>,
-    /// How it is asked.
+    /// Returns the arguments that run one element of `tests`.
     pub(crate) arguments: Box<Arguments>,
     pub(crate) at_a_time: usize,
-    /// For one process.
+    /// Timeout for one process.
     pub(crate) limit: Duration,
 }
 
 impl Suite {
-    /// What a process writes goes to a file in `logs`. One in which a test fails that should not has a second try alone: many
-    /// measure time.
-    pub(crate) fn run(&self, known: &Known, logs: &Path) -> Result<Outcomes> {
+    /// Runs all tests and saves each process's output in `logs`. A process with an unexpected failure is
+    /// retried once on its own, because many tests are timing-sensitive.
+    pub(crate) fn run(&self, known: &KnownFailures, logs: &Path) -> Result<Outcomes> {
         let is_alone = |test: &&String| known.kind(test) == Some(Kind::Alone);
         let (mut alone, together): (Vec<_>, Vec<_>) = self.tests.iter().partition(is_alone);
         let mut outcomes = self.run_some(&together, self.at_a_time, logs)?;
@@ -62,7 +62,7 @@ impl Suite {
         logs: &Path,
     ) -> Result<BTreeMap<String, Outcomes>> {
         let left = Mutex::new(tests.iter());
-        let next = || left.lock().expect("nobody panics with it").next();
+        let next = || left.lock().expect("no thread panics while it holds the lock").next();
         let work = || {
             let mut done = Vec::new();
             while let Some(test) = next() {
@@ -100,8 +100,8 @@ impl Suite {
         let log = fs::read(path)?;
         let log = String::from_utf8_lossy(&log);
         let mut outcomes = Outcomes::new();
-        for (outcome, test) in log.lines().filter_map(told) {
-            // One test runs once for each of its parameters.
+        for (outcome, test) in log.lines().filter_map(parse_outcome) {
+            // A parameterised test reports one outcome per parameter, and fails if any of them does.
             let all = outcomes.entry(test.to_owned()).or_insert(outcome);
             *all = if *all == Outcome::Failed { Outcome::Failed } else { outcome };
         }
@@ -118,8 +118,8 @@ impl Suite {
     }
 }
 
-/// A line by which a process tells the outcome of one of its tests.
-fn told(line: &str) -> Option<(Outcome, &str)> {
+/// Parses an `outcome …` line, with which a process reports the result of one test.
+fn parse_outcome(line: &str) -> Option<(Outcome, &str)> {
     let mut words = line.strip_prefix("outcome ")?.split(' ');
     let outcome = match words.next()? {
         "Passed" => Outcome::Passed,

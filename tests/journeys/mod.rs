@@ -1,5 +1,6 @@
-//! What people do by hand: look for a message, ask why, make mistakes, use the console. One test for each Python suite beside
-//! this file, which starts its own processes and stages its cases with the official client.
+//! Tests what operators do by hand: finding a message, running `topics why`, making mistakes and using the
+//! console. Each test runs one Python suite next to this file, which starts its own processes and sets up its
+//! cases with the official client.
 
 use anyhow::Result;
 use magnetar_tests::etcd;
@@ -30,7 +31,7 @@ fn mistakes_are_answered_with_the_next_step() -> Result<()> {
 }
 
 #[test]
-fn lists_doctor_bundle_and_contexts_tell_what_is() -> Result<()> {
+fn lists_doctor_bundle_and_contexts_report_the_actual_state() -> Result<()> {
     run("tools", Ok(()))
 }
 

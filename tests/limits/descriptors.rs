@@ -1,4 +1,4 @@
-//! Standard output and standard error that nobody reads or that cannot be written.
+//! Tests stdout and stderr that are never read or cannot be written.
 
 use std::fs::File;
 use std::io::Read;
@@ -9,19 +9,19 @@ use magnetar_tests::process::binary;
 use magnetar_tests::raw::Connection;
 use rustix::process::Signal;
 
-use super::surrounded::{Surrounded, standalone};
+use super::custom_standalone::{CustomStandalone, standalone};
 
-/// Less than a pipe holds, more than is logged at a start.
+/// An amount of log output that is smaller than a pipe's capacity but larger than the startup log.
 const LITTLE_LOG: u64 = 16 << 10;
 
 #[test]
-fn a_standard_error_that_nobody_reads_holds_up_nothing() -> Result<()> {
+fn an_unread_standard_error_does_not_block_the_broker() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (mut unread, stderr) = std::io::pipe()?;
     let mut command = standalone("", dir.path());
     command.env("RUST_LOG", "debug").stderr(stderr);
-    let mut broker = Surrounded::start(command)?;
-    // Each connection is worth a line or two, until the pipe takes no more.
+    let mut broker = CustomStandalone::start(command)?;
+    // Each connection logs a line or two. The loop ends when the pipe is full.
     let (mut bytes, mut before) = (0, 0);
     while bytes < LITTLE_LOG || bytes > before {
         before = bytes;
@@ -30,9 +30,9 @@ fn a_standard_error_that_nobody_reads_holds_up_nothing() -> Result<()> {
         }
         bytes = rustix::io::ioctl_fionread(&unread)?;
     }
-    broker.serves()?;
+    broker.check_serving()?;
     broker.signal(Signal::TERM)?;
-    ensure!(broker.ended().success(), "no end in order");
+    ensure!(broker.ended().success(), "the shutdown was not clean");
     let mut log = String::new();
     unread.read_to_string(&mut log)?;
     ensure!(log.contains("magnetar"), "no log at all: {log}");
@@ -40,31 +40,31 @@ fn a_standard_error_that_nobody_reads_holds_up_nothing() -> Result<()> {
 }
 
 #[test]
-fn output_that_cannot_be_written_fails_nobody() -> Result<()> {
+fn unwritable_log_output_does_not_affect_clients() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let full = || File::options().write(true).open("/dev/full");
     let mut command = standalone("", dir.path());
     command.env("RUST_LOG", "debug").stderr(full()?);
-    let mut broker = Surrounded::start(command)?;
-    broker.serves()?;
+    let mut broker = CustomStandalone::start(command)?;
+    broker.check_serving()?;
     broker.signal(Signal::TERM)?;
-    ensure!(broker.ended().success(), "no end in order");
+    ensure!(broker.ended().success(), "the shutdown was not clean");
 
-    // A pipe whose reader has gone, as behind `| head`.
+    // The second case is a pipe whose reader has exited, as with `| head`.
     let mut command = standalone("", dir.path());
     command.env("RUST_LOG", "debug").stderr(Stdio::piped());
-    let mut broker = Surrounded::start(command)?;
+    let mut broker = CustomStandalone::start(command)?;
     drop(broker.stderr()?);
-    broker.serves()?;
+    broker.check_serving()?;
     broker.signal(Signal::TERM)?;
-    ensure!(broker.ended().success(), "no end in order");
+    ensure!(broker.ended().success(), "the shutdown was not clean");
     Ok(())
 }
 
 #[test]
-fn a_command_whose_output_nobody_wants_any_more_ends_quietly() -> Result<()> {
+fn a_command_whose_output_pipe_is_closed_exits_quietly() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let broker = Surrounded::start(standalone("", dir.path()))?;
+    let broker = CustomStandalone::start(standalone("", dir.path()))?;
     let list = |stdout: Stdio| {
         let admin = ["admin", "--admin-url", broker.http(), "tenants", "list"];
         Command::new(binary()).args(admin).stdout(stdout).stderr(Stdio::piped()).output()
@@ -74,7 +74,10 @@ fn a_command_whose_output_nobody_wants_any_more_ends_quietly() -> Result<()> {
     let output = list(closed.into())?;
     ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     let output = list(File::options().write(true).open("/dev/full")?.into())?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(1) && said.starts_with("magnetar: standard output"), "{output:?}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.code() == Some(1) && printed.starts_with("magnetar: standard output"),
+        "{output:?}"
+    );
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! An etcd at its limits: full, slow, cut off from its peers, with tokens that ended, or put back to a backup.
+//! Tests an etcd that is full, slow, partitioned from its peers or restored from a backup, and expired etcd
+//! tokens.
 
 mod logins;
 mod members;
@@ -14,10 +15,10 @@ use magnetar_tests::etcd::{Etcd, program};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bounds what should take a second, on a busy machine.
-const SOON: Duration = Duration::from_secs(60);
+/// Timeout for steps that normally take a second. Generous because the machine may be busy.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An etcd of one member with these flags, or `None` after telling why not.
+/// Starts a single-member etcd with `flags`. Prints the reason and returns `None` if etcd is unavailable.
 fn etcd(test: &str, flags: &[String]) -> Result<Option<Etcd>> {
     match program() {
         Ok(program) => Etcd::start_with(program, "http", flags).map(Some),
@@ -36,21 +37,21 @@ async fn store(url: &str) -> Result<EtcdStore> {
     Ok(EtcdStore::connect(&EtcdConfig::parse(url)?, clock()).await?)
 }
 
-/// A client without our store between.
+/// Connects a raw etcd client that bypasses the store.
 async fn raw(etcd: &Etcd) -> Result<etcd_client::Client> {
     Ok(etcd_client::Client::connect([etcd.address()], None).await?)
 }
 
-/// What comes of a future that must not take long.
-async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(SOON, future).await {
+/// Awaits `future`, and panics with the description `what` if it times out.
+async fn within_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
+    match tokio::time::timeout(STEP_TIMEOUT, future).await {
         Ok(outcome) => outcome,
-        Err(_) => panic!("{what}: not within {SOON:?}"),
+        Err(_) => panic!("timed out after {STEP_TIMEOUT:?} waiting for: {what}"),
     }
 }
 
-/// An event as one word.
-fn told(event: Option<WatchEvent>) -> String {
+/// Formats a watch event as a short string for comparisons.
+fn event_text(event: Option<WatchEvent>) -> String {
     match event {
         Some(WatchEvent::Changed { key, .. }) => key,
         Some(WatchEvent::Deleted { key }) => format!("-{key}"),

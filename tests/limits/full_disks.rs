@@ -1,15 +1,15 @@
-//! Disks that others fill to the last byte, or to the last inode, and empty again, under a bookie that is written to.
+//! Tests a bookie under write load whose disks run out of bytes or inodes and are then emptied again.
 //!
-//! What must hold: nothing that was acknowledged is lost, the bookie lives on, and it stores entries again soon after there is
-//! space. `MAGNETAR_FULL_DISKS=5` fills them so many times.
+//! No acknowledged entry may be lost, the bookie must keep running, and it must accept entries again soon
+//! after space is available. `MAGNETAR_FULL_DISKS` sets how often the disks are filled.
 
 use anyhow::{Context, Result};
 use magnetar_proto::bookkeeper::code::Code;
 use magnetar_proto::bookkeeper::v2::Response;
 use magnetar_tests::bookkeeper::{Connection, add, body};
 use magnetar_tests::disk::{self, Disk};
-use magnetar_tests::lone::Lone;
-use magnetar_tests::network::Place;
+use magnetar_tests::lone::LoneBookie;
+use magnetar_tests::network::NamespaceStatus;
 use magnetar_tests::wait;
 use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
@@ -20,25 +20,25 @@ use std::time::Duration;
 const LEDGER: u64 = 1;
 const PAYLOAD_BYTES: usize = 10_000;
 
-/// What is promised to users, from the moment there is space again.
-const BACK: Duration = Duration::from_secs(30);
+/// Documented maximum time to resume after disk space is available again.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Between two adds: the entries of a test must not fill the disk by themselves.
+/// Delay between two adds, so that the test's own entries do not fill the disk.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// A bookie that has stored nothing for so long will not before there is space.
+/// Time without an acknowledged add after which the bookie counts as blocked by the full disk.
 const QUIET: Duration = Duration::from_secs(1);
 
 fn rounds() -> u32 {
-    let told = std::env::var("MAGNETAR_FULL_DISKS").ok();
-    told.map_or(2, |text| text.parse().expect("MAGNETAR_FULL_DISKS is a number"))
+    let configured = std::env::var("MAGNETAR_FULL_DISKS").ok();
+    configured.map_or(2, |text| text.parse().expect("MAGNETAR_FULL_DISKS is a number"))
 }
 
 fn payload(entry: u64) -> Vec<u8> {
     entry.to_be_bytes().into_iter().cycle().take(PAYLOAD_BYTES).collect()
 }
 
-/// Adds entries one after the other, each until it is acknowledged, whatever happens to the bookie.
+/// A writer that adds entries one at a time and retries each until it is acknowledged.
 #[derive(Default)]
 struct Writer {
     acknowledged: AtomicU64,
@@ -48,7 +48,7 @@ struct Writer {
 impl Writer {
     fn run(&self, bookie: SocketAddr) {
         while !self.done.load(Ordering::Relaxed) {
-            // It may be restarting.
+            // The connection fails while the bookie is restarting.
             if let Ok(mut connection) = Connection::connect(bookie) {
                 let _ended = self.write(&mut connection);
             }
@@ -62,7 +62,7 @@ impl Writer {
             match connection.ask(add(LEDGER, entry, &payload(entry)))? {
                 Response::Add { code: Code::Ok, .. } => _ = self.acknowledged.fetch_add(1, Ordering::Relaxed),
                 Response::Add { code: Code::ReadOnly, .. } => {}
-                other => panic!("{other:?} answers entry {entry}"),
+                other => panic!("unexpected response {other:?} for entry {entry}"),
             }
             wait::pause(PAUSE);
         }
@@ -78,7 +78,7 @@ impl Writer {
         wait::until("entries are stored", limit, || (self.acknowledged() > before + 20).then_some(()));
     }
 
-    fn wait_until_it_cannot(&self) {
+    fn wait_until_blocked(&self) {
         wait::until("nothing can be stored", Duration::from_secs(60), || {
             let before = self.acknowledged();
             wait::pause(QUIET);
@@ -86,7 +86,7 @@ impl Writer {
         });
     }
 
-    /// That all that was acknowledged can be read.
+    /// Checks that every acknowledged entry can be read.
     fn check(&self, bookie: SocketAddr) -> Result<()> {
         let mut connection = Connection::connect(bookie)?;
         for entry in 0..self.acknowledged() {
@@ -97,42 +97,43 @@ impl Writer {
     }
 }
 
-/// Runs `test` with a writer over a bookie whose journal and entry logs lie in these directories.
+/// Runs `test` with a writer and a bookie whose journal and entry logs are in the given directories.
 fn with_bookie(
     home: &Path,
     journal: &Path,
     ledgers: &Path,
-    test: impl FnOnce(&mut Lone, &Writer) -> Result<()>,
+    test: impl FnOnce(&mut LoneBookie, &Writer) -> Result<()>,
 ) -> Result<()> {
     for (name, target) in [("journal", journal), ("ledgers", ledgers)] {
         std::fs::create_dir_all(target)?;
         symlink(target, home.join(name))?;
     }
-    let mut bookie = Lone::start(env!("CARGO_BIN_EXE_lone_bookie"), home, &[])?;
+    let mut bookie = LoneBookie::start(env!("CARGO_BIN_EXE_lone_bookie"), home, &[])?;
     let (address, writer) = (bookie.address(), Writer::default());
     std::thread::scope(|threads| {
         threads.spawn(|| writer.run(address));
-        // A panic would wait for the writer for ever.
+        // The panic is caught because the scope would otherwise wait for the writer forever.
         let tested = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            writer.wait_until_it_writes(BACK);
+            writer.wait_until_it_writes(RECOVERY_TIMEOUT);
             test(&mut bookie, &writer)?;
             writer.check(address)
         }));
         writer.done.store(true, Ordering::Relaxed);
         if !matches!(tested, Ok(Ok(()))) {
-            // It may owe an answer.
+            // The writer may be blocked on a response, so the bookie is killed to release it.
             let _ = bookie.kill();
         }
         tested.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
-/// Whether the test is to run here; says why not where it cannot.
+/// Enters the mount namespace and returns whether this process must run the test body. Prints the reason if
+/// namespaces are unavailable.
 fn is_inside() -> Result<bool> {
     match disk::enter()? {
-        Place::Inside => Ok(true),
-        Place::Done => Ok(false),
-        Place::None(reason) => {
+        NamespaceStatus::Inside => Ok(true),
+        NamespaceStatus::Done => Ok(false),
+        NamespaceStatus::None(reason) => {
             println!("SKIPPED limits/full_disks: {reason}");
             Ok(false)
         }
@@ -149,20 +150,20 @@ fn a_bookie_outlives_a_disk_that_others_fill_and_empty() -> Result<()> {
     with_bookie(home.path(), &disk.root().join("journal"), &disk.root().join("ledgers"), |bookie, writer| {
         for round in 0..rounds() {
             disk.fill()?;
-            writer.wait_until_it_cannot();
+            writer.wait_until_blocked();
             if round % 2 == 1 {
-                // Who restarts it now reads all the same.
+                // A bookie that restarts on a full disk must still serve reads.
                 bookie.kill()?;
                 bookie.restart().context("restart on a full disk")?;
                 writer.check(bookie.address())?;
             }
             disk.empty()?;
-            writer.wait_until_it_writes(BACK);
+            writer.wait_until_it_writes(RECOVERY_TIMEOUT);
             disk.use_up_files()?;
-            // It may go on for as long as it needs no new file.
+            // The bookie may keep writing as long as it needs no new file.
             wait::pause(QUIET);
             disk.empty()?;
-            writer.wait_until_it_writes(BACK);
+            writer.wait_until_it_writes(RECOVERY_TIMEOUT);
         }
         Ok(())
     })
@@ -181,12 +182,12 @@ fn a_bookie_outlives_a_full_disk_of_entry_logs_beside_a_journal_with_space() -> 
     let [journal, ledgers] = disks.each_ref().map(Disk::root);
     with_bookie(home.path(), &journal.join("journal"), &ledgers.join("ledgers"), |_, writer| {
         for round in 0..rounds() {
-            // Both in turn: one of them is enough.
+            // The two disks are filled alternately, because either one alone must block writes.
             let full = &disks[(round as usize + 1) % disks.len()];
             full.fill()?;
-            writer.wait_until_it_cannot();
+            writer.wait_until_blocked();
             full.empty()?;
-            writer.wait_until_it_writes(BACK);
+            writer.wait_until_it_writes(RECOVERY_TIMEOUT);
         }
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! Topics that nobody uses: their data, their policies and their metrics.
+//! Tests the data, policies and metrics of topics that no client uses.
 
 use anyhow::{Result, ensure};
 use magnetar_proto::pulsar::Command;
@@ -11,12 +11,12 @@ use magnetar_tests::wait::until;
 use serde_json::json;
 use std::time::Duration;
 
-/// For what a broker does by itself, beside seven others on the same machine.
-const LIMIT: Duration = Duration::from_secs(120);
+/// Timeout for a broker's background work, with seven other brokers on the same machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 const MESSAGES: u64 = 40;
 
-/// Publishes to topics with a subscription `s`; its consumer acknowledges the first `acked` messages of each.
+/// Publishes to each topic, and acknowledges the first `acked` messages on its subscription `s`.
 fn publish(server: &Standalone, topics: &[&str], acked: u64) -> Result<()> {
     let mut connection = Connection::connect(&server.broker_address())?;
     for (id, topic) in (1..).zip(topics) {
@@ -38,7 +38,7 @@ fn publish(server: &Standalone, topics: &[&str], acked: u64) -> Result<()> {
     Ok(())
 }
 
-/// A metric of a topic, if it is told. Asking for it loads nothing.
+/// Returns a topic's metric, if the broker reports it. The request does not load the topic.
 fn metric(server: &Standalone, name: &str, topic: &str) -> Option<u64> {
     let text = http::get(&format!("{}/metrics/", server.http_url())).ok()?.body;
     let (name, topic) = (format!("{name}{{"), format!("topic=\"persistent://public/default/{topic}\""));
@@ -52,32 +52,32 @@ fn in_memory(server: &Standalone) -> Option<u64> {
     line.rsplit_once(' ')?.1.parse().ok()
 }
 
-/// Nobody was told of a backlog after a restart, and what was consumed before it stayed for ever.
+/// Guards against backlogs missing from the metrics after a restart, and against consumed data never being
+/// deleted.
 #[test]
-fn after_a_restart_backlogs_are_in_the_metrics_and_consumed_space_comes_back_though_nobody_comes()
--> Result<()> {
+fn after_a_restart_unused_topics_report_their_backlog_and_free_consumed_space() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut server = Standalone::start(dir.path())?;
     publish(&server, &["behind"], 10)?;
     publish(&server, &["consumed"], MESSAGES)?;
     for clean in [false, true] {
         match clean {
-            true => _ = server.terminate(LIMIT)?,
+            true => _ = server.terminate(TIMEOUT)?,
             false => server.kill()?,
         }
         server.restart()?;
-        until("the backlog is told", LIMIT, || {
+        until("the backlog appears in the metrics", TIMEOUT, || {
             (metric(&server, "pulsar_subscription_back_log", "behind") == Some(MESSAGES - 10)).then_some(())
         });
-        until("the consumed topic takes no space", LIMIT, || {
+        until("the consumed topic takes no space", TIMEOUT, || {
             let figures = ["pulsar_storage_size", "pulsar_subscription_back_log"];
             (figures.map(|name| metric(&server, name, "consumed")) == [Some(0), Some(0)]).then_some(())
         });
-        until("topics that were visited leave memory", LIMIT, || {
+        until("the topics that were loaded for maintenance are unloaded", TIMEOUT, || {
             (in_memory(&server) == Some(0)).then_some(())
         });
     }
-    // The place where the topic had come to is kept.
+    // The subscription keeps its position after the topic's data was deleted.
     let mut connection = Connection::connect(&server.broker_address())?;
     connection.subscribe(1, "consumed", "s", SubType::Shared)?;
     connection.create_producer(1, "consumed")?;
@@ -86,18 +86,18 @@ fn after_a_restart_backlogs_are_in_the_metrics_and_consumed_space_comes_back_tho
     connection.expect(|frame| matches!(frame.command, Command::Message(_)).then_some(()))
 }
 
-/// Messages expired only where somebody had loaded the topic.
+/// Guards against messages expiring only in topics that a client has loaded.
 #[test]
-fn messages_expire_in_topics_that_nobody_uses() -> Result<()> {
+fn messages_expire_in_unused_topics() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut server = Standalone::start(dir.path())?;
     publish(&server, &["left"], 0)?;
     let policy = format!("{}/admin/v2/namespaces/public/default/messageTTL", server.http_url());
-    let answer = http::post(&policy, Some(&json!(2)))?;
-    ensure!(answer.status < 300, "{answer:?}");
+    let response = http::post(&policy, Some(&json!(2)))?;
+    ensure!(response.status < 300, "{response:?}");
     server.kill()?;
     server.restart()?;
-    until("they expire", LIMIT, || {
+    until("the messages expire", TIMEOUT, || {
         let figures = ["pulsar_storage_size", "pulsar_subscription_back_log"];
         (figures.map(|name| metric(&server, name, "left")) == [Some(0), Some(0)]).then_some(())
     });

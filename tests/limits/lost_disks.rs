@@ -1,5 +1,5 @@
-//! A bookie that has lost its disk, or whose folder somebody has deleted, comes back into its place; and whoever slips in a
-//! name or a directory is told.
+//! Tests that a bookie that has lost its disk or folder can rejoin, and that a mistyped name or directory
+//! produces a clear error.
 
 use anyhow::{Context, Result, ensure};
 use magnetar_common::clock::SystemClock;
@@ -10,14 +10,14 @@ use magnetar_tests::etcd::{self, Etcd};
 use magnetar_tests::process::{Standalone, binary, free_ports};
 use magnetar_tests::publisher::Publisher;
 use magnetar_tests::raw::Connection;
-use magnetar_tests::role::{Role, refusal};
+use magnetar_tests::role::{Role, failed_start};
 use magnetar_tests::{checker, wait};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-const SOON: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const TOPIC: &str = "persistent://public/default/kept";
 
 /// Publishes these numbers and waits for the receipt of each.
@@ -31,7 +31,7 @@ fn publish(server: &Standalone, numbers: std::ops::Range<u64>) -> Result<()> {
     Ok(())
 }
 
-/// Reads as many messages as there must be, and acknowledges none.
+/// Reads the first `count` messages and checks their order, without acknowledging them.
 fn read(server: &Standalone, count: u64) -> Result<()> {
     let mut connection = Connection::connect(&server.broker_address())?;
     connection.subscribe(1, TOPIC, "reader", SubType::Exclusive)?;
@@ -50,7 +50,7 @@ fn folder(dir: &Path, number: u64) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_new_standalone_keeps_one_copy_and_can_be_given_three() -> Result<()> {
+fn a_new_standalone_keeps_one_replica_and_can_grow_to_three() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let folders = || (0..4).filter(|number| folder(dir.path(), *number).exists()).count();
     let mut server = Standalone::start(dir.path())?;
@@ -64,57 +64,59 @@ fn a_new_standalone_keeps_one_copy_and_can_be_given_three() -> Result<()> {
     read(&server, 200)
 }
 
-/// It did not start any more: the folder was to be brought back, or a cookie to be removed that nobody can reach.
+/// Guards against a standalone that cannot start until the folder is restored or an inaccessible cookie is
+/// removed.
 #[test]
-fn a_standalone_makes_the_deleted_folder_of_a_bookie_anew_from_the_others() -> Result<()> {
+fn a_standalone_rebuilds_the_deleted_folder_of_a_bookie_from_the_others() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut server = Standalone::start_replicated(dir.path())?;
     read(&server, 0)?;
     for round in 0..3 {
         publish(&server, round * 100..(round + 1) * 100)?;
-        // With open ledgers and with closed ones.
+        // A kill leaves ledgers open and a graceful stop closes them. Both cases are covered.
         match round {
-            1 => drop(server.terminate(SOON)?),
+            1 => drop(server.terminate(STEP_TIMEOUT)?),
             _ => server.kill()?,
         }
         std::fs::remove_dir_all(folder(dir.path(), round))?;
         server.restart()?;
-        wait::until("every copy", SOON, || {
+        wait::until("re-replication finishes", STEP_TIMEOUT, || {
             server.log().iter().any(|line| line.contains("every bookie has its copies again")).then_some(())
         });
     }
-    // Not a byte is left of what was written first.
+    // All three original folders have been deleted by now, so this reads only re-replicated data.
     read(&server, 300)
 }
 
 #[test]
-fn a_standalone_does_not_begin_anew_where_its_data_may_be_brought_back() -> Result<()> {
+fn a_standalone_refuses_to_start_when_missing_data_may_be_restorable() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let mut server = Standalone::start_replicated(&data)?;
     read(&server, 0)?;
     publish(&server, 0..50)?;
-    server.terminate(SOON)?;
+    server.terminate(STEP_TIMEOUT)?;
     let start = || -> Result<String> {
         let words = ["standalone", "--broker-port", "0", "--http-port", "0", "--data-dir"];
-        let (said, code) = refusal(words.map(Into::into).into_iter().chain([data.as_os_str().to_owned()]))?;
-        ensure!(code == Some(1) && said.lines().count() == 1, "{code:?}: {said}");
-        Ok(said)
+        let (printed, code) =
+            failed_start(words.map(Into::into).into_iter().chain([data.as_os_str().to_owned()]))?;
+        ensure!(code == Some(1) && printed.lines().count() == 1, "{code:?}: {printed}");
+        Ok(printed)
     };
-    // Two copies of three are gone, and some entries may have been on these alone.
+    // Two of three replicas are missing, and some entries may have been stored only on those two.
     for number in 0..2 {
         std::fs::rename(folder(&data, number), folder(dir.path(), number))?;
     }
-    let said = start()?;
-    ensure!(said.contains("bookie-0") && said.contains("bring back what is gone"), "{said}");
+    let printed = start()?;
+    ensure!(printed.contains("bookie-0") && printed.contains("bring back what is gone"), "{printed}");
     for number in 0..2 {
         std::fs::rename(folder(dir.path(), number), folder(&data, number))?;
     }
-    // As a disk that is not mounted leaves it.
+    // An empty directory is what an unmounted disk looks like.
     std::fs::rename(folder(&data, 1), folder(dir.path(), 1))?;
     std::fs::create_dir(folder(&data, 1))?;
-    let said = start()?;
-    ensure!(said.contains("mount its disk") && said.contains("bookie-1"), "{said}");
+    let printed = start()?;
+    ensure!(printed.contains("mount its disk") && printed.contains("bookie-1"), "{printed}");
     std::fs::remove_dir_all(folder(&data, 1))?;
     std::fs::rename(folder(dir.path(), 1), folder(&data, 1))?;
     server.restart()?;
@@ -126,21 +128,22 @@ fn a_folder_with_somebody_elses_files_is_no_data_directory() -> Result<()> {
     let dir = tempfile::tempdir()?;
     std::fs::write(dir.path().join("thesis.tex"), "x")?;
     let words = ["standalone", "--broker-port", "0", "--http-port", "0", "--data-dir"];
-    let (said, code) = refusal(words.map(Into::into).into_iter().chain([dir.path().as_os_str().to_owned()]))?;
-    ensure!(code == Some(1) && said.contains("thesis.tex") && said.lines().count() == 1, "{said}");
-    ensure!(std::fs::read_dir(dir.path())?.count() == 1, "something was left there");
+    let (printed, code) =
+        failed_start(words.map(Into::into).into_iter().chain([dir.path().as_os_str().to_owned()]))?;
+    ensure!(code == Some(1) && printed.contains("thesis.tex") && printed.lines().count() == 1, "{printed}");
+    ensure!(std::fs::read_dir(dir.path())?.count() == 1, "the failed start left files in the folder");
     Ok(())
 }
 
-/// Exit code and both outputs of a tool of `magnetar bookie`.
+/// Runs a `magnetar bookie` subcommand. Returns whether it succeeded, and its stdout followed by its stderr.
 fn tool(words: &str, etcd: &Etcd) -> Result<(bool, String)> {
     let words = format!("bookie {words} --metadata {}", etcd.url());
     let output = Command::new(binary()).args(words.split(' ')).stdin(Stdio::null()).output()?;
-    let said = [output.stdout, output.stderr].concat();
-    Ok((output.status.success(), String::from_utf8(said)?))
+    let printed = [output.stdout, output.stderr].concat();
+    Ok((output.status.success(), String::from_utf8(printed)?))
 }
 
-/// With three copies on three bookies there is no fourth to take what one had.
+/// With three replicas on three bookies there is no spare bookie to re-replicate to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_of_three_bookies_loses_its_disk_in_turn_and_no_message_is_lost() -> Result<()> {
     let program = match etcd::program() {
@@ -156,12 +159,12 @@ async fn each_of_three_bookies_loses_its_disk_in_turn_and_no_message_is_lost() -
         Publisher::start(Arc::new(SystemClock::default()), cluster.addresses(), TOPIC.into(), 100);
     for number in 0..3 {
         let before = publisher.receipts();
-        wait::until("some messages", SOON, || (publisher.receipts() > before + 100).then_some(()));
+        wait::until("some messages", STEP_TIMEOUT, || (publisher.receipts() > before + 100).then_some(()));
         let bookie = cluster.bookies[number].told("id").context("an id")?.to_owned();
         cluster.bookies[number].kill()?;
-        // Said of one that has its data it changes nothing.
+        // Readmitting a bookie that still has its data changes nothing.
         let readmit = |cluster: &Cluster| {
-            wait::until("the end of its session", SOON, || {
+            wait::until("the end of its session", STEP_TIMEOUT, || {
                 tool(&format!("readmit {bookie}"), &cluster.etcd).ok().filter(|(done, _)| *done)
             })
         };
@@ -173,14 +176,16 @@ async fn each_of_three_bookies_loses_its_disk_in_turn_and_no_message_is_lost() -
         std::fs::remove_dir_all(cluster.bookie_dir(number))?;
         let refused = format!(
             "{:#}",
-            cluster.bookies[number].restart().expect_err("nobody has said that its data are lost")
+            cluster.bookies[number]
+                .restart()
+                .expect_err("a wiped bookie must not start before it is readmitted")
         );
         ensure!(refused.contains(&format!("magnetar bookie readmit {bookie}")), "{refused}");
         readmit(&cluster);
         cluster.bookies[number].restart()?;
-        wait::until("every copy", SOON, || {
-            let (_, said) = tool("under-replicated", &cluster.etcd).ok()?;
-            said.contains("under-replicated ledgers: 0").then_some(())
+        wait::until("re-replication finishes", STEP_TIMEOUT, || {
+            let (_, printed) = tool("under-replicated", &cluster.etcd).ok()?;
+            printed.contains("under-replicated ledgers: 0").then_some(())
         });
     }
     let log = publisher.finish().await?;
@@ -190,7 +195,7 @@ async fn each_of_three_bookies_loses_its_disk_in_turn_and_no_message_is_lost() -
 }
 
 #[test]
-fn a_slip_in_the_name_of_a_bookie_or_a_cluster_is_told() -> Result<()> {
+fn a_mistyped_bookie_or_cluster_name_is_reported() -> Result<()> {
     let program = match etcd::program() {
         Ok(program) => program,
         Err(reason) => {
@@ -198,10 +203,10 @@ fn a_slip_in_the_name_of_a_bookie_or_a_cluster_is_told() -> Result<()> {
             return Ok(());
         }
     };
-    let nobodys = Etcd::start(program.clone())?;
+    let empty_etcd = Etcd::start(program.clone())?;
     for verb in ["forget a", "drain a", "drain a --cancel", "readmit a", "under-replicated"] {
-        let (done, said) = tool(verb, &nobodys)?;
-        ensure!(!done && said.contains("holds no cluster"), "{verb}: {said}");
+        let (done, printed) = tool(verb, &empty_etcd)?;
+        ensure!(!done && printed.contains("holds no cluster"), "{verb}: {printed}");
     }
     let (etcd, dir, ports) = (Etcd::start(program)?, tempfile::tempdir()?, free_ports()?);
     let words = format!(
@@ -213,10 +218,10 @@ fn a_slip_in_the_name_of_a_bookie_or_a_cluster_is_told() -> Result<()> {
     );
     let _bookie = Role::start(words.split(' '))?;
     for verb in ["forget nobody", "drain nobody", "drain nobody --cancel", "readmit nobody"] {
-        let (done, said) = tool(verb, &etcd)?;
-        ensure!(!done && said.contains("no bookie nobody; it knows a\n"), "{verb}: {said}");
+        let (done, printed) = tool(verb, &etcd)?;
+        ensure!(!done && printed.contains("no bookie nobody; it knows a\n"), "{verb}: {printed}");
     }
-    let (done, said) = tool("drain a --cancel", &etcd)?;
-    ensure!(done && said.contains("was not being emptied"), "{said}");
+    let (done, printed) = tool("drain a --cancel", &etcd)?;
+    ensure!(done && printed.contains("was not being emptied"), "{printed}");
     Ok(())
 }

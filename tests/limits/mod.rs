@@ -1,7 +1,8 @@
-//! Ordinary days that once ended the system: limits that are reached, disks that are full, an etcd that is slow, away or put
-//! back, weeks of running. Real processes; each file is a kind of day.
+//! Tests routine operational problems with real processes: exhausted limits, full disks, a slow, unavailable
+//! or restored etcd, and long uptimes. Each file covers one kind of problem.
 
 mod connections;
+mod custom_standalone;
 mod descriptors;
 mod embedded_metadata;
 mod etcd_limits;
@@ -14,4 +15,3 @@ mod restored_etcd;
 mod settings;
 mod signals;
 mod soak;
-mod surrounded;

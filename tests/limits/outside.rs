@@ -1,4 +1,5 @@
-//! Who stands outside of a cluster: operators and load balancers that know one address and none of the brokers' own.
+//! Tests access from outside a cluster, by operators and load balancers that know one address and cannot
+//! reach the brokers' advertised addresses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,10 +13,11 @@ use magnetar_tests::raw::Connection;
 use magnetar_tests::{etcd, http, wait};
 use serde_json::{Value, json};
 
-/// Bounds what takes a second on an idle machine.
-const SOON: Duration = Duration::from_secs(90);
+/// Timeout for steps that take a second on an idle machine.
+const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Nobody dies here unless a test says so: no broker shall lose its lease to a slow disk.
+/// Starts a cluster whose leases are long enough to survive a slow disk. Prints the reason and returns `None`
+/// if etcd is unavailable.
 fn cluster(brokers: usize) -> Result<Option<Cluster>> {
     match etcd::program() {
         Ok(program) => {
@@ -29,13 +31,13 @@ fn cluster(brokers: usize) -> Result<Option<Cluster>> {
     }
 }
 
-/// The address by which somebody outside knows a broker. The broker tells another one to the others.
+/// Returns an external URL of `broker`, which differs from the address that it advertises.
 fn from_outside(broker: &Broker) -> String {
     broker.http.replace("127.0.0.1", "localhost")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_reaches_one_broker_reaches_every_topic() -> Result<()> {
+async fn every_topic_is_reachable_through_any_one_broker() -> Result<()> {
     let Some(cluster) = cluster(2)? else { return Ok(()) };
     let any = &cluster.brokers[0].address;
     let (mut owners, mut connections, mut volatile) = (BTreeSet::new(), Vec::new(), BTreeSet::new());
@@ -58,20 +60,24 @@ async fn who_reaches_one_broker_reaches_every_topic() -> Result<()> {
         let url = from_outside(broker);
         let topic = |number: u32| format!("persistent/public/default/t{number}");
         for number in 0..8 {
-            // Never a redirect: it would lead to an address that means nothing outside.
+            // The broker must forward instead of redirecting, because the owner's address is unreachable from
+            // outside.
             let stats = http::get(&format!("{url}/admin/v2/{}/stats", topic(number)))?;
             ensure!(stats.status == 200, "t{number}: {stats:?}");
             ensure!(stats.json()?["publishers"].as_array().is_some_and(|all| all.len() == 1), "{stats:?}");
             let lookup = http::get(&format!("{url}/lookup/v2/topic/{}", topic(number)))?;
             ensure!(lookup.status == 200 && lookup.json()?["brokerUrl"].is_string(), "{lookup:?}");
         }
-        // With a body, and with a refusal of the other broker.
+        // Forwarding also preserves a request body and an error response from the owner.
         let subscription = format!("{url}/admin/v2/{}/subscription/{}", topic(1), broker.role.pid());
         let created = http::put(&subscription, Some(&json!("earliest")))?;
         ensure!(created.status == 204, "{created:?}");
-        ensure!(http::put(&subscription, None)?.status == 409, "a second time");
+        ensure!(
+            http::put(&subscription, None)?.status == 409,
+            "creating the subscription twice must be a conflict"
+        );
 
-        // Non-persistent topics are stored nowhere; the brokers ask each other.
+        // Non-persistent topics have no metadata, so the brokers list them by querying each other.
         let names = |listed: &Value| -> BTreeSet<String> {
             let names = listed.as_array().into_iter().flatten();
             names.filter_map(|name| name.as_str().map(str::to_owned)).collect()
@@ -94,15 +100,15 @@ async fn who_reaches_one_broker_reaches_every_topic() -> Result<()> {
         ensure!(listed.into_iter().collect::<BTreeSet<_>>() == volatile, "a client's pattern at {url}");
     }
 
-    what_is_done_to_all_is_done_at_every_broker(&from_outside(&cluster.brokers[0]))
+    namespace_wide_operations_reach_every_broker(&from_outside(&cluster.brokers[0]))
 }
 
-fn what_is_done_to_all_is_done_at_every_broker(url: &str) -> Result<()> {
+fn namespace_wide_operations_reach_every_broker(url: &str) -> Result<()> {
     let topics = format!("{url}/admin/v2/persistent/public/default");
     let subscriptions = |topic: &str| -> Result<String> {
-        let answer = http::get(&format!("{topics}/{topic}/subscriptions"))?;
-        ensure!(answer.status == 200, "{topic}: {answer:?}");
-        Ok(answer.body)
+        let response = http::get(&format!("{topics}/{topic}/subscriptions"))?;
+        ensure!(response.status == 200, "{topic}: {response:?}");
+        Ok(response.body)
     };
     for number in 0..8 {
         let created = http::put(&format!("{topics}/t{number}/subscription/everywhere"), None)?;
@@ -128,18 +134,19 @@ fn what_is_done_to_all_is_done_at_every_broker(url: &str) -> Result<()> {
 }
 
 #[test]
-fn health_says_no_while_no_message_can_be_stored_and_yes_again_afterwards() -> Result<()> {
+fn the_health_check_fails_while_no_message_can_be_stored_and_then_recovers() -> Result<()> {
     let Some(mut cluster) = cluster(1)? else { return Ok(()) };
     let admin = format!("{}/admin/v2/brokers", cluster.brokers[0].http);
     let health = |status: u16| {
-        let asked = || http::get(&format!("{admin}/health")).ok().filter(|answer| answer.status == status);
-        wait::until(&format!("health says {status}"), SOON, asked)
+        let check =
+            || http::get(&format!("{admin}/health")).ok().filter(|response| response.status == status);
+        wait::until(&format!("the health check returns {status}"), STEP_TIMEOUT, check)
     };
     ensure!(health(200).body == "ok");
     cluster.bookies.iter_mut().try_for_each(|bookie| bookie.kill())?;
     let reason = health(503).json()?["reason"].as_str().context("a reason")?.to_owned();
     ensure!(reason.contains("no message can be stored"), "{reason}");
-    // A broker that can still deliver keeps its clients.
+    // A broker that can still deliver stays ready, so that it keeps its clients.
     ensure!(http::get(&format!("{admin}/ready"))?.status == 200);
     ensure!(http::get(&format!("{}/status.html", cluster.brokers[0].http))?.status == 200);
     cluster.bookies.iter_mut().try_for_each(|bookie| bookie.restart())?;

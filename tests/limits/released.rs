@@ -1,11 +1,15 @@
-//! Data that a release stored: every archive in `released/` is unpacked and opened by this build, and all of it must be there
-//! (`released/user.py` tells what: messages, cursors with holes, partitions, a schema, policies, delayed messages, compaction).
+//! Tests that this build reads the data that earlier releases stored. Every archive in `released/` is
+//! unpacked and opened, and `released/user.py` verifies its messages, cursors with gaps, partitions, schema,
+//! policies, delayed messages and compaction.
 //!
-//! An archive is what a SIGKILL left of a standalone. For the next release, from its binary:
+//! An archive is the data directory of a standalone after SIGKILL. To create one from the binary of a new
+//! release, run
 //!
-//!     MAGNETAR_KEEP=NAME MAGNETAR_BIN=BINARY cargo test -p magnetar-tests --test faults limits::released
+//! ```text
+//! MAGNETAR_KEEP=NAME MAGNETAR_BIN=BINARY cargo test -p magnetar-tests --test faults limits::released
+//! ```
 //!
-//! writes `released/NAME.tar.xz`, to be committed.
+//! and commit the resulting `released/NAME.tar.xz`.
 
 use anyhow::{Context, Result, ensure};
 use magnetar_tests::driver;
@@ -16,16 +20,17 @@ use std::process::Command;
 const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/limits/released");
 const HELPERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop/python");
 
-/// The official client's interpreter; without it the tests are skipped, as those of `interop/python`.
+/// Returns the Python interpreter that has the official client. Without it the tests are skipped, like those
+/// of `interop/python`.
 fn python() -> Option<PathBuf> {
     let python = std::env::var_os("MAGNETAR_PYTHON").map(PathBuf::from);
     if python.is_none() {
-        println!("SKIPPED limits released: MAGNETAR_PYTHON names no interpreter (run tests/run)");
+        println!("SKIPPED limits released: MAGNETAR_PYTHON is not set (run tests/run)");
     }
     python
 }
 
-/// The user's program against a running standalone.
+/// Runs Python with `words` in the `released/` folder, against a running standalone.
 fn run_user(python: &Path, process: &mut Standalone, words: &[&str]) -> Result<()> {
     let mut program = Command::new(python);
     program
@@ -38,7 +43,7 @@ fn run_user(python: &Path, process: &mut Standalone, words: &[&str]) -> Result<(
     driver::run(&mut program, process)
 }
 
-/// Python's own module packs and unpacks: no other program is needed.
+/// Packs or unpacks an archive with Python's `tarfile` module, so that no other program is needed.
 fn tar(python: &Path, dir: &Path, words: &[&str]) -> Result<()> {
     let status = Command::new(python).args(["-m", "tarfile"]).args(words).current_dir(dir).status()?;
     ensure!(status.success(), "tarfile {words:?}: {status}");

@@ -1,4 +1,5 @@
-//! An etcd put back to an older backup, while the bookies keep all that was written since: ledger ids are given out again.
+//! Tests an etcd that is restored from an older backup while the bookies keep all later data, so that ledger
+//! ids are allocated a second time.
 
 use anyhow::{Context, Result};
 use magnetar_proto::pulsar::api::{MessageIdData, command_subscribe::SubType};
@@ -15,8 +16,8 @@ use std::time::Duration;
 
 const TOPICS: usize = 3;
 const SUBSCRIPTION: &str = "s";
-/// A broker that was killed owns its topics until its lease has ended.
-const HANDOVER_MAX: Duration = Duration::from_secs(60);
+/// Timeout for a failover. A killed broker owns its topics until its lease expires.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start_bookie(etcd: &Etcd, dir: &Path) -> Result<Role> {
     let ports = free_ports()?;
@@ -31,9 +32,9 @@ fn start_bookie(etcd: &Etcd, dir: &Path) -> Result<Role> {
     Role::start(words.split(' '))
 }
 
-/// A connection to the broker that serves the topic.
+/// Connects to the topic's owner, retrying the lookup during a failover.
 async fn connected(broker: &Broker, topic: &str) -> Result<Connection> {
-    let attempts = usize::try_from(HANDOVER_MAX.as_millis() / 100)?;
+    let attempts = usize::try_from(FAILOVER_TIMEOUT.as_millis() / 100)?;
     for _ in 0..attempts {
         if let Ok(owner) = checker::owner(&broker.address, topic).await {
             return Connection::connect(&owner);
@@ -47,7 +48,7 @@ fn payload(topic: &str, number: u64) -> Vec<u8> {
     format!("{topic} {number}").into_bytes()
 }
 
-/// The next message of consumer 1.
+/// Receives the next message and returns its id and payload.
 fn message(connection: &mut Connection) -> Result<(MessageIdData, Vec<u8>)> {
     let (id, stored) = connection.expect(|frame| match frame.command {
         Command::Message(message) => Some((message.message_id, frame.payload?)),
@@ -56,7 +57,7 @@ fn message(connection: &mut Connection) -> Result<(MessageIdData, Vec<u8>)> {
     Ok((id, entry::split(&stored)?.payload.to_vec()))
 }
 
-/// Publishes so many messages and acknowledges every second one, so that the subscription's state needs a ledger of its own.
+/// Publishes `count` messages and acknowledges every second one, so that the cursor needs its own ledger.
 async fn use_topic(broker: &Broker, topic: &str, count: u64) -> Result<()> {
     let mut connection = connected(broker, topic).await?;
     connection.subscribe(1, topic, SUBSCRIPTION, SubType::Shared)?;
@@ -70,14 +71,14 @@ async fn use_topic(broker: &Broker, topic: &str, count: u64) -> Result<()> {
     for id in received.into_iter().skip(1).step_by(2) {
         let request = connection.ack_with_receipt(1, id)?;
         connection.expect(|frame| match frame.command {
-            Command::AckResponse(answer) if answer.request_id == Some(request) => Some(()),
+            Command::AckResponse(response) if response.request_id == Some(request) => Some(()),
             _ => None,
         })?;
     }
     Ok(())
 }
 
-/// Everything that the topic holds.
+/// Returns the payloads of all messages in the topic.
 async fn stored(broker: &Broker, topic: &str) -> Result<Vec<Vec<u8>>> {
     drop(connected(broker, topic).await?);
     let mut all = Vec::new();
@@ -100,7 +101,7 @@ async fn topics_made_after_a_restore_of_etcd_hold_their_own_messages_and_no_othe
     };
     let dir = tempfile::tempdir()?;
     let (data, backup) = (dir.path().join("etcd"), dir.path().join("backup"));
-    // The last of two flags counts.
+    // This `--data-dir` overrides the default one, because etcd uses the last occurrence of a flag.
     let mut etcd = Etcd::start_with(program, "http", &[format!("--data-dir={}", data.display())])?;
     let bookies = (0..3).map(|number| start_bookie(&etcd, &dir.path().join(number.to_string())));
     let _bookies = bookies.collect::<Result<Vec<_>>>()?;
@@ -125,7 +126,7 @@ async fn topics_made_after_a_restore_of_etcd_hold_their_own_messages_and_no_othe
         use_topic(&broker, topic, 5).await?;
     }
 
-    // Whoever takes the topics over finds their ends, and the subscriptions' states, on the bookies.
+    // The next owner must recover the topics' last entries and the cursors from the bookies.
     broker.role.kill()?;
     let broker = Broker::start(&Site::local(), &etcd, &[])?;
     for topic in &topics {
@@ -136,7 +137,7 @@ async fn topics_made_after_a_restore_of_etcd_hold_their_own_messages_and_no_othe
         connection.flow(1, 1000)?;
         for number in [0, 2, 4] {
             let (_, found) = message(&mut connection)?;
-            assert_eq!(found, payload(topic, number), "what was not acknowledged is delivered again");
+            assert_eq!(found, payload(topic, number), "unacknowledged messages are redelivered");
         }
     }
     let first = "persistent://public/default/first";

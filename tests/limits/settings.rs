@@ -1,4 +1,5 @@
-//! Settings as surroundings really set them: empty, foreign, of another cluster.
+//! Tests environment variables as real deployments set them: empty, injected by Kubernetes, invalid, or
+//! naming another cluster.
 
 use std::io::Read;
 use std::process::Stdio;
@@ -8,10 +9,10 @@ use magnetar_tests::http;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::surrounded::{Surrounded, standalone};
+use super::custom_standalone::{CustomStandalone, standalone};
 
 #[test]
-fn variables_that_are_empty_or_made_by_kubernetes_are_passed_over() -> Result<()> {
+fn variables_that_are_empty_or_injected_by_kubernetes_are_ignored() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut command = standalone("", dir.path());
     command.stderr(Stdio::piped());
@@ -19,16 +20,16 @@ fn variables_that_are_empty_or_made_by_kubernetes_are_passed_over() -> Result<()
         command.env(format!("MAGNETAR_STANDALONE_{name}"), "");
     }
     command.env("MAGNETAR_STANDALONE_BROKER_PORT", "tcp://10.96.0.7:6650");
-    let mut broker = Surrounded::start(command)?;
-    broker.serves()?;
+    let mut broker = CustomStandalone::start(command)?;
+    broker.check_serving()?;
     broker.signal(Signal::TERM)?;
-    ensure!(broker.ended().success(), "no end in order");
+    ensure!(broker.ended().success(), "the shutdown was not clean");
     let mut log = String::new();
     broker.stderr()?.read_to_string(&mut log)?;
-    let told = log
+    let is_logged = log
         .lines()
         .any(|line| line.contains("MAGNETAR_STANDALONE_BROKER_PORT=tcp://10.96.0.7:6650 is passed over"));
-    ensure!(told, "{log}");
+    ensure!(is_logged, "{log}");
     Ok(())
 }
 
@@ -38,22 +39,23 @@ fn a_standalone_keeps_the_name_of_the_cluster_that_its_first_start_gave_it() -> 
     for name in ["green", "", "blue"] {
         let mut command = standalone("", dir.path());
         command.env("MAGNETAR_STANDALONE_CLUSTER", name);
-        let mut broker = Surrounded::start(command)?;
+        let mut broker = CustomStandalone::start(command)?;
         let clusters = http::get(&format!("{}/admin/v2/clusters", broker.http()))?.json()?;
         ensure!(clusters == json!(["green"]), "started as {name:?}: {clusters}");
         broker.signal(Signal::TERM)?;
-        ensure!(broker.ended().success(), "no end in order");
+        ensure!(broker.ended().success(), "the shutdown was not clean");
     }
     Ok(())
 }
 
 #[test]
-fn a_variable_of_a_foreign_form_is_named() -> Result<()> {
+fn the_error_for_an_invalid_variable_names_it() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut command = standalone("", dir.path());
     let output = command.env("MAGNETAR_STANDALONE_BIND", "everywhere").output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    let names_it = said.starts_with("magnetar: MAGNETAR_STANDALONE_BIND: ") && said.contains("'everywhere'");
-    ensure!(output.status.code() == Some(2) && names_it && said.lines().count() == 1, "{output:?}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    let names_it =
+        printed.starts_with("magnetar: MAGNETAR_STANDALONE_BIND: ") && printed.contains("'everywhere'");
+    ensure!(output.status.code() == Some(2) && names_it && printed.lines().count() == 1, "{output:?}");
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Signals as service managers, terminals and people really send them: twice at once, or others than SIGTERM.
+//! Tests signals as service managers, terminals and users really send them: several at once, or other signals
+//! than SIGTERM.
 
 use std::io::Read;
 use std::process::Stdio;
@@ -6,17 +7,17 @@ use std::process::Stdio;
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
-use super::surrounded::{Surrounded, standalone};
+use super::custom_standalone::{CustomStandalone, standalone};
 
 #[test]
-fn signals_of_the_same_moment_end_the_process_in_order() -> Result<()> {
+fn simultaneous_signals_stop_the_process_gracefully() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    // `timeout` tells the process, then its group; a terminal that goes tells with SIGHUP.
+    // `timeout` signals the process and then its process group. A closing terminal sends SIGHUP.
     for signals in [[Signal::TERM, Signal::TERM, Signal::INT], [Signal::QUIT, Signal::HUP, Signal::TERM]] {
         let mut command = standalone("", dir.path());
         command.stderr(Stdio::piped());
-        let mut broker = Surrounded::start(command)?;
-        broker.serves()?;
+        let mut broker = CustomStandalone::start(command)?;
+        broker.check_serving()?;
         signals.into_iter().try_for_each(|signal| broker.signal(signal))?;
         let status = broker.ended();
         let mut log = String::new();
@@ -27,12 +28,12 @@ fn signals_of_the_same_moment_end_the_process_in_order() -> Result<()> {
 }
 
 #[test]
-fn a_process_that_shall_outlive_its_terminal_does() -> Result<()> {
+fn a_process_started_with_sighup_ignored_survives_it() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut broker = Surrounded::start(standalone("trap '' HUP", dir.path()))?;
+    let mut broker = CustomStandalone::start(standalone("trap '' HUP", dir.path()))?;
     broker.signal(Signal::HUP)?;
-    broker.serves()?;
+    broker.check_serving()?;
     broker.signal(Signal::TERM)?;
-    ensure!(broker.ended().success(), "no end in order");
+    ensure!(broker.ended().success(), "the shutdown was not clean");
     Ok(())
 }

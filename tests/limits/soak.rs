@@ -1,11 +1,11 @@
-//! A day's shape in short time: a moment of `bench soak`, which tells the rest when it runs for an hour.
+//! Runs the soak test for a few seconds. Checking for resource growth needs the long run of `bench soak`.
 
 use anyhow::Result;
 use magnetar_tests::{etcd, soak};
 use std::time::Duration;
 
 #[test]
-fn a_moment_of_a_busy_day_loses_nothing() -> Result<()> {
+fn a_short_soak_run_loses_nothing() -> Result<()> {
     let program = match etcd::program() {
         Ok(program) => program,
         Err(reason) => {

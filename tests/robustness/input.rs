@@ -1,4 +1,4 @@
-//! What a client must not send.
+//! Tests the broker's reaction to invalid input from a client.
 
 use anyhow::{Context, Result, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -11,9 +11,9 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 const TOPIC: &str = "persistent://public/default/bad-input";
-const LOG_LIMIT: Duration = Duration::from_secs(30);
+const LOG_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A standalone, and a well-behaved producer that must not notice anything.
+/// A standalone with a well-behaved producer that the bad input must not affect.
 struct Fixture {
     process: Standalone,
     bystander: Connection,
@@ -34,7 +34,7 @@ impl Fixture {
         Connection::connect(&self.process.broker_address())
     }
 
-    /// The bystander publishes and gets its receipt.
+    /// Checks that the well-behaved producer can still publish and get a receipt.
     fn bystander_works(&mut self) -> Result<()> {
         let sequence_id = self.sequence_id;
         self.sequence_id += 1;
@@ -45,7 +45,7 @@ impl Fixture {
         })
     }
 
-    /// Waits until exactly one warning more than `before` is logged.
+    /// Waits for a new warning and returns it. Fails unless there is exactly one more than `before`.
     fn one_more_warning(&self, before: usize) -> Result<String> {
         let warnings = || -> Vec<String> {
             self.process
@@ -55,7 +55,7 @@ impl Fixture {
                 .collect()
         };
         let lines =
-            wait::until("a log line", LOG_LIMIT, || Some(warnings()).filter(|lines| lines.len() > before));
+            wait::until("a log line", LOG_TIMEOUT, || Some(warnings()).filter(|lines| lines.len() > before));
         ensure!(lines.len() == before + 1, "more than one line: {lines:#?}");
         lines.last().cloned().context("a line")
     }

@@ -1,5 +1,5 @@
-//! Bad input and bad surroundings: each is answered or closed with the protocol's own error and one useful log line,
-//! and nobody else notices.
+//! Tests bad input and a bad environment. Each case must produce the protocol's own error or a closed
+//! connection, and one useful log line, without affecting other clients.
 
 mod input;
 mod offline;

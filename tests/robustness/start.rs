@@ -1,11 +1,11 @@
-//! Surroundings in which a start must fail: one clear line, and an exit code that is not 0.
+//! Tests environments in which startup must fail with one clear line and a non-zero exit code.
 
 use anyhow::{Context, Result, ensure};
 use magnetar_tests::process::{self, Standalone};
 use std::path::Path;
 use std::process::Command;
 
-/// Runs standalone, which must end by itself, and gives what it said.
+/// Runs a standalone that must fail to start, and returns its error line.
 fn refused(data_dir: &Path, more: &[&str]) -> Result<String> {
     let output = Command::new(process::binary())
         .args(["standalone", "--http-port", "0", "--data-dir"])
@@ -15,7 +15,7 @@ fn refused(data_dir: &Path, more: &[&str]) -> Result<String> {
     let text = String::from_utf8(output.stderr).context("UTF-8")?;
     ensure!(output.status.code() == Some(1), "{}: {text}", output.status);
     let lines: Vec<_> = text.lines().filter(|line| line.starts_with("magnetar: ")).collect();
-    ensure!(lines.len() == 1, "not one line: {text}");
+    ensure!(lines.len() == 1, "expected exactly one error line: {text}");
     Ok(lines[0].to_owned())
 }
 
@@ -40,8 +40,8 @@ fn a_data_directory_in_use_by_another_process_is_named() -> Result<()> {
 
 #[test]
 fn a_data_directory_that_cannot_be_written_is_named() -> Result<()> {
-    // A file where the directory should be stands for a missing permission too: these tests may run as root, whom no
-    // permission stops.
+    // A file in place of the directory also stands in for a missing permission, because these tests may run
+    // as root.
     let dir = tempfile::tempdir()?;
     let path = dir.path().join("data");
     std::fs::write(&path, "a file")?;

@@ -1,4 +1,5 @@
-//! What must hold, whatever happens: told by everybody what they did, it notes the first thing that must not be.
+//! Checks the ledger invariants. The actors and the store report their actions, and the checker records the
+//! first violation.
 
 use super::actor::payload_of;
 use super::host::Host;
@@ -10,7 +11,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::collections::BTreeMap;
 
-/// See the module.
+/// The invariant checker of one simulation run.
 #[derive(Default)]
 pub(super) struct Checker {
     ledgers: BTreeMap<LedgerId, Facts>,
@@ -18,26 +19,26 @@ pub(super) struct Checker {
     violation: Option<String>,
 }
 
-/// What happened to all ledgers.
+/// Totals over all ledgers.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Counts {
     pub(super) acknowledged: u64,
     pub(super) read: u64,
-    /// Ensembles recorded after a ledger's first, and those of them that recoveries recorded.
+    /// Number of ensemble changes. `recovered_segments` counts those made by recoveries.
     pub(super) segments: u64,
     pub(super) recovered_segments: u64,
 }
 
-/// What is known of a ledger.
+/// The checker's record of one ledger.
 struct Facts {
     quorum: Quorum,
-    /// What the writer appended last under an id, and when.
+    /// The payload and time of the writer's latest append for each entry id.
     appended: BTreeMap<EntryId, (Bytes, Time)>,
-    /// Acknowledged to the application.
+    /// The entries that were acknowledged to the application.
     acknowledged: BTreeMap<EntryId, Bytes>,
-    /// What a reader saw first.
+    /// The first payload that any reader received for each entry.
     seen: BTreeMap<EntryId, Bytes>,
-    /// When a recovery had fenced enough bookies first.
+    /// The time at which a recovery first fenced enough bookies.
     fenced_at: Option<Time>,
     record: Option<LedgerMetadata>,
     recovered_segments: u64,
@@ -48,7 +49,7 @@ impl Facts {
         self.acknowledged.last_key_value().map(|(last, _)| *last)
     }
 
-    /// What an entry must read as, as far as that is certain.
+    /// Returns the payload that a read of `entry` must return, if it is known.
     fn expected(&self, entry: EntryId) -> Option<&Bytes> {
         let appended = || self.appended.get(&entry).map(|(payload, _)| payload);
         self.acknowledged.get(&entry).or_else(|| self.seen.get(&entry)).or_else(appended)
@@ -104,7 +105,7 @@ impl Checker {
         self.ledgers.insert(ledger, facts);
     }
 
-    /// A record is in the store.
+    /// Checks ledger metadata that was just written to the store.
     pub(super) fn on_recorded(&mut self, ledger: LedgerId, record: &LedgerMetadata) {
         self.check(ledger, |facts| {
             let before = facts.record.replace(record.clone());
@@ -126,7 +127,7 @@ impl Checker {
         });
     }
 
-    /// The writer takes an entry.
+    /// Records that the writer accepted an entry.
     pub(super) fn on_appended(&mut self, ledger: LedgerId, entry: EntryId, payload: Bytes, now: Time) {
         self.check(ledger, |facts| {
             facts.appended.insert(entry, (payload, now));
@@ -134,7 +135,8 @@ impl Checker {
         });
     }
 
-    /// The writer acknowledges everything up to `last`; `record` is what a new reader would see.
+    /// Checks the writer's acknowledgement of all entries up to `last`. `record` is the metadata that a new
+    /// reader would see.
     pub(super) fn on_confirmed(
         &mut self,
         ledger: LedgerId,
@@ -168,7 +170,7 @@ impl Checker {
         });
     }
 
-    /// A recovery has fenced so many bookies that the writer can get nothing more acknowledged.
+    /// Records that a recovery has fenced enough bookies to keep the writer from reaching an ack quorum.
     pub(super) fn on_fenced(&mut self, ledger: LedgerId, now: Time) {
         self.check(ledger, |facts| {
             facts.fenced_at.get_or_insert(now);
@@ -176,7 +178,7 @@ impl Checker {
         });
     }
 
-    /// A reader of an open ledger was told that it may read up to `last`.
+    /// Checks the last add confirmed that a reader of an open ledger obtained.
     pub(super) fn on_last_add_confirmed(&mut self, ledger: LedgerId, last: Option<EntryId>) {
         self.check(ledger, |facts| {
             if last <= facts.last() {
@@ -186,7 +188,7 @@ impl Checker {
         });
     }
 
-    /// A reader got an entry.
+    /// Checks an entry that a reader received.
     pub(super) fn on_read(&mut self, ledger: LedgerId, entry: EntryId, payload: &Bytes) {
         self.read += 1;
         self.check(ledger, |facts| {
@@ -196,19 +198,19 @@ impl Checker {
             }
             match facts.acknowledged.get(&entry) {
                 Some(acknowledged) if acknowledged != payload => {
-                    Err(format!("entry {entry} reads otherwise than it was acknowledged"))
+                    Err(format!("entry {entry} differs from the payload that was acknowledged"))
                 }
                 _ => Ok(()),
             }
         });
     }
 
-    /// Every replica denied an entry that a reader may read.
+    /// Records a violation: all replicas reported a readable entry as missing.
     pub(super) fn on_denied(&mut self, ledger: LedgerId, entry: EntryId) {
-        self.check(ledger, |_| Err(format!("every replica denies entry {entry}")));
+        self.check(ledger, |_| Err(format!("every replica reports entry {entry} as missing")));
     }
 
-    /// A recovery came to an end.
+    /// Checks the result of a finished recovery.
     pub(super) fn on_recovered(&mut self, ledger: LedgerId, last_entry: Option<EntryId>) {
         self.check(ledger, |facts| match facts.record.as_ref().map(|record| record.state) {
             Some(LedgerState::Closed { last_entry: last, .. }) if last == last_entry => Ok(()),
@@ -216,8 +218,8 @@ impl Checker {
         });
     }
 
-    /// When everything has come to an end: each entry is on an ack quorum of the bookies that the record names, apart from
-    /// those that lost their disks.
+    /// Checks at the end of a run that each entry is on an ack quorum of the bookies in its ensemble. Bookies
+    /// that lost data count as having it.
     pub(super) fn at_rest(&mut self, store: &Store, hosts: &mut [Host]) {
         let ledgers: Vec<LedgerId> = self.ledgers.keys().copied().collect();
         for ledger in ledgers {
@@ -241,7 +243,7 @@ impl Facts {
                 lossy += usize::from(host.lossy);
             }
             if copies + lossy < self.quorum.ack() {
-                return Err(format!("entry {entry} has {copies} copies, beside {lossy} lost disks"));
+                return Err(format!("entry {entry} has only {copies} replicas, plus {lossy} on lost disks"));
             }
         }
         Ok(())

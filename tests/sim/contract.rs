@@ -1,5 +1,6 @@
-//! What one bookie promises by its answers, whatever happens to it short of losing its disks: an entry that it has
-//! acknowledged is never denied, and a ledger that it has answered a fence of takes no more of its writer's entries.
+//! Checks the guarantees of a single bookie, which hold unless it loses its disks. It never reports an
+//! acknowledged entry as missing, and after acknowledging a fence it accepts no more entries from that
+//! ledger's writer.
 
 use super::messages::CallId;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -7,24 +8,24 @@ use magnetar_proto_bookkeeper::Code;
 use magnetar_proto_bookkeeper::v2::{Request, Response};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module.
+/// The acknowledgements and fences of one bookie, and its first violation.
 #[derive(Default)]
 pub(super) struct Contract {
     acknowledged: BTreeSet<(LedgerId, EntryId)>,
-    /// Fencing reads that were not answered at once.
+    /// The fencing reads that have no response yet.
     fencing: BTreeMap<CallId, LedgerId>,
     fenced: BTreeSet<LedgerId>,
     pub(super) broken: Option<String>,
 }
 
 impl Contract {
-    /// A request came, and was answered at once or not.
+    /// Checks a request, together with its response if the bookie responded immediately.
     pub(super) fn on_request(&mut self, call: CallId, request: &Request, response: Option<&Response>) {
         match request {
             Request::Add { ledger_id, entry_id, flags, .. } => {
                 let refused = matches!(response, Some(Response::Add { code, .. }) if *code != Code::Ok);
                 if !flags.recovery_add && self.fenced.contains(ledger_id) && !refused {
-                    let what = format!("takes entry {ledger_id}:{entry_id}, having answered a fence");
+                    let what = format!("accepted entry {ledger_id}:{entry_id} after acknowledging a fence");
                     self.broken.get_or_insert(what);
                 }
             }
@@ -38,7 +39,7 @@ impl Contract {
         }
     }
 
-    /// An answer leaves.
+    /// Checks a response that the bookie sends.
     pub(super) fn on_answer(&mut self, call: CallId, response: &Response) {
         self.fenced.extend(self.fencing.remove(&call));
         match response {
@@ -48,14 +49,14 @@ impl Contract {
             Response::Read {
                 code: Code::NoEntry | Code::NoLedger, ledger_id, entry_id: Some(entry), ..
             } if self.acknowledged.contains(&(*ledger_id, *entry)) => {
-                let what = format!("denies entry {ledger_id}:{entry}, which it acknowledged");
+                let what = format!("reports the acknowledged entry {ledger_id}:{entry} as missing");
                 self.broken.get_or_insert(what);
             }
             _ => {}
         }
     }
 
-    /// A new process owes nobody an answer.
+    /// Forgets the pending requests, because a restarted bookie does not respond to them.
     pub(super) fn on_started(&mut self) {
         self.fencing.clear();
     }

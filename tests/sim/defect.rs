@@ -1,54 +1,55 @@
-//! Defects that a correct system does not have, planted to see whether the simulation would notice.
+//! Defines deliberate bugs that are injected to verify that the simulation detects them.
 //!
-//! They live here and nowhere else: each changes what the simulation hands to a machine or a bookie, or what it does with
-//! the answer, so that the whole behaves as if the code had the defect. Production code has no switch for them.
+//! The defects exist only in this crate. Each changes the input of a state machine or bookie, or the handling
+//! of its response, so that the system behaves as if it had the bug. Production code has no switch for them.
 
-/// A planted defect.
+/// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Defect {
-    /// The writer counts an entry as acknowledged with one copy too few.
+    /// The writer acknowledges an entry with one replica fewer than the ack quorum.
     AckBelowQuorum,
-    /// The writer goes on with other bookies before the metadata store has recorded them.
+    /// The writer uses a new ensemble before the metadata store has recorded it.
     AckBeforeChangeRecorded,
-    /// The writer takes an ensemble change of unknown outcome for one that was not made.
+    /// The writer treats an ensemble change with an unknown outcome as failed.
     UnknownTakenForFailure,
-    /// The writer counts what a bookie answered that is no longer in the slot.
+    /// The writer counts responses from a bookie that has been replaced in its slot.
     ReplacedBookiesCount,
-    /// The writer starts again behind its last add confirmed and gives ids out twice.
+    /// The writer restarts after its last add confirmed, and so assigns entry ids twice.
     EntryIdReused,
-    /// The writer tells bookies that an entry is confirmed when it sends it.
+    /// The writer sends each entry with its own id as the last add confirmed.
     LacAheadOfAcked,
-    /// Writer and recovery close the ledger whatever its record says by then.
+    /// Writer and recovery close the ledger without comparing the metadata version.
     CloseWithoutCompare,
-    /// A recovery takes a bookie that does not answer for one that does not have the entry.
+    /// A recovery treats a bookie that does not respond as not having the entry.
     ErrorTakenForAbsence,
-    /// A recovery believes the first bookie that denies an entry, and fences too few.
+    /// A recovery ends at the first bookie that reports an entry as missing, and fences too few bookies.
     EndWithoutCoverage,
-    /// A recovery fences only with its first question (BookKeeper #2614). Four messages must be late at once for it to
-    /// matter: every schedule of the model is tried for that, seeds rarely meet one.
+    /// A recovery sets the fence flag only on its first request (BookKeeper #2614). The bug needs four
+    /// messages to be late at once, so the model checker finds it but random seeds rarely do.
     RecoveryReadsUnfenced,
-    /// A recovery does not make what it finds durable again.
+    /// A recovery does not rewrite the entries that it finds to an ack quorum.
     TailNotCopied,
-    /// A recovery tells bookies that what it has written itself is confirmed.
+    /// A recovery advances the last add confirmed to the entries that it has rewritten itself.
     RecoveredTakenForConfirmed,
     /// The bookie does not sync its journal.
     SyncSkipped,
-    /// The bookie answers an add before its journal is synced.
+    /// The bookie acknowledges an add before its journal is synced.
     AckBeforeSync,
     /// The bookie ignores the fence flag on reads of an entry.
     FenceIgnoredOnReads,
-    /// The bookie takes a writer's adds on a fenced ledger.
+    /// The bookie accepts a writer's adds on a fenced ledger.
     FenceIgnoredOnAdds,
-    /// The bookie answers a fencing read before the fence is durable.
+    /// The bookie responds to a fencing read before the fence is durable.
     FenceAnsweredEarly,
-    /// The bookie calls absent what it cannot read (BookKeeper #2908).
+    /// The bookie reports an unreadable entry as missing (BookKeeper #2908).
     DamageTakenForAbsence,
-    /// A bookie that lost its disks serves again under its old address and denies what it had.
+    /// A bookie that lost its disks serves again at its old address and reports its former entries as
+    /// missing.
     WipedBookieServes,
 }
 
 impl Defect {
-    /// Every defect that seeds find, which is all but [`Self::RecoveryReadsUnfenced`].
+    /// All defects that random seeds find, which is every one except [`Self::RecoveryReadsUnfenced`].
     pub const ALL: [Self; 18] = [
         Self::AckBelowQuorum,
         Self::AckBeforeChangeRecorded,

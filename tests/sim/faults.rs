@@ -1,7 +1,7 @@
-//! What goes wrong, one thing at a time.
+//! Injects random faults into a simulation run, one at a time.
 
 use super::messages::{ActorId, Event, HostId, Peer};
-use super::outside::Way;
+use super::outside::Direction;
 use super::queue::MS;
 use super::world::World;
 use magnetar_common::storage::Unsynced;
@@ -9,31 +9,31 @@ use magnetar_common::storage::Unsynced;
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// A bookie's process dies; the machine lives.
+    /// A bookie's process crashes, but its unsynced writes survive in the page cache.
     Kill,
-    /// A bookie's machine dies: what was not synced is lost, or torn.
+    /// A bookie's machine loses power, so unsynced writes are lost or torn.
     PowerCut,
-    /// A bookie's syncs take long for a while.
+    /// A bookie's syncs are slow for a while.
     SlowDisk,
     /// A sync of a bookie's disk fails.
     SyncFails,
     /// A write to a bookie's disk fails.
     WriteFails,
-    /// A bookie's disks are replaced by empty ones; it tries to come back under its old address.
+    /// A bookie's disks are replaced by empty ones, and it tries to restart at its old address.
     Wipe,
-    /// A bit of what a bookie has stored flips.
+    /// One bit of a bookie's stored data flips.
     Rot,
-    /// Nothing gets through between some actors and some peers, one way or both ways.
+    /// Messages between some actors and some peers are dropped, in one or both directions.
     Partition,
-    /// What some actors and some peers send each other is held back for a while, and arrives then.
+    /// Messages between some actors and some peers are held back for a while and then delivered.
     Hold,
-    /// An actor stops for a while and then goes on as if nothing had happened.
+    /// An actor is suspended for a while and then resumes unaware of the pause.
     Freeze,
-    /// An actor's clock jumps: everything that it waits for has taken too long.
+    /// An actor's clock jumps forward, so all its pending requests time out.
     ClockJump,
-    /// The metadata store answers nobody for a while.
+    /// The metadata store stops responding for a while.
     StoreStall,
-    /// An actor's process dies. A recovery begins anew; a writer is gone.
+    /// An actor's process crashes. A recovery starts again, but a writer does not.
     ActorDies,
 }
 
@@ -92,13 +92,13 @@ impl World {
                 }
             }
             Fault::Partition => {
-                let ways = self.some_ways();
+                let ways = self.random_links();
                 let outside = &mut self.outside;
                 outside.cut.extend(ways);
                 outside.queue.push(now + outside.between(5 * MS, 150 * MS), Event::Join);
             }
             Fault::Hold => {
-                for way in self.some_ways() {
+                for way in self.random_links() {
                     let until = now + self.outside.between(MS, 50 * MS);
                     self.outside.held.insert(way, until);
                 }
@@ -109,7 +109,7 @@ impl World {
             Fault::ClockJump => {
                 let waiting = outside.calls.iter().filter(|(_, call)| call.actor == actor);
                 let waiting: Vec<_> = waiting.map(|(call, _)| *call).collect();
-                waiting.into_iter().for_each(|call| outside.queue.push(now, Event::NoAnswer { call }));
+                waiting.into_iter().for_each(|call| outside.queue.push(now, Event::TimedOut { call }));
             }
             Fault::StoreStall => {
                 outside.store.stalled_until = now + outside.between(10 * MS, 150 * MS);
@@ -118,18 +118,18 @@ impl World {
         }
     }
 
-    /// The process dies, and comes back in a while.
+    /// Crashes a bookie and schedules its restart.
     pub(super) fn crash(&mut self, host: HostId, unsynced: Unsynced) {
         let outside = &mut self.outside;
         let was_up = outside.hosts[host].is_up();
         outside.hosts[host].crash(unsynced);
         if !was_up {
-            // It is on its way back already, or will never be.
+            // The bookie is already down, so its restart is either scheduled or has been refused.
             return;
         }
         self.tally.crashes += 1;
         let outside = &mut self.outside;
-        // Connections break, or fall silent.
+        // Half of the time the connections break at once. Otherwise pending requests time out.
         if outside.random.below(2) == 0 {
             let broken = outside.calls.iter().filter(|(_, call)| call.peer == Peer::Bookie(host));
             let broken: Vec<_> = broken.map(|(call, _)| *call).collect();
@@ -138,7 +138,7 @@ impl World {
         self.restart_later(host);
     }
 
-    /// Schedules the next start of a bookie, and when clients learn of its end.
+    /// Schedules a bookie's restart, and the moment when clients notice that it is down.
     pub(super) fn restart_later(&mut self, host: HostId) {
         let outside = &mut self.outside;
         let most = if outside.hostile { 200 * MS } else { 2 * MS };
@@ -146,20 +146,21 @@ impl World {
         outside.queue.push(outside.now + outside.between(MS, 30 * MS), Event::Register { host });
     }
 
-    /// Whether this bookie may lose what it has: no more may than leave one copy of every acknowledged entry.
+    /// Returns whether this bookie may lose its data while at least one replica of every acknowledged entry
+    /// remains.
     fn may_lose(&self, host: HostId) -> bool {
         let outside = &self.outside;
         let lossy = outside.hosts.iter().filter(|host| host.lossy).count();
         outside.hosts[host].lossy || lossy < outside.plan.losses_max
     }
 
-    /// Ways between some actors and some peers, in one direction or in both.
-    fn some_ways(&self) -> Vec<(ActorId, Peer, Way)> {
+    /// Returns random links between actors and peers, in one or both directions.
+    fn random_links(&self) -> Vec<(ActorId, Peer, Direction)> {
         let outside = &self.outside;
-        let directions: &[Way] = match outside.random.below(4) {
-            0 => &[Way::Out],
-            1 => &[Way::Back],
-            _ => &[Way::Out, Way::Back],
+        let directions: &[Direction] = match outside.random.below(4) {
+            0 => &[Direction::Out],
+            1 => &[Direction::Back],
+            _ => &[Direction::Out, Direction::Back],
         };
         let mut ways = Vec::new();
         for actor in (0..self.actors.len()).filter(|_| outside.random.below(2) == 0) {

@@ -1,4 +1,4 @@
-//! A bookie and its disk: the real storage engine over files in memory, which dies and comes back.
+//! Simulates a bookie and its disk: the real storage engine on in-memory files, with crashes and restarts.
 
 use super::contract::Contract;
 use super::defect::Defect;
@@ -15,30 +15,30 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// See the module.
+/// A simulated bookie machine.
 pub(super) struct Host {
     pub(super) id: BookieId,
     storage: MemoryStorage,
-    /// `None`: the process does not run.
+    /// The running bookie, or `None` while it is down.
     process: Option<SteppedBookie>,
-    /// What the metadata store remembers of this bookie.
+    /// The bookie's cookie in the metadata store.
     cookie: Option<String>,
-    /// Counts processes: what belongs to an earlier one means nothing to this one.
+    /// Number of crashes so far. Events that were scheduled before the latest crash are ignored.
     pub(super) life: u64,
-    /// What the clients believe.
+    /// Whether clients currently see the bookie as available.
     pub(super) registered: bool,
-    /// It has lost acknowledged entries, or can no longer read them.
+    /// Whether the bookie has lost acknowledged entries or cannot read them.
     pub(super) lossy: bool,
     pub(super) sync_is_due: bool,
     defect: Option<Defect>,
     contract: Contract,
 }
 
-/// What came of starting a bookie.
+/// The result of starting a bookie.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Started {
     Serves,
-    /// Its directories are not those that the cluster knows.
+    /// The bookie refused to start because its directories do not match the cluster's record.
     Refused,
 }
 
@@ -62,8 +62,8 @@ impl Host {
         self.process.is_some()
     }
 
-    /// Starts the process; once more if the disk fails meanwhile. An error is a violation: nothing else that happens to a
-    /// bookie here but the loss of its disks may keep it from starting.
+    /// Starts the bookie, and retries once if the disk fails during startup. An error is a violation, because
+    /// only data loss may keep a bookie from starting.
     pub(super) fn start(&mut self, random: &dyn Random) -> Result<Started, String> {
         let mut started = self.start_once(random);
         if started.is_err() {
@@ -74,8 +74,8 @@ impl Host {
         started
     }
 
-    /// What the bookie has done that no bookie may do, whatever else happens.
-    pub(super) fn broken_promise(&mut self) -> Option<String> {
+    /// Takes the bookie's first violation of its [`Contract`], if any.
+    pub(super) fn take_violation(&mut self) -> Option<String> {
         self.contract.broken.take().map(|broken| format!("bookie {} {broken}", self.id))
     }
 
@@ -96,7 +96,7 @@ impl Host {
         }
     }
 
-    /// Takes a request; `None`: the answer comes with a later sync, or never.
+    /// Handles a request. Returns `None` if the response comes after a later sync, or never.
     pub(super) fn handle(&mut self, call: CallId, request: &Request) -> Option<Response> {
         let process = self.process.as_mut()?;
         let response = match (self.defect, request) {
@@ -123,13 +123,13 @@ impl Host {
             }
             _ => process.handle(call, request),
         };
-        let response = response.map(|response| self.tell(response));
+        let response = response.map(|response| self.apply_defect(response));
         self.contract.on_request(call, request, response.as_ref());
         response
     }
 
-    /// What the defect makes of an answer.
-    fn tell(&self, mut response: Response) -> Response {
+    /// Applies the injected defect, if any, to a response.
+    fn apply_defect(&self, mut response: Response) -> Response {
         if self.defect == Some(Defect::DamageTakenForAbsence)
             && let Response::Read { code: code @ Code::Io, .. } = &mut response
         {
@@ -142,7 +142,8 @@ impl Host {
         self.process.as_ref().is_some_and(SteppedBookie::is_owing)
     }
 
-    /// Syncs the journal, and flushes the write cache if told to. `None`: the disk failed, and the process has ended.
+    /// Syncs the journal, or flushes the write cache if `flush` is set, and returns the responses that this
+    /// releases. Returns `None` if the disk failed and the bookie exited.
     pub(super) fn sync(&mut self, flush: bool) -> Option<Vec<(CallId, Response)>> {
         let process = self.process.as_mut()?;
         let answers = if flush { process.flush() } else { process.sync() };
@@ -151,12 +152,12 @@ impl Host {
             return None;
         }
         let answers: Vec<_> =
-            answers.into_iter().map(|(call, response)| (call, self.tell(response))).collect();
+            answers.into_iter().map(|(call, response)| (call, self.apply_defect(response))).collect();
         answers.iter().for_each(|(call, response)| self.contract.on_answer(*call, response));
         Some(answers)
     }
 
-    /// The process dies, and the disk keeps what `unsynced` says.
+    /// Crashes the bookie. `unsynced` determines what happens to unsynced writes.
     pub(super) fn crash(&mut self, unsynced: Unsynced) {
         self.process = None;
         self.life += 1;
@@ -164,7 +165,7 @@ impl Host {
         self.storage = self.storage.crash(unsynced);
     }
 
-    /// A sync from now fails, or a write.
+    /// Makes the `nth` sync from now fail, or the `nth` write if `sync` is false.
     pub(super) fn fail_soon(&mut self, nth: u64, sync: bool) {
         if sync {
             self.storage.fail_nth_sync(nth);
@@ -173,13 +174,13 @@ impl Host {
         }
     }
 
-    /// The disks are replaced by empty ones. The process must have died before.
+    /// Replaces the disks with empty ones. The bookie must be down.
     pub(super) fn wipe(&mut self) {
         self.storage = MemoryStorage::new();
         self.lossy = true;
     }
 
-    /// Flips a bit in an entry log; false when there is none.
+    /// Flips a random bit in an entry log. Returns false if there is none.
     pub(super) fn rot(&mut self, random: &dyn Random) -> bool {
         let names = self.storage.list(Path::new(LEDGERS)).unwrap_or_default();
         let logs: Vec<_> = names.iter().filter(|name| name.ends_with(".elog")).collect();
@@ -195,7 +196,7 @@ impl Host {
         true
     }
 
-    /// What the bookie would answer to a plain read, for the checker.
+    /// Returns the body that a plain read of the entry would return, for the checker.
     pub(super) fn peek(&mut self, ledger: LedgerId, entry: EntryId) -> Option<Bytes> {
         match self.process.as_mut()?.handle(CallId::MAX, &plain_read(ledger, Some(entry))) {
             Some(Response::Read { body, .. }) => body,

@@ -1,20 +1,24 @@
-//! The replicated ledger as a whole system in one thread under one seed: writers, recoveries and readers over bookies, a
-//! metadata store and disks that fail in every way the design must survive, with a checker that knows what must hold.
+//! Simulates the replicated ledger deterministically, in one thread and from one seed. Writers, recoveries
+//! and readers run against bookies, a metadata store and disks that fail in every way that the design must
+//! survive, while a checker verifies the invariants.
 //!
-//! Called by `tests.rs`, which is part of the `faults` test executable, and by `bench sim`. It must never read a clock or
-//! a random source of the machine, and never decide anything that production code decides: it steps through the machines of
-//! `magnetar_ledger::protocol`, the bookies are `magnetar_bookie`'s storage engine over files in memory.
+//! `tests.rs`, which is part of the `faults` test executable, and `bench sim` use this crate. It must never
+//! read the machine's clock or random source, and must not reimplement decisions of production code. It steps
+//! the state machines of `magnetar_ledger::protocol`, and its bookies are `magnetar_bookie`'s storage engine
+//! on in-memory files.
 //!
-//! **Why a plain queue of events** and not turmoil, madsim or tokio with paused time: our protocol and our engine take
-//! events and give actions, so nothing has to be intercepted. A run is then exactly repeatable (tokio's `select!` and
-//! `watch` draw from a random source of their own), costs milliseconds instead of the price of tasks and simulated
-//! sockets, and loses, doubles and reorders single messages, which a simulated TCP cannot. The price: the async shells
-//! around the machines (sockets, connection pools, waiting) are not in it. They are tested over real sockets in
-//! `magnetar-ledger` and over real processes in `chaos`; what they decide by themselves is kept so small that
-//! [`actor`] can tell it again.
+//! **Why a plain event queue** instead of turmoil, madsim or tokio with paused time: the protocol and the
+//! engine take events and return actions, so nothing has to be intercepted. A run is exactly repeatable,
+//! whereas tokio's `select!` and `watch` use their own random source. It takes milliseconds, without the cost
+//! of tasks and simulated sockets. It can also drop, duplicate and reorder single messages, which simulated
+//! TCP cannot.
 //!
-//! What stands in for what: a message takes its time, comes late, twice or never; a crash keeps, loses or tears what the
-//! disk had not synced; time passes only between events.
+//! The drawback is that the async shells around the state machines (sockets, connection pools, waiting) are
+//! not simulated. They are tested over real sockets in `magnetar-ledger` and with real processes in `chaos`.
+//! Their own logic is kept small enough for [`actor`] to replicate it.
+//!
+//! In the simulation, a message is delayed, duplicated or dropped. A crash keeps, loses or tears unsynced
+//! writes. Time advances only between events.
 
 mod actor;
 mod checker;

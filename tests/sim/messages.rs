@@ -1,4 +1,4 @@
-//! Who talks to whom, and what travels between them.
+//! Defines the participants of the simulation and the messages and events between them.
 
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
@@ -9,45 +9,45 @@ use std::rc::Rc;
 pub(super) type ActorId = usize;
 /// Index of a bookie.
 pub(super) type HostId = usize;
-/// Number of a question; never used again.
+/// The unique id of a request.
 pub(super) type CallId = u64;
 
-/// Somebody who can be asked.
+/// The recipient of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Peer {
     Bookie(HostId),
     Store,
 }
 
-/// By what an actor knows its question again.
+/// The label by which an actor matches a response to its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tag {
-    /// An entry for the bookie in a slot; a later bookie in the slot has a higher generation.
+    /// An add for the bookie in an ensemble slot. The generation increases when that bookie is replaced.
     Add { slot: usize, generation: u64, entry: EntryId },
-    /// A question about an entry, or about the newest one.
+    /// A read of an entry, or of the last entry if `entry` is `None`.
     Ask { slot: usize, entry: Option<EntryId> },
-    /// The store is asked for the record.
+    /// A read of the ledger's metadata.
     Get,
-    /// The store is asked to change the record.
+    /// A write of the ledger's metadata.
     Put,
 }
 
-/// A record with its version.
+/// A ledger's metadata and its version.
 #[derive(Clone, Debug)]
 pub(super) struct Versioned {
     pub(super) record: LedgerMetadata,
     pub(super) version: u64,
 }
 
-/// A question to the metadata store.
+/// A request to the metadata store.
 #[derive(Clone, Debug)]
 pub(super) enum StoreOp {
     Get(LedgerId),
-    /// `None`: whatever is there.
+    /// Writes the metadata if the version matches, or unconditionally if the version is `None`.
     Put(LedgerId, Box<LedgerMetadata>, Option<u64>),
 }
 
-/// An answer of the metadata store.
+/// A response of the metadata store.
 #[derive(Clone, Debug)]
 pub(super) enum StoreReply {
     Record(Box<Versioned>),
@@ -55,14 +55,14 @@ pub(super) enum StoreReply {
     Conflict,
 }
 
-/// What becomes of a question. `None`: no answer in time.
+/// The result of a request. `None` means that it timed out.
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
     Bookie(Option<Response>),
     Store(Option<StoreReply>),
 }
 
-/// Something that happens.
+/// A scheduled event of the simulation.
 pub(super) enum Event {
     AtBookie {
         host: HostId,
@@ -77,15 +77,15 @@ pub(super) enum Event {
         call: CallId,
         reply: Reply,
     },
-    /// The asker waits no longer.
-    NoAnswer {
+    /// The request times out.
+    TimedOut {
         call: CallId,
     },
     Timer {
         actor: ActorId,
         epoch: u64,
     },
-    /// Of a bookie's life with this number; a later one has its own.
+    /// A bookie syncs its journal. The event is ignored if the bookie has crashed since it was scheduled.
     Sync {
         host: HostId,
         life: u64,
@@ -93,12 +93,12 @@ pub(super) enum Event {
     Restart {
         host: HostId,
     },
-    /// The clients learn whether the bookie is up.
+    /// Clients learn whether the bookie is up.
     Register {
         host: HostId,
     },
     Fault,
     Heal,
-    /// A partition ends.
+    /// All network partitions end.
     Join,
 }

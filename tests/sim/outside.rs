@@ -1,4 +1,4 @@
-//! Everything that an actor meets: the network, the bookies behind it, the metadata store, time and chance.
+//! Simulates an actor's environment: the network, the bookies, the metadata store, time and randomness.
 
 use super::checker::Checker;
 use super::defect::Defect;
@@ -17,24 +17,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A question whose asker waits.
+/// A request whose sender is waiting for the response.
 #[derive(Clone, Copy)]
 pub(super) struct Call {
     pub(super) actor: ActorId,
-    /// A question of an earlier epoch is of no interest to its asker any more.
+    /// The sender's epoch. The response is ignored if the epoch has changed since.
     pub(super) epoch: u64,
     pub(super) peer: Peer,
     pub(super) tag: Tag,
 }
 
-/// Which way a message goes.
+/// The direction of a message, as seen from the actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Way {
+pub(super) enum Direction {
     Out,
     Back,
 }
 
-/// See the module.
+/// The simulated environment that all actors share.
 pub(super) struct Outside {
     pub(super) now: Time,
     pub(super) queue: Queue<Event>,
@@ -44,20 +44,20 @@ pub(super) struct Outside {
     pub(super) hosts: Vec<Host>,
     pub(super) store: Store,
     pub(super) checker: Checker,
-    /// Whether things still go wrong.
+    /// Whether faults are still being injected.
     pub(super) hostile: bool,
     pub(super) calls: BTreeMap<CallId, Call>,
     next_call: CallId,
-    /// Ways on which nothing gets through.
-    pub(super) cut: BTreeSet<(ActorId, Peer, Way)>,
-    /// Ways on which what is sent stays until then.
-    pub(super) held: BTreeMap<(ActorId, Peer, Way), Time>,
+    /// The links that drop all messages.
+    pub(super) cut: BTreeSet<(ActorId, Peer, Direction)>,
+    /// The links that hold messages back, each until the given time.
+    pub(super) held: BTreeMap<(ActorId, Peer, Direction), Time>,
     pub(super) writers: BTreeMap<LedgerId, ActorId>,
-    /// Syncs of these bookies take long until then.
+    /// The bookies whose syncs are slow, each until the given time.
     pub(super) slow_until: BTreeMap<HostId, Time>,
-    /// All who read are one client.
+    /// The state for speculative reads, which all readers share as if they were one client.
     pub(super) speculation: Speculation,
-    /// Replicas asked while another one might still have answered.
+    /// Number of speculative reads, sent while another replica's response was still pending.
     pub(super) second_reads: u64,
 }
 
@@ -88,7 +88,7 @@ impl Outside {
         self.defect == Some(defect)
     }
 
-    /// True in so many of 1000 cases, while the world is hostile.
+    /// Returns true with a probability of `permille` in 1000 while faults are injected, and false afterwards.
     pub(super) fn chance(&self, permille: u64) -> bool {
         self.hostile && self.random.below(1000) < permille
     }
@@ -97,7 +97,7 @@ impl Outside {
         least + self.random.below(most - least + 1)
     }
 
-    /// One of `0..count`, which must not be empty.
+    /// Returns a random number in `0..count`. `count` must not be zero.
     pub(super) fn one_of(&self, count: usize) -> usize {
         self.random.below(count as u64) as usize
     }
@@ -106,27 +106,27 @@ impl Outside {
         if self.chance(self.plan.late) { self.between(5 * MS, 80 * MS) } else { self.between(50, MS) }
     }
 
-    /// When a message that is sent now arrives.
-    fn arrival(&self, way: (ActorId, Peer, Way)) -> Time {
+    /// Returns the arrival time of a message that is sent now.
+    fn arrival(&self, way: (ActorId, Peer, Direction)) -> Time {
         self.held.get(&way).map_or(self.now, |until| self.now.max(*until)) + self.travel()
     }
 
-    fn ask(&mut self, call: Call, question: impl Fn(CallId) -> Event) {
+    fn ask(&mut self, call: Call, event: impl Fn(CallId) -> Event) {
         let id = self.next_call;
         self.next_call += 1;
         self.calls.insert(id, call);
-        self.queue.push(self.now + self.plan.patience, Event::NoAnswer { call: id });
-        let way = (call.actor, call.peer, Way::Out);
+        self.queue.push(self.now + self.plan.request_timeout, Event::TimedOut { call: id });
+        let way = (call.actor, call.peer, Direction::Out);
         if self.cut.contains(&way) || self.chance(self.plan.lost) {
             return;
         }
-        self.queue.push(self.arrival(way), question(id));
+        self.queue.push(self.arrival(way), event(id));
         if self.chance(self.plan.doubled) {
-            self.queue.push(self.arrival(way), question(id));
+            self.queue.push(self.arrival(way), event(id));
         }
     }
 
-    pub(super) fn ask_bookie(
+    pub(super) fn send_to_bookie(
         &mut self,
         actor: ActorId,
         epoch: u64,
@@ -139,33 +139,33 @@ impl Outside {
         self.ask(call, |call| Event::AtBookie { host, call, request: request.clone() });
     }
 
-    /// Reads the record, or changes it.
-    pub(super) fn ask_store(&mut self, actor: ActorId, epoch: u64, op: StoreOp) {
+    /// Sends a read or write of ledger metadata to the store.
+    pub(super) fn send_to_store(&mut self, actor: ActorId, epoch: u64, op: StoreOp) {
         let tag = if matches!(op, StoreOp::Get(_)) { Tag::Get } else { Tag::Put };
         let call = Call { actor, epoch, peer: Peer::Store, tag };
         self.ask(call, |call| Event::AtStore { call, op: op.clone() });
     }
 
-    /// Sends an answer on its way, if somebody waits for it.
+    /// Sends a response, unless its request is no longer pending.
     pub(super) fn answer(&mut self, call: CallId, reply: Reply) {
         let Some(Call { actor, peer, .. }) = self.calls.get(&call) else { return };
-        let way = (*actor, *peer, Way::Back);
+        let way = (*actor, *peer, Direction::Back);
         if self.cut.contains(&way) || self.chance(self.plan.lost) {
             return;
         }
         self.queue.push(self.arrival(way), Event::AtActor { call, reply });
     }
 
-    /// The asker learns soon that there is no answer.
+    /// Fails a request after one network delay, as a broken connection would.
     pub(super) fn refuse(&mut self, call: CallId) {
-        self.queue.push(self.now + self.travel(), Event::NoAnswer { call });
+        self.queue.push(self.now + self.travel(), Event::TimedOut { call });
     }
 
     pub(super) fn timer(&mut self, actor: ActorId, epoch: u64, after: Time) {
         self.queue.push(self.now + after, Event::Timer { actor, epoch });
     }
 
-    /// Sees to it that what the bookie owes is synced in a while.
+    /// Schedules a sync if the bookie has responses that wait for one.
     pub(super) fn plan_sync(&mut self, host: HostId) {
         let slow = self.slow_until.get(&host).is_some_and(|until| *until > self.now);
         let after = if slow { self.between(5 * MS, 60 * MS) } else { self.between(50, 2 * MS) };
@@ -176,23 +176,23 @@ impl Outside {
         }
     }
 
-    pub(super) fn check_promises(&mut self, host: HostId) {
-        if let Some(broken) = self.hosts[host].broken_promise() {
+    pub(super) fn check_contract(&mut self, host: HostId) {
+        if let Some(broken) = self.hosts[host].take_violation() {
             self.checker.violated(broken);
         }
     }
 
-    /// Sometimes, when a recovery begins to ask, one bookie is hard to reach: the first questions get lost, and what the
-    /// writer sends it arrives late. That is when fencing must prove itself.
-    pub(super) fn trouble_recovery(&mut self, recoverer: ActorId, ledger: LedgerId, asked: &[HostId]) {
+    /// Sometimes makes one bookie hard to reach when a recovery starts: the recovery's first requests to it
+    /// are lost, and the writer's adds arrive late. This is the situation that tests fencing.
+    pub(super) fn disturb_recovery(&mut self, recoverer: ActorId, ledger: LedgerId, asked: &[HostId]) {
         if !self.chance(250) {
             return;
         }
         let peer = Peer::Bookie(asked[self.one_of(asked.len())]);
         let until = self.now + self.between(2 * MS, 30 * MS);
-        self.held.insert((self.writers[&ledger], peer, Way::Out), until);
+        self.held.insert((self.writers[&ledger], peer, Direction::Out), until);
         if self.cut.is_empty() {
-            self.cut.insert((recoverer, peer, Way::Out));
+            self.cut.insert((recoverer, peer, Direction::Out));
             self.queue.push(self.now + self.between(200, 3 * MS), Event::Join);
         }
     }
@@ -203,7 +203,8 @@ impl Outside {
         }
     }
 
-    /// The ensemble with other bookies in as many of the failed slots as there are registered ones, and which these are.
+    /// Replaces as many failed slots as there are spare registered bookies. Returns the new ensemble and the
+    /// slots that changed.
     pub(super) fn replace(&self, before: &[HostId], failed: Slots) -> (Vec<HostId>, Slots) {
         let usable = |host: &HostId| self.hosts[*host].registered && !before.contains(host);
         let mut usable: Vec<HostId> = (0..self.hosts.len()).filter(usable).collect();

@@ -1,4 +1,4 @@
-//! What a seed decides before anything happens.
+//! Derives the parameters of a simulation run from its seed.
 
 use super::faults::Fault;
 use super::queue::{MS, Time};
@@ -6,33 +6,34 @@ use magnetar_common::random::Random;
 use magnetar_ledger::protocol::quorum::Quorum;
 use std::rc::Rc;
 
-/// E, Qw, Qa of the ledgers.
+/// The (ensemble, write quorum, ack quorum) sizes that ledgers are chosen from.
 const SIZES: [(u32, u32, u32); 8] =
     [(3, 3, 2), (3, 3, 2), (3, 2, 2), (2, 2, 2), (3, 3, 3), (4, 3, 2), (5, 3, 2), (3, 2, 1)];
 
-/// Bookies beside those of the largest ensemble.
+/// Number of bookies in addition to the largest ensemble.
 const SPARE_BOOKIES: usize = 2;
 
-/// See the module.
+/// The randomly chosen parameters of one run.
 pub(super) struct Plan {
     pub(super) ledgers: Vec<Rc<LedgerPlan>>,
     pub(super) bookies: usize,
-    /// Bookies that may lose what they have, wiped or rotten, without an acknowledged entry being lost.
+    /// Number of bookies that may be wiped or corrupted without losing an acknowledged entry.
     pub(super) losses_max: usize,
-    /// The kinds of faults of this run. Each run has some and not others: what hides behind one shows without it.
+    /// The kinds of faults in this run. Each run uses a subset, because one kind of fault can mask a bug that
+    /// another exposes.
     pub(super) faults: Vec<Fault>,
     /// Mean time between faults.
-    pub(super) fault_every: Time,
-    /// When the world heals, and everything must come to an end.
+    pub(super) fault_interval: Time,
+    /// The time at which faults stop. All actors must finish afterwards.
     pub(super) heals_at: Time,
-    /// Messages lost and messages doubled, out of 1000.
+    /// Share of messages that are lost, per 1000. `doubled` is the share that is duplicated.
     pub(super) lost: u64,
     pub(super) doubled: u64,
-    /// Messages that take far longer than usual, out of 1000.
+    /// Share of messages that are delayed far longer than usual, per 1000.
     pub(super) late: u64,
-    /// How long a client waits for a bookie.
-    pub(super) patience: Time,
-    /// Entries that a recovery probes at once.
+    /// Timeout of a client's request.
+    pub(super) request_timeout: Time,
+    /// Number of entries that a recovery reads concurrently.
     pub(super) window: u64,
 }
 
@@ -40,10 +41,10 @@ pub(super) struct LedgerPlan {
     pub(super) quorum: Quorum,
     pub(super) entries: u64,
     /// Mean time between appends.
-    pub(super) append_every: Time,
+    pub(super) append_interval: Time,
     /// Whether the writer closes the ledger once everything is acknowledged.
     pub(super) closes: bool,
-    /// When each recovery begins.
+    /// The start time of each recovery.
     pub(super) recoveries: Vec<Time>,
     pub(super) readers: usize,
 }
@@ -60,12 +61,12 @@ impl Plan {
             bookies: largest + SPARE_BOOKIES,
             losses_max: weakest - 1,
             faults: Fault::ALL.into_iter().filter(|_| random.below(5) < 2).collect(),
-            fault_every: (2 + random.below(20)) * MS,
+            fault_interval: (2 + random.below(20)) * MS,
             heals_at,
             lost: often(4),
             doubled: often(3),
             late: often(3),
-            patience: (15 + random.below(40)) * MS,
+            request_timeout: (15 + random.below(40)) * MS,
             window: 1 + random.below(8),
             ledgers,
         }
@@ -79,7 +80,7 @@ impl LedgerPlan {
         Self {
             quorum: Quorum::new(ensemble, write, ack).expect("the sizes are valid"),
             entries: 5 + random.below(40),
-            append_every: 200 + random.below(12 * MS),
+            append_interval: 200 + random.below(12 * MS),
             closes: random.below(3) == 0,
             recoveries,
             readers: 1 + random.below(2) as usize,

@@ -1,4 +1,4 @@
-//! Events in the order of their time; those of one moment in the order in which they were put in.
+//! Provides the event queue. Events are ordered by time, and by insertion order within the same time.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ pub(super) type Time = u64;
 /// One millisecond.
 pub(super) const MS: Time = 1000;
 
-/// See the module.
+/// A queue of events in order of their scheduled time.
 pub(super) struct Queue<E> {
     events: BTreeMap<(Time, u64), E>,
     next: u64,

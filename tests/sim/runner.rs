@@ -1,4 +1,4 @@
-//! Many seeds, on as many threads as wanted; each run has a thread for itself.
+//! Runs many seeds in parallel. Each run is single-threaded.
 
 use super::defect::Defect;
 use super::world::{Outcome, Tally, run};
@@ -6,19 +6,19 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// The runs of a range of seeds.
+/// The combined results of a range of seeds.
 #[derive(Debug, Default)]
 pub struct Campaign {
-    /// Runs done.
+    /// Number of completed runs.
     pub runs: u64,
-    /// All of them together.
+    /// The totals of all runs.
     pub tally: Tally,
-    /// The seeds of violations, and what was violated.
+    /// The seed and description of each violation.
     pub violations: Vec<(u64, String)>,
 }
 
 impl Campaign {
-    /// Runs the seeds without a defect, until all are done or `stop` says so between two runs.
+    /// Runs the seeds without an injected defect, until all are done or `stop` returns true between two runs.
     pub fn run(seeds: Range<u64>, threads: usize, stop: impl Fn() -> bool + Sync) -> Self {
         let (next, total) = (AtomicU64::new(seeds.start), Mutex::new(Self::default()));
         std::thread::scope(|scope| {
@@ -40,7 +40,7 @@ impl Campaign {
         total
     }
 
-    /// Runs seeds with a defect until it is caught; gives the first seed (by number) of those that caught it.
+    /// Runs seeds with `defect` injected. Returns the lowest seed that detects it, and the violation.
     pub fn first_catch(seeds: Range<u64>, defect: Defect) -> Option<(u64, String)> {
         seeds.into_iter().find_map(|seed| Some((seed, run(seed, Some(defect)).violation?)))
     }
@@ -63,12 +63,13 @@ impl Campaign {
         }
     }
 
-    /// What happened, in one line.
+    /// Returns a one-line summary of the totals.
     pub fn summary(&self) -> String {
         let tally = self.tally;
         format!(
-            "{} seeds, {} violations: {} events, {} faults, {} bookie crashes, {} entries acknowledged, {} read ({} second \
-             replicas asked), {} ensembles added ({} by recoveries), {} recoveries begun; settled within {} ms of the last fault",
+            "{} seeds, {} violations: {} events, {} faults, {} bookie crashes, {} entries acknowledged, {} \
+             read ({} speculative reads), {} ensembles added ({} by recoveries), {} recoveries begun; \
+             settled within {} ms of the last fault",
             self.runs,
             self.violations.len(),
             tally.events,
@@ -84,23 +85,24 @@ impl Campaign {
         )
     }
 
-    /// Every violation with its seed, the commit, and the command that replays it. Empty when there is none.
+    /// Returns every violation with its seed, the commit and the command that replays it. The string is empty
+    /// if there is none.
     pub fn report(&self) -> String {
         self.violations.iter().map(|(seed, violation)| replay_line(*seed, violation)).collect()
     }
 }
 
-/// A violation with what is needed to see it again.
+/// Formats a violation with the seed, commit and command that reproduce it.
 pub fn replay_line(seed: u64, violation: &str) -> String {
     format!("seed {seed} at commit {}: {violation}\n  replay: {}\n", commit(), replay_command(seed))
 }
 
-/// Runs one seed again.
+/// Returns the command that replays `seed`.
 pub fn replay_command(seed: u64) -> String {
     format!("cargo run --release -p magnetar-tests --bin bench -- sim --from {seed} --seeds 1")
 }
 
-/// The commit of the working tree, and whether it has been changed since.
+/// Returns the current commit, with a note if the working tree has local changes.
 fn commit() -> String {
     let git = |arguments: &[&str]| {
         let output = std::process::Command::new("git").args(arguments).output().ok()?;

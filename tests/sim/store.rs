@@ -1,5 +1,5 @@
-//! The metadata store: linearizable, with compare-and-set. It stalls; that a write's answer gets lost on the way is the
-//! network's doing.
+//! Simulates a linearizable metadata store with compare-and-set. The store can stall. Lost responses are
+//! simulated by the network.
 
 use super::messages::{StoreOp, StoreReply, Versioned};
 use super::queue::Time;
@@ -7,11 +7,11 @@ use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use std::collections::BTreeMap;
 
-/// See the module.
+/// The simulated metadata store.
 #[derive(Default)]
 pub(super) struct Store {
     records: BTreeMap<LedgerId, Versioned>,
-    /// Until when it answers nobody.
+    /// The time until which the store does not respond.
     pub(super) stalled_until: Time,
 }
 
@@ -26,7 +26,7 @@ impl Store {
         &self.records[&ledger]
     }
 
-    /// Applies an operation; also gives the ledger whose record it has changed.
+    /// Applies an operation. Returns the response, and the ledger whose metadata changed, if any.
     pub(super) fn apply(&mut self, op: StoreOp) -> (StoreReply, Option<LedgerId>) {
         match op {
             StoreOp::Get(ledger) => (StoreReply::Record(Box::new(self.get(ledger).clone())), None),
@@ -35,7 +35,7 @@ impl Store {
                 if expected.is_some_and(|expected| expected != now.version) {
                     return (StoreReply::Conflict, None);
                 }
-                // Through its stored form, as a real one would come back.
+                // The metadata is encoded and decoded, as it would be with a real store.
                 let record = LedgerMetadata::decode(&record.encode()).expect("what is written can be read");
                 *now = Versioned { record, version: now.version + 1 };
                 (StoreReply::Written(now.version), Some(ledger))

@@ -1,4 +1,4 @@
-//! The replicated ledger under simulation, and its core under every schedule. See `magnetar_test_sim`.
+//! Tests the replicated ledger with the simulation and the model checker of `magnetar_test_sim`.
 
 use magnetar_common::random::{OsRandom, Random};
 use magnetar_test_sim::{Campaign, Defect, Explored, Model, explore, run};
@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Seeds of every test run, and as many that nobody has seen before.
+/// Number of fixed seeds in every test run. `FRESH_SEEDS` random ones are run in addition.
 const FIXED_SEEDS: u64 = 250;
 const FRESH_SEEDS: u64 = 150;
 
-/// What a planted defect may cost to be found.
+/// Maximum number of seeds within which an injected defect must be detected.
 const SEEDS_TO_CATCH: u64 = 1000;
 
 const THREADS: usize = 2;
@@ -26,7 +26,10 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
     assert_clean(&campaign);
     let tally = campaign.tally;
     assert!(tally.acknowledged > FIXED_SEEDS && tally.segments > 100 && tally.crashes > FIXED_SEEDS);
-    assert!(tally.second_reads > 0 && tally.recovered_segments > 0, "what readers and recoveries decide");
+    assert!(
+        tally.second_reads > 0 && tally.recovered_segments > 0,
+        "the seeds must exercise speculative reads and ensemble changes during recovery"
+    );
 }
 
 #[test]
@@ -58,17 +61,19 @@ fn every_planted_defect_is_caught() {
                             let sound = run(seed, None).violation;
                             assert_eq!(sound, None, "seed {seed} fails without {defect:?} too");
                         }
-                        None => missed.lock().expect("nobody panics").push(*defect),
+                        None => {
+                            missed.lock().expect("no thread panics while it holds the lock").push(*defect)
+                        }
                     }
                 }
             });
         }
     });
-    let missed = missed.into_inner().expect("nobody panics");
+    let missed = missed.into_inner().expect("no thread panics while it holds the lock");
     assert!(missed.is_empty(), "not caught within {SEEDS_TO_CATCH} seeds: {missed:?}");
 }
 
-/// All copies on all three bookies, and a writer that goes on with two.
+/// A model that writes to all three bookies, with an ack quorum of two.
 const THREE_COPIES: Model = Model {
     sizes: (3, 3, 2),
     bookies: 3,
@@ -80,7 +85,7 @@ const THREE_COPIES: Model = Model {
     defect: None,
 };
 
-/// Two copies and a spare bookie, so that ensembles change.
+/// A model with two replicas and a spare bookie, so that ensembles change.
 const TWO_COPIES: Model = Model { sizes: (2, 2, 2), ..THREE_COPIES };
 
 const STATES_MAX: usize = 2_000_000;
@@ -105,7 +110,7 @@ fn no_schedule_of_the_model_loses_an_entry() {
     ] {
         let explored = visit_all(model);
         assert_eq!(explored.violation, None, "{model:?}");
-        assert!(explored.exhausted, "{model:?} has more states than are allowed for");
+        assert!(explored.exhausted, "{model:?} has more states than STATES_MAX");
     }
 }
 

@@ -1,4 +1,4 @@
-//! One run: from a seed to what came of it.
+//! Executes one simulation run, from its seed to its outcome.
 
 use super::actor::{Actor, Reader, Recoverer, Writer};
 use super::checker::Counts;
@@ -18,56 +18,56 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-/// Once nothing goes wrong any more, every recovery and every reader must have come to its end within this time.
-const BOUND: Time = 3000 * MS;
+/// Time after the last fault within which every recovery and reader must finish.
+const SETTLE_TIMEOUT: Time = 3000 * MS;
 
-/// What happened, in numbers.
+/// The event counts of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Events.
+    /// Number of events processed.
     pub events: u64,
-    /// Entries acknowledged.
+    /// Number of entries acknowledged.
     pub acknowledged: u64,
-    /// Entries read, by readers.
+    /// Number of entries that readers received.
     pub read: u64,
-    /// Of how many a second replica was asked before the first had answered.
+    /// Number of speculative reads, sent to a second replica before the first had responded.
     pub second_reads: u64,
-    /// Ensembles recorded after a ledger's first.
+    /// Number of ensemble changes.
     pub segments: u64,
-    /// Those of them that recoveries recorded.
+    /// Number of ensemble changes made by recoveries.
     pub recovered_segments: u64,
-    /// Faults done.
+    /// Number of faults injected.
     pub faults: u64,
-    /// Bookies that died.
+    /// Number of bookie crashes.
     pub crashes: u64,
-    /// Attempts to recover a ledger.
+    /// Number of attempts to recover a ledger.
     pub recoveries: u64,
-    /// Longest time from the healing to the end, in microseconds.
+    /// Longest time from the last fault to the end of a run, in microseconds.
     pub settled_us_max: u64,
 }
 
-/// How a run ended.
+/// The result of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// What must hold and did not.
+    /// The first invariant violation, if any.
     pub violation: Option<String>,
-    /// What happened.
+    /// The event counts.
     pub tally: Tally,
-    /// Digest of everything that happened: equal for equal seeds.
+    /// A hash of all events. The same seed produces the same hash.
     pub trace: u64,
 }
 
-/// See the module.
+/// The complete state of one simulation run.
 pub(super) struct World {
     pub(super) outside: Outside,
     pub(super) actors: Vec<Box<dyn Actor>>,
-    /// Actors that do nothing until then.
+    /// The time until which each actor is suspended.
     pub(super) frozen_until: Vec<Time>,
     pub(super) tally: Tally,
     trace: DefaultHasher,
 }
 
-/// Runs a seed, with a defect or none.
+/// Runs the simulation for one seed, optionally with an injected defect.
 pub fn run(seed: u64, defect: Option<Defect>) -> Outcome {
     let mut world = World::new(seed, defect);
     while !world.is_over()
@@ -75,7 +75,7 @@ pub fn run(seed: u64, defect: Option<Defect>) -> Outcome {
     {
         world.outside.now = at;
         world.tally.events += 1;
-        world.happen(event);
+        world.handle_event(event);
     }
     world.finish()
 }
@@ -87,7 +87,7 @@ impl World {
         let mut outside = Outside::new(random, plan, defect);
         (0..outside.hosts.len()).for_each(|host| outside.queue.push(0, Event::Restart { host }));
         outside.queue.push(outside.plan.heals_at, Event::Heal);
-        outside.queue.push(outside.plan.fault_every, Event::Fault);
+        outside.queue.push(outside.plan.fault_interval, Event::Fault);
         let actors = actors(&mut outside);
         let frozen_until = vec![0; actors.len()];
         let (tally, trace) = (Tally::default(), DefaultHasher::new());
@@ -96,16 +96,16 @@ impl World {
 
     fn is_over(&self) -> bool {
         let outside = &self.outside;
-        let late = outside.now > outside.plan.heals_at + BOUND;
+        let late = outside.now > outside.plan.heals_at + SETTLE_TIMEOUT;
         let ended = !outside.hostile && self.actors.iter().all(|actor| actor.is_done());
         late || ended || outside.checker.violation().is_some()
     }
 
-    fn note(&mut self, what: impl Hash) {
+    fn trace_event(&mut self, what: impl Hash) {
         (self.outside.now, what).hash(&mut self.trace);
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         let outside = &mut self.outside;
         match event {
             Event::AtBookie { host, call, request } => {
@@ -119,8 +119,8 @@ impl World {
                     outside.answer(call, Reply::Bookie(Some(response)));
                 }
                 outside.plan_sync(host);
-                outside.check_promises(host);
-                self.note((1, host, call));
+                outside.check_contract(host);
+                self.trace_event((1, host, call));
             }
             Event::AtStore { call, op } => {
                 if outside.store.stalled_until > outside.now {
@@ -131,16 +131,16 @@ impl World {
                     outside.checker.on_recorded(ledger, &outside.store.get(ledger).record);
                 }
                 outside.answer(call, Reply::Store(Some(reply)));
-                self.note((2, call));
+                self.trace_event((2, call));
             }
             Event::AtActor { call, reply } => self.reply(call, Some(reply)),
-            Event::NoAnswer { call } => self.reply(call, None),
+            Event::TimedOut { call } => self.reply(call, None),
             Event::Timer { actor, epoch } => {
                 if self.frozen_until[actor] > outside.now {
                     outside.queue.push(self.frozen_until[actor], Event::Timer { actor, epoch });
                 } else if self.actors[actor].epoch() == epoch {
                     self.actors[actor].on_timer(outside);
-                    self.note((3, actor));
+                    self.trace_event((3, actor));
                 }
             }
             Event::Sync { host, life } => self.sync(host, life),
@@ -151,7 +151,7 @@ impl World {
                 if outside.hostile {
                     self.fault();
                     let outside = &mut self.outside;
-                    let next = outside.now + outside.between(1, 2 * outside.plan.fault_every);
+                    let next = outside.now + outside.between(1, 2 * outside.plan.fault_interval);
                     outside.queue.push(next, Event::Fault);
                 }
             }
@@ -165,7 +165,7 @@ impl World {
         if self.frozen_until[asked.actor] > outside.now {
             let event = match reply {
                 Some(reply) => Event::AtActor { call, reply },
-                None => Event::NoAnswer { call },
+                None => Event::TimedOut { call },
             };
             return outside.queue.push(self.frozen_until[asked.actor], event);
         }
@@ -179,7 +179,7 @@ impl World {
         };
         let answered = reply.is_some();
         self.actors[asked.actor].on_reply(outside, asked.tag, reply.unwrap_or(silence));
-        self.note((4, call, answered));
+        self.trace_event((4, call, answered));
     }
 
     fn sync(&mut self, host: HostId, life: u64) {
@@ -193,17 +193,17 @@ impl World {
             Some(answers) => {
                 outside.answer_all(answers);
                 outside.plan_sync(host);
-                outside.check_promises(host);
+                outside.check_contract(host);
             }
             None => {
-                // The disk failed, and the process with it. What the disk then holds is anyone's guess.
+                // The disk failed and the bookie exited. Its unsynced writes are in an unknown state.
                 let torn = Unsynced::Torn { seed: outside.random.next_u64() };
                 outside.hosts[host].crash(torn);
                 self.tally.crashes += 1;
                 self.restart_later(host);
             }
         }
-        self.note((5, host));
+        self.trace_event((5, host));
     }
 
     fn restart(&mut self, host: HostId) {
@@ -217,14 +217,15 @@ impl World {
                 let soon = if outside.now == 0 { 0 } else { outside.between(0, 20 * MS) };
                 outside.queue.push(outside.now + soon, Event::Register { host });
             }
-            // It comes back only under another name, as a new bookie; there are enough of those.
+            // Such a bookie could return only as a new one with another id. The plan has enough spare bookies
+            // without it.
             Ok(Started::Refused) => {}
             Err(violation) => outside.checker.violated(violation),
         }
-        self.note((6, host));
+        self.trace_event((6, host));
     }
 
-    /// Nothing goes wrong any more.
+    /// Stops injecting faults and removes all active ones.
     fn heal(&mut self) {
         let outside = &mut self.outside;
         outside.hostile = false;
@@ -233,7 +234,7 @@ impl World {
         outside.slow_until.clear();
         outside.store.stalled_until = 0;
         self.frozen_until.iter_mut().for_each(|until| *until = 0);
-        // The last fault: the power fails everywhere. Disks that were about to fail are in order afterwards.
+        // The last fault is a power failure on all bookies. It also cancels any pending disk failures.
         let random = self.outside.random.clone();
         for host in 0..self.outside.hosts.len() {
             let torn = Unsynced::Torn { seed: random.next_u64() };
@@ -250,7 +251,9 @@ impl World {
             let waiting = self.actors.iter().filter(|actor| !actor.is_done());
             let waiting: Vec<String> = waiting.map(|actor| actor.describe()).collect();
             if !waiting.is_empty() {
-                outside.checker.violated(format!("no end within {BOUND} us: {}", waiting.join("; ")));
+                outside
+                    .checker
+                    .violated(format!("not finished within {SETTLE_TIMEOUT} us: {}", waiting.join("; ")));
             }
         }
         let random = outside.random.clone();
@@ -281,7 +284,7 @@ impl World {
     }
 }
 
-/// The ledgers with everybody who has to do with them.
+/// Creates the ledgers, and returns their writers, recoveries and readers.
 fn actors(outside: &mut Outside) -> Vec<Box<dyn Actor>> {
     let mut actors: Vec<Box<dyn Actor>> = Vec::new();
     for number in 0..outside.plan.ledgers.len() {

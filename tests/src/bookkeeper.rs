@@ -1,4 +1,4 @@
-//! A blocking client of BookKeeper's protocol, version 2: one connection, requests and answers as they come.
+//! Provides a blocking, single-connection client for version 2 of BookKeeper's protocol.
 
 use anyhow::{Context, Result, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -11,15 +11,15 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// The key of every ledger.
+/// The master key of every ledger.
 const KEY: [u8; 20] = [7; 20];
 
-/// Longer than any answer takes, also of a debug build on a busy machine.
-const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+/// Read timeout. Long enough for any response from a debug build on a busy machine.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const FRAME_BYTES_MAX: usize = 8 << 20;
 
-/// See the module.
+/// A blocking connection to a bookie.
 pub struct Connection {
     stream: TcpStream,
     buffer: BytesMut,
@@ -27,22 +27,22 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects.
+    /// Connects to the bookie at `address`.
     pub fn connect(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_LIMIT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         Ok(Self { stream, buffer: BytesMut::new(), decoder: Decoder::new(FRAME_BYTES_MAX) })
     }
 
-    /// Sends requests, without waiting for answers.
+    /// Sends requests without waiting for their responses.
     pub fn send(&mut self, requests: &[Request]) -> Result<()> {
         let mut out = BytesMut::new();
         requests.iter().for_each(|request| encode_request(request, &mut out));
         Ok(self.stream.write_all(&out)?)
     }
 
-    /// The next answer.
+    /// Receives the next response.
     pub fn receive(&mut self) -> Result<Response> {
         loop {
             if let Some(frame) = self.decoder.decode(&mut self.buffer)? {
@@ -55,23 +55,23 @@ impl Connection {
         }
     }
 
-    /// Sends one request and waits for its answer.
+    /// Sends one request and waits for its response.
     pub fn ask(&mut self, request: Request) -> Result<Response> {
         self.send(&[request])?;
         self.receive()
     }
 
-    /// An entry's body, or why it cannot be had.
+    /// Reads an entry. Returns its body, or the bookie's error code.
     pub fn read(&mut self, ledger: u64, entry: u64) -> Result<Result<Bytes, Code>> {
         match self.ask(read(ledger, Some(entry), Flags::NONE))? {
             Response::Read { code: Code::Ok, body, .. } => Ok(Ok(body.context("a body")?)),
             Response::Read { code, .. } => Ok(Err(code)),
-            other => anyhow::bail!("{other:?} answers a read"),
+            other => anyhow::bail!("unexpected response to a read: {other:?}"),
         }
     }
 }
 
-/// The body of an entry: its header with a CRC32C, and `payload`.
+/// Returns an entry body: a header with a CRC32C digest, followed by `payload`.
 pub fn body(ledger: u64, entry: u64, payload: &[u8]) -> Bytes {
     let header = BodyHeader {
         ledger_id: LedgerId(ledger),
@@ -84,7 +84,7 @@ pub fn body(ledger: u64, entry: u64, payload: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// An ordinary add of [`body`].
+/// Returns a regular add request for the entry that [`body`] builds.
 pub fn add(ledger: u64, entry: u64, payload: &[u8]) -> Request {
     Request::Add {
         master_key: KEY,
@@ -95,7 +95,7 @@ pub fn add(ledger: u64, entry: u64, payload: &[u8]) -> Request {
     }
 }
 
-/// A read; [`Flags::RECOVERY_READ`] fences.
+/// Returns a read request. With [`Flags::RECOVERY_READ`] it also fences the ledger.
 pub fn read(ledger: u64, entry: Option<u64>, flags: Flags) -> Request {
     let (ledger_id, entry_id) = (LedgerId(ledger), entry.map(EntryId));
     Request::Read { ledger_id, entry_id, flags, master_key: flags.fencing.then_some(KEY) }

@@ -1,4 +1,5 @@
-//! Reads topics back and compares them with what their producers know: nothing lost, nothing invented, nothing reordered.
+//! Reads topics back and compares them with their producers' records, to check that no message is lost,
+//! invented or reordered.
 
 use crate::publisher::{Connection, Log};
 use anyhow::{Context, Result, bail, ensure};
@@ -9,18 +10,18 @@ use magnetar_proto::pulsar::api::{
 };
 use magnetar_proto::pulsar::{Command, entry};
 
-/// What was found over all topics.
+/// The message counts of a successful check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Messages with a receipt.
+    /// Number of messages with a receipt.
     pub acknowledged: usize,
-    /// Messages read back, repetitions included.
+    /// Number of messages read back, including duplicates.
     pub read: usize,
-    /// Messages that came again after a lost receipt: allowed without deduplication.
+    /// Number of duplicates. Without deduplication, a lost receipt legitimately causes one.
     pub repeated: usize,
 }
 
-/// Reads the topic from its first message to the last one there is now, and checks it against the record.
+/// Reads the topic from its first message to its current end, and checks it against the producer's record.
 pub async fn check(address: &str, topic: &str, log: &Log) -> Result<Verdict> {
     let numbers = read_all(address, topic).await.with_context(|| format!("read {topic} back"))?;
     let mut seen = vec![false; usize::try_from(log.sent)?];
@@ -32,7 +33,7 @@ pub async fn check(address: &str, topic: &str, log: &Log) -> Result<Verdict> {
             repeated += 1;
             continue;
         }
-        ensure!(*number >= next_new, "{topic}: {number} came after {next_new}: reordered");
+        ensure!(*number >= next_new, "{topic}: {number} arrived out of order; expected at least {next_new}");
         next_new = number + 1;
     }
     let lost: Vec<u64> = log
@@ -50,7 +51,7 @@ pub async fn check(address: &str, topic: &str, log: &Log) -> Result<Verdict> {
     Ok(Verdict { acknowledged: log.receipts.len(), read: numbers.len(), repeated })
 }
 
-/// `host:port` of the broker that serves the topic, found from any broker.
+/// Looks up a topic, starting at the broker at `address`, and returns the `host:port` of its owner.
 pub async fn owner(address: &str, topic: &str) -> Result<String> {
     let (mut address, mut authoritative) = (address.to_owned(), false);
     for _ in 0..20 {
@@ -61,10 +62,10 @@ pub async fn owner(address: &str, topic: &str) -> Result<String> {
         }
         (address, authoritative) = (owner, decided);
     }
-    bail!("redirected in circles")
+    bail!("too many lookup redirects")
 }
 
-/// The numbers in the topic, from its first message to the last one there is now.
+/// Returns the message numbers in the topic, from its first message to its current end.
 pub async fn read_all(address: &str, topic: &str) -> Result<Vec<u64>> {
     let mut numbers = Vec::new();
     read_each(address, topic, |_, entry| {
@@ -76,7 +77,8 @@ pub async fn read_all(address: &str, topic: &str) -> Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Every entry of the topic with its ledger and number, headers included, from the first one to the last there is now.
+/// Calls `take` with the (ledger id, entry id) and the bytes, including headers, of every entry up to the
+/// topic's current end.
 pub async fn read_each(
     address: &str,
     topic: &str,
@@ -100,7 +102,7 @@ pub async fn read_each(
             ..Default::default()
         })
         .await?;
-    // `Some(None)`: the topic is empty.
+    // `last` is `None` until the broker reports the last message id, and `Some(None)` if the topic is empty.
     let mut last: Option<Option<(u64, u64)>> = None;
     loop {
         if last == Some(None) {
@@ -111,11 +113,12 @@ pub async fn read_each(
             (Command::Success(_), _) => {
                 connection.send(CommandGetLastMessageId { consumer_id: 1, request_id: 2 }).await?;
             }
-            (Command::GetLastMessageIdResponse(answer), _) => {
-                let id = answer.last_message_id;
+            (Command::GetLastMessageIdResponse(response), _) => {
+                let id = response.last_message_id;
                 let there = (id.entry_id != u64::MAX).then_some((id.ledger_id, id.entry_id));
                 last = Some(there);
-                // Permits count messages, of which an entry may have many; what is under way is bounded by the socket.
+                // Permits count messages, and an entry can hold many, so the maximum is granted. The socket
+                // bounds the data in flight.
                 connection.send(CommandFlow { consumer_id: 1, message_permits: i32::MAX as u32 }).await?;
             }
             (Command::Message(message), payload) => {

@@ -1,4 +1,4 @@
-//! A whole cluster as processes: etcd, bookies, and brokers that come and go.
+//! Runs a whole cluster as processes: etcd, bookies and brokers.
 
 use crate::etcd::Etcd;
 use crate::http;
@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Bounds what should take a second, on a busy machine.
-const SOON: Duration = Duration::from_secs(60);
+/// Timeout for steps that normally take a second. Generous because the machine may be busy.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running cluster. Everything is killed when dropped.
+/// A running cluster. Dropping it kills all its processes.
 pub struct Cluster {
     pub brokers: Vec<Broker>,
     pub bookies: Vec<Role>,
@@ -23,17 +23,17 @@ pub struct Cluster {
     dir: TempDir,
 }
 
-/// A broker process and where it is.
+/// A broker process and its addresses.
 pub struct Broker {
     pub role: Role,
-    /// `host:port` of the binary protocol.
+    /// The `host:port` of the binary protocol.
     pub address: String,
-    /// `http://host:port`.
+    /// The URL of the HTTP port, `http://host:port`.
     pub http: String,
 }
 
 impl Broker {
-    /// Starts a broker of this cluster with further flags.
+    /// Starts a broker that uses `etcd`, with additional flags.
     pub fn start(site: &Site, etcd: &Etcd, flags: &[&str]) -> Result<Self> {
         let ports = free_ports()?;
         let words = format!(
@@ -44,21 +44,31 @@ impl Broker {
             ports.1
         );
         let role = Role::start_at(site, words.split(' ').chain(flags.iter().copied()))?;
-        let address = role.told("broker").context("an address")?.trim_start_matches("pulsar://").to_owned();
-        let http = role.told("http").context("an address")?.to_owned();
+        let address = role
+            .told("broker")
+            .context("the ready line has no broker address")?
+            .trim_start_matches("pulsar://")
+            .to_owned();
+        let http = role.told("http").context("the ready line has no HTTP address")?.to_owned();
         Ok(Self { role, address, http })
     }
 
-    /// `host:port` of the HTTP port: how brokers call each other.
+    /// Returns the broker id, which is the `host:port` of the HTTP port.
     pub fn id(&self) -> &str {
         self.http.trim_start_matches("http://")
     }
 
-    /// `tenant/namespace/range` of every bundle that it serves.
+    /// Returns the `tenant/namespace/range` of every bundle that the broker owns.
     pub fn bundles(&self) -> Result<Vec<String>> {
-        let answer =
+        let response =
             http::get(&format!("{}/admin/v2/brokers/standalone/{}/ownedNamespaces", self.http, self.id()))?;
-        Ok(answer.json()?.as_object().context("a map")?.keys().cloned().collect())
+        Ok(response
+            .json()?
+            .as_object()
+            .context("ownedNamespaces did not return a map")?
+            .keys()
+            .cloned()
+            .collect())
     }
 }
 
@@ -76,25 +86,25 @@ fn start_bookie(site: &Site, etcd: &Etcd, dir: &Path, flags: &[&str]) -> Result<
     Role::start_at(site, words.split(' ').chain(flags.iter().copied()))
 }
 
-/// What a cluster is made of.
+/// The processes of a cluster, their sites and their flags.
 #[derive(Clone, Debug)]
 pub struct Layout {
-    /// One broker on each.
+    /// The site of each broker.
     pub brokers: Vec<Site>,
-    /// One bookie on each.
+    /// The site of each bookie.
     pub bookies: Vec<Site>,
-    /// One member on each.
+    /// The site of each etcd member.
     pub etcd: Vec<Site>,
-    /// Further flags of every bookie.
+    /// Additional flags for every bookie.
     pub bookie_flags: &'static [&'static str],
-    /// Further flags of every broker that the start starts.
+    /// Additional flags for the brokers that [`Cluster::start`] starts.
     pub broker_flags: &'static [&'static str],
-    /// Further flags of every member of etcd.
+    /// Additional flags for every etcd member.
     pub etcd_flags: &'static [&'static str],
 }
 
 impl Layout {
-    /// Three bookies, one etcd and this many brokers on loopback.
+    /// Returns a layout with three bookies, one etcd member and `brokers` brokers, all on loopback.
     pub fn local(brokers: usize) -> Self {
         Self {
             brokers: vec![Site::local(); brokers],
@@ -108,7 +118,7 @@ impl Layout {
 }
 
 impl Cluster {
-    /// Starts everything, and waits until the brokers know each other and have a leader.
+    /// Starts all processes, and waits until the brokers list each other and have elected a leader.
     pub fn start(etcd: PathBuf, layout: &Layout) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let etcd_flags: Vec<_> = layout.etcd_flags.iter().map(ToString::to_string).collect();
@@ -131,29 +141,30 @@ impl Cluster {
         Ok(())
     }
 
-    /// Where a bookie keeps all that it has.
+    /// Returns the data directory of bookie `number`.
     pub fn bookie_dir(&self, number: usize) -> PathBuf {
         self.dir.path().join(number.to_string())
     }
 
-    /// Without this, a ledger that no subscription needs is deleted once its topic writes to the next one.
+    /// Sets unlimited retention on `public/default`. Otherwise a ledger that no subscription needs is deleted
+    /// at the next rollover.
     fn retain_everything(&self) -> Result<()> {
         let policy = serde_json::json!({"retentionTimeInMinutes": -1, "retentionSizeInMB": -1});
         let url = format!("{}/admin/v2/namespaces/public/default/retention", self.brokers[0].http);
-        let answer = http::post(&url, Some(&policy))?;
-        anyhow::ensure!(answer.status < 300, "set retention: {} {}", answer.status, answer.body);
+        let response = http::post(&url, Some(&policy))?;
+        anyhow::ensure!(response.status < 300, "set retention: {} {}", response.status, response.body);
         Ok(())
     }
 
-    /// Waits until every broker lists all of them, and there is a leader.
+    /// Waits until every broker lists all brokers and a leader is elected.
     pub fn wait_for_brokers(&self) {
-        wait::until("the brokers know each other", SOON, || {
+        wait::until("the brokers know each other", STEP_TIMEOUT, || {
             let mut ids: Vec<&str> = self.brokers.iter().map(Broker::id).collect();
             ids.sort_unstable();
             let all = self.brokers.iter().all(|broker| {
-                let answer = http::get(&format!("{}/admin/v2/brokers", broker.http)).ok();
-                answer
-                    .and_then(|answer| answer.json().ok())
+                let response = http::get(&format!("{}/admin/v2/brokers", broker.http)).ok();
+                response
+                    .and_then(|response| response.json().ok())
                     .is_some_and(|listed| listed == serde_json::json!(ids))
             });
             let leader = http::get(&format!("{}/admin/v2/brokers/leaderBroker", self.brokers[0].http));
@@ -161,7 +172,7 @@ impl Cluster {
         });
     }
 
-    /// `host:port` of every broker, as a service URL lists them.
+    /// Returns the `host:port` of every broker, for use in a service URL.
     pub fn addresses(&self) -> Vec<String> {
         self.brokers.iter().map(|broker| broker.address.clone()).collect()
     }

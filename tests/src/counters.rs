@@ -1,7 +1,7 @@
-//! A topic's counters beside what its log says, byte for byte, once nothing happens to it any more.
+//! Checks that the statistics of an idle topic match its log exactly, in entries and bytes.
 //!
-//! Called by every suite that publishes and acknowledges, at its end. The log is read back as a reader sees it; what is
-//! acknowledged, the suite knows.
+//! Every suite that publishes and acknowledges calls this check at its end. The log is read back with a
+//! reader, and the suite specifies which messages it acknowledged.
 
 use crate::{checker, http};
 use anyhow::{Context, Result, bail, ensure};
@@ -10,34 +10,35 @@ use magnetar_proto::pulsar::message::summarize_entry;
 use serde_json::Value;
 use std::time::Duration;
 
-/// The last acknowledgements may be on their way that long.
-const SETTLED_MAX: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Maximum time to wait for the last acknowledgements to reach the broker.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a suite knows of one subscription.
-pub struct Known<'a> {
-    /// Its name.
+/// The state that a suite expects one subscription to have.
+pub struct ExpectedSubscription<'a> {
+    /// The subscription name.
     pub subscription: &'a str,
-    /// Whether an entry, told by its payload, is not acknowledged.
-    pub is_left: &'a dyn Fn(&[u8]) -> bool,
-    /// Messages that connected consumers hold unacknowledged, where the broker counts them.
+    /// Returns whether the entry with the given payload is still unacknowledged.
+    pub is_unacked: &'a dyn Fn(&[u8]) -> bool,
+    /// Number of unacknowledged messages held by connected consumers, for subscription types that count them.
     pub unacked: u64,
 }
 
-impl<'a> Known<'a> {
-    /// Everything that was published is acknowledged.
+impl<'a> ExpectedSubscription<'a> {
+    /// Returns the state of a subscription that has acknowledged every message.
     pub fn done(subscription: &'a str) -> Self {
-        Self { subscription, is_left: &|_| false, unacked: 0 }
+        Self { subscription, is_unacked: &|_| false, unacked: 0 }
     }
 }
 
-/// What the log and a suite's knowledge of one subscription amount to.
+/// The backlog statistics of one subscription.
 #[derive(Debug, Default, PartialEq)]
 struct Backlog {
     entries: u64,
-    /// From the first entry left to the end: what lies after the mark-delete position.
+    /// Bytes after the mark-delete position, that is, from the first unacknowledged entry to the end of the
+    /// log.
     bytes: u64,
-    /// Of the first entry left; 0 if there is none.
+    /// Publish time of the first unacknowledged entry, or 0 if there is none.
     earliest_publish_time: u64,
     unacked: u64,
 }
@@ -46,40 +47,55 @@ struct Backlog {
 struct Counters {
     entries: u64,
     bytes: u64,
-    /// In the order of what is known.
+    /// One backlog for each expected subscription, in the same order.
     backlogs: Vec<Backlog>,
-    /// Of the subscription that is farthest behind.
+    /// Backlog size of the subscription that is farthest behind.
     backlog_bytes: u64,
 }
 
-/// Waits until the counters of `topic` are those of its log, and fails with both if they do not become so. `known` are all
-/// its subscriptions.
+/// Waits until the statistics of `topic` match its log. `known` must list all subscriptions of the topic.
 ///
 /// # Errors
-/// Also when the topic has a subscription that is not known.
-pub async fn check(address: &str, http_url: &str, topic: &str, known: &[Known<'_>]) -> Result<()> {
-    let expected = of_log(address, topic, known).await.with_context(|| format!("read {topic} back"))?;
-    for _ in 0..SETTLED_MAX.as_millis() / LOOK_EVERY.as_millis() {
-        // The reader of the log itself may still be there.
-        if of_broker(http_url, topic, known).is_ok_and(|found| found == expected) {
+/// Fails with both sets of values if they still differ after the timeout, or if the topic has a subscription
+/// that is not in `known`.
+pub async fn check(
+    address: &str,
+    http_url: &str,
+    topic: &str,
+    known: &[ExpectedSubscription<'_>],
+) -> Result<()> {
+    let expected =
+        counters_from_log(address, topic, known).await.with_context(|| format!("read {topic} back"))?;
+    for _ in 0..SETTLE_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
+        // The subscription of the reader that read the log may still exist.
+        if counters_from_stats(http_url, topic, known).is_ok_and(|found| found == expected) {
             return Ok(());
         }
-        crate::wait::pause(LOOK_EVERY);
+        crate::wait::pause(POLL_INTERVAL);
     }
-    let found = of_broker(http_url, topic, known)?;
+    let found = counters_from_stats(http_url, topic, known)?;
     if found == expected {
         return Ok(());
     }
-    bail!("{topic}: the broker counts\n{found:?}, but its log and the clients amount to\n{expected:?}")
+    bail!("{topic}: the broker reports\n{found:?}, but the log and the acknowledgements imply\n{expected:?}")
 }
 
-/// Like [`check`], for a caller without a runtime.
-pub fn check_blocking(address: &str, http_url: &str, topic: &str, known: &[Known<'_>]) -> Result<()> {
+/// Runs [`check`] for a caller that has no async runtime.
+pub fn check_blocking(
+    address: &str,
+    http_url: &str,
+    topic: &str,
+    known: &[ExpectedSubscription<'_>],
+) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(check(address, http_url, topic, known))
 }
 
-async fn of_log(address: &str, topic: &str, known: &[Known<'_>]) -> Result<Counters> {
+async fn counters_from_log(
+    address: &str,
+    topic: &str,
+    known: &[ExpectedSubscription<'_>],
+) -> Result<Counters> {
     let mut found = Counters::default();
     found.backlogs.extend(known.iter().map(|known| Backlog { unacked: known.unacked, ..Backlog::default() }));
     checker::read_each(address, topic, |_, entry| {
@@ -87,7 +103,7 @@ async fn of_log(address: &str, topic: &str, known: &[Known<'_>]) -> Result<Count
         found.entries += 1;
         found.bytes += entry.len() as u64;
         for (backlog, known) in found.backlogs.iter_mut().zip(known) {
-            if (known.is_left)(&parts.payload) {
+            if (known.is_unacked)(&parts.payload) {
                 if backlog.entries == 0 {
                     backlog.earliest_publish_time = summary.publish_time;
                 }
@@ -104,7 +120,7 @@ async fn of_log(address: &str, topic: &str, known: &[Known<'_>]) -> Result<Count
     Ok(found)
 }
 
-fn of_broker(http_url: &str, topic: &str, known: &[Known<'_>]) -> Result<Counters> {
+fn counters_from_stats(http_url: &str, topic: &str, known: &[ExpectedSubscription<'_>]) -> Result<Counters> {
     let path = format!("{http_url}/admin/v2/{}", topic.replace("://", "/"));
     let flags = "getPreciseBacklog=true&subscriptionBacklogSize=true&getEarliestTimeInBacklog=true";
     let stats = http::get(&format!("{path}/stats?{flags}"))?.json()?;
@@ -118,7 +134,7 @@ fn of_broker(http_url: &str, topic: &str, known: &[Known<'_>]) -> Result<Counter
     }
     let bytes = number(&stats, "storageSize")?;
     ensure!(number(&internal, "totalSize")? == bytes, "{topic}: storageSize {bytes} is not {internal}");
-    let backlog = |known: &Known<'_>| {
+    let backlog = |known: &ExpectedSubscription<'_>| {
         let of = subscriptions.get(known.subscription).context("the subscription is gone")?;
         Ok(Backlog {
             entries: number(of, "msgBacklog")?,

@@ -1,9 +1,9 @@
-//! Disks of a test's own: small file systems in memory, which others fill to the last byte and empty again.
+//! Provides small in-memory file systems that a test can fill completely and empty again.
 //!
-//! The test runs itself once more in a mount namespace; what is mounted in there goes away with it, whatever happens, and
-//! touches nothing else. That needs root and `unshare`.
+//! The test runs itself again in a mount namespace. Its mounts disappear with the namespace, even after a
+//! crash, and affect nothing else. This needs root and `unshare`.
 
-use crate::network::{Place, current_test};
+use crate::network::{NamespaceStatus, current_test};
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
@@ -11,16 +11,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Set in the namespace.
+/// Environment variable that is set inside the namespace.
 const INSIDE: &str = "MAGNETAR_MOUNTS_INSIDE";
 
-/// Files are made this many at a time where inodes are to run out.
+/// Name of the directory that is filled with files to exhaust the inodes.
 const FILES: &str = "many";
 
-/// Runs the calling test again in a mount namespace, unless this process is there already.
-pub fn enter() -> Result<Place> {
+/// Runs the calling test again in a mount namespace, unless this process is already in one.
+pub fn enter() -> Result<NamespaceStatus> {
     if std::env::var_os(INSIDE).is_some() {
-        return Ok(Place::Inside);
+        return Ok(NamespaceStatus::Inside);
     }
     let unshare = || {
         let mut command = Command::new("unshare");
@@ -32,9 +32,9 @@ pub fn enter() -> Result<Place> {
         Ok(output) if output.status.success() => {}
         Ok(output) => {
             let reason = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            return Ok(Place::None(format!("no mount namespace: {reason}")));
+            return Ok(NamespaceStatus::None(format!("no mount namespace: {reason}")));
         }
-        Err(error) => return Ok(Place::None(format!("no mount namespace: {error}"))),
+        Err(error) => return Ok(NamespaceStatus::None(format!("no mount namespace: {error}"))),
     }
     let status = unshare()
         .arg(std::env::current_exe()?)
@@ -43,19 +43,23 @@ pub fn enter() -> Result<Place> {
         .status()
         .context("run unshare")?;
     ensure!(status.success(), "in the namespace: {status}");
-    Ok(Place::Done)
+    Ok(NamespaceStatus::Done)
 }
 
-/// See the module.
+/// A tmpfs mount of limited size. Dropping it unmounts the file system.
 #[derive(Debug)]
 pub struct Disk {
     root: PathBuf,
 }
 
 impl Disk {
-    /// Mounts an empty disk of `mib` MiB with room for `files` files at `root`, which is made. Inside only.
+    /// Creates `root` and mounts an empty disk of `mib` MiB with `files` inodes there. Works only inside the
+    /// namespace.
     pub fn mount(root: &Path, mib: u32, files: u32) -> Result<Self> {
-        ensure!(std::env::var_os(INSIDE).is_some(), "disks are mounted in a namespace of the test's own");
+        ensure!(
+            std::env::var_os(INSIDE).is_some(),
+            "disks can only be mounted inside the test's mount namespace"
+        );
         fs::create_dir_all(root)?;
         let options = format!("size={mib}m,nr_inodes={files}");
         let mount = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "none"]).arg(root).status()?;
@@ -63,7 +67,7 @@ impl Disk {
         Ok(Self { root: root.to_owned() })
     }
 
-    /// Where it is.
+    /// Returns the mount point.
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -78,7 +82,7 @@ impl Disk {
         loop {
             let space = statvfs(&self.root)?;
             let (free, length) = (space.f_bavail * space.f_frsize, file.metadata()?.len());
-            // The process under test writes here too.
+            // The process under test also writes to this disk, so the free space can change.
             match fallocate(&file, FallocateFlags::empty(), length, free.max(space.f_frsize)) {
                 Err(Errno::NOSPC) if free == 0 => return Ok(()),
                 Ok(()) | Err(Errno::NOSPC) => {}
@@ -101,7 +105,7 @@ impl Disk {
         Ok(())
     }
 
-    /// They remove it all again.
+    /// Removes the files that [`fill`](Self::fill) and [`use_up_files`](Self::use_up_files) created.
     pub fn empty(&self) -> Result<()> {
         for path in [self.others(), self.root.join(FILES)] {
             if path.is_dir() {
@@ -115,7 +119,8 @@ impl Disk {
 }
 
 impl Drop for Disk {
-    /// So that the folder above it can be removed. What still has files open there keeps them.
+    /// Unmounts lazily, so that the parent directory can be removed. Processes keep the files that they have
+    /// open.
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.root).status();
     }

@@ -1,6 +1,7 @@
-//! A client's test program beside a standalone: it may ask for the standalone to be restarted, or to be asked.
+//! Runs a client's test program against a standalone, and executes the restarts and checks that the program
+//! requests.
 
-use crate::counters::{self, Known};
+use crate::counters::{self, ExpectedSubscription};
 use crate::process::Standalone;
 use anyhow::{Context, Result, anyhow, bail};
 use std::collections::VecDeque;
@@ -8,22 +9,29 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// Bounds a shutdown within a suite, whatever the disk does; SIGTERM itself is tested in the chaos suite.
-const STOP_LIMIT: Duration = Duration::from_secs(60);
+/// Timeout for a shutdown during a suite. Generous because of slow disks; the chaos suite tests the shutdown
+/// time itself.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How much of what a failed program wrote last to its standard error stands in the error: a stack trace, or most of it.
+/// Number of final stderr lines of a failed program that the error includes. Fits most of a stack trace.
 const LAST_LINES: usize = 12;
 
-/// Runs `program` to its end, which must be a success. Its lines `RESTART-TERM` and `RESTART-KILL` are answered with `done`
-/// on its standard input when the standalone serves again; `DONE topic subscription`, when the counters of the topic say what
-/// its log does, with everything acknowledged on its only subscription. The other ones are printed.
+/// Runs `program` and fails unless it exits successfully.
+///
+/// The program prints requests on stdout and receives `done` on stdin when each is complete:
+/// - `RESTART-TERM` and `RESTART-KILL` restart the standalone.
+/// - `DONE topic subscription` checks that the topic's statistics match its log, and that its only
+///   subscription has acknowledged everything.
+///
+/// All other lines are printed.
 pub fn run(program: &mut Command, standalone: &mut Standalone) -> Result<()> {
-    let done = run_with(program, |line| answer(line, standalone));
+    let done = run_with(program, |line| handle_request(line, standalone));
     done.map_err(|error| anyhow!("{error:#}\nlog of the process:\n{}", standalone.log().join("\n")))
 }
 
-/// The same with any server. `answer` is given each line, and says whether it has done what the line asks for.
-pub fn run_with(program: &mut Command, answer: impl FnMut(&str) -> Result<bool>) -> Result<()> {
+/// Like [`run`], but for any server. `handle_request` receives each output line and returns whether it was a request
+/// that `handle_request` has executed.
+pub fn run_with(program: &mut Command, handle_request: impl FnMut(&str) -> Result<bool>) -> Result<()> {
     let mut child = program
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -32,13 +40,14 @@ pub fn run_with(program: &mut Command, answer: impl FnMut(&str) -> Result<bool>)
         .with_context(|| format!("start {}", program.get_program().display()))?;
     let errors = child.stderr.take().context("piped stderr")?;
     let errors = std::thread::spawn(move || print_and_keep_last(errors));
-    let done = serve(&mut child, answer);
+    let done = serve(&mut child, handle_request);
     if done.is_err() {
         child.kill()?;
     }
     let status = child.wait()?;
-    let errors = errors.join().ok().context("the thread of standard error")?.make_contiguous().join("\n");
-    done.with_context(|| format!("it said last:\n{errors}"))?;
+    let errors =
+        errors.join().ok().context("the thread that reads stderr panicked")?.make_contiguous().join("\n");
+    done.with_context(|| format!("last lines of the program's stderr:\n{errors}"))?;
     if !status.success() {
         bail!("{status}\n{errors}");
     }
@@ -58,11 +67,11 @@ fn print_and_keep_last(errors: impl Read) -> VecDeque<String> {
     last
 }
 
-fn serve(child: &mut Child, mut answer: impl FnMut(&str) -> Result<bool>) -> Result<()> {
+fn serve(child: &mut Child, mut handle_request: impl FnMut(&str) -> Result<bool>) -> Result<()> {
     let mut answers = child.stdin.take().context("piped stdin")?;
     for line in BufReader::new(child.stdout.take().context("piped stdout")?).lines() {
         let line = line?;
-        match answer(&line)? {
+        match handle_request(&line)? {
             true => writeln!(answers, "done")?,
             false => println!("{line}"),
         }
@@ -70,10 +79,10 @@ fn serve(child: &mut Child, mut answer: impl FnMut(&str) -> Result<bool>) -> Res
     Ok(())
 }
 
-fn answer(line: &str, standalone: &mut Standalone) -> Result<bool> {
+fn handle_request(line: &str, standalone: &mut Standalone) -> Result<bool> {
     match line.split(' ').collect::<Vec<_>>()[..] {
         ["RESTART-TERM"] => {
-            standalone.terminate(STOP_LIMIT)?;
+            standalone.terminate(STOP_TIMEOUT)?;
             standalone.restart()?;
         }
         ["RESTART-KILL"] => {
@@ -82,7 +91,12 @@ fn answer(line: &str, standalone: &mut Standalone) -> Result<bool> {
         }
         ["DONE", topic, subscription] => {
             let (address, http_url) = (standalone.broker_address(), standalone.http_url());
-            counters::check_blocking(&address, &http_url, topic, &[Known::done(subscription)])?;
+            counters::check_blocking(
+                &address,
+                &http_url,
+                topic,
+                &[ExpectedSubscription::done(subscription)],
+            )?;
         }
         _ => return Ok(false),
     }

@@ -1,6 +1,6 @@
-//! An etcd cluster of a test's own, on free ports, with its data in temporary directories.
+//! Runs a private etcd cluster for a test, on free ports and with its data in temporary directories.
 //!
-//! The program is named by MAGNETAR_ETCD (`tests/run` sets it) or found in PATH.
+//! The etcd binary is taken from MAGNETAR_ETCD, which `tests/run` sets, or else from PATH.
 
 use crate::process::free_ports;
 use crate::site::Site;
@@ -12,20 +12,21 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// A start with its election takes about a second on an idle machine; each of its many syncs may take one on a busy disk.
-const READY_LIMIT: Duration = Duration::from_secs(120);
+/// Timeout for startup and election. They take about a second on an idle machine, but on a busy disk each of
+/// their many fsyncs can take that long.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The etcd program, or why there is none.
+/// Returns the path of the etcd binary, or the reason why it was not found.
 pub fn program() -> Result<PathBuf, String> {
     if let Some(path) = std::env::var_os("MAGNETAR_ETCD").map(PathBuf::from) {
-        return if path.is_file() { Ok(path) } else { Err(format!("{} is no file", path.display())) };
+        return if path.is_file() { Ok(path) } else { Err(format!("{} is not a file", path.display())) };
     }
     let dirs = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&dirs).map(|dir| dir.join("etcd")).find(|path| path.is_file());
-    found.ok_or_else(|| "no etcd in PATH, and MAGNETAR_ETCD names none (run tests/run)".into())
+    found.ok_or_else(|| "etcd is not in PATH and MAGNETAR_ETCD is not set (run tests/run)".into())
 }
 
-/// A running cluster. Killed when dropped.
+/// A running etcd cluster. Dropping it kills all members.
 pub struct Etcd {
     members: Vec<Member>,
     scheme: &'static str,
@@ -33,10 +34,10 @@ pub struct Etcd {
 
 struct Member {
     program: PathBuf,
-    words: Vec<String>,
+    args: Vec<String>,
     dir: TempDir,
     site: Site,
-    /// `host:port` for clients.
+    /// The `host:port` that clients connect to.
     address: String,
     child: Child,
 }
@@ -47,12 +48,12 @@ impl Etcd {
         Self::start_with(program, "http", &[])
     }
 
-    /// Like [`start`](Self::start), with clients on `scheme` and further flags.
+    /// Like [`start`](Self::start), but serves clients on `scheme` and passes additional flags.
     pub fn start_with(program: PathBuf, scheme: &'static str, flags: &[String]) -> Result<Self> {
         Self::start_at(program, &[Site::local()], scheme, flags)
     }
 
-    /// Like [`start_with`](Self::start_with), with a member on each site.
+    /// Like [`start_with`](Self::start_with), but starts one member on each site.
     pub fn start_at(
         program: PathBuf,
         sites: &[Site],
@@ -68,13 +69,13 @@ impl Etcd {
         let start = |(number, (site, (client, peer))): (usize, (&Site, (u16, u16)))| {
             let address = format!("{}:{client}", site.address);
             let (client, peer) = (format!("{scheme}://{address}"), format!("http://{}:{peer}", site.address));
-            let words = format!(
+            let args = format!(
                 "--name test{number} --listen-client-urls {client} --advertise-client-urls {client} \
                  --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster {all} \
                  --logger zap --log-outputs stderr"
             );
-            let words = words.split(' ').map(str::to_owned).chain(flags.iter().cloned()).collect();
-            Member::start(program.clone(), words, site.clone(), address)
+            let args = args.split(' ').map(str::to_owned).chain(flags.iter().cloned()).collect();
+            Member::start(program.clone(), args, site.clone(), address)
         };
         let members = at.into_iter().map(start).collect::<Result<_>>()?;
         let mut etcd = Self { members, scheme };
@@ -82,28 +83,28 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// `host:port` of the first member, for clients.
+    /// Returns the client `host:port` of the first member.
     pub fn address(&self) -> String {
         self.members[0].address.clone()
     }
 
-    /// The process of the first member, and its folder.
+    /// Returns the process id and the directory of the first member.
     pub fn process(&self) -> (u32, &Path) {
         (self.members[0].child.id(), self.members[0].dir.path())
     }
 
-    /// As `--metadata` takes it.
+    /// Returns the cluster's URL in the format of `--metadata`.
     pub fn url(&self) -> String {
         let urls = self.members.iter().map(|member| format!("{}://{}", self.scheme, member.address));
         format!("etcd:{}", urls.collect::<Vec<_>>().join(","))
     }
 
-    /// SIGKILL for all members, and waits for their end.
+    /// Kills all members with SIGKILL and waits for them to exit.
     pub fn kill(&mut self) -> Result<()> {
         self.members.iter_mut().try_for_each(Member::kill)
     }
 
-    /// Starts all members again over the same data, on the same ports.
+    /// Restarts all members with the same data and ports.
     pub fn restart(&mut self) -> Result<()> {
         self.kill()?;
         self.members.iter_mut().try_for_each(Member::spawn_again)?;
@@ -111,36 +112,36 @@ impl Etcd {
         Ok(())
     }
 
-    /// SIGKILL for one member.
+    /// Kills one member with SIGKILL.
     pub fn kill_member(&mut self, number: usize) -> Result<()> {
         self.members[number].kill()
     }
 
-    /// Starts a killed member again.
+    /// Restarts a killed member.
     pub fn restart_member(&mut self, number: usize) -> Result<()> {
         self.members[number].spawn_again()?;
         self.members[number].wait_until_it_serves(self.scheme);
         Ok(())
     }
 
-    /// The member that leads.
+    /// Returns the index of the leader, if there is one.
     pub fn leader(&self) -> Option<usize> {
         self.members
             .iter()
             .position(|member| member.metric("etcd_server_is_leader").is_ok_and(|value| value == 1.0))
     }
 
-    /// The sum of a metric over its labels and all members that answer.
+    /// Returns the sum of a metric over all its labels and all reachable members.
     pub fn metric(&self, name: &str) -> f64 {
         self.members.iter().filter_map(|member| member.metric(name).ok()).sum()
     }
 }
 
 impl Member {
-    fn start(program: PathBuf, words: Vec<String>, site: Site, address: String) -> Result<Self> {
+    fn start(program: PathBuf, args: Vec<String>, site: Site, address: String) -> Result<Self> {
         let dir = tempfile::tempdir()?;
-        let child = spawn(&program, &words, &dir, &site)?;
-        Ok(Self { program, words, dir, site, address, child })
+        let child = spawn(&program, &args, &dir, &site)?;
+        Ok(Self { program, args, dir, site, address, child })
     }
 
     fn kill(&mut self) -> Result<()> {
@@ -150,14 +151,14 @@ impl Member {
     }
 
     fn spawn_again(&mut self) -> Result<()> {
-        self.child = spawn(&self.program, &self.words, &self.dir, &self.site)?;
+        self.child = spawn(&self.program, &self.args, &self.dir, &self.site)?;
         Ok(())
     }
 
-    /// Its port takes connections from the start, but they are not served before it has joined its cluster. Over TLS
-    /// only the port is looked at.
+    /// Waits until the member responds to a request. The port accepts connections before the member has
+    /// joined its cluster, so an open port is not enough. With TLS, only the port is checked.
     fn wait_until_it_serves(&mut self, scheme: &str) {
-        wait::until("an answer from etcd", READY_LIMIT, || {
+        wait::until("a response from etcd", READY_TIMEOUT, || {
             if let Ok(Some(status)) = self.child.try_wait() {
                 let log = std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
                 panic!("etcd ended ({status}); its log:\n{log}");
@@ -170,22 +171,22 @@ impl Member {
     }
 
     fn metric(&self, name: &str) -> Result<f64> {
-        let answer = http::get(&format!("http://{}/metrics", self.address))?;
+        let response = http::get(&format!("http://{}/metrics", self.address))?;
         let value = |line: &str| {
             let rest = line.strip_prefix(name)?;
             let value = rest.starts_with([' ', '{']).then(|| rest.rsplit(' ').next())??;
             value.parse::<f64>().ok()
         };
-        Ok(answer.body.lines().filter_map(value).sum())
+        Ok(response.body.lines().filter_map(value).sum())
     }
 }
 
-fn spawn(program: &PathBuf, words: &[String], dir: &TempDir, site: &Site) -> Result<Child> {
+fn spawn(program: &PathBuf, args: &[String], dir: &TempDir, site: &Site) -> Result<Child> {
     let log = std::fs::OpenOptions::new().create(true).append(true).open(dir.path().join("log"))?;
     site.command(program)
         .arg("--data-dir")
         .arg(dir.path().join("data"))
-        .args(words)
+        .args(args)
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)

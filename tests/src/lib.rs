@@ -1,7 +1,7 @@
-//! The harness that drives a real `magnetar` process, shared by all suites.
+//! Provides the harness with which all suites drive real `magnetar` processes.
 //!
-//! Called by the test targets beside it. It must never use the broker's or the bookie's code: what is tested here is the
-//! process that a user runs, over the sockets a user has.
+//! The test targets of this package use it. It must not use the broker's or the bookie's code, because the
+//! suites test the process that a user runs, through the sockets that a user has.
 
 pub mod bookkeeper;
 pub mod checker;

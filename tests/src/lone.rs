@@ -1,6 +1,6 @@
-//! A `lone_bookie` process: a bookie without a cluster, over a directory of a test's own.
+//! Runs a `lone_bookie` process: a bookie without a cluster that stores its data in a test's directory.
 //!
-//! Its binary is a target of this crate, so only a test target can tell where it is (`CARGO_BIN_EXE_lone_bookie`).
+//! The binary is a target of this crate, so only a test target knows its path (`CARGO_BIN_EXE_lone_bookie`).
 
 use crate::process::free_ports;
 use crate::wait;
@@ -11,64 +11,66 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// A running bookie. Killed when dropped.
-pub struct Lone {
+/// A running bookie. Dropping it kills the process.
+pub struct LoneBookie {
     binary: PathBuf,
     dir: PathBuf,
-    /// Behind directory and port on its command line.
-    more: Vec<String>,
+    /// Additional arguments, passed after the directory and the port.
+    extra_args: Vec<String>,
     address: SocketAddr,
     child: Child,
 }
 
-impl Lone {
-    /// Starts over `dir` on a free port, which it keeps over its restarts. It serves when this returns.
-    pub fn start(binary: &str, dir: &Path, more: &[String]) -> Result<Self> {
-        let (binary, dir, more) = (PathBuf::from(binary), dir.to_owned(), more.to_vec());
-        let (child, address) = spawn(&binary, &dir, free_ports()?.0, &more)?;
-        Ok(Self { binary, dir, more, address, child })
+impl LoneBookie {
+    /// Starts a bookie in `dir` on a free port and waits until it is ready. The port stays the same across
+    /// restarts.
+    pub fn start(binary: &str, dir: &Path, extra_args: &[String]) -> Result<Self> {
+        let (binary, dir, extra_args) = (PathBuf::from(binary), dir.to_owned(), extra_args.to_vec());
+        let (child, address) = spawn(&binary, &dir, free_ports()?.0, &extra_args)?;
+        Ok(Self { binary, dir, extra_args, address, child })
     }
 
-    /// Where it listens, over all its restarts.
+    /// Returns the listen address, which stays the same across restarts.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// SIGKILL, and waits for the end.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// SIGTERM, and waits for the end, at most `limit`.
+    /// Sends SIGTERM and waits up to `limit` for the process to exit.
     pub fn terminate(&mut self, limit: Duration) -> Result<ExitStatus> {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
         let child = &mut self.child;
-        Ok(wait::until("the end after SIGTERM", limit, || child.try_wait().ok().flatten()))
+        Ok(wait::until("exit after SIGTERM", limit, || child.try_wait().ok().flatten()))
     }
 
-    /// Starts again at the same address after the process has ended: what is stored there names the bookie by it.
+    /// Restarts the bookie after it has exited. The address is reused because stored data identifies the
+    /// bookie by it.
     pub fn restart(&mut self) -> Result<()> {
-        (self.child, self.address) = spawn(&self.binary, &self.dir, self.address.port(), &self.more)?;
+        (self.child, self.address) = spawn(&self.binary, &self.dir, self.address.port(), &self.extra_args)?;
         Ok(())
     }
 }
 
-impl Drop for Lone {
+impl Drop for LoneBookie {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// What the bookie logs is seen with the test's output.
-fn spawn(binary: &Path, dir: &Path, port: u16, more: &[String]) -> Result<(Child, SocketAddr)> {
+/// Starts the process and waits for its ready line. The bookie's log goes to the test's output.
+fn spawn(binary: &Path, dir: &Path, port: u16, extra_args: &[String]) -> Result<(Child, SocketAddr)> {
     let mut child = Command::new(binary)
         .arg(dir)
         .arg(port.to_string())
-        .args(more)
+        .args(extra_args)
         .env("RUST_LOG", "error")
         .stdout(Stdio::piped())
         .spawn()

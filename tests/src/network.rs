@@ -1,26 +1,27 @@
-//! Network namespaces of a test's own: some that lose packets, some that are joined by a bridge and can be cut apart.
+//! Provides network namespaces in which a test can drop packets, or connect sites by a bridge and partition
+//! them.
 //!
-//! The test runs itself once more in a namespace; everything set up in there goes away with it, whatever happens, and
-//! touches nothing else. That needs root, `unshare`, `ip` and `nft`.
+//! The test runs itself again in a namespace. Everything that it sets up there disappears with the namespace,
+//! even after a crash, and affects nothing else. This needs root, `unshare`, `ip` and `nft`.
 
 use crate::site::Site;
 use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Set in the namespace.
+/// Environment variable that is set inside the namespace.
 pub const INSIDE: &str = "MAGNETAR_CHAOS_INSIDE";
 
-/// The network of the bridge; the test itself is at `.1`, sites follow from `.11` on.
+/// Prefix of the bridge's subnet. The test process has address `.1`, and the sites start at `.11`.
 const NETWORK: &str = "10.77.0";
 
-/// What a test has to do about namespaces.
-pub enum Place {
-    /// This process is in one: run the test.
+/// The result of trying to run a test in a namespace.
+pub enum NamespaceStatus {
+    /// This process is inside the namespace and must run the test body.
     Inside,
-    /// The test has run in one, and has succeeded.
+    /// A child process has run the test in a namespace, and the test passed.
     Done,
-    /// Why there are none here.
+    /// Namespaces are unavailable on this machine, for the given reason.
     None(String),
 }
 
@@ -32,15 +33,15 @@ pub(crate) fn current_test() -> Result<String> {
     name.map(str::to_owned).context("a namespace must be entered from the test's own thread")
 }
 
-/// Runs the calling test again in a network namespace, unless this process is there already.
-pub fn enter() -> Result<Place> {
+/// Runs the calling test again in a network namespace, unless this process is already in one.
+pub fn enter() -> Result<NamespaceStatus> {
     if std::env::var_os(INSIDE).is_some() {
-        return Ok(Place::Inside);
+        return Ok(NamespaceStatus::Inside);
     }
     if let Err(reason) = permitted() {
-        return Ok(Place::None(reason));
+        return Ok(NamespaceStatus::None(reason));
     }
-    // The mounts are its own, too: `ip netns` keeps its names in files.
+    // The test also gets a mount namespace, because `ip netns` stores namespace names as files.
     let setup = "mkdir -p /run/netns && mount -t tmpfs none /run/netns && ip link set lo up && exec \"$0\" --exact \"$1\" --nocapture";
     let status = Command::new("unshare")
         .args(["--net", "--mount", "sh", "-c", setup])
@@ -50,11 +51,11 @@ pub fn enter() -> Result<Place> {
         .status()
         .context("run unshare")?;
     ensure!(status.success(), "in the namespace: {status}");
-    Ok(Place::Done)
+    Ok(NamespaceStatus::Done)
 }
 
 fn permitted() -> Result<(), String> {
-    nft().ok_or("no nft in PATH, and MAGNETAR_NFT names none")?;
+    nft().ok_or("nft is not in PATH and MAGNETAR_NFT is not set")?;
     let setup = "mkdir -p /run/netns && mount -t tmpfs none /run/netns && ip link set lo up";
     let tried = Command::new("unshare").args(["--net", "--mount", "sh", "-c", setup]).output();
     match tried {
@@ -74,14 +75,14 @@ fn nft() -> Option<PathBuf> {
     std::env::split_paths(&dirs).map(|dir| dir.join("nft")).find(|path| path.is_file())
 }
 
-/// Applies rules to this namespace, or to a site's.
+/// Applies nftables rules in the network namespace of `site`.
 fn filter(site: &Site, rules: &str) -> Result<()> {
     let status = site.command(nft().context("nft")?).arg(rules).status().context("run nft")?;
     ensure!(status.success(), "nft {rules}: {status}");
     Ok(())
 }
 
-/// From here on this namespace loses this share of all packets. Inside only.
+/// Makes the current namespace drop `percent` percent of all packets. Works only inside the namespace.
 pub fn lose_packets(percent: u32) -> Result<()> {
     let rules = format!(
         "table inet loss {{ chain input {{ type filter hook input priority 0; numgen random mod 100 < {percent} drop; }}; }}"
@@ -89,13 +90,13 @@ pub fn lose_packets(percent: u32) -> Result<()> {
     filter(&Site::local(), &rules)
 }
 
-/// Sites that reach each other, and this process, over a bridge.
+/// A set of sites that reach each other and the test process over a bridge.
 pub struct Network {
     pub sites: Vec<Site>,
 }
 
 impl Network {
-    /// Makes this many sites. Inside only, and once.
+    /// Creates the bridge and `sites` sites. Works only inside the namespace, and only once.
     pub fn new(sites: usize) -> Result<Self> {
         run("ip link add bridge type bridge")?;
         run(&format!("ip addr add {NETWORK}.1/24 dev bridge"))?;
@@ -113,7 +114,7 @@ impl Network {
         Ok(Self { sites: (0..sites).map(site).collect::<Result<_>>()? })
     }
 
-    /// Nothing that `from` sends reaches `to` any more.
+    /// Drops all packets that site `from` sends to site `to`.
     pub fn cut(&self, from: usize, to: usize) -> Result<()> {
         let address = &self.sites[from].address;
         let rules = format!(
@@ -122,7 +123,7 @@ impl Network {
         filter(&self.sites[to], &rules)
     }
 
-    /// Undoes a cut.
+    /// Removes every [`cut`](Self::cut) of the traffic to site `to`.
     pub fn heal(&self, to: usize) -> Result<()> {
         filter(&self.sites[to], "delete table inet cut")
     }
@@ -130,7 +131,7 @@ impl Network {
 
 fn run(words: &str) -> Result<()> {
     let mut parts = words.split(' ');
-    let output = Command::new(parts.next().context("a program")?).args(parts).output()?;
+    let output = Command::new(parts.next().context("the command line is empty")?).args(parts).output()?;
     ensure!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

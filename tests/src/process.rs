@@ -1,4 +1,4 @@
-//! A `magnetar standalone` process on free ports, its log, and its end.
+//! Runs `magnetar standalone` for a test, and reserves free ports for test processes.
 
 use crate::role::Role;
 use anyhow::{Result, bail};
@@ -12,7 +12,8 @@ use std::process::ExitStatus;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// The binary that cargo built beside the running test or program.
+/// Returns the path of the `magnetar` binary: MAGNETAR_BIN, or else the one that cargo built next to the
+/// running executable.
 pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("MAGNETAR_BIN") {
         return PathBuf::from(path);
@@ -26,15 +27,15 @@ pub fn binary() -> PathBuf {
     binary
 }
 
-/// Below the range from which the kernel takes ports for outgoing connections: one of those could hold the port just when
-/// the process is restarted on it.
+/// First port that tests use. The range lies below the kernel's ephemeral ports, because an outgoing
+/// connection could otherwise take a port while its server restarts.
 const FIRST_PORT: u16 = 10_000;
 const PORTS: u16 = 20_000;
 
 /// Test processes that run at the same time reserve ports in ranges of this size.
 const RANGE: u16 = 100;
 
-/// The ports of this process.
+/// The port reservations of this process.
 struct Ports {
     /// Number of ports that this process has tried.
     tried: u16,
@@ -75,7 +76,7 @@ pub fn free_ports() -> Result<(u16, u16)> {
     bail!("no free ports from {FIRST_PORT} on")
 }
 
-/// The first of `count` neighbouring free ports that no other test gets.
+/// Reserves `count` consecutive free ports that no other test gets, and returns the first.
 pub fn free_block(count: u16) -> Result<u16> {
     let (mut first, mut last) = free_ports()?;
     while last - first + 1 < count {
@@ -88,14 +89,14 @@ pub fn free_block(count: u16) -> Result<u16> {
     Ok(first)
 }
 
-/// A running `magnetar standalone`. Killed when dropped.
+/// A running `magnetar standalone`. Dropping it kills the process.
 pub struct Standalone {
     role: Role,
     ports: (u16, u16),
 }
 
 impl Standalone {
-    /// Starts on free ports over `data_dir` and waits for the ready line.
+    /// Starts a standalone on free ports with its data in `data_dir`, and waits for the ready line.
     pub fn start(data_dir: &Path) -> Result<Self> {
         let ports = free_ports()?;
         let (broker, http) = (ports.0.to_string(), ports.1.to_string());
@@ -104,49 +105,49 @@ impl Standalone {
         Ok(Self { role: Role::start(words)?, ports })
     }
 
-    /// The same after another start has given the directory three bookies.
+    /// Like [`start`](Self::start), but first initialises the directory with three bookies.
     pub fn start_replicated(data_dir: &Path) -> Result<Self> {
         let words = ["standalone", "--bookies", "3", "--broker-port", "0", "--http-port", "0", "--data-dir"];
         Role::start(words.into_iter().map(OsString::from).chain([data_dir.into()]))?.kill()?;
         Self::start(data_dir)
     }
 
-    /// Starts again, on the same ports and data directory, after the process has ended.
+    /// Restarts the process on the same ports and data directory after it has exited.
     pub fn restart(&mut self) -> Result<()> {
         self.role.restart()
     }
 
-    /// `pulsar://host:port`.
+    /// Returns the service URL, `pulsar://host:port`.
     pub fn service_url(&self) -> String {
         format!("pulsar://{}", self.broker_address())
     }
 
-    /// `host:port` of the binary protocol.
+    /// Returns the `host:port` of the binary protocol.
     pub fn broker_address(&self) -> String {
         format!("127.0.0.1:{}", self.ports.0)
     }
 
-    /// `http://host:port` of the admin REST.
+    /// Returns the URL of the admin REST API, `http://host:port`.
     pub fn http_url(&self) -> String {
         format!("http://127.0.0.1:{}", self.ports.1)
     }
 
-    /// The process id.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.role.pid()
     }
 
-    /// What the process has logged so far, a line each.
+    /// Returns the lines that the process has logged so far.
     pub fn log(&self) -> Vec<String> {
         self.role.log()
     }
 
-    /// SIGKILL, and waits for the end.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub fn kill(&mut self) -> Result<()> {
         self.role.kill()
     }
 
-    /// SIGTERM, and waits for the end at most `limit`.
+    /// Sends SIGTERM and waits up to `limit` for the process to exit.
     pub fn terminate(&mut self, limit: Duration) -> Result<ExitStatus> {
         self.role.terminate(limit)
     }

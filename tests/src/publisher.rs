@@ -1,8 +1,9 @@
-//! A producer with the manners of the official clients, which keeps a record of everything it learns.
+//! Provides a producer that behaves like the official clients and records every receipt and error.
 //!
-//! It looks its topic up, publishes numbered messages at a steady rate, and after any trouble looks up again (after 100 ms,
-//! doubling) and sends what has no receipt again, in order. Told the topic's next broker by CLOSE_PRODUCER it goes there at
-//! once, without a lookup, as the Java, C++ and Go clients do (PIP-307). What must hold afterwards is checked by [`crate::checker`].
+//! The producer looks up its topic and publishes numbered messages at a steady rate. After any error it
+//! repeats the lookup, with an exponential backoff from 100 ms, and resends all messages without a receipt in
+//! order. If CLOSE_PRODUCER names the topic's next broker, it connects there at once without a lookup, as the
+//! Java, C++ and Go clients do (PIP-307). [`crate::checker`] verifies the outcome afterwards.
 
 use anyhow::{Context, Result, bail};
 use bytes::BytesMut;
@@ -22,27 +23,27 @@ use tokio::task::JoinHandle;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// For one connection or answer.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
-/// Messages without a receipt; then the producer waits.
+/// Timeout for one connection attempt or one response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of messages without a receipt. The producer waits when it is reached.
 const WINDOW: usize = 1_000;
-/// Each producer has a connection of its own.
+/// The producer id. It can be constant because each producer has its own connection.
 const PRODUCER: u64 = 1;
 const REDIRECTS_MAX: usize = 20;
 
-/// What a producer knows of its topic.
+/// A producer's record of its sends, receipts and errors.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// Numbers with a receipt, in the order of the receipts, and when each came.
+    /// The message number and arrival time of each receipt, in order of arrival.
     pub receipts: Vec<(u64, Duration)>,
-    /// Numbers sent at least once: 0 to this one exclusively.
+    /// Number of distinct messages sent. All numbers below this one were sent at least once.
     pub sent: u64,
-    /// Why it had to start again, each time.
-    pub troubles: Vec<(Duration, String)>,
+    /// The time and text of each error that made the producer reconnect.
+    pub errors: Vec<(Duration, String)>,
 }
 
 impl Log {
-    /// The longest time without a receipt that began or ended within the span.
+    /// Returns the longest gap between two receipts that overlaps the period from `from` to `to`.
     pub fn longest_gap(&self, from: Duration, to: Duration) -> Duration {
         let times: Vec<Duration> = self.receipts.iter().map(|(_, at)| *at).collect();
         let pairs = times.windows(2).filter(|pair| pair[1] >= from && pair[0] <= to);
@@ -59,7 +60,7 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Starts publishing `rate` messages a second; `addresses` are those of the service URL.
+    /// Starts publishing `rate` messages per second. `addresses` are the brokers of the service URL.
     pub fn start(clock: Arc<SystemClock>, addresses: Vec<String>, topic: String, rate: u32) -> Self {
         let (log, stop) = (Arc::<Mutex<Log>>::default(), Arc::<AtomicBool>::default());
         let state = State {
@@ -70,7 +71,7 @@ impl Publisher {
             log: log.clone(),
             stop: stop.clone(),
             next: 0,
-            unanswered: VecDeque::new(),
+            pending: VecDeque::new(),
             epoch: 0,
             tries: 0,
             assigned: None,
@@ -78,28 +79,28 @@ impl Publisher {
         Self { topic, log, stop, task: tokio::spawn(state.run()) }
     }
 
-    /// What it knows so far.
+    /// Returns a copy of the record so far.
     pub fn log(&self) -> Log {
         locked(&self.log).clone()
     }
 
-    /// How many receipts came.
+    /// Returns the number of receipts so far.
     pub fn receipts(&self) -> usize {
         locked(&self.log).receipts.len()
     }
 
-    /// Sends no more, waits for the outstanding receipts, and gives the record.
+    /// Stops sending, waits for the outstanding receipts and returns the record.
     pub async fn finish(mut self) -> Result<Log> {
         self.stop.store(true, Ordering::Release);
-        if tokio::time::timeout(ANSWER_MAX * 2, &mut self.task).await.is_err() {
-            bail!("{} never got its last receipts: {:?}", self.topic, locked(&self.log).troubles.last());
+        if tokio::time::timeout(RESPONSE_TIMEOUT * 2, &mut self.task).await.is_err() {
+            bail!("{} never got its last receipts: {:?}", self.topic, locked(&self.log).errors.last());
         }
         Ok(self.log())
     }
 }
 
 fn locked(log: &Mutex<Log>) -> MutexGuard<'_, Log> {
-    log.lock().expect("a record")
+    log.lock().expect("no thread panics while it holds the producer's record")
 }
 
 struct State {
@@ -110,10 +111,10 @@ struct State {
     log: Arc<Mutex<Log>>,
     stop: Arc<AtomicBool>,
     next: u64,
-    unanswered: VecDeque<u64>,
+    pending: VecDeque<u64>,
     epoch: u64,
     tries: usize,
-    /// The next broker, as the last one told it.
+    /// The address of the next broker, if the previous one named it in CLOSE_PRODUCER.
     assigned: Option<String>,
 }
 
@@ -124,7 +125,7 @@ impl State {
             let before = locked(&self.log).receipts.len();
             match self.publish().await {
                 Ok(()) => return,
-                Err(error) => locked(&self.log).troubles.push((self.clock.now(), format!("{error:#}"))),
+                Err(error) => locked(&self.log).errors.push((self.clock.now(), format!("{error:#}"))),
             }
             self.tries += 1;
             if locked(&self.log).receipts.len() > before {
@@ -138,7 +139,7 @@ impl State {
         }
     }
 
-    /// Ends well when it was told to stop and everything is answered.
+    /// Connects and publishes. Returns `Ok` once a stop was requested and every message has a receipt.
     async fn publish(&mut self) -> Result<()> {
         let mut connection = match self.assigned.take() {
             Some(address) => Connection::connect(&address).await?,
@@ -154,25 +155,25 @@ impl State {
             ..Default::default()
         };
         connection.open_producer(command).await?;
-        for number in &self.unanswered {
+        for number in &self.pending {
             connection.publish(PRODUCER, *number).await?;
         }
         let mut due = self.clock.now();
         loop {
             let stopping = self.stop.load(Ordering::Acquire);
-            if stopping && self.unanswered.is_empty() {
+            if stopping && self.pending.is_empty() {
                 return Ok(());
             }
             let wait = due.saturating_sub(self.clock.now());
-            let may_send = !stopping && self.unanswered.len() < WINDOW;
-            let tick = if may_send { wait } else { ANSWER_MAX.min(Duration::from_millis(100)) };
+            let may_send = !stopping && self.pending.len() < WINDOW;
+            let tick = if may_send { wait } else { RESPONSE_TIMEOUT.min(Duration::from_millis(100)) };
             tokio::select! {
                 frame = connection.receive() => self.on_frame(&mut connection, frame?.command).await?,
                 () = self.clock.sleep(tick) => if may_send {
                     due += self.pause;
                     let number = self.next;
                     self.next += 1;
-                    self.unanswered.push_back(number);
+                    self.pending.push_back(number);
                     locked(&self.log).sent = self.next;
                     connection.publish(PRODUCER, number).await?;
                 },
@@ -182,14 +183,14 @@ impl State {
 
     async fn on_frame(&mut self, connection: &mut Connection, command: Command) -> Result<()> {
         match command {
-            Command::SendReceipt(receipt) => match self.unanswered.front() {
+            Command::SendReceipt(receipt) => match self.pending.front() {
                 Some(first) if *first == receipt.sequence_id => {
-                    self.unanswered.pop_front();
+                    self.pending.pop_front();
                     locked(&self.log).receipts.push((receipt.sequence_id, self.clock.now()));
                 }
-                // For what was sent twice.
+                // This is a duplicate receipt for a message that was resent.
                 Some(first) if *first > receipt.sequence_id => {}
-                first => bail!("a receipt for {} where {first:?} is next", receipt.sequence_id),
+                first => bail!("received a receipt for {}, but expected {first:?}", receipt.sequence_id),
             },
             Command::SendError(error) => bail!("SEND_ERROR {}", error.message),
             Command::CloseProducer(close) => {
@@ -214,11 +215,11 @@ impl State {
             }
             (address, authoritative) = (owner, decided);
         }
-        bail!("redirected in circles")
+        bail!("too many lookup redirects")
     }
 }
 
-/// One connection, with a limit for every step.
+/// An async connection to a broker, with timeouts for connecting and receiving.
 pub struct Connection {
     stream: TcpStream,
     received: BytesMut,
@@ -226,9 +227,9 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects and shakes hands.
+    /// Connects and performs the handshake.
     pub async fn connect(address: &str) -> Result<Self> {
-        let stream = tokio::time::timeout(ANSWER_MAX, TcpStream::connect(address)).await;
+        let stream = tokio::time::timeout(RESPONSE_TIMEOUT, TcpStream::connect(address)).await;
         let stream = stream.context("connect")?.with_context(|| format!("connect to {address}"))?;
         stream.set_nodelay(true)?;
         let decoder = frame::Decoder::new(frame::MAX_MESSAGE_SIZE + frame::FRAME_PADDING);
@@ -241,11 +242,12 @@ impl Connection {
         connection.send(connect).await?;
         match connection.receive().await?.command {
             Command::Connected(_) => Ok(connection),
-            other => bail!("no CONNECTED but {other:?}"),
+            other => bail!("expected CONNECTED, but received {other:?}"),
         }
     }
 
-    /// One lookup: `host:port`, whether to connect there or to ask there, and what to say then.
+    /// Sends one lookup. Returns the `host:port` in the response, whether it is the owner or a redirect, and
+    /// the `authoritative` flag for the next lookup.
     pub async fn lookup(&mut self, topic: &str, authoritative: bool) -> Result<(String, LookupType, bool)> {
         self.send(CommandLookupTopic {
             topic: topic.to_owned(),
@@ -269,14 +271,14 @@ impl Connection {
         }
     }
 
-    /// Sends a simple frame.
+    /// Sends a command without a payload.
     pub async fn send(&mut self, command: impl Into<Command>) -> Result<()> {
         let mut out = BytesMut::new();
         frame::encode(command.into(), &mut out);
         self.stream.write_all(&out).await.context("write to the broker")
     }
 
-    /// PRODUCER, and waits for PRODUCER_SUCCESS.
+    /// Sends PRODUCER and waits for PRODUCER_SUCCESS.
     pub async fn open_producer(&mut self, command: CommandProducer) -> Result<()> {
         self.send(command).await?;
         loop {
@@ -289,7 +291,7 @@ impl Connection {
         }
     }
 
-    /// Sends the message of this number.
+    /// Sends a message whose sequence id and payload are `number`.
     pub async fn publish(&mut self, producer_id: u64, number: u64) -> Result<()> {
         let metadata = MessageMetadata {
             producer_name: "publisher".into(),
@@ -315,14 +317,14 @@ impl Connection {
         self.stream.write_all(&out).await.context("write to the broker")
     }
 
-    /// The next frame. Cancel-safe.
+    /// Receives the next frame. Cancel-safe.
     pub async fn receive(&mut self) -> Result<frame::Frame> {
         loop {
             if let Some(frame) = self.decoder.decode(&mut self.received)? {
                 return Ok(frame);
             }
-            let read = tokio::time::timeout(ANSWER_MAX, self.stream.read_buf(&mut self.received)).await;
-            if read.context("the broker is silent")?.context("read from the broker")? == 0 {
+            let read = tokio::time::timeout(RESPONSE_TIMEOUT, self.stream.read_buf(&mut self.received)).await;
+            if read.context("timed out waiting for the broker")?.context("read from the broker")? == 0 {
                 bail!("closed by the broker");
             }
         }

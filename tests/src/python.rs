@@ -7,7 +7,8 @@ use anyhow::{Result, ensure};
 
 use crate::{etcd, process};
 
-/// Runs `test_SUITE.py` of a folder below `tests/`, or says why it is skipped.
+/// Runs `test_SUITE.py` in a folder below `tests/`. Prints the reason and skips the suite if `needs` is an
+/// error or Python is not set up.
 pub fn run_suite(folder: &str, suite: &str, needs: Result<(), String>) -> Result<()> {
     let python = match needs.and(variable("MAGNETAR_PYTHON")) {
         Ok(python) => python,
@@ -27,7 +28,7 @@ pub fn run_suite(folder: &str, suite: &str, needs: Result<(), String>) -> Result
     Ok(())
 }
 
-/// One that `tests/run` sets.
+/// Returns an environment variable that `tests/run` sets.
 pub fn variable(name: &str) -> Result<String, String> {
     std::env::var(name).map_err(|_| format!("{name} is not set (run tests/run)"))
 }

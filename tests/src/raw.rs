@@ -1,7 +1,7 @@
-//! One bare connection to the broker: commands in, commands out, no retries and no reconnects.
+//! Provides a raw Pulsar connection that sends and receives commands, without retries or reconnects.
 //!
-//! Official clients hide what a broker answers to bad input and cannot ask for acknowledgement receipts on every ack;
-//! this one shows each frame as it comes.
+//! Official clients hide how a broker responds to bad input, and cannot request a receipt for every
+//! acknowledgement. This connection exposes every frame.
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
@@ -14,10 +14,10 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// An answer that has not come by then is missing.
-const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+/// Read timeout. A response that takes longer counts as missing.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A connection in blocking mode.
+/// A blocking connection to a broker.
 pub struct Connection {
     stream: TcpStream,
     received: BytesMut,
@@ -27,21 +27,21 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Opens TCP and sends nothing.
+    /// Opens the TCP connection without sending anything.
     pub fn open(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_LIMIT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let decoder = frame::Decoder::new(frame::MAX_MESSAGE_SIZE + frame::FRAME_PADDING);
         Ok(Self { stream, received: BytesMut::new(), decoder, next_request: 1, bytes_received: 0 })
     }
 
-    /// Opens TCP and shakes hands as a client of protocol version 21.
+    /// Connects and performs the handshake with protocol version 21.
     pub fn connect(address: &str) -> Result<Self> {
         Self::connect_with(address, CommandConnect::default())
     }
 
-    /// The same with the credentials of `login`.
+    /// Like [`connect`](Self::connect), but with the credentials in `login`.
     pub fn connect_with(address: &str, login: CommandConnect) -> Result<Self> {
         let mut connection = Self::open(address)?;
         connection.send(CommandConnect {
@@ -51,29 +51,29 @@ impl Connection {
         })?;
         match connection.receive()?.command {
             Command::Connected(_) => Ok(connection),
-            other => bail!("no CONNECTED but {other:?}"),
+            other => bail!("expected CONNECTED, but received {other:?}"),
         }
     }
 
-    /// A request id not used before on this connection.
+    /// Returns a request id that is unused on this connection.
     pub fn request_id(&mut self) -> u64 {
         self.next_request += 1;
         self.next_request
     }
 
-    /// What has come on this handle so far.
+    /// Returns the number of bytes received through this handle.
     pub fn bytes_received(&self) -> u64 {
         self.bytes_received
     }
 
-    /// Sends a simple frame.
+    /// Sends a command without a payload.
     pub fn send(&mut self, command: impl Into<Command>) -> Result<()> {
         let mut out = BytesMut::new();
         frame::encode(command.into(), &mut out);
         self.send_bytes(&out)
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     pub fn send_bytes(&mut self, bytes: &[u8]) -> Result<()> {
         self.stream.write_all(bytes).context("write to the broker")
     }
@@ -97,14 +97,14 @@ impl Connection {
         self.send_bytes(&out)
     }
 
-    /// Sends headers and payload as they are.
+    /// Publishes an entry that the caller has already encoded.
     pub fn publish_entry(&mut self, producer_id: u64, sequence_id: u64, entry: Bytes) -> Result<()> {
         let mut out = BytesMut::new();
         encode_send(producer_id, sequence_id, &entry, &mut out);
         self.send_bytes(&out)
     }
 
-    /// The next frame; an error when the broker has closed the connection.
+    /// Receives the next frame. Fails if the broker has closed the connection.
     pub fn receive(&mut self) -> Result<frame::Frame> {
         loop {
             if let Some(frame) = self.decoder.decode(&mut self.received)? {
@@ -120,7 +120,7 @@ impl Connection {
         }
     }
 
-    /// Reads past the next frame, of which nothing has come yet, and tells its size.
+    /// Discards the next frame and returns its size. No part of the frame may have been read yet.
     pub fn skip_frame(&mut self) -> Result<u64> {
         let mut size = [0; 4];
         self.stream.read_exact(&mut size)?;
@@ -128,15 +128,15 @@ impl Connection {
         Ok(std::io::copy(&mut std::io::BufReader::with_capacity(256 << 10, frame), &mut std::io::sink())?)
     }
 
-    /// The next frame that `wanted` takes; PINGs are answered and others skipped on the way.
+    /// Receives frames until `wanted` returns a value for one. Responds to PING and fails on ERROR.
     pub fn expect<T>(&mut self, mut wanted: impl FnMut(frame::Frame) -> Option<T>) -> Result<T> {
         let mut pings = 0;
         loop {
             let frame = self.receive()?;
             if matches!(frame.command, Command::Ping(_)) {
-                // Each comes after half a minute of silence.
+                // The broker sends a PING after 30 seconds of silence.
                 pings += 1;
-                ensure!(pings < 4, "nothing comes but PINGs");
+                ensure!(pings < 4, "the broker sends only PINGs");
                 self.send(Command::Pong(Default::default()))?;
                 continue;
             }
@@ -149,9 +149,10 @@ impl Connection {
         }
     }
 
-    /// True when the broker closes the connection (after any frames it still sends).
+    /// Returns whether the broker closes the connection. Discards any frames that arrive first.
     pub fn is_closed_by_broker(&mut self) -> bool {
-        // Less than after which a broker asks a silent client whether it is there, and then closes as well.
+        // The timeout is shorter than the keep-alive interval, because the keep-alive check would also close
+        // a silent connection.
         if self.stream.set_read_timeout(Some(Duration::from_secs(20))).is_err() {
             return false;
         }
@@ -163,7 +164,7 @@ impl Connection {
         }
     }
 
-    /// PRODUCER, and waits for PRODUCER_SUCCESS.
+    /// Sends PRODUCER and waits for PRODUCER_SUCCESS.
     pub fn create_producer(&mut self, producer_id: u64, topic: &str) -> Result<()> {
         let request_id = self.request_id();
         let producer = CommandProducer { topic: topic.into(), producer_id, request_id, ..Default::default() };
@@ -174,7 +175,7 @@ impl Connection {
         })
     }
 
-    /// SUBSCRIBE from the earliest message, and waits for SUCCESS.
+    /// Subscribes from the earliest message and waits for SUCCESS.
     pub fn subscribe(
         &mut self,
         consumer_id: u64,
@@ -198,17 +199,18 @@ impl Connection {
         })
     }
 
-    /// FLOW.
+    /// Sends FLOW to grant `permits` to a consumer.
     pub fn flow(&mut self, consumer_id: u64, permits: u32) -> Result<()> {
         self.send(Command::Flow(CommandFlow { consumer_id, message_permits: permits }))
     }
 
-    /// ACK of one message that asks for a receipt; the request id is returned.
+    /// Acknowledges one message, requests a receipt and returns the request id.
     pub fn ack_with_receipt(&mut self, consumer_id: u64, id: MessageIdData) -> Result<u64> {
         self.ack_each(consumer_id, std::iter::once(id)).map(|ids| ids.start)
     }
 
-    /// An ACK of its own, with a receipt, for each of these messages, in one write; the request ids are returned.
+    /// Sends a separate ACK that requests a receipt for each message, all in one write. Returns the request
+    /// ids.
     pub fn ack_each(
         &mut self,
         consumer_id: u64,
@@ -229,12 +231,12 @@ impl Connection {
         Ok(first..self.next_request + 1)
     }
 
-    /// Ends the connection for every handle on it.
+    /// Shuts down the socket, which also affects its clones.
     pub fn shutdown(&self) -> Result<()> {
         self.stream.shutdown(std::net::Shutdown::Both).context("end the connection")
     }
 
-    /// Another handle on the same socket, for a reader beside a writer.
+    /// Returns another handle to the same socket, so that one thread can read while another writes.
     pub fn try_clone(&self) -> Result<Self> {
         Ok(Self {
             stream: self.stream.try_clone()?,
@@ -246,7 +248,7 @@ impl Connection {
     }
 }
 
-/// Of message number n, which says that it was published n + 1 ms after 1970.
+/// Returns the metadata for a test message. Its publish time is `sequence_id + 1` ms after the Unix epoch.
 pub fn metadata(sequence_id: u64) -> MessageMetadata {
     let publish_time = 1 + sequence_id;
     MessageMetadata { producer_name: "raw".into(), sequence_id, publish_time, ..Default::default() }

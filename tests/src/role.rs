@@ -1,4 +1,4 @@
-//! A `magnetar` process of any role: its command line, ready line, log, and end.
+//! Runs a `magnetar` process of any role, and captures its ready line and its log.
 
 use crate::process::binary;
 use crate::site::Site;
@@ -12,10 +12,11 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Long enough for a debug build on a busy two-core machine; the start itself is measured by the bench target.
-const READY_LIMIT: Duration = Duration::from_secs(120);
+/// Timeout for the ready line. Long enough for a debug build on a busy two-core machine; the benchmarks
+/// measure the startup time itself.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A running process that has told that it is ready. Killed when dropped.
+/// A running process that has printed its ready line. Dropping it kills the process.
 pub struct Role {
     child: Child,
     program: PathBuf,
@@ -23,22 +24,22 @@ pub struct Role {
     site: Site,
     ready_line: String,
     log: Arc<Mutex<Vec<String>>>,
-    /// Ends with the process, when `log` is complete.
+    /// The thread that copies stderr into `log`. It ends when the process has exited and `log` is complete.
     logging: Option<JoinHandle<()>>,
 }
 
 impl Role {
-    /// Starts `magnetar` with these words and waits for the ready line.
+    /// Starts `magnetar` with `args` and waits for the ready line.
     pub fn start(args: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Self> {
         Self::start_at(&Site::local(), args)
     }
 
-    /// Like [`start`](Self::start), on a site.
+    /// Like [`start`](Self::start), but on the given site.
     pub fn start_at(site: &Site, args: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Self> {
         Self::spawn(site, binary(), args)
     }
 
-    /// Like [`start`](Self::start), of another program than the one that cargo built.
+    /// Like [`start`](Self::start), but runs `program` instead of the binary that cargo built.
     pub fn start_program(
         program: &Path,
         args: impl IntoIterator<Item = impl Into<OsString>>,
@@ -46,7 +47,7 @@ impl Role {
         Self::spawn(&Site::local(), program.into(), args)
     }
 
-    /// Starts any program on any site.
+    /// Starts `program` on `site` and waits for the ready line.
     pub fn spawn(
         site: &Site,
         program: PathBuf,
@@ -79,7 +80,7 @@ impl Role {
         let logging = Some(logging);
         let mut process =
             Self { child, program, args, site: site.clone(), ready_line: String::new(), log, logging };
-        match ready.recv_timeout(READY_LIMIT) {
+        match ready.recv_timeout(READY_TIMEOUT) {
             Ok(line) if line.contains(" ready ") => {
                 process.ready_line = line;
                 Ok(process)
@@ -92,44 +93,44 @@ impl Role {
         }
     }
 
-    /// What stands behind `name=` in the ready line.
+    /// Returns the value of the `name=` field of the ready line.
     pub fn told(&self, name: &str) -> Option<&str> {
         let words = self.ready_line.split(' ');
         words.filter_map(|word| word.split_once('=')).find(|(key, _)| *key == name).map(|(_, value)| value)
     }
 
-    /// Starts again with the same words after the process has ended.
+    /// Restarts the process with the same arguments after it has exited.
     pub fn restart(&mut self) -> Result<()> {
         let again = Self::spawn(&self.site, self.program.clone(), self.args.clone())?;
         *self = again;
         Ok(())
     }
 
-    /// The process id.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// What the process has logged so far, a line each.
+    /// Returns the lines that the process has logged so far.
     pub fn log(&self) -> Vec<String> {
         self.log.lock().expect("log").clone()
     }
 
-    /// SIGKILL, and waits for the end.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// SIGTERM, and waits for the end at most `limit`.
+    /// Sends SIGTERM and waits up to `limit` for the process to exit.
     pub fn terminate(&mut self, limit: Duration) -> Result<ExitStatus> {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
         let child = &mut self.child;
-        let status = wait::until("the end after SIGTERM", limit, || child.try_wait().ok().flatten());
+        let status = wait::until("exit after SIGTERM", limit, || child.try_wait().ok().flatten());
         if let Some(logging) = self.logging.take() {
-            logging.join().ok().context("the thread of its log")?;
+            logging.join().ok().context("the thread that reads the log panicked")?;
         }
         Ok(status)
     }
@@ -146,11 +147,11 @@ impl Drop for Role {
     }
 }
 
-/// What a start that must fail said, as its one line, and its exit code.
-pub fn refusal(args: impl IntoIterator<Item = impl Into<OsString>>) -> Result<(String, Option<i32>)> {
+/// Runs `magnetar` with arguments that must make it fail. Returns its error line and its exit code.
+pub fn failed_start(args: impl IntoIterator<Item = impl Into<OsString>>) -> Result<(String, Option<i32>)> {
     let output =
         Command::new(binary()).args(args.into_iter().map(Into::into)).stdin(Stdio::null()).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    let lines = said.lines().filter(|line| line.starts_with("magnetar: "));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let lines = stderr.lines().filter(|line| line.starts_with("magnetar: "));
     Ok((lines.collect::<Vec<_>>().join("\n"), output.status.code()))
 }

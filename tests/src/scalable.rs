@@ -1,4 +1,5 @@
-//! The suite for scalable topics (`Scalable.java`) against a cluster whose brokers it may have killed.
+//! Runs the Java suite for scalable topics (`Scalable.java`) against a cluster, and kills brokers when the
+//! suite requests it.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,20 +11,21 @@ use crate::{driver, http, wait};
 
 pub const MAIN: &str = "magnetar.pulsar.Scalable";
 
-/// Bounds the end of a lease, on a busy machine.
-const SOON: Duration = Duration::from_secs(60);
+/// Timeout for a killed broker's lease to expire on a busy machine.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs the subjects in `machine`, a JVM that is still without its main class. Some of them wait for `measure`.
+/// Runs the named test cases with `jvm`, a `java` command without a main class. Calls `measure` whenever a
+/// case prints `MEASURE`.
 pub fn run(
-    mut machine: Command,
+    mut jvm: Command,
     cluster: &mut Cluster,
     subjects: &[&str],
     measure: fn(&Cluster) -> Result<()>,
 ) -> Result<()> {
     let http_urls: Vec<&str> = cluster.brokers.iter().map(|broker| broker.http.as_str()).collect();
     let service_url = format!("pulsar://{}", cluster.addresses().join(","));
-    machine.args([MAIN, &service_url, &http_urls.join(",")]).args(subjects);
-    let done = driver::run_with(&mut machine, |line| match line {
+    jvm.args([MAIN, &service_url, &http_urls.join(",")]).args(subjects);
+    let done = driver::run_with(&mut jvm, |line| match line {
         "RESTART-KILL" => kill_the_busiest(cluster).map(|()| true),
         "MEASURE" => measure(cluster).map(|()| true),
         _ => Ok(false),
@@ -34,22 +36,23 @@ pub fn run(
     })
 }
 
-/// It comes back only when the other one has taken over, and gets half of the bundles again.
+/// Kills the broker with the most bundles. Restarts it after the other broker has taken over, and moves half
+/// of the bundles back.
 fn kill_the_busiest(cluster: &mut Cluster) -> Result<()> {
     let dying = usize::from(cluster.brokers[1].bundles()?.len() >= cluster.brokers[0].bundles()?.len());
     cluster.brokers[dying].role.kill()?;
     let listed = format!("{}/admin/v2/brokers", cluster.brokers[1 - dying].http);
-    wait::until("the lease has ended", SOON, || {
+    wait::until("the killed broker's lease has expired", FAILOVER_TIMEOUT, || {
         (http::get(&listed).ok()?.json().ok()?.as_array()?.len() == 1).then_some(())
     });
-    wait::until("its bundles are served", SOON, || {
+    wait::until("the other broker has taken over the bundles", FAILOVER_TIMEOUT, || {
         (cluster.brokers[1 - dying].bundles().ok()?.len() >= 4).then_some(())
     });
     cluster.brokers[dying].role.restart()?;
     cluster.wait_for_brokers();
     let (from, to) = (&cluster.brokers[1 - dying], &cluster.brokers[dying]);
     for bundle in from.bundles()?.iter().step_by(2) {
-        // One that does not move stays served.
+        // The status is ignored because a bundle that fails to move is still served.
         http::put(
             &format!("{}/admin/v2/namespaces/{bundle}/unload?destinationBroker={}", from.http, to.id()),
             None,

@@ -1,6 +1,8 @@
-//! Processes with TLS and every method of authentication, and the files that they and their clients need.
+//! Runs processes with TLS and all authentication methods, and generates the credential files for them and
+//! their clients.
 //!
-//! All of them run in the folder of these files, so that command lines name them as a manual would.
+//! All processes run in the directory of these files, so command lines can use plain file names, as the
+//! manual does.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,40 +16,41 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::http::{self, Answer};
+use crate::http::{self, HttpResponse};
 use crate::process::{binary, free_ports};
 use crate::raw::Connection;
 use crate::role::Role;
 use crate::site::Site;
 
-/// For every role. Brokers and bookies are `member`.
+/// Security flags for every server role. Brokers and bookies authenticate as `member`.
 pub const FLAGS: &str = "--tls-cert member.pem --tls-key member.key --tls-ca ca.pem --tls-client-ca ca.pem --auth-tls \
     --auth-token-secret secret.key --auth-passwords users --superusers superuser,member --metrics-roles metrics --proxy-roles proxy";
-/// Of the user `namespace`.
+/// The password of the user `namespace`.
 pub const PASSWORD: &str = "sesame";
-/// The roles that have a `ROLE.jwt`, and a `ROLE.pem` with `ROLE.key`. Those of `forged` are a superuser's, signed by a stranger.
+/// The roles that have a token `ROLE.jwt` and a certificate `ROLE.pem` with `ROLE.key`. The additional files
+/// named `forged` claim the superuser role but have an untrusted signature.
 pub const ROLES: [&str; 7] = ["other", "produce", "consume", "namespace", "tenant", "metrics", "superuser"];
-/// What `produce` and `consume` have their grants on. `namespace` has both on its namespace, `tenant` administers its tenant, and
-/// `other` the tenant `rival`.
+/// The topic on which the roles `produce` and `consume` have their permissions. The role `namespace` has both
+/// permissions on its namespace, `tenant` administers its tenant, and `other` administers the tenant `rival`.
 pub const TOPIC: &str = "persistent://acme/shop/orders";
 
-/// The folder. Removed when dropped.
+/// A temporary directory of keys, certificates, tokens and passwords. Dropping it removes the directory.
 pub struct Secrets {
     dir: TempDir,
     program: PathBuf,
 }
 
 impl Secrets {
-    /// For the program that cargo built.
+    /// Generates the credentials for use with the binary that cargo built.
     pub fn new() -> Result<Self> {
         Self::for_program(binary())
     }
 
     pub fn for_program(program: PathBuf) -> Result<Self> {
         let secrets = Self { dir: tempfile::tempdir()?, program: program.canonicalize()? };
-        let (ours, strangers) = (secrets.authority("ca")?, secrets.authority("stranger")?);
+        let (ours, untrusted) = (secrets.authority("ca")?, secrets.authority("stranger")?);
         fs::write(secrets.path("secret.key"), [2; 32])?;
-        secrets.issue("forged", "superuser", &strangers)?;
+        secrets.issue("forged", "superuser", &untrusted)?;
         fs::write(secrets.path("secret.key"), [1; 32])?;
         ROLES.iter().chain(&["member"]).try_for_each(|role| secrets.issue(role, role, &ours))?;
         fs::write(secrets.path("users"), "namespace:$apr1$magnetar$utUYilla4yZV2gzGEtASn1\n")?;
@@ -64,7 +67,8 @@ impl Secrets {
         Ok(authority)
     }
 
-    /// Certificates are for `localhost`, and not for its address.
+    /// Writes a certificate, key and token for `role`. The certificate is valid for `localhost`, but not for
+    /// its IP address.
     fn issue(&self, file: &str, role: &str, authority: &CertifiedIssuer<'_, KeyPair>) -> Result<()> {
         let (key, mut params) = (KeyPair::generate()?, CertificateParams::new(["localhost".into()])?);
         params.distinguished_name.push(DnType::CommonName, role);
@@ -82,10 +86,11 @@ impl Secrets {
     }
 
     pub fn sign(&self, claims: &Value) -> String {
-        keys::sign(&self.path("secret.key"), Algorithm::HS256, claims).expect("the secret signs")
+        keys::sign(&self.path("secret.key"), Algorithm::HS256, claims)
+            .expect("the secret key can sign a token")
     }
 
-    /// With a role's certificate, or with none.
+    /// Returns a client TLS configuration with the certificate of `role`, or without a client certificate.
     pub fn tls(&self, role: Option<&str>) -> TlsClientConfig {
         let identity = |role| TlsIdentity {
             certificate: self.path(&format!("{role}.pem")),
@@ -94,7 +99,8 @@ impl Secrets {
         TlsClientConfig { ca: self.path("ca.pem"), identity: role.map(identity) }
     }
 
-    /// Starts `magnetar` with these words, which may begin with variables of the environment.
+    /// Starts `magnetar` with the arguments in `line`, which may begin with `NAME=VALUE` environment
+    /// variables.
     pub fn start(&self, line: &str) -> Result<Role> {
         let dir = self.dir.path().display().to_string();
         let words: Vec<_> = line.split_whitespace().collect();
@@ -109,22 +115,22 @@ impl Secrets {
         self.start(&format!("{line} {FLAGS} {ports} --bind 127.0.0.1 --advertise localhost --quic"))
     }
 
-    /// `magnetar` as a tool that trusts the authority.
+    /// Returns a `magnetar` client command that trusts the test CA.
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.args(line.split_whitespace()).current_dir(self.dir.path()).env("MAGNETAR_TLS_CA", "ca.pem");
         command
     }
 
-    /// What the tool prints; an error with its complaint if it fails.
+    /// Runs a client command and returns its stdout. If the command fails, the error contains its stderr.
     pub fn run(&self, line: &str) -> Result<String> {
         let output = self.command(line).output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Over HTTP with a role's token, or with none.
-    pub fn call(&self, role: Option<&str>, method: &str, url: &str, body: &str) -> Result<Answer> {
+    /// Sends an HTTP request with the token of `role`, or without credentials.
+    pub fn call(&self, role: Option<&str>, method: &str, url: &str, body: &str) -> Result<HttpResponse> {
         let bearer = role.map(|role| format!("Bearer {}", self.token(role)));
         let header = bearer.as_deref().map(|bearer| ("authorization", bearer));
         http::call(
@@ -136,7 +142,7 @@ impl Secrets {
         )
     }
 
-    /// Makes what [`TOPIC`] tells of, as far as it is missing.
+    /// Creates the tenants, namespaces and permissions described at [`TOPIC`], unless they exist.
     pub fn grant(&self, http_url: &str) -> Result<()> {
         let tenant = |admin| json!({"adminRoles": [admin], "allowedClusters": ["standalone"]});
         let mut calls = vec![
@@ -152,19 +158,19 @@ impl Secrets {
             }));
         }
         for (method, path, body) in calls {
-            let answer = self.call(
+            let response = self.call(
                 Some("superuser"),
                 method,
                 &format!("{http_url}/admin/v2/{path}"),
                 &body.to_string(),
             )?;
-            ensure!(matches!(answer.status, 204 | 409), "{method} {path}: {answer:?}");
+            ensure!(matches!(response.status, 204 | 409), "{method} {path}: {response:?}");
         }
         Ok(())
     }
 }
 
-/// A standalone with the grants of [`TOPIC`].
+/// A secured standalone with the permissions described at [`TOPIC`].
 pub struct Secured {
     pub process: Role,
     pub secrets: Secrets,
@@ -181,28 +187,28 @@ impl Secured {
         Ok(secured)
     }
 
-    /// By its name in the ready line.
+    /// Returns the URL in the `name=` field of the ready line.
     pub fn url(&self, name: &str) -> &str {
-        self.process.told(name).expect("an address of the ready line")
+        self.process.told(name).expect("the ready line has this address")
     }
 
-    /// The same without its scheme.
+    /// Like [`url`](Self::url), but without the scheme.
     pub fn address(&self, name: &str) -> &str {
         self.url(name).rsplit('/').next().unwrap_or_default()
     }
 
-    /// `magnetar admin` with a role's token.
+    /// Runs `magnetar admin` with the token of `role`.
     pub fn admin(&self, role: &str, line: &str) -> Result<String> {
         self.secrets.run(&format!("admin {line} --admin-url {} --token-file {role}.jwt", self.url("https")))
     }
 
-    /// With a role's token, without TLS.
+    /// Connects without TLS and authenticates with the token of `role`.
     pub fn connect(&self, role: &str) -> Result<Connection> {
         Connection::connect_with(self.address("broker"), login(self.secrets.token(role)))
     }
 }
 
-/// CONNECT with a token.
+/// Returns a CONNECT command that authenticates with `token`.
 pub fn login(token: String) -> CommandConnect {
     CommandConnect {
         auth_method_name: Some("token".into()),

@@ -1,35 +1,37 @@
-//! Where a test's processes run: on this machine's loopback, or in a network namespace of their own; and in what environment.
+//! Describes where a test process runs: on loopback or in its own network namespace, and with which
+//! environment.
 
 use std::ffi::OsStr;
 use std::process::Command;
 
-/// A place with an address.
+/// A simulated host on which test processes run.
 #[derive(Clone, Debug)]
 pub struct Site {
-    /// Without a port.
+    /// The IP address, without a port.
     pub address: String,
-    /// Words before a program that start it there.
+    /// The command prefix that runs a program on this site.
     wrapper: Vec<String>,
 }
 
 impl Site {
-    /// Loopback.
+    /// Returns the loopback site.
     pub fn local() -> Self {
         Self { address: "127.0.0.1".into(), wrapper: Vec::new() }
     }
 
-    /// Loopback, with these variables (`NAME=VALUE`) in the environment.
+    /// Returns the loopback site with additional environment variables (`NAME=VALUE`).
     pub fn local_with(variables: &[&str]) -> Self {
         let words = std::iter::once("env").chain(variables.iter().copied());
         Self { wrapper: words.map(str::to_owned).collect(), ..Self::local() }
     }
 
-    /// The network namespace of this name. A program started there is the process that the caller sees: `ip` becomes it.
+    /// Returns the site for the network namespace `name`. `ip` replaces itself with the program, so the
+    /// child's process id is the program's.
     pub fn namespace(name: &str, address: String) -> Self {
         Self { address, wrapper: ["ip", "netns", "exec", name].map(str::to_owned).to_vec() }
     }
 
-    /// The program, to be started there.
+    /// Returns a command that runs `program` on this site.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         match self.wrapper.split_first() {
             None => Command::new(program),

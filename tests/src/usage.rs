@@ -1,6 +1,7 @@
-//! What the kernel counts for one process.
+//! Reads the resource usage of a process from `/proc`.
 //!
-//! Called by: the benches and the chaos suite. Must never know: what the process is.
+//! The benchmarks and the chaos suite use this module. It must not depend on what kind of process it
+//! measures.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -8,31 +9,31 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-/// CPU time so far, in user and system mode, of all threads.
+/// Returns the CPU time of all threads of a process, in user and system mode.
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
     cpu_seconds_in(&format!("/proc/{pid}/stat"))
 }
 
-/// The same, of the calling thread.
+/// Returns the CPU time of the calling thread, in user and system mode.
 pub fn thread_cpu_seconds() -> Result<f64> {
     cpu_seconds_in("/proc/thread-self/stat")
 }
 
-/// CPU time so far of the process's threads that live now and whose name does not begin with `but`, to the nanosecond where
-/// [`cpu_seconds`] counts hundredths.
-pub fn cpu_seconds_of_threads(pid: u32, but: &str) -> Result<f64> {
+/// Returns the CPU time of the live threads whose name does not start with `excluded_prefix`. The resolution is a
+/// nanosecond, whereas that of [`cpu_seconds`] is 10 ms.
+pub fn cpu_seconds_of_threads(pid: u32, excluded_prefix: &str) -> Result<f64> {
     let mut total = 0.0;
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let thread = thread?.path();
-        if fs::read_to_string(thread.join("comm")).is_ok_and(|name| !name.starts_with(but)) {
-            // One that has just ended counts nothing.
+        if fs::read_to_string(thread.join("comm")).is_ok_and(|name| !name.starts_with(excluded_prefix)) {
+            // A thread that has just exited counts as zero.
             total += scheduled_seconds(&thread.join("schedstat")).unwrap_or(0.0);
         }
     }
     Ok(total)
 }
 
-/// CPU time so far of the calling thread, to the nanosecond.
+/// Returns the CPU time of the calling thread, with nanosecond resolution.
 pub fn thread_scheduled_seconds() -> Result<f64> {
     scheduled_seconds(Path::new("/proc/thread-self/schedstat"))
 }
@@ -45,24 +46,26 @@ fn scheduled_seconds(path: &Path) -> Result<f64> {
 
 fn cpu_seconds_in(path: &str) -> Result<f64> {
     let stat = fs::read_to_string(path)?;
-    // Fields 14 and 15, counted behind the name, which may contain spaces.
+    // The times are fields 14 and 15. Counting starts after the process name, because the name may contain
+    // spaces.
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect::<Vec<_>>();
     let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<u64>().ok());
     let total = ticks(11).zip(ticks(12)).map(|(user, system)| user + system);
     Ok(total.context("times in /proc/PID/stat")? as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// Resident memory in 10^6 bytes.
+/// Returns the resident memory of a process in MB (10^6 bytes).
 pub fn rss_mb(pid: u32) -> Result<f64> {
     status_mb(pid, "VmRSS:")
 }
 
-/// The most that was ever resident, in 10^6 bytes.
+/// Returns the peak resident memory of a process in MB (10^6 bytes).
 pub fn peak_rss_mb(pid: u32) -> Result<f64> {
     status_mb(pid, "VmHWM:")
 }
 
-/// Bytes that the process has made the storage layer read and write so far, through the page cache or past it.
+/// Returns the bytes that the process has caused to be read from and written to storage, with or without the
+/// page cache.
 pub fn disk_bytes(pid: u32) -> Result<(u64, u64)> {
     let io = fs::read_to_string(format!("/proc/{pid}/io"))?;
     let field = |name: &str| {
@@ -79,17 +82,18 @@ fn status_mb(pid: u32, name: &str) -> Result<f64> {
     Ok(kib * 1024.0 / 1e6)
 }
 
-/// Files that the process has open.
+/// Returns the number of open file descriptors of a process.
 pub fn open_files(pid: u32) -> Result<usize> {
     Ok(fs::read_dir(format!("/proc/{pid}/fd"))?.count())
 }
 
-/// Its threads.
+/// Returns the number of threads of a process.
 pub fn threads(pid: u32) -> Result<usize> {
     Ok(fs::read_dir(format!("/proc/{pid}/task"))?.count())
 }
 
-/// What a folder takes on its disk, in 10^6 bytes. Files that go meanwhile count nothing.
+/// Returns the disk usage of a folder in MB (10^6 bytes). Files that are deleted during the scan count as
+/// zero.
 pub fn folder_mb(folder: &Path) -> f64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let size = |entry: fs::DirEntry| match entry.metadata() {

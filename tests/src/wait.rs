@@ -1,22 +1,24 @@
-//! Waiting for another process: there is no watch to wait on, so a condition is asked again until it holds.
+//! Waits for a state of another process by polling, because there is no notification to wait on.
 
 use std::time::{Duration, Instant};
 
-/// How often a condition is asked. Short, because most conditions hold at once; never a stand-in for one.
-const PAUSE: Duration = Duration::from_millis(10);
+/// Interval between polls. It is short because most conditions hold at once. Tests must not rely on it as a
+/// delay.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Waits between two looks at something that only real time changes.
+/// Sleeps between two checks of a state that changes only with real time.
 #[expect(clippy::disallowed_methods, reason = "a real process is watched in real time")]
 pub fn pause(pause: Duration) {
     std::thread::sleep(pause);
 }
 
-/// Asks `condition` until it gives a value, and panics with `what` after `limit`.
+/// Polls `condition` until it returns a value. Panics with the description `what` after `limit`.
 pub fn until<T>(what: &str, limit: Duration, condition: impl FnMut() -> Option<T>) -> T {
-    first_within(limit, condition).unwrap_or_else(|| panic!("{what}: not within {limit:?}"))
+    first_within(limit, condition).unwrap_or_else(|| panic!("timed out after {limit:?} waiting for: {what}"))
 }
 
-/// Asks `condition` until it is true, at most for `limit`. For where a panic would wait for threads that never end.
+/// Polls `condition` for up to `limit` and returns whether it became true. Use it where a panic would block
+/// on threads that never exit.
 pub fn holds_within(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
     first_within(limit, || condition().then_some(())).is_some()
 }
@@ -29,6 +31,6 @@ fn first_within<T>(limit: Duration, mut condition: impl FnMut() -> Option<T>) ->
         if value.is_some() || Instant::now() >= deadline {
             return value;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -1,6 +1,6 @@
-//! Durable adds against a fresh bookie: rate, latency, and the bookie's CPU time.
+//! Measures the throughput, latency and bookie CPU time of durable adds on a fresh bookie.
 //!
-//! Called by: the bench's main. Must never know: what the figures are compared with.
+//! This module must not depend on what its results are compared with.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -11,34 +11,35 @@ use hdrhistogram::Histogram;
 use tokio::task::LocalSet;
 
 use super::process::{Cores, Launch, generating};
-use super::writer::{Answered, Writer};
+use super::writer::{AddObserver, Writer};
 use magnetar_tests::usage;
 
-/// Not measured: connections, the first segment and the first flush come into being.
+/// Duration of the unmeasured warm-up, which covers connecting, the first journal segment and the first
+/// flush.
 const WARMUP: Duration = Duration::from_secs(2);
 const LEDGERS_PER_CONNECTION: u64 = 4;
 const LATENCY_MAX_US: u64 = 60_000_000;
 
-/// One line of the table.
+/// The parameters of one load, which is one row of the output table.
 #[derive(Clone, Copy)]
 pub(super) struct Load {
     pub(super) payload_bytes: usize,
     pub(super) connections: u64,
-    /// Unanswered adds of one connection.
+    /// Maximum number of adds in flight per connection.
     pub(super) window: usize,
     pub(super) cores: Cores,
 }
 
 pub(super) struct Outcome {
     pub(super) adds_per_second: f64,
-    /// Payload, 10^6 bytes.
+    /// Payload throughput in MB (10^6 bytes) per second.
     pub(super) megabytes_per_second: f64,
     pub(super) latency_us: Histogram<u64>,
-    /// Of the bookie.
+    /// CPU seconds of the bookie per million adds.
     pub(super) cpu_seconds_per_million: f64,
 }
 
-/// What the answers within the measured span add up to.
+/// The count and latencies of the adds that complete within the measured period.
 struct Recorder {
     from: Instant,
     until: Instant,
@@ -48,8 +49,8 @@ struct Recorder {
 
 struct Shared(Rc<RefCell<Recorder>>);
 
-impl Answered for Shared {
-    fn answered(&mut self, sent: Instant, now: Instant) {
+impl AddObserver for Shared {
+    fn acknowledged(&mut self, sent: Instant, now: Instant) {
         let mut recorder = self.0.borrow_mut();
         if now >= recorder.from && now < recorder.until {
             recorder.adds += 1;
@@ -60,7 +61,7 @@ impl Answered for Shared {
 }
 
 impl Load {
-    /// Runs the load for `span` behind a warm-up.
+    /// Runs a warm-up, and then measures the load for `span`.
     pub(super) fn run(&self, launch: &Launch, span: Duration) -> Result<Outcome> {
         let bookie = launch.fresh(self.cores)?;
         let outcome = generating(self.cores, || {
@@ -84,9 +85,9 @@ impl Load {
             let ledgers = first..first + LEDGERS_PER_CONNECTION;
             let mut writer =
                 Writer::connect(bookie.address(), ledgers, self.payload_bytes, self.window).await?;
-            let mut told = Shared(recorder.clone());
+            let mut observer = Shared(recorder.clone());
             writing.push(tokio::task::spawn_local(async move {
-                writer.run(|| Instant::now() < until, &mut told).await
+                writer.run(|| Instant::now() < until, &mut observer).await
             }));
         }
         tokio::time::sleep_until(from.into()).await;
@@ -94,7 +95,7 @@ impl Load {
         tokio::time::sleep_until(until.into()).await;
         let cpu_seconds = usage::cpu_seconds(bookie.pid())? - cpu_before;
         for writer in writing {
-            writer.await.context("a connection's task")??;
+            writer.await.context("a connection's task panicked")??;
         }
         let recorder = recorder.borrow();
         let adds_per_second = recorder.adds as f64 / span.as_secs_f64();

@@ -1,7 +1,7 @@
-//! `bench bookie`: one bookie against the disk it writes to. All figures of a run are of the same machine, directory and
-//! minute, and the machine's own come first.
+//! Implements `bench bookie`, which compares one bookie with the raw performance of its disk. The disk is
+//! measured first, in the same run and directory.
 //!
-//! Called by: the bench's main. Must never know: the bookie's insides; it is a process and an address.
+//! The benchmark must not depend on the bookie's internals. It knows only a process and an address.
 
 mod adds;
 mod cold;
@@ -24,24 +24,24 @@ use self::unloaded::Waiting;
 
 const USAGE: &str =
     "usage: bench bookie [--quick] [--seconds N] [--dir DIRECTORY] [--only unloaded|adds|cold|memory]...
-  --quick      small data and short loads: to see that it works, not for figures
+  --quick      use little data and short loads; a smoke test, not a measurement
   --seconds    how long each load of adds lasts (default 10, quick 3)
-  --dir        where the bookie's data goes (default: a temporary directory); up to 24 GB are needed
+  --dir        data directory of the bookie (default: a temporary directory); up to 24 GB are needed
   --only       measure only this part; may be given more than once
-  --load       measure only one load of adds, e.g. 1024x16x512 (payload bytes, connections, window), and with ,pinned
-               at the end one core for the bookie and one for the client; may be given more than once
-  --entries    cold reads only of entries with so many bytes of payload, 65536 or 1024
-LONE_BOOKIE_BIN names a bookie process other than the one built here.";
+  --load       measure only one load of adds, e.g. 1024x16x512 (payload bytes, connections, window); the suffix ,pinned
+               pins the bookie and the client to one core each; may be given more than once
+  --entries    measure only cold reads, with this payload size: 65536 or 1024
+Set LONE_BOOKIE_BIN to use another bookie binary instead of building one.";
 
-/// What a run does.
+/// The command-line settings of a run.
 struct Settings {
     seconds: u64,
     dir: Option<PathBuf>,
     only: Vec<String>,
     loads: Vec<adds::Load>,
-    /// The size of cold entries, or both sizes.
+    /// Payload size for the cold reads, or `None` to measure both sizes.
     cold_entries: Option<usize>,
-    /// Bytes of the ledger read cold, and of the files the disk is probed with.
+    /// Size of the ledger for the cold reads. `probe_bytes` is the size of the files that measure the disk.
     ledger_bytes: u64,
     probe_bytes: u64,
 }
@@ -60,7 +60,7 @@ impl Settings {
         };
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
-            let mut value = || arguments.next().with_context(|| format!("{argument} takes a value\n{USAGE}"));
+            let mut value = || arguments.next().with_context(|| format!("{argument} needs a value\n{USAGE}"));
             match argument.as_str() {
                 "--quick" => {}
                 "--seconds" => {
@@ -100,7 +100,7 @@ pub(super) fn run(arguments: &[String]) -> Result<()> {
         Some(dir) => tempfile::tempdir_in(dir),
         None => tempfile::tempdir(),
     };
-    let scratch = scratch.context("a directory for data")?;
+    let scratch = scratch.context("create the data directory")?;
     let launch = Launch { binary, directory: scratch.path().join("bookie") };
 
     let mut report = Report::begin(scratch.path())?;
@@ -147,7 +147,8 @@ fn adds(settings: &Settings, launch: &Launch, report: &mut Report) -> Result<()>
     Ok(())
 }
 
-/// Windows are those that fill the journal's batches; one add at a time is the unloaded bookie.
+/// Returns the default loads. Their windows are large enough to fill the journal's batches, except for one
+/// add at a time, which measures an unloaded bookie.
 fn loads() -> Vec<adds::Load> {
     let mut loads = Vec::new();
     for cores in [Cores::Shared, Cores::OneEach] {
@@ -178,7 +179,7 @@ fn parse_load(text: &str) -> Option<adds::Load> {
 }
 
 fn cold(settings: &Settings, launch: &Launch, report: &mut Report) -> Result<()> {
-    // Small entries cost by number, not by byte: a quarter of the data shows it as well.
+    // The cost of small entries depends on their number, not their size, so a quarter of the data is enough.
     for (payload_bytes, bytes) in [(64 << 10, settings.ledger_bytes), (1 << 10, settings.ledger_bytes / 4)] {
         if settings.cold_entries.is_some_and(|wanted| wanted != payload_bytes) {
             continue;

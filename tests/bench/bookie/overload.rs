@@ -1,7 +1,7 @@
-//! Far more than a bookie can take, from connections that never wait and from some that never listen; then a kill, and
-//! the start that must replay the journal.
+//! Measures a bookie's memory under overload from clients that never wait and clients that never read. Then
+//! kills the bookie and measures the restart, which must replay the journal.
 //!
-//! Called by: the bench's main. Must never know: what memory the bookie is meant to need.
+//! This module must not depend on the bookie's expected memory usage.
 
 use std::time::{Duration, Instant};
 
@@ -11,42 +11,42 @@ use magnetar_proto::ids::{EntryId, LedgerId};
 use tokio::task::LocalSet;
 
 use super::process::{Bookie, Cores, Launch};
-use super::writer::{Answered, Writer};
+use super::writer::{AddObserver, Writer};
 use magnetar_tests::{usage, wait};
 
 const WRITERS: u64 = 48;
-/// Connections that ask for entries, or add some, and never read an answer.
-const DEAF_READERS: u64 = 8;
-const DEAF_WRITERS: u64 = 8;
+/// Number of connections that send reads and never read a response. The next constant is the same for adds.
+const STALLED_READERS: u64 = 8;
+const STALLED_WRITERS: u64 = 8;
 const PAYLOAD_BYTES: usize = 16 << 10;
-/// Unanswered adds of one connection: 256 MiB, so 48 of them offer 12 GiB to a cache of 64 MiB.
+/// Adds in flight per connection, 256 MiB in total. The 48 writers thus offer 12 GiB to a 64 MiB write cache.
 const WINDOW: usize = (256 << 20) / PAYLOAD_BYTES;
-const SAMPLE: Duration = Duration::from_millis(50);
-/// After the load: how long memory may take to come back.
-const REST: Duration = Duration::from_secs(3);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+/// Time that the bookie gets after the load to release memory.
+const COOLDOWN: Duration = Duration::from_secs(3);
 
-/// What an overload showed, in 10^6 bytes.
+/// The result of the overload. Memory sizes are in MB (10^6 bytes).
 pub(super) struct Outcome {
     pub(super) idle: f64,
-    /// The highest in each quarter of the time: a growing row is memory that is not bounded.
+    /// Peak resident memory in each quarter of the run. Steady growth means that memory is unbounded.
     pub(super) quarters: [f64; 4],
     pub(super) peak: f64,
     pub(super) after: f64,
     pub(super) gigabytes_added: f64,
 }
 
-/// What a start showed.
+/// The result of the restart after the kill.
 pub(super) struct Start {
     pub(super) ready: Duration,
-    /// Of the files in its directories, in 10^9 bytes.
+    /// Size of the journal files in GB (10^9 bytes). The next field is the same for the entry logs.
     pub(super) journal_gigabytes: f64,
     pub(super) logs_gigabytes: f64,
 }
 
 struct Ignore;
 
-impl Answered for Ignore {
-    fn answered(&mut self, _: Instant, _: Instant) {}
+impl AddObserver for Ignore {
+    fn acknowledged(&mut self, _: Instant, _: Instant) {}
 }
 
 /// Overloads a fresh bookie for `span`, and kills it.
@@ -62,7 +62,7 @@ pub(super) fn run(launch: &Launch, span: Duration) -> Result<Outcome> {
 async fn overload(bookie: &Bookie, span: Duration) -> Result<Outcome> {
     let idle = usage::rss_mb(bookie.pid())?;
     let mut writers = Vec::new();
-    for connection in 0..WRITERS + DEAF_WRITERS {
+    for connection in 0..WRITERS + STALLED_WRITERS {
         let ledgers = connection * 4..connection * 4 + 4;
         writers.push(Writer::connect(bookie.address(), ledgers, PAYLOAD_BYTES, WINDOW).await?);
     }
@@ -72,26 +72,26 @@ async fn overload(bookie: &Bookie, span: Duration) -> Result<Outcome> {
         tasks.push(tokio::task::spawn_local(async move {
             let more = || Instant::now() < until;
             if connection < WRITERS {
-                // Ends with the load: what is under way then is given up.
+                // Adds that are still in flight when the load ends are abandoned.
                 let _ = tokio::time::timeout_at(until.into(), writer.run(more, &mut Ignore)).await;
-                Ok(writer.answered_in_all())
+                Ok(writer.acknowledged_total())
             } else {
-                writer.run_deaf(more).await.map(|()| 0)
+                writer.run_without_reading(more).await.map(|()| 0)
             }
         }));
     }
-    // On a thread of its own: the connections leave this one no time.
+    // Sampling needs its own thread because the connections keep this one busy.
     let pid = bookie.pid();
     let sampler = std::thread::spawn(move || sample(pid, from, span));
-    for reader in 0..DEAF_READERS {
-        tasks.push(tokio::task::spawn_local(deaf_reader(bookie.address(), reader * 4, until)));
+    for reader in 0..STALLED_READERS {
+        tasks.push(tokio::task::spawn_local(stalled_reader(bookie.address(), reader * 4, until)));
     }
     let mut added = 0;
     for task in tasks {
-        added += task.await.context("a connection's task")??;
+        added += task.await.context("a connection's task panicked")??;
     }
-    let quarters = sampler.join().expect("the sampler")?;
-    tokio::time::sleep(REST).await;
+    let quarters = sampler.join().expect("the sampler thread does not panic")?;
+    tokio::time::sleep(COOLDOWN).await;
     Ok(Outcome {
         idle,
         quarters,
@@ -101,20 +101,21 @@ async fn overload(bookie: &Bookie, span: Duration) -> Result<Outcome> {
     })
 }
 
-/// The highest resident memory in each quarter of the time.
+/// Returns the peak resident memory in each quarter of `span`.
 fn sample(pid: u32, from: Instant, span: Duration) -> Result<[f64; 4]> {
     let mut quarters = [0.0; 4];
     loop {
         let quarter = (from.elapsed().as_secs_f64() / span.as_secs_f64() * 4.0) as usize;
         let Some(highest) = quarters.get_mut(quarter) else { return Ok(quarters) };
         *highest = f64::max(*highest, usage::rss_mb(pid)?);
-        wait::pause(SAMPLE);
+        wait::pause(SAMPLE_INTERVAL);
     }
 }
 
-/// Asks for the first entries of a ledger over and over until the bookie takes no more, and reads nothing.
+/// Requests the first entries of a ledger repeatedly and never reads a response, so that the bookie must
+/// apply backpressure.
 #[expect(clippy::disallowed_methods, reason = "a bench measures over real time")]
-async fn deaf_reader(address: std::net::SocketAddr, ledger: u64, until: Instant) -> Result<u64> {
+async fn stalled_reader(address: std::net::SocketAddr, ledger: u64, until: Instant) -> Result<u64> {
     let stream = tokio::net::TcpStream::connect(address).await?;
     let mut requests = bytes::BytesMut::new();
     for entry in 0..1024 {
@@ -130,13 +131,13 @@ async fn deaf_reader(address: std::net::SocketAddr, ledger: u64, until: Instant)
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
                 let _ = tokio::time::timeout_at(until.into(), stream.writable()).await;
             }
-            Err(error) => return Err(error).context("ask for entries"),
+            Err(error) => return Err(error).context("send read requests"),
         }
     }
     Ok(0)
 }
 
-/// Starts a bookie over what a killed one left, and stops it in order.
+/// Starts a bookie on the data of a killed one, measures the startup time, and stops it gracefully.
 pub(super) fn restart(launch: &Launch) -> Result<Start> {
     let size = |directory: &str| -> Result<f64> {
         let files = std::fs::read_dir(launch.directory.join(directory))?;

@@ -1,7 +1,7 @@
-//! What the disk does without a bookie: the figures that the bookie's are held against.
+//! Measures the disk without a bookie, as the baseline for the bookie's results.
 //!
-//! `fio` measures where it is installed; else a loop of the same system calls does, and the table says so. Called by: the
-//! bench's main. Must never know: anything of the bookie.
+//! The probe uses `fio` if it is installed, and otherwise a loop of the same system calls; the table names
+//! the tool. This module must not depend on the bookie.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -13,21 +13,21 @@ use anyhow::{Context, Result, bail};
 use hdrhistogram::Histogram;
 use serde_json::Value;
 
-/// What one sync costs.
+/// Number of syncs over which the sync latency is measured.
 const SYNCS: u64 = 3000;
-/// The smallest write that a disk makes durable.
+/// Size of the smallest write that a disk makes durable.
 pub(super) const SYNC_BLOCK: usize = 4096;
 const SYNC_FILE_BYTES: usize = 8 << 20;
 
 pub(crate) struct Probe {
     directory: PathBuf,
     fio: bool,
-    /// Bytes of the files that bandwidth is measured with.
+    /// Size of the files with which bandwidth is measured.
     bytes: u64,
     seconds: u64,
 }
 
-/// One fdatasync after the other, each behind a write of one block over what is on disk already.
+/// A series of timed fdatasync calls, each after overwriting one block of an existing file.
 pub(super) struct Syncs {
     file: File,
     block: Vec<u8>,
@@ -35,7 +35,7 @@ pub(super) struct Syncs {
 }
 
 impl Syncs {
-    /// Writes the file that is overwritten, in blocks of so many bytes.
+    /// Creates the file that will be overwritten in blocks of `block_bytes`.
     pub(super) fn begin(path: &Path, block_bytes: usize) -> Result<Self> {
         let file = File::create(path)?;
         file.write_all_at(&vec![0x5a; SYNC_FILE_BYTES], 0)?;
@@ -43,7 +43,7 @@ impl Syncs {
         Ok(Self { file, block: vec![0x5a; block_bytes], next: 0 })
     }
 
-    /// Microseconds of the next one, at least 1; without its write.
+    /// Overwrites a block and returns the duration of the following fdatasync in microseconds, at least 1.
     #[expect(clippy::disallowed_methods, reason = "a bench measures the real time")]
     pub(super) fn next_us(&mut self) -> Result<u64> {
         let blocks = SYNC_FILE_BYTES / self.block.len();
@@ -56,14 +56,14 @@ impl Syncs {
 }
 
 impl Probe {
-    /// Measures below `directory`.
+    /// Creates a probe that keeps its files in `directory`.
     pub(crate) fn new(directory: &Path, bytes: u64, seconds: u64) -> Result<Self> {
         fs::create_dir_all(directory)?;
         let fio = Command::new("fio").arg("--version").output().is_ok_and(|output| output.status.success());
         Ok(Self { directory: directory.to_owned(), fio, bytes, seconds })
     }
 
-    /// What measures.
+    /// Returns the name of the measuring tool.
     pub(super) fn tool(&self) -> &'static str {
         if self.fio { "fio" } else { "own loop (fio is not installed)" }
     }
@@ -72,7 +72,8 @@ impl Probe {
         self.directory.join("probe")
     }
 
-    /// Microseconds that fdatasync takes after overwriting 4 KiB of a file that is on disk already.
+    /// Returns a histogram of fdatasync latencies in microseconds, each after overwriting 4 KiB of an
+    /// existing file.
     pub(crate) fn sync_us(&self) -> Result<Histogram<u64>> {
         let mut syncs = Syncs::begin(&self.file(), SYNC_BLOCK)?;
         let mut took = Histogram::new_with_bounds(1, 60_000_000, 3)?;
@@ -83,15 +84,16 @@ impl Probe {
         Ok(took)
     }
 
-    /// Bytes a second of sequential writes of `block` bytes, each made durable before the next; into a growing file and
-    /// into one that is there already, whichever is faster.
+    /// Returns the bytes per second of sequential writes of `block` bytes with a sync after each. Measures
+    /// appending and overwriting, and returns the faster.
     pub(super) fn durable_writes(&self, block: usize) -> Result<f64> {
         let growing = self.sequential("write", block, &["--fdatasync=1"], false)?;
         let overwriting = self.sequential("write", block, &["--fdatasync=1"], true)?;
         Ok(f64::max(growing, overwriting))
     }
 
-    /// Bytes a second of sequential O_DIRECT reads or writes of 1 MiB, one or four at a time, whichever is faster.
+    /// Returns the bytes per second of sequential 1 MiB O_DIRECT reads or writes. Measures queue depths 1 and
+    /// 4, and returns the faster.
     pub(super) fn raw(&self, direction: &str) -> Result<f64> {
         let one = self.sequential(direction, 1 << 20, &["--direct=1"], true)?;
         let depth = ["--direct=1", "--ioengine=libaio", "--iodepth=4"];
@@ -124,7 +126,7 @@ impl Probe {
         if !output.status.success() {
             bail!("fio: {}", String::from_utf8_lossy(&output.stderr));
         }
-        // Warnings may stand before the report.
+        // fio may print warnings before its JSON report.
         let start = output.stdout.iter().position(|byte| *byte == b'{').context("fio's report")?;
         let report = serde_json::from_slice::<Value>(&output.stdout[start..]).context("fio's report")?;
         let rate = report.pointer(&format!("/jobs/0/{direction}/bw_bytes")).and_then(Value::as_f64);
@@ -163,7 +165,7 @@ impl Probe {
         Ok(done as f64 / started.elapsed().as_secs_f64())
     }
 
-    /// Removes what a measurement left.
+    /// Removes the probe file.
     fn clear(&self) -> Result<()> {
         match fs::remove_file(self.file()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -174,7 +176,7 @@ impl Probe {
     }
 }
 
-/// Memory aligned as O_DIRECT wants it.
+/// A buffer with the alignment that O_DIRECT requires.
 struct Aligned {
     memory: Vec<u8>,
     start: usize,

@@ -1,6 +1,6 @@
-//! A bookie process over a directory of its own, and the core it may run on.
+//! Runs a bookie process in its own directory, optionally pinned to a core.
 //!
-//! Called by: every measurement. Must never know: what is measured.
+//! All bookie measurements use this module. It must not depend on what is measured.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -13,22 +13,22 @@ use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-/// Which cores the bookie and the load generator have.
+/// The assignment of cores to the bookie and the load generator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cores {
-    /// All of them, shared.
+    /// Both share all cores.
     Shared,
-    /// The bookie has core 0 alone, the load generator core 1.
+    /// The bookie is pinned to core 0 and the load generator to core 1.
     OneEach,
 }
 
-/// A running bookie. Killed when dropped.
+/// A running bookie. Dropping it kills the process.
 pub(super) struct Bookie {
     child: Child,
     address: SocketAddr,
 }
 
-/// How a bookie is started.
+/// The binary and the data directory with which a bookie is started.
 #[derive(Clone)]
 pub(super) struct Launch {
     pub(super) binary: PathBuf,
@@ -36,14 +36,14 @@ pub(super) struct Launch {
 }
 
 impl Launch {
-    /// Over an empty directory.
+    /// Starts a bookie with an empty directory.
     pub(super) fn fresh(&self, cores: Cores) -> Result<Bookie> {
         self.clear()?;
         fs::create_dir_all(&self.directory)?;
         Ok(self.start(cores)?.0)
     }
 
-    /// Removes the data of a bookie that has ended.
+    /// Removes the data of a bookie that has exited.
     pub(super) fn clear(&self) -> Result<()> {
         match fs::remove_dir_all(&self.directory) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -53,7 +53,7 @@ impl Launch {
         }
     }
 
-    /// Over whatever is there; also tells how long it took from before the spawn to the ready line.
+    /// Starts a bookie with the existing data. Also returns the time from the spawn to the ready line.
     #[expect(clippy::disallowed_methods, reason = "a bench measures the real time")]
     pub(super) fn start(&self, cores: Cores) -> Result<(Bookie, Duration)> {
         let log = self.directory.with_extension("log");
@@ -76,7 +76,7 @@ impl Launch {
         Ok((Bookie { child, address }, ready))
     }
 
-    /// Where entry logs are.
+    /// Returns the directory of the entry logs.
     pub(super) fn ledgers(&self) -> PathBuf {
         self.directory.join("ledgers")
     }
@@ -91,17 +91,17 @@ impl Bookie {
         self.child.id()
     }
 
-    /// SIGTERM, and waits until everything is in entry logs.
+    /// Sends SIGTERM and waits for the exit, by which time all entries are in entry logs.
     pub(super) fn stop(self) -> Result<()> {
         self.stop_watching(|| ())
     }
 
-    /// The same, and looks at the process over and over until it has ended.
-    #[expect(clippy::disallowed_methods, reason = "the kernel tells only by polling")]
-    pub(super) fn stop_watching(mut self, mut look: impl FnMut()) -> Result<()> {
+    /// Like [`stop`](Self::stop), but calls `sample` repeatedly until the process has exited.
+    #[expect(clippy::disallowed_methods, reason = "the exit of a process can only be polled here")]
+    pub(super) fn stop_watching(mut self, mut sample: impl FnMut()) -> Result<()> {
         kill_process(Pid::from_child(&self.child), Signal::TERM)?;
         let status = loop {
-            look();
+            sample();
             match self.child.try_wait()? {
                 Some(status) => break status,
                 None => std::thread::sleep(Duration::from_millis(1)),
@@ -113,7 +113,7 @@ impl Bookie {
         Ok(())
     }
 
-    /// SIGKILL.
+    /// Kills the process with SIGKILL.
     pub(super) fn kill(mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
@@ -128,7 +128,7 @@ impl Drop for Bookie {
     }
 }
 
-/// Spawns a child that inherits the bookie's cores.
+/// Calls `spawn` with the bookie's CPU affinity, which the child inherits.
 fn spawn_on(cores: Cores, spawn: impl FnOnce() -> Result<Child>) -> Result<Child> {
     match cores {
         Cores::Shared => spawn(),
@@ -148,26 +148,26 @@ fn on_core<R>(core: usize, work: impl FnOnce() -> Result<R>) -> Result<R> {
     let before = sched_getaffinity(None)?;
     let mut only = CpuSet::new();
     only.set(core);
-    sched_setaffinity(None, &only).with_context(|| format!("stay on core {core}"))?;
+    sched_setaffinity(None, &only).with_context(|| format!("pin the thread to core {core}"))?;
     let result = work();
     sched_setaffinity(None, &before)?;
     result
 }
 
-/// The block device under a directory, as `/proc/diskstats` names it.
+/// Returns the major and minor number of the block device that holds `directory`.
 pub(super) fn device_of(directory: &Path) -> Result<(u32, u32)> {
     let device = rustix::fs::stat(directory)?.st_dev;
     Ok((rustix::fs::major(device), rustix::fs::minor(device)))
 }
 
-/// Bytes written to a block device since the machine started, by all processes.
+/// Returns the bytes that all processes have written to a block device since boot.
 pub(super) fn device_written(device: (u32, u32)) -> Result<u64> {
     let stats = fs::read_to_string("/proc/diskstats")?;
     for line in stats.lines() {
         let fields = line.split_whitespace().collect::<Vec<_>>();
         let number = |index: usize| fields.get(index).and_then(|field| field.parse::<u64>().ok());
         if number(0) == Some(device.0.into()) && number(1) == Some(device.1.into()) {
-            // The tenth field, in sectors of 512 bytes whatever the device's are.
+            // The tenth field counts 512-byte sectors, regardless of the device's sector size.
             return Ok(number(9).context("sectors written")? * 512);
         }
     }

@@ -1,7 +1,7 @@
-//! A connection that reads one ledger from its first entry to its last, with several requests under way.
+//! Reads one ledger from its first entry to its last over one connection, with several requests in flight.
 //!
-//! Called by: the measurement of cold reads. It checks each answer's code and ids, and must never look at payloads: that
-//! would measure itself.
+//! The cold-read measurement uses this module. It checks the code and ids of each response, but must not
+//! inspect payloads, because that would measure the client.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,44 +13,44 @@ use magnetar_proto::ids::{EntryId, LedgerId};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-/// Length prefix, packet header, code, ids.
+/// Header size of a READ response: length prefix, packet header, code and ids.
 const READ_HEAD: usize = 4 + 4 + 4 + 16;
-/// The request id comes after that.
+/// Header size of a BATCH_READ response, which adds the request id.
 const BATCH_HEAD: usize = READ_HEAD + 8;
-/// And this before each body of a batch.
+/// Size of the length prefix before each entry of a batch.
 const SIZE_BYTES: usize = 4;
 
-/// How entries are asked for.
+/// The request type with which entries are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum By {
-    /// READ, this many under way.
+pub(super) enum ReadMode {
+    /// Sends READ requests, with `window` in flight.
     One { window: u64 },
-    /// BATCH_READ of so many entries, so many under way.
+    /// Sends BATCH_READ requests for `entries` entries each, with `window` requests in flight.
     Batch { entries: u64, window: u64 },
 }
 
-/// Reads entries `0..entries` of a ledger, each with a body of `body_bytes`; returns their bytes.
+/// Reads entries `0..entries` of a ledger, each with a body of `body_bytes`. Returns the total bytes read.
 pub(super) async fn read_all(
     address: SocketAddr,
     ledger: u64,
     entries: u64,
     body_bytes: usize,
-    by: By,
+    by: ReadMode,
 ) -> Result<u64> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     let (step, window) = match by {
-        By::One { window } => (1, window),
-        By::Batch { entries, window } => (entries, window * entries),
+        ReadMode::One { window } => (1, window),
+        ReadMode::Batch { entries, window } => (entries, window * entries),
     };
     let mut input = Input { buffer: BytesMut::with_capacity(4 << 20), bytes: 0, skip: 0, firsts: 0 };
     let mut requests = BytesMut::new();
-    let (mut asked, mut answered) = (0, 0);
-    while answered < entries || input.skip > 0 {
-        while asked < entries && asked - answered < window && requests.len() < 64 << 10 {
-            let count = step.min(entries - asked);
-            encode_request(&request(by, ledger, asked, count, body_bytes), &mut requests);
-            asked += count;
+    let (mut requested, mut acknowledged) = (0, 0);
+    while acknowledged < entries || input.skip > 0 {
+        while requested < entries && requested - acknowledged < window && requests.len() < 64 << 10 {
+            let count = step.min(entries - requested);
+            encode_request(&request(by, ledger, requested, count, body_bytes), &mut requests);
+            requested += count;
         }
         let mut progress = false;
         if !requests.is_empty() {
@@ -60,13 +60,13 @@ pub(super) async fn read_all(
                     progress = true;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error).context("ask for entries"),
+                Err(error) => return Err(error).context("send read requests"),
             }
         }
         while input.fill(&stream)? {
             progress = true;
-            while input.at_head(by) && answered < entries {
-                answered += input.answer(by, ledger, entries, body_bytes)?;
+            while input.at_head(by) && acknowledged < entries {
+                acknowledged += input.consume_response(by, ledger, entries, body_bytes)?;
             }
         }
         if !progress {
@@ -79,15 +79,17 @@ pub(super) async fn read_all(
         }
     }
     let firsts = (0..entries).step_by(step as usize).map(u128::from).sum::<u128>();
-    ensure!(input.firsts == firsts, "each entry is answered once");
+    ensure!(input.firsts == firsts, "each entry must be returned exactly once");
     Ok(input.bytes)
 }
 
-fn request(by: By, ledger: u64, first: u64, count: u64, body_bytes: usize) -> Request {
+fn request(by: ReadMode, ledger: u64, first: u64, count: u64, body_bytes: usize) -> Request {
     let (ledger_id, flags, master_key) = (LedgerId(ledger), Flags::NONE, None);
     match by {
-        By::One { .. } => Request::Read { ledger_id, entry_id: Some(EntryId(first)), flags, master_key },
-        By::Batch { .. } => Request::BatchRead {
+        ReadMode::One { .. } => {
+            Request::Read { ledger_id, entry_id: Some(EntryId(first)), flags, master_key }
+        }
+        ReadMode::Batch { .. } => Request::BatchRead {
             ledger_id,
             first_entry: EntryId(first),
             request_id: first as i64,
@@ -101,45 +103,52 @@ fn request(by: By, ledger: u64, first: u64, count: u64, body_bytes: usize) -> Re
 
 struct Input {
     buffer: BytesMut,
-    /// Bodies received.
+    /// Total bytes of the entry bodies received.
     bytes: u64,
-    /// Bytes of a body still to come, of no interest.
+    /// Remaining bytes of the current body, which are discarded.
     skip: usize,
-    /// Sum of the entry ids answered: answers may come in any order, but each only once.
+    /// Sum of the first entry ids of all responses. It verifies that each arrived once, in any order.
     firsts: u128,
 }
 
 impl Input {
-    /// Reads from the socket; false when nothing is there.
+    /// Reads from the socket. Returns false if no data is available.
     fn fill(&mut self, stream: &TcpStream) -> Result<bool> {
         self.buffer.reserve(1 << 20);
         match stream.try_read_buf(&mut self.buffer) {
             Ok(0) => bail!("the bookie closed the connection"),
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-            Err(error) => Err(error).context("read answers"),
+            Err(error) => Err(error).context("read responses"),
         }
     }
 
-    /// Skips what is left of a body; true when a whole head of an answer is there.
-    fn at_head(&mut self, by: By) -> bool {
+    /// Discards the rest of the current body. Returns whether the next response header is complete.
+    fn at_head(&mut self, by: ReadMode) -> bool {
         let skipped = self.skip.min(self.buffer.len());
         self.buffer.advance(skipped);
         self.skip -= skipped;
         self.skip == 0 && self.buffer.len() >= head_bytes(by)
     }
 
-    /// Takes the head of an answer about one of `entries` entries, and checks it; returns how many it brings.
-    fn answer(&mut self, by: By, ledger: u64, entries: u64, body_bytes: usize) -> Result<u64> {
+    /// Consumes and checks a response header, for a ledger with `entries` entries. Returns the number of
+    /// entries in the response.
+    fn consume_response(
+        &mut self,
+        by: ReadMode,
+        ledger: u64,
+        entries: u64,
+        body_bytes: usize,
+    ) -> Result<u64> {
         let mut head = &self.buffer[..head_bytes(by)];
         let length = head.get_u32() as usize;
         let (_, code) = (head.get_u32(), head.get_i32());
         let ids = (head.get_u64(), head.get_u64());
-        ensure!(ids.0 == ledger && ids.1 < entries, "an answer about {ids:?}");
+        ensure!(ids.0 == ledger && ids.1 < entries, "unexpected response for entry {ids:?}");
         ensure!(code == 0, "entry {} of ledger {ledger}: code {code}", ids.1);
         let (count, bodies) = match by {
-            By::One { .. } => (1, body_bytes),
-            By::Batch { entries: step, .. } => {
+            ReadMode::One { .. } => (1, body_bytes),
+            ReadMode::Batch { entries: step, .. } => {
                 let count = step.min(entries - ids.1);
                 (count, count as usize * (SIZE_BYTES + body_bytes))
             }
@@ -153,9 +162,9 @@ impl Input {
     }
 }
 
-fn head_bytes(by: By) -> usize {
+fn head_bytes(by: ReadMode) -> usize {
     match by {
-        By::One { .. } => READ_HEAD,
-        By::Batch { .. } => BATCH_HEAD,
+        ReadMode::One { .. } => READ_HEAD,
+        ReadMode::Batch { .. } => BATCH_HEAD,
     }
 }

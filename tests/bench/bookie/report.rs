@@ -1,6 +1,6 @@
-//! The tables, printed line by line as figures come in, ready for docs/benchmarks.md.
+//! Prints the result tables for docs/benchmarks.md, one row at a time as results arrive.
 //!
-//! Called by: the bench's main. Must never know: how a figure was measured.
+//! This module must not depend on how a result was measured.
 
 use std::path::Path;
 
@@ -13,16 +13,16 @@ use super::overload;
 use super::process::Cores;
 use super::unloaded::{self, Waiting};
 
-/// What the figures are compared with, and which table is being printed.
+/// The disk baseline that results are compared with, and the table that is currently being printed.
 pub(super) struct Report {
     table: &'static str,
     raw_read: f64,
-    /// Bytes a second by block size.
+    /// The disk's durable write throughput in bytes per second, by block size.
     durable: [(usize, f64); 2],
 }
 
 impl Report {
-    /// Prints what the machine is.
+    /// Prints a description of the machine and creates the report.
     pub(super) fn begin(scratch: &Path) -> Result<Self> {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
         let load = std::fs::read_to_string("/proc/loadavg")?;
@@ -71,8 +71,8 @@ impl Report {
     pub(super) fn adds(&mut self, load: &Load, outcome: &Outcome) {
         self.header(
             "adds",
-            "| durable adds | connections × window | adds/s | MB/s | of write + fdatasync | p50 / p99 / p99.9 ms | bookie \
-             CPU-s per 10^6 |\n|---|---|---|---|---|---|---|",
+            "| durable adds | connections × window | adds/s | MB/s | ratio to write + fdatasync | p50 / \
+             p99 / p99.9 ms | bookie CPU-s per 10^6 |\n|---|---|---|---|---|---|---|",
         );
         let cores = match load.cores {
             Cores::Shared => "",
@@ -98,7 +98,8 @@ impl Report {
     pub(super) fn unloaded(&mut self, payload_bytes: usize, waiting: Waiting, outcome: &unloaded::Outcome) {
         self.header(
             "unloaded",
-            "| one at a time, in turns | fdatasync p50 / p99 µs | add p50 / p99 µs | ratio | bookie CPU-µs |\n|---|---|---|---|---|",
+            "| one add at a time, alternating with fdatasync | fdatasync p50 / p99 µs | add p50 / p99 µs | \
+             ratio | bookie CPU-µs |\n|---|---|---|---|---|",
         );
         let [sync, add] = [&outcome.syncs, &outcome.adds]
             .map(|took| [0.5, 0.99].map(|quantile| took.value_at_quantile(quantile)));
@@ -120,7 +121,11 @@ impl Report {
     }
 
     pub(super) fn written(&mut self, payload_bytes: usize, written: &Written) {
-        self.header("written", "| written: 1 ledger between 63 others, then a clean stop | entries, GB | device bytes per byte | the bookie's bytes per byte |\n|---|---|---|---|");
+        self.header(
+            "written",
+            "| writing 1 ledger interleaved with 63 others, then a clean stop | entries, GB | write \
+             amplification of the device | write amplification of the bookie |\n|---|---|---|---|",
+        );
         println!(
             "| entries of {} | {:.2} | {:.2} | {:.2} |",
             size(payload_bytes),
@@ -131,7 +136,11 @@ impl Report {
     }
 
     pub(super) fn reading(&mut self, payload_bytes: usize, batches: bool, reading: &Reading) {
-        self.header("reading", "| cold read of that ledger | MB/s | of the raw read | read from disk per byte | bookie CPU-s per GB |\n|---|---|---|---|---|");
+        self.header(
+            "reading",
+            "| cold read of that ledger | MB/s | ratio to the raw read | bytes read from disk per byte | \
+             bookie CPU-s per GB |\n|---|---|---|---|---|",
+        );
         println!(
             "| {}, {} | {:.0} | {:.2} | {:.2} | {:.2} |",
             size(payload_bytes),
@@ -146,15 +155,18 @@ impl Report {
     pub(super) fn overload(&mut self, outcome: &overload::Outcome) {
         self.header(
             "memory",
-            "| overload: 48 writers with 12 GiB unanswered, 16 clients that never read | |\n|---|---|",
+            "| overload: 48 writers with 12 GiB in flight, 16 clients that never read | |\n|---|---|",
         );
         let [first, second, third, fourth] = outcome.quarters;
         println!("| resident memory before | {:.0} MB |", outcome.idle);
         println!(
-            "| highest in each quarter of the time | {first:.0} / {second:.0} / {third:.0} / {fourth:.0} MB |"
+            "| peak in each quarter of the run | {first:.0} / {second:.0} / {third:.0} / {fourth:.0} MB |"
         );
-        println!("| highest of all, 3 s afterwards | {:.0} MB, {:.0} MB |", outcome.peak, outcome.after);
-        println!("| added meanwhile | {:.1} GB |", outcome.gigabytes_added);
+        println!(
+            "| overall peak, and 3 s after the load | {:.0} MB, {:.0} MB |",
+            outcome.peak, outcome.after
+        );
+        println!("| data added during the run | {:.1} GB |", outcome.gigabytes_added);
     }
 
     pub(super) fn start(&mut self, start: &overload::Start) {
@@ -166,7 +178,7 @@ impl Report {
         );
     }
 
-    /// Prints the head of a table unless it is the one being printed.
+    /// Prints the header of `table`, unless that table is already being printed.
     fn header(&mut self, table: &'static str, head: &str) {
         if self.table != table {
             println!("\n{head}");

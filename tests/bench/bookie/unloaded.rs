@@ -1,11 +1,13 @@
-//! One add at a time beside one fdatasync of as many bytes at a time, in short turns: a disk's latency changes from one
-//! moment to the next by more than what is measured, and adds of 64 KiB one behind the other are no small load, whose flushes
-//! to entry logs both have to see. The time of the bare write before the sync is left out.
+//! Compares the latency of one add at a time with that of one fdatasync of the same size, excluding the write
+//! before the sync.
 //!
-//! A client that sleeps until its answer is there measures its own waking, too, which on a virtual machine may take as long
-//! as all that the bookie does; one that spins measures the bookie alone, on the processor that is left.
+//! The two alternate in short turns for two reasons. Disk latency drifts by more than the difference being
+//! measured. And consecutive 64 KiB adds cause flushes to entry logs, which must affect both measurements.
 //!
-//! Called by: the bench's main. Must never know: what the figures are compared with.
+//! A client that sleeps until the response arrives also measures its own wake-up, which on a virtual machine
+//! can take as long as all the bookie's work. A client that spins on the spare core measures only the bookie.
+//!
+//! This module must not depend on what its results are compared with.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -15,43 +17,43 @@ use hdrhistogram::Histogram;
 
 use super::probe::{SYNC_BLOCK, Syncs};
 use super::process::{Bookie, Cores, Launch};
-use super::writer::{Answered, Writer};
+use super::writer::{AddObserver, Writer};
 use magnetar_tests::usage;
 
-/// How often they take turns, and for how long each: a flush lasts for several.
+/// Number of turns. Each lasts `TURN`, so one flush spans several turns.
 const TURNS: u64 = 800;
 const TURN: Duration = Duration::from_millis(25);
-/// Added before, as fast as it goes: the journal comes to write over segments that it wrote before, as it does for all of
-/// its life but the first quarter of a gigabyte.
+/// Bytes added at full speed before measuring, so that the journal reuses old segments, as it always does
+/// after its first 256 MB.
 const WARMUP_BYTES: usize = 512 << 20;
 const WARMUP_WINDOW_BYTES: usize = 2 << 20;
-/// And one at a time: the flush of all that comes to its end.
+/// Duration of a second warm-up with one add at a time, during which the flush of the first warm-up finishes.
 const WARMUP: Duration = Duration::from_secs(2);
 
-/// Microseconds each.
+/// The latencies of syncs and adds, in microseconds.
 pub(super) struct Outcome {
     pub(super) syncs: Histogram<u64>,
     pub(super) adds: Histogram<u64>,
-    /// Of the bookie.
+    /// CPU microseconds of the bookie per add.
     pub(super) cpu_us_per_add: f64,
 }
 
 struct Recorder(Histogram<u64>);
 
-impl Answered for Recorder {
-    fn answered(&mut self, sent: Instant, now: Instant) {
+impl AddObserver for Recorder {
+    fn acknowledged(&mut self, sent: Instant, now: Instant) {
         self.0.saturating_record(((now - sent).as_micros() as u64).max(1));
     }
 }
 
-/// How the client waits for its answer.
+/// The way in which the client waits for a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Waiting {
     Sleeps,
     Spins,
 }
 
-/// Adds of `payload_bytes` to a fresh bookie.
+/// Measures adds of `payload_bytes` on a fresh bookie.
 pub(super) fn run(launch: &Launch, payload_bytes: usize, waiting: Waiting) -> Result<Outcome> {
     let bookie = launch.fresh(Cores::Shared)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -70,8 +72,8 @@ async fn warm_up(bookie: &Bookie, payload_bytes: usize) -> Result<()> {
 
 struct Countdown<'a>(&'a Cell<usize>);
 
-impl Answered for Countdown<'_> {
-    fn answered(&mut self, _: Instant, _: Instant) {
+impl AddObserver for Countdown<'_> {
+    fn acknowledged(&mut self, _: Instant, _: Instant) {
         self.0.set(self.0.get().saturating_sub(1));
     }
 }

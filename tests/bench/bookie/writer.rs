@@ -1,7 +1,8 @@
-//! A connection that adds entries as fast as its window lets it, at next to no cost of its own.
+//! Adds entries over one connection as fast as its window allows, with minimal client CPU time.
 //!
-//! Frames are laid out once; an add writes its ids into the next one and hands the kernel the slice. Entries carry no
-//! digest (BookKeeper's type `DUMMY`): a bookie never looks at it. Called by: the measurements, inside one thread.
+//! Frames are encoded once. Each add only writes its ids into the next frame and passes the slice to the
+//! kernel. Entries have no digest (BookKeeper's `DUMMY` type), which is fine because a bookie never checks
+//! it. The measurements run all writers on one thread.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,54 +17,55 @@ use magnetar_proto::ids::{EntryId, LedgerId};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-/// Every ledger's key.
+/// The master key of every ledger.
 const KEY: [u8; MASTER_KEY_BYTES] = [7; MASTER_KEY_BYTES];
 
-/// Bytes of frames laid out: what one system call hands over at most.
+/// Size of the buffer of encoded frames, which is the most that one system call writes.
 const FRAMES_BYTES: usize = 512 << 10;
 
-/// Length prefix and packet header, then the key: what stands before an entry's body.
+/// Offset of the entry body in a frame, after the length prefix, packet header and master key.
 const BODY_AT: usize = 4 + 4 + MASTER_KEY_BYTES;
 
-/// Length of an answer, with its prefix; and what it begins with when all is well.
-const ANSWER_BYTES: usize = 28;
-const GOOD: [u8; 12] = [0, 0, 0, 24, 2, 1, 0, 0, 0, 0, 0, 0];
+/// Size of an add response, including its length prefix. A successful response starts with `SUCCESS_PREFIX`.
+const RESPONSE_BYTES: usize = 28;
+const SUCCESS_PREFIX: [u8; 12] = [0, 0, 0, 24, 2, 1, 0, 0, 0, 0, 0, 0];
 
-/// Bytes of an entry's body around its payload.
+/// Bytes that an entry body adds to its payload.
 pub(super) const BODY_OVERHEAD: usize = HEADER_BYTES;
 
-/// Gets told of each answered add when it was sent.
-pub(super) trait Answered {
-    fn answered(&mut self, sent: Instant, now: Instant);
+/// An observer that receives the send time and the completion time of each add.
+pub(super) trait AddObserver {
+    fn acknowledged(&mut self, sent: Instant, now: Instant);
 }
 
 struct Ledger {
     id: LedgerId,
     next: u64,
-    answered: u64,
+    acknowledged: u64,
     sent: VecDeque<Instant>,
 }
 
 pub(super) struct Writer {
     stream: TcpStream,
     ledgers: Vec<Ledger>,
-    /// Which of `ledgers` get an entry one after the other, over and over; and whose turn it is.
+    /// The repeating sequence of indexes into `ledgers` that receive entries. `turn` is the current position
+    /// in it.
     order: Vec<usize>,
     turn: usize,
     in_flight: usize,
     window: usize,
     frames: Vec<u8>,
     frame_bytes: usize,
-    /// `written..ready` of `frames` is to be written.
+    /// End of the frames that are ready to send. `frames[written..ready]` is still unsent.
     ready: usize,
     written: usize,
-    answers: BytesMut,
+    responses: BytesMut,
     spins: bool,
 }
 
 impl Writer {
-    /// Adds of `payload_bytes` each go to the ledgers of `order` one after the other, over and over; the ledgers are new
-    /// ones, and may stand there more than once. At most `window` adds are unanswered.
+    /// Connects a writer that cycles through the ledgers in `order`, adding `payload_bytes` each time, with
+    /// at most `window` adds in flight. The ledgers must be new, and may appear in `order` more than once.
     pub(super) async fn connect(
         address: SocketAddr,
         order: impl IntoIterator<Item = u64>,
@@ -75,7 +77,7 @@ impl Writer {
         let mut ledgers: Vec<Ledger> = Vec::new();
         let mut place = |id| {
             ledgers.iter().position(|ledger| ledger.id.0 == id).unwrap_or_else(|| {
-                ledgers.push(Ledger { id: LedgerId(id), next: 0, answered: 0, sent: VecDeque::new() });
+                ledgers.push(Ledger { id: LedgerId(id), next: 0, acknowledged: 0, sent: VecDeque::new() });
                 ledgers.len() - 1
             })
         };
@@ -93,31 +95,32 @@ impl Writer {
             frames: frame.repeat(count),
             ready: 0,
             written: 0,
-            answers: BytesMut::with_capacity(64 << 10),
+            responses: BytesMut::with_capacity(64 << 10),
             spins: false,
         })
     }
 
-    /// From now on asks the kernel for answers over and over instead of sleeping until there is one.
+    /// Makes the writer busy-poll for responses instead of sleeping.
     pub(super) fn spin(&mut self) {
         self.spins = true;
     }
 
-    /// Entries of a ledger that were answered.
-    pub(super) fn answered(&self, ledger: u64) -> u64 {
-        self.ledgers.iter().find(|known| known.id.0 == ledger).map_or(0, |known| known.answered)
+    /// Returns the number of acknowledged entries of `ledger`.
+    pub(super) fn acknowledged(&self, ledger: u64) -> u64 {
+        self.ledgers.iter().find(|known| known.id.0 == ledger).map_or(0, |known| known.acknowledged)
     }
 
-    /// Entries of all ledgers that were answered.
-    pub(super) fn answered_in_all(&self) -> u64 {
-        self.ledgers.iter().map(|ledger| ledger.answered).sum()
+    /// Returns the number of acknowledged entries of all ledgers.
+    pub(super) fn acknowledged_total(&self) -> u64 {
+        self.ledgers.iter().map(|ledger| ledger.acknowledged).sum()
     }
 
-    /// Adds while `more` says so (asked before each group of frames), then waits for the last answers.
+    /// Adds entries while `more` returns true, and then waits for the remaining responses. `more` is called
+    /// before each group of frames.
     pub(super) async fn run(
         &mut self,
         mut more: impl FnMut() -> bool,
-        told: &mut impl Answered,
+        observer: &mut impl AddObserver,
     ) -> Result<()> {
         loop {
             let going_on = more();
@@ -127,9 +130,9 @@ impl Writer {
             if self.in_flight == 0 && !going_on {
                 return Ok(());
             }
-            let progress = self.write()? | self.read(told)?;
+            let progress = self.write()? | self.read(observer)?;
             if !progress && self.spins {
-                // With nothing else to run, this asks the kernel what is ready and comes back at once.
+                // With no other task to run, yielding polls the kernel for readiness and returns at once.
                 tokio::task::yield_now().await;
             } else if !progress {
                 let to_write = self.written < self.ready;
@@ -140,22 +143,23 @@ impl Writer {
         }
     }
 
-    /// Sends without ever reading an answer, until the peer takes no more for good or `more` says stop.
-    pub(super) async fn run_deaf(&mut self, mut more: impl FnMut() -> bool) -> Result<()> {
+    /// Sends adds without ever reading a response, until `more` returns false.
+    pub(super) async fn run_without_reading(&mut self, mut more: impl FnMut() -> bool) -> Result<()> {
         while more() {
             if self.written == self.ready {
                 self.fill();
             }
             if !self.write()? {
                 let writable = self.stream.writable();
-                // Asked again now and then: a peer that takes no more never becomes writable.
+                // The timeout is needed because the socket never becomes writable again once the bookie stops
+                // reading.
                 let _ = tokio::time::timeout(std::time::Duration::from_millis(50), writable).await;
             }
         }
         Ok(())
     }
 
-    /// Makes as many frames ready as the window and the buffer take.
+    /// Prepares as many frames as the window and the buffer allow.
     #[expect(clippy::disallowed_methods, reason = "a bench measures the real time")]
     fn fill(&mut self) {
         let count = (self.frames.len() / self.frame_bytes).min(self.window - self.in_flight);
@@ -163,7 +167,7 @@ impl Writer {
         for frame in self.frames.chunks_exact_mut(self.frame_bytes).take(count) {
             let ledger = &mut self.ledgers[self.order[self.turn]];
             self.turn = if self.turn + 1 == self.order.len() { 0 } else { self.turn + 1 };
-            let last_add_confirmed = ledger.answered.wrapping_sub(1);
+            let last_add_confirmed = ledger.acknowledged.wrapping_sub(1);
             let payload_bytes = (self.frame_bytes - BODY_AT - HEADER_BYTES) as u64;
             let length = (ledger.next + 1) * payload_bytes;
             let fields = [ledger.id.0, ledger.next, last_add_confirmed, length];
@@ -192,33 +196,42 @@ impl Writer {
     }
 
     #[expect(clippy::disallowed_methods, reason = "a bench measures the real time")]
-    fn read(&mut self, told: &mut impl Answered) -> Result<bool> {
-        self.answers.reserve(16 << 10);
-        match self.stream.try_read_buf(&mut self.answers) {
+    fn read(&mut self, observer: &mut impl AddObserver) -> Result<bool> {
+        self.responses.reserve(16 << 10);
+        match self.stream.try_read_buf(&mut self.responses) {
             Ok(0) => bail!("the bookie closed the connection"),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-            Err(error) => return Err(error).context("read answers"),
+            Err(error) => return Err(error).context("read responses"),
         }
         let now = Instant::now();
-        while self.answers.len() >= ANSWER_BYTES {
-            let mut answer = self.answers.split_to(ANSWER_BYTES);
-            ensure!(answer[..GOOD.len()] == GOOD, "an add was refused: {answer:02x?}");
-            answer.advance(GOOD.len());
-            let (ledger, entry) = (answer.get_u64(), answer.get_u64());
-            let ledger =
-                self.ledgers.iter_mut().find(|known| known.id.0 == ledger).context("a foreign answer")?;
-            ensure!(entry == ledger.answered, "answers of a ledger come in the order of its adds");
-            ledger.answered += 1;
+        while self.responses.len() >= RESPONSE_BYTES {
+            let mut response = self.responses.split_to(RESPONSE_BYTES);
+            ensure!(
+                response[..SUCCESS_PREFIX.len()] == SUCCESS_PREFIX,
+                "an add was refused: {response:02x?}"
+            );
+            response.advance(SUCCESS_PREFIX.len());
+            let (ledger, entry) = (response.get_u64(), response.get_u64());
+            let ledger = self
+                .ledgers
+                .iter_mut()
+                .find(|known| known.id.0 == ledger)
+                .context("received a response for an unknown ledger")?;
+            ensure!(
+                entry == ledger.acknowledged,
+                "the responses for a ledger must arrive in the order of its adds"
+            );
+            ledger.acknowledged += 1;
             self.in_flight -= 1;
-            let sent = ledger.sent.pop_front().context("an answer to nothing")?;
-            told.answered(sent, now);
+            let sent = ledger.sent.pop_front().context("received a response without a pending add")?;
+            observer.acknowledged(sent, now);
         }
         Ok(true)
     }
 }
 
-/// A whole add of an entry with this much payload, its ids still to be set.
+/// Returns an encoded add request with a payload of `payload_bytes`. The ids are filled in later.
 fn frame(payload_bytes: usize) -> Vec<u8> {
     let payload = incompressible(payload_bytes);
     let header =
@@ -230,7 +243,7 @@ fn frame(payload_bytes: usize) -> Vec<u8> {
     frame.to_vec()
 }
 
-/// Bytes that no disk or file system makes smaller.
+/// Returns pseudo-random bytes that no disk or file system can compress.
 fn incompressible(count: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15u64;
     let mut next = || {

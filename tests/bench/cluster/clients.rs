@@ -1,4 +1,4 @@
-//! Producers of many topics on few connections, opened some at a time.
+//! Opens producers on many topics over a few connections, with limited concurrency.
 
 use anyhow::{Context, Result, bail};
 use futures::future::try_join_all;
@@ -10,15 +10,15 @@ use magnetar_tests::publisher::Connection;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// Each opens its topics one after the other, on connections of its own.
+/// Number of concurrent workers. Each opens its topics sequentially on its own connections.
 const WORKERS: usize = 64;
-/// Between two tries of one topic, as clients begin.
-const AGAIN: Duration = Duration::from_millis(100);
-/// A topic that does not open by then is an error.
-const OPEN_MAX: Duration = Duration::from_secs(60);
+/// Delay before opening a topic is retried. Matches the initial backoff of the official clients.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Timeout for opening one topic, including retries.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const REDIRECTS_MAX: usize = 20;
 
-/// The producers.
+/// The producers of all topics, divided among the workers.
 pub(super) struct Clients {
     addresses: Vec<String>,
     workers: Vec<Worker>,
@@ -27,9 +27,9 @@ pub(super) struct Clients {
 #[derive(Default)]
 struct Worker {
     connections: HashMap<String, Connection>,
-    /// Its topics, and where each was served last.
+    /// The worker's topics, each with the address of its last known owner.
     owners: HashMap<usize, String>,
-    /// How often each was opened.
+    /// Number of times that each topic was opened.
     epochs: HashMap<usize, u64>,
 }
 
@@ -42,18 +42,18 @@ impl Clients {
         Self { addresses, workers }
     }
 
-    /// The brokers from now on.
+    /// Replaces the list of broker addresses.
     pub(super) fn set_addresses(&mut self, addresses: Vec<String>) {
         self.addresses = addresses;
     }
 
-    /// Opens a producer on every topic, and has a message acknowledged by each.
+    /// Opens a producer on every topic, and publishes one message on each and waits for its receipt.
     pub(super) async fn open_all(&mut self) -> Result<()> {
         let all = self.workers.iter().flat_map(|worker| worker.owners.keys().copied()).collect();
         self.open(all).await
     }
 
-    /// Like [`Self::open_all`], for these topics.
+    /// Like [`Self::open_all`], but only for `topics`.
     pub(super) async fn open(&mut self, topics: Vec<usize>) -> Result<()> {
         let addresses = &self.addresses;
         let opened = self.workers.iter_mut().enumerate().map(|(number, worker)| {
@@ -68,7 +68,7 @@ impl Clients {
         try_join_all(opened).await.map(drop)
     }
 
-    /// The topics that this broker served last.
+    /// Returns the topics whose last known owner is the broker at `address`.
     pub(super) fn at(&self, address: &str) -> Vec<usize> {
         let of = |worker: &Worker| {
             let here = worker.owners.iter().filter(|(_, owner)| *owner == address);
@@ -77,7 +77,7 @@ impl Clients {
         self.workers.iter().flat_map(of).collect()
     }
 
-    /// Ends all connections.
+    /// Closes all connections.
     pub(super) fn leave(&mut self) {
         self.workers.iter_mut().for_each(|worker| worker.connections.clear());
     }
@@ -86,15 +86,15 @@ impl Clients {
 impl Worker {
     async fn open(&mut self, addresses: &[String], topic: usize) -> Result<()> {
         let clock = SystemClock::default();
-        let end = clock.now() + OPEN_MAX;
+        let end = clock.now() + OPEN_TIMEOUT;
         loop {
             match self.try_to_open(addresses, topic).await {
                 Ok(()) => return Ok(()),
                 Err(error) if clock.now() > end => return Err(error.context(format!("topic {topic}"))),
                 Err(_) => {
-                    // Whatever went wrong, a connection may be the cause.
+                    // A broken connection may have caused the error, so all connections are reopened.
                     self.connections.clear();
-                    clock.sleep(AGAIN).await;
+                    clock.sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -140,7 +140,7 @@ impl Worker {
             }
             (address, authoritative) = (owner, decided);
         }
-        bail!("redirected in circles")
+        bail!("too many lookup redirects")
     }
 
     async fn connection(&mut self, address: &str) -> Result<&mut Connection> {

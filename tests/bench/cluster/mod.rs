@@ -1,6 +1,7 @@
-//! `bench cluster`: many topics over two brokers: how long they take to open and to fail over, and what each costs.
+//! Implements `bench cluster`, which measures the load time, failover time and cost of many topics on two
+//! brokers.
 //!
-//! Called by: the bench's main. Brokers, bookies and etcd are processes; the clients are in here.
+//! Brokers, bookies and etcd are separate processes. The clients run in this process.
 
 mod clients;
 
@@ -13,14 +14,14 @@ use self::clients::Clients;
 use magnetar_tests::usage;
 
 const USAGE: &str = "usage: bench cluster [--topics N]
-  --topics     topics over both brokers (default 10000)
-Needs etcd: in PATH, or named by MAGNETAR_ETCD. MAGNETAR_BIN names a binary other than the one built here.";
+  --topics     total number of topics on both brokers (default 10000)
+Needs etcd in PATH or in MAGNETAR_ETCD. Set MAGNETAR_BIN to use another magnetar binary.";
 
 const TOPICS: usize = 10_000;
 
-/// Idle topics have left memory by then.
-const IDLE_MAX: Duration = Duration::from_secs(5 * 60);
-const LOOK: Duration = Duration::from_secs(5);
+/// Timeout for all idle topics to be unloaded.
+const UNLOAD_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs `bench cluster` with these arguments.
 pub(super) fn run(arguments: &[String]) -> Result<()> {
@@ -49,7 +50,7 @@ async fn measure(cluster: &mut Cluster, topics: usize) -> Result<()> {
     let created = Sample::of(cluster)?;
     println!("| create, each with a producer and a message | {:.1} s |", (clock.now() - began).as_secs_f64());
     println!(
-        "| etcd requests for that, a topic | {:.1} |",
+        "| etcd requests per topic for that | {:.1} |",
         (created.requests - empty.requests) / topics as f64
     );
     println!("| etcd's database | {:.1} MB |", created.db_mb);
@@ -58,8 +59,8 @@ async fn measure(cluster: &mut Cluster, topics: usize) -> Result<()> {
     clients.leave();
     let began = clock.now();
     while loaded(cluster)? > 0 {
-        ensure!(clock.now() < began + IDLE_MAX, "{} topics are still in memory", loaded(cluster)?);
-        clock.sleep(LOOK).await;
+        ensure!(clock.now() < began + UNLOAD_TIMEOUT, "{} topics are still in memory", loaded(cluster)?);
+        clock.sleep(POLL_INTERVAL).await;
     }
     let idle = Sample::of(cluster)?;
     println!("| memory that an idle topic leaves behind | {:.1} kB |", per_topic(idle.rss_mb - empty.rss_mb));
@@ -72,11 +73,11 @@ async fn measure(cluster: &mut Cluster, topics: usize) -> Result<()> {
         (clock.now() - began).as_secs_f64()
     );
     println!(
-        "| etcd requests for that, a topic | {:.1} |",
+        "| etcd requests per topic for that | {:.1} |",
         (opened.requests - idle.requests) / topics as f64
     );
-    // What was left behind is used again, unless it is lost.
-    println!("| memory of a topic then | {:.1} kB |", per_topic(opened.rss_mb - empty.rss_mb));
+    // Memory that the idle topics left behind is reused here, unless it has leaked.
+    println!("| memory of a reopened topic | {:.1} kB |", per_topic(opened.rss_mb - empty.rss_mb));
 
     let dying = cluster.brokers.remove(0);
     let orphans = clients.at(&dying.address);
@@ -95,17 +96,17 @@ async fn measure(cluster: &mut Cluster, topics: usize) -> Result<()> {
 fn loaded(cluster: &Cluster) -> Result<usize> {
     let mut loaded = 0;
     for broker in &cluster.brokers {
-        let answer = magnetar_tests::http::get(&format!("{}/metrics/", broker.http))?;
-        let mut lines = answer.body.lines().filter(|line| line.starts_with("pulsar_broker_topics_count"));
+        let response = magnetar_tests::http::get(&format!("{}/metrics/", broker.http))?;
+        let mut lines = response.body.lines().filter(|line| line.starts_with("pulsar_broker_topics_count"));
         let count = lines.next().and_then(|line| line.rsplit(' ').next());
         loaded += count.context("a count of topics")?.parse::<f64>()? as usize;
     }
     Ok(loaded)
 }
 
-/// What the processes cost now.
+/// A snapshot of the cluster's resource usage.
 pub(super) struct Sample {
-    /// Of the brokers.
+    /// Total resident memory of the brokers.
     pub(super) rss_mb: f64,
     pub(super) requests: f64,
     pub(super) db_mb: f64,

@@ -1,8 +1,10 @@
-//! What a server would cost that had nothing to do but to write: the same frames to as many consumers, by bare writes.
+//! Measures the lower bound of a server's delivery cost, by writing the same frames to the same number of
+//! consumers with plain socket writes.
 //!
-//! The consumers are those of the measured server, on the same processors: over loopback it is they who decide how much of
-//! the kernel's work is done in the sender's time, which makes several times as much of it as the copy itself. A sender and a
-//! receiver alone, each on a processor of its own, are in each other's way all the time, and look far worse than a server.
+//! The consumers are the same as for the real server, and run on the same cores. This matters because, over
+//! loopback, the receivers determine how much kernel work is charged to the sender, which can be several
+//! times the cost of the copy. A single sender and receiver on separate cores contend constantly and would
+//! look far worse than a server.
 
 use anyhow::{Context, Result};
 use bytes::BytesMut;
@@ -14,12 +16,13 @@ use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::sync::Barrier;
 
-/// As many as a server has for two processors.
+/// Number of sender threads. A server has this many on two cores.
 const SENDERS: usize = 2;
-/// Written at a time.
+/// Size of one socket write.
 const WRITE_BYTES: usize = 64 << 10;
 
-/// CPU seconds of the senders for each message of each consumer, over rounds of so many messages of `size` bytes.
+/// Returns the senders' CPU seconds per message and consumer, over `rounds` rounds of `messages` messages of
+/// `size` bytes.
 pub(super) fn copy(size: usize, rounds: u64, messages: u64, consumers: usize) -> Result<f64> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?.to_string();
@@ -68,7 +71,7 @@ pub(super) fn copy(size: usize, rounds: u64, messages: u64, consumers: usize) ->
     Ok(cpu_seconds / (rounds * messages * consumers as u64) as f64)
 }
 
-/// As the server's.
+/// Encodes MESSAGE frames like the ones that the server sends.
 fn frames(size: usize, messages: u64) -> BytesMut {
     let (mut frames, payload) = (BytesMut::new(), vec![7; size]);
     for entry_id in 0..messages {

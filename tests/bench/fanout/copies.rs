@@ -1,11 +1,17 @@
-//! One more subscription, beside a bare copy of its bytes to the same consumers over loopback.
+//! Compares the cost of an additional subscription with a plain copy of its bytes to the same consumers over
+//! loopback.
 //!
-//! The server's CPU time with seventeen subscriptions, less that with one, is what sixteen copies cost it; a bookie that
-//! still moves what was published to entry logs is left out, as it would count for longer with seventeen. A round of messages is as
-//! large as the tail cache holds easily, and the next one begins when all consumers have it: nothing is read from bookies.
-//! *Cached*: a round is durable before its consumers let it come, and nothing but its delivery is measured. *Live*: it comes
-//! while it is published, in whatever pieces become durable together; publishing gets cheaper on busy cores, which
-//! hides a part of the copies, so the two totals are printed as well. All figures are medians.
+//! The cost of 16 deliveries is the server's CPU time with 17 subscriptions minus its CPU time with one.
+//! Bookie threads are excluded, because their flushes would count for longer in the run with 17. One round of
+//! messages fits easily in the tail cache, and the next starts when all consumers have received it, so
+//! nothing is read from bookies.
+//!
+//! - *Cached*: a round is durable before the consumers grant permits, so only delivery is measured.
+//! - *Live*: a round is delivered while it is published, in whatever groups become durable together.
+//!   Publishing gets cheaper on busy cores, which hides part of the delivery cost, so both totals are also
+//!   printed.
+//!
+//! All results are medians.
 
 use anyhow::Result;
 use magnetar_proto::pulsar::Command;
@@ -19,7 +25,8 @@ use crate::server::Server;
 const FEW: usize = 1;
 const MANY: usize = 17;
 const ROUND_BYTES: u64 = 4 << 20;
-/// Messages of a round that are small: their entries take twice the bytes.
+/// Maximum number of messages in a round. Small messages need this limit because their entries take twice the
+/// payload size.
 const ROUND_MESSAGES_MAX: u64 = 30_000;
 const ROUNDS: u64 = 8;
 const REPETITIONS: usize = 5;
@@ -32,7 +39,8 @@ enum Tail {
 
 pub(super) fn run(server: &Server) -> Result<()> {
     println!(
-        "| one more subscription, ns of CPU a message | bare copy | cached | | live | | live, all that a message costs with 1 and with 17 |\n|---|---|---|---|---|---|---|"
+        "| additional subscription, CPU ns per message | plain copy | cached | | live | | live, total per \
+         message with 1 and 17 subscriptions |\n|---|---|---|---|---|---|---|"
     );
     for size in [128, 1 << 10, 16 << 10, 128 << 10] {
         let round = (ROUND_BYTES / size as u64).min(ROUND_MESSAGES_MAX);
@@ -64,7 +72,7 @@ pub(super) fn run(server: &Server) -> Result<()> {
     Ok(())
 }
 
-/// The server's CPU seconds, without those of its bookie's threads.
+/// Returns the server's CPU seconds for all rounds, excluding the bookie threads.
 fn measure(
     server: &Server,
     size: usize,
@@ -103,36 +111,36 @@ fn measure(
             if tail == Tail::Cached {
                 publish(&mut producer, messages.clone(), &payload)?;
             }
-            let before = server.cpu_seconds_beside_bookie()?;
+            let before = server.cpu_seconds_without_bookie()?;
             barrier.wait();
             if tail == Tail::Live {
                 publish(&mut producer, messages, &payload)?;
             }
             barrier.wait();
-            cpu_seconds += server.cpu_seconds_beside_bookie()? - before;
+            cpu_seconds += server.cpu_seconds_without_bookie()? - before;
         }
         drains.into_iter().try_for_each(|drain| drain.join().expect("a consumer"))?;
         Ok(cpu_seconds)
     })
 }
 
-/// Receives so many messages.
+/// Receives `messages` messages.
 pub(super) fn drain(sink: &mut Connection, messages: u64) -> Result<()> {
     (0..messages)
         .try_for_each(|_| sink.expect(|frame| matches!(frame.command, Command::Message(_)).then_some(())))
 }
 
-/// Returns when all are durable.
+/// Publishes the messages and waits for all receipts.
 fn publish(producer: &mut Connection, messages: std::ops::Range<u64>, payload: &[u8]) -> Result<()> {
-    let (mut sent, mut answered) = (messages.start, messages.start);
-    while answered < messages.end {
-        if sent < messages.end && sent - answered < WINDOW {
+    let (mut sent, mut acknowledged) = (messages.start, messages.start);
+    while acknowledged < messages.end {
+        if sent < messages.end && sent - acknowledged < WINDOW {
             let burst = sent..(sent + 100).min(messages.end);
             producer.publish_all(1, burst.clone().map(|number| (metadata(number), payload)))?;
             sent = burst.end;
         } else {
             receipt(producer)?;
-            answered += 1;
+            acknowledged += 1;
         }
     }
     Ok(())

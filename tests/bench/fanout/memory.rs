@@ -1,4 +1,4 @@
-//! What a broker's memory grows by with each producer, consumer, subscription and topic.
+//! Measures a broker's memory per producer, consumer, subscription and topic.
 
 use anyhow::{Result, ensure};
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
@@ -7,10 +7,10 @@ use magnetar_tests::raw::Connection;
 use magnetar_tests::{http, usage};
 
 const COUNT: u64 = 10_000;
-/// Clients share connections among their producers and consumers.
+/// Number of connections, which the producers and consumers share as they do in real clients.
 const CONNECTIONS: u64 = 10;
 const TOPIC: &str = "persistent://public/default/memory";
-/// As many as a topic may have.
+/// A separate topic for the subscriptions, because `COUNT` is the maximum that one topic may have.
 const MANY_SUBSCRIPTIONS: &str = "persistent://public/default/memory-of-subscriptions";
 
 pub(super) fn run() -> Result<()> {
@@ -24,16 +24,16 @@ pub(super) fn run() -> Result<()> {
     }
     let path = |topic: &str| format!("{}/admin/v2/{}", broker.http, topic.replace("://", "/"));
     let put = |path: &str| -> Result<()> {
-        let answer = http::put(path, None)?;
-        ensure!(answer.status < 300, "{answer:?}");
+        let response = http::put(path, None)?;
+        ensure!(response.status < 300, "{response:?}");
         Ok(())
     };
-    // Created by REST, it is served by this broker from then on.
+    // Creating the topic through REST makes this broker its owner.
     put(&path(TOPIC))?;
     connections[0].create_producer(COUNT, TOPIC)?;
     connections[0].subscribe(COUNT, TOPIC, "first", SubType::Shared)?;
 
-    println!("| {COUNT} more on a broker, resident memory of each | KiB |\n|---|---|");
+    println!("| resident memory for each of {COUNT} additional | KiB |\n|---|---|");
     let mut before = rss()?;
     let mut print = |what: &str| -> Result<()> {
         let now = rss()?;
@@ -54,7 +54,7 @@ pub(super) fn run() -> Result<()> {
         put(&format!("{}/subscription/s{number}", path(MANY_SUBSCRIPTIONS)))?;
     }
     print("subscription")?;
-    // As the broker does with a topic that is unused for some minutes.
+    // The broker unloads a topic in the same way after a few minutes without use.
     for number in 0..COUNT {
         let topic = path(&format!("persistent://public/default/idle-{number}"));
         put(&topic)?;
@@ -64,7 +64,7 @@ pub(super) fn run() -> Result<()> {
     for number in 0..COUNT {
         put(&path(&format!("persistent://public/default/unused-{number}")))?;
     }
-    print("topic that has not left memory yet")?;
+    print("topic that is still loaded")?;
     println!();
     Ok(())
 }

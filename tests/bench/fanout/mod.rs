@@ -1,7 +1,10 @@
-//! `bench fanout`: what consumers cost. Whether they keep up with producers, what one more subscription costs beside a bare
-//! copy of its bytes over loopback, Key_Shared beside Shared, and the memory of what clients open.
+//! Implements `bench fanout`, which measures the cost of consumers:
+//! - whether they keep up with producers,
+//! - the cost of an additional subscription, compared with a plain copy of its bytes over loopback,
+//! - Key_Shared compared with Shared,
+//! - the memory per producer, consumer, subscription and topic.
 //!
-//! Called by: the bench's main. The servers are processes; the clients are in here, but for `magnetar perf`.
+//! The servers are separate processes. The clients run in this process, except for `magnetar perf`.
 
 mod bare;
 mod copies;
@@ -15,11 +18,11 @@ use magnetar_tests::raw::Connection;
 use crate::load::Load;
 use crate::server::{self, Server};
 
-const USAGE: &str = "usage: bench fanout [keep-up] [copies] [sharing] [memory]   (all of them when none is named)
-Memory needs etcd: in PATH, or named by MAGNETAR_ETCD. MAGNETAR_BIN names a binary other than the one built here.";
+const USAGE: &str = "usage: bench fanout [keep-up] [copies] [sharing] [memory]   (default: all parts)
+The memory part needs etcd in PATH or in MAGNETAR_ETCD. Set MAGNETAR_BIN to use another magnetar binary.";
 
 const SECONDS: u64 = 10;
-/// Sends without a receipt.
+/// Maximum number of messages without a receipt.
 const WINDOW: u64 = 1_000;
 
 /// Runs `bench fanout` with these arguments.
@@ -31,7 +34,7 @@ pub(super) fn run(arguments: &[String]) -> Result<()> {
     }
     let is_wanted = |part: &str| named.is_empty() || named.contains(&part);
     let binary = server::build()?;
-    let scratch = tempfile::tempdir().context("a directory for data")?;
+    let scratch = tempfile::tempdir().context("create the data directory")?;
     if parts[..3].iter().any(|part| is_wanted(part)) {
         let (mut server, _) = Server::start(&binary, &scratch.path().join("data"))?;
         if is_wanted("keep-up") {
@@ -74,7 +77,7 @@ fn address(server: &Server) -> &str {
     server.service_url().trim_start_matches("pulsar://")
 }
 
-/// Waits for one receipt more.
+/// Waits for the next send receipt.
 fn receipt(connection: &mut Connection) -> Result<()> {
     connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))
 }

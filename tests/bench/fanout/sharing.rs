@@ -1,4 +1,4 @@
-//! Key_Shared beside Shared: one producer, four consumers that acknowledge, a thousand keys.
+//! Compares Key_Shared with Shared, using one producer, four acknowledging consumers and 1,000 keys.
 
 use anyhow::Result;
 use magnetar_proto::pulsar::Command;
@@ -15,11 +15,11 @@ const MESSAGES: u64 = 300_000;
 const CONSUMERS: usize = 4;
 const KEYS: u64 = 1_000;
 const ROUNDS: usize = 3;
-/// Messages acknowledged by one command, as clients group them, and permits given with it.
+/// Number of messages per ACK command and permits per FLOW, grouped as real clients do.
 const GROUP: usize = 100;
 const QUEUE: u32 = 1_000;
 
-struct Found {
+struct Measurement {
     per_second: f64,
     cpu_seconds: f64,
 }
@@ -35,12 +35,12 @@ pub(super) fn run(server: &Server) -> Result<()> {
         keyed.push(measure(server, SubType::KeyShared, MESSAGES, &format!("keyed-{round}"))?);
     }
     let [shared, keyed] = [shared, keyed].map(|found| {
-        let median = |of: fn(&Found) -> f64| {
+        let median = |of: fn(&Measurement) -> f64| {
             let mut all: Vec<f64> = found.iter().map(of).collect();
             all.sort_by(f64::total_cmp);
             all[ROUNDS / 2]
         };
-        Found { per_second: median(|f| f.per_second), cpu_seconds: median(|f| f.cpu_seconds) }
+        Measurement { per_second: median(|f| f.per_second), cpu_seconds: median(|f| f.cpu_seconds) }
     });
     for (name, found) in [("Shared", &shared), ("Key_Shared", &keyed)] {
         println!("| {name} | {:.0} | {:.1} |", found.per_second, found.cpu_seconds / MESSAGES as f64 * 1e6);
@@ -54,7 +54,7 @@ pub(super) fn run(server: &Server) -> Result<()> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a bench measures the real time")]
-fn measure(server: &Server, kind: SubType, messages: u64, phase: &str) -> Result<Found> {
+fn measure(server: &Server, kind: SubType, messages: u64, phase: &str) -> Result<Measurement> {
     let topic = format!("persistent://public/default/sharing-{phase}");
     let mut producer = Connection::connect(address(server))?;
     producer.create_producer(1, &topic)?;
@@ -65,16 +65,16 @@ fn measure(server: &Server, kind: SubType, messages: u64, phase: &str) -> Result
         consumer.flow(1, QUEUE)?;
         consumers.push(consumer);
     }
-    let (before, began, came) = (server.cpu_seconds()?, Instant::now(), AtomicU64::new(0));
+    let (before, began, received) = (server.cpu_seconds()?, Instant::now(), AtomicU64::new(0));
     std::thread::scope(|scope| -> Result<()> {
-        let came = &came;
+        let received = &received;
         let consume = move |mut consumer: Connection| -> Result<()> {
             let mut group = Vec::with_capacity(GROUP);
-            // The last message ends every consumer: their connections are asked in turn.
-            while came.load(Ordering::Relaxed) < messages {
+            // A consumer stops when all consumers together have received every message.
+            while received.load(Ordering::Relaxed) < messages {
                 let frame = consumer.receive()?;
                 let Command::Message(message) = frame.command else { continue };
-                came.fetch_add(1, Ordering::Relaxed);
+                received.fetch_add(1, Ordering::Relaxed);
                 group.push(message.message_id);
                 if group.len() == GROUP {
                     consumer.flow(1, GROUP as u32)?;
@@ -92,25 +92,25 @@ fn measure(server: &Server, kind: SubType, messages: u64, phase: &str) -> Result
         for consumer in consumers {
             scope.spawn(move || consume(consumer));
         }
-        let (mut sent, mut answered) = (0, 0);
-        while answered < messages {
-            if sent < messages && sent - answered + 100 <= WINDOW {
+        let (mut sent, mut acknowledged) = (0, 0);
+        while acknowledged < messages {
+            if sent < messages && sent - acknowledged + 100 <= WINDOW {
                 let burst = sent..(sent + 100).min(messages);
                 producer.publish_all(1, burst.clone().map(keyed))?;
                 sent = burst.end;
                 continue;
             }
             receipt(&mut producer)?;
-            answered += 1;
+            acknowledged += 1;
         }
         magnetar_tests::wait::until("all messages", std::time::Duration::from_secs(60), || {
-            (came.load(Ordering::Relaxed) >= messages).then_some(())
+            (received.load(Ordering::Relaxed) >= messages).then_some(())
         });
-        // Those who wait for more are sent home.
+        // Shutting down the sockets unblocks the consumers that are still waiting for a message.
         ends.iter().try_for_each(Connection::shutdown)
     })?;
     let seconds = began.elapsed().as_secs_f64();
-    Ok(Found { per_second: messages as f64 / seconds, cpu_seconds: server.cpu_seconds()? - before })
+    Ok(Measurement { per_second: messages as f64 / seconds, cpu_seconds: server.cpu_seconds()? - before })
 }
 
 fn keyed(number: u64) -> (MessageMetadata, [u8; 128]) {

@@ -1,4 +1,4 @@
-//! Apache Kafka's jars, and the command lines of its server and its tools.
+//! Fetches Apache Kafka's jars and builds the command lines of its server and tools.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 
 const POM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop/kafka/pom.xml");
-/// As it is shipped.
+/// The JVM options of Kafka's distribution.
 const SERVER_OPTIONS: &str =
     "-Xms1g -Xmx1g -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35";
-/// Any 16 bytes in base64.
+/// An arbitrary cluster id: 16 bytes in Base64.
 const CLUSTER_ID: &str = "bWFnbmV0YXItYmVuY2gtMQ";
 
 pub(super) struct Apache {
@@ -23,7 +23,8 @@ impl Apache {
         Ok(Self { server: jars("kafka_2.13")?, tools: jars("kafka-tools")? })
     }
 
-    /// Its optimising compiler would take a core for the whole of a turn.
+    /// Returns the command for a Kafka tool. The JVM's optimising compiler is disabled because it would
+    /// occupy a core for a whole turn.
     pub(super) fn tool(&self, name: &str, line: &str) -> Command {
         let mut command = Command::new("java");
         command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]).arg(&self.tools);
@@ -31,7 +32,8 @@ impl Apache {
         command
     }
 
-    /// Formats node 0, 1 or 2 below `dir`, and gives what starts it. Clients have the three ports from `first` on, controllers the next three.
+    /// Formats the storage of node 0, 1 or 2 in `dir`, and returns the command that starts the node. The
+    /// three client ports start at `first`, followed by the three controller ports.
     pub(super) fn broker(&self, dir: &Path, node: u16, first: u16) -> Result<Command> {
         let voters = [0, 1, 2].map(|node| format!("{node}@127.0.0.1:{}", first + 3 + node)).join(",");
         let settings = format!(
@@ -58,10 +60,12 @@ impl Apache {
     }
 }
 
-/// With Maven, below cargo's target directory, unless they are there.
+/// Returns the class path of `artifact`. Fetches its jars with Maven into cargo's target directory, unless
+/// they are already there.
 fn jars(artifact: &str) -> Result<PathBuf> {
     let here = std::env::current_exe()?;
-    let out = here.ancestors().nth(2).context("the bench lies in target/<profile>")?.join(artifact);
+    let out =
+        here.ancestors().nth(2).context("the bench executable must be in target/<profile>")?.join(artifact);
     let pom = fs::read(POM)?;
     if fs::read(out.join("fetched")).ok().as_ref() != Some(&pom) {
         let _ = fs::remove_dir_all(&out);

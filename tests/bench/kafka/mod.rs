@@ -1,5 +1,6 @@
-//! `bench kafka`: a standalone with three bookies beside three brokers of Apache Kafka, in turns A-B-B-A. Both are driven by
-//! Kafka's own tools, keep three copies, and sync each batch.
+//! Implements `bench kafka`, which compares a standalone with three bookies against three Apache Kafka
+//! brokers, in the order A-B-B-A. Kafka's own tools drive both sides. Both keep three replicas and sync every
+//! batch.
 
 mod apache;
 mod side;
@@ -13,13 +14,13 @@ use self::side::Side;
 use crate::server;
 
 const USAGE: &str = "usage: bench kafka [--rounds N] [--seconds N]
-  --rounds   of four turns, for each row (2)
-  --seconds  of a turn at a fixed rate (20); each side has one turn more before, which does not count
-Needs Maven and a JDK 17. MAGNETAR_BIN names a binary other than the one built here.";
+  --rounds   rounds of four turns for each row (default 2)
+  --seconds  duration of a fixed-rate turn (default 20); each side first runs one unmeasured turn
+Needs Maven and a JDK 17. Set MAGNETAR_BIN to use another magnetar binary.";
 
 struct Row {
     title: &'static str,
-    /// Records a second. Flat-out it only says how many are sent.
+    /// Records per second. Without a rate limit, it only determines the number of records sent.
     rate: u64,
     is_flat_out: bool,
 }
@@ -49,7 +50,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     let sides = [Side::magnetar(&server::build()?)?, Side::kafka(&apache)?];
     println!("Each cell: Magnetar / Apache Kafka\n");
     println!(
-        "| 1 KiB | µs of server CPU a record | ratio (range) | records/s | p50 ms | p99 | resident MB |"
+        "| 1 KiB | server CPU per record, µs | ratio (range) | records/s | p50 ms | p99 | resident MB |"
     );
     println!("|---|---|---|---|---|---|---|");
     for (number, row) in ROWS.iter().enumerate() {
@@ -83,7 +84,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// One producer with its defaults, and a group of one that reads it all.
+/// Measures one turn, with one producer on default settings and one consumer group of one member that reads
+/// all records.
 fn measure(apache: &Apache, side: &Side, row: &Row, topic: &str, seconds: u64) -> Result<Turn> {
     let records = row.rate * seconds;
     let tool = |name, line: String| {
@@ -97,7 +99,7 @@ fn measure(apache: &Apache, side: &Side, row: &Row, topic: &str, seconds: u64) -
         .stdout(Stdio::piped())
         .spawn()?;
     let rate = if row.is_flat_out { "-1".to_owned() } else { row.rate.to_string() };
-    // The latencies of the first records are those of the client's own start.
+    // The first half of the records is warm-up, because its latency reflects the client's own startup.
     let line = format!(
         "--num-records {records} --warmup-records {} --record-size 1024 --throughput {rate}",
         records / 2
@@ -107,7 +109,7 @@ fn measure(apache: &Apache, side: &Side, row: &Row, topic: &str, seconds: u64) -
     let cpu_seconds = side.cpu_seconds()? - before;
     ensure!(
         String::from_utf8_lossy(&consumed.stdout).contains(&format!(" {records},")),
-        "not all was read: {consumed:?}"
+        "the consumer did not read all records: {consumed:?}"
     );
 
     let printed = String::from_utf8_lossy(&produced.stdout);
@@ -123,5 +125,5 @@ fn measure(apache: &Apache, side: &Side, row: &Row, topic: &str, seconds: u64) -
             p99_ms: figure(" ms 99th")?,
         })
     };
-    turn().with_context(|| format!("no figures: {produced:?}"))
+    turn().with_context(|| format!("could not parse the producer's output: {produced:?}"))
 }

@@ -1,4 +1,5 @@
-//! The servers of one side. They idle during the other side's turns: stopped, Kafka's brokers would lose their sessions.
+//! Runs the servers of one side of the comparison. They stay running during the other side's turns, because
+//! suspended Kafka brokers would lose their sessions.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -13,12 +14,12 @@ use tempfile::TempDir;
 use super::apache::Apache;
 use crate::server::Running;
 
-const START_MAX: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Side {
     processes: Vec<Running>,
     pub(super) bootstrap: String,
-    /// Last: it is removed once the processes are gone.
+    /// The data directory. It is the last field, so that it is removed after the processes are killed.
     _dir: TempDir,
 }
 
@@ -37,15 +38,16 @@ impl Side {
         Self::start(brokers, first, dir)
     }
 
-    /// Their ports follow each other from `first` on.
+    /// Starts the servers and waits until they listen. Their ports are consecutive, starting at `first`.
     fn start(commands: Vec<Command>, first: u16, dir: TempDir) -> Result<Self> {
         let (log, mut processes) = (File::create(dir.path().join("log"))?, Vec::new());
         for mut command in commands {
             processes.push(Running(command.stdout(log.try_clone()?).stderr(log.try_clone()?).spawn()?));
         }
         for port in (first..).take(processes.len()) {
-            let is_up =
-                wait::holds_within(START_MAX, || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
+            let is_up = wait::holds_within(START_TIMEOUT, || {
+                std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
+            });
             ensure!(is_up, "nothing listens on {port}:\n{}", fs::read_to_string(dir.path().join("log"))?);
         }
         Ok(Self { processes, bootstrap: format!("127.0.0.1:{first}"), _dir: dir })

@@ -1,8 +1,8 @@
-//! Apache BookKeeper's bookie and the ZooKeeper that it needs, from the jars that the Java client comes with.
+//! Runs Apache BookKeeper's bookie and the ZooKeeper that it needs, from the Java client's jars.
 //!
-//! Called by: the runner of `bench peer`. Must never tune: memory and collector are those of upstream's start script, and
-//! every setting is its default but for directories, addresses, the storage, and a garbage collection only after an hour
-//! (the ledgers' metadata are the client's alone).
+//! The bookie must not be tuned. Memory and JVM collector settings come from upstream's start script. All
+//! other settings are defaults, except directories, addresses, the storage class and a garbage collection
+//! interval of one hour (only the client has the ledgers' metadata).
 
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ use magnetar_tests::{process, wait};
 
 use super::server::Server;
 
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 const BOOKIE_JVM: &[&str] = &[
     "-Xms1g",
@@ -33,7 +33,7 @@ const BOOKIE_JVM: &[&str] = &[
     "-Dmagnetar.log=warn",
 ];
 
-/// A ZooKeeper of one. Killed when dropped.
+/// A single-node ZooKeeper. Dropping it kills the process.
 pub(super) struct ZooKeeper {
     java: PathBuf,
     port: u16,
@@ -41,7 +41,7 @@ pub(super) struct ZooKeeper {
 }
 
 impl ZooKeeper {
-    /// Starts on a free port and makes an empty BookKeeper cluster in it.
+    /// Starts ZooKeeper on a free port and initialises an empty BookKeeper cluster in it.
     pub(super) fn start(java: &Path, scratch: &Path) -> Result<Self> {
         let (port, _) = process::free_ports()?;
         let log = scratch.join("zookeeper.log");
@@ -66,7 +66,7 @@ impl ZooKeeper {
         format!("metadataServiceUri=zk+hierarchical://127.0.0.1:{}/ledgers\n", self.port)
     }
 
-    /// Starts a bookie over `dir` with this class of upstream's for its storage.
+    /// Starts a bookie in `dir` that uses the upstream ledger storage class `storage`.
     pub(super) fn bookie(&self, name: &'static str, storage: &str, dir: &Path) -> Result<Server> {
         let (port, _) = process::free_ports()?;
         fs::create_dir_all(dir)?;
@@ -93,7 +93,8 @@ impl Drop for ZooKeeper {
     }
 }
 
-/// Java with the jars on its path and what it says in `log`; the class is still to be named.
+/// Returns a `java` command with the jars on its class path and its output redirected to `log`. The caller
+/// adds the main class.
 pub(super) fn jvm(java: &Path, options: &[&str], log: &Path) -> Result<Command> {
     let mut command = Command::new("java");
     command.args(options);
@@ -108,9 +109,9 @@ pub(super) fn jvm(java: &Path, options: &[&str], log: &Path) -> Result<Command> 
     Ok(command)
 }
 
-/// Returns when `child` takes connections; fails with its log when it ends instead.
+/// Waits until `child` accepts connections. Fails with its log if it exits instead.
 fn listening(child: &mut Child, port: u16, log: &Path) -> Result<()> {
-    let ended = wait::until("a server that listens", START_LIMIT, || {
+    let ended = wait::until("a server that listens", START_TIMEOUT, || {
         if let Ok(Some(status)) = child.try_wait() {
             return Some(Some(status));
         }

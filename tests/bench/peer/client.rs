@@ -1,6 +1,6 @@
-//! One load by Apache BookKeeper's client, and what the server spent on it.
+//! Runs one load with Apache BookKeeper's client and measures the server's resource usage.
 //!
-//! Called by: the runner of `bench peer`. Must never treat one server differently from another.
+//! This module must treat all servers identically.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -12,26 +12,26 @@ use anyhow::{Context, Result, bail};
 use super::apache;
 use super::server::Server;
 
-/// The client's own collector and memory: enough that it is not what limits the load.
+/// JVM options of the client, with enough memory that the client is not the bottleneck.
 const CLIENT_JVM: &[&str] = &["-Xms512m", "-Xmx512m", "-XX:+UseParallelGC"];
 
-/// Adds to one ledger on one bookie.
+/// The parameters of a load that adds entries to one ledger on one bookie.
 pub(super) struct Load {
-    /// `v2` or `v3`.
+    /// The protocol version, `v2` or `v3`.
     pub(super) version: &'static str,
     pub(super) payload_bytes: u32,
     pub(super) in_flight: u32,
-    /// Of the load that is measured, and of the one before it that is not.
+    /// Duration of the measured load, and also of the warm-up before it.
     pub(super) seconds: u32,
 }
 
-/// What one run showed.
+/// The result of one run.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) adds_per_second: f64,
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
-    /// User and system time of the server's process.
+    /// User and system CPU seconds of the server per million adds.
     pub(super) cpu_seconds_per_million: f64,
     /// Resident memory of the server after the load.
     pub(super) rss_mb: f64,
@@ -43,7 +43,7 @@ pub(super) struct Client<'a> {
 }
 
 impl Client<'_> {
-    /// Runs the load from a new process. Server time is counted from when the client is warm.
+    /// Runs the load in a new client process. The server's CPU time is counted from the end of the warm-up.
     pub(super) fn run(&self, load: &Load, server: &Server) -> Result<Outcome> {
         let metadata = self.scratch.join("client-metadata");
         fs::create_dir_all(&metadata)?;
@@ -68,7 +68,7 @@ impl Client<'_> {
         let status = child.wait()?;
         let fields = measured.split(' ').skip(1).map(str::parse).collect::<Result<Vec<f64>, _>>();
         let Ok([adds, seconds, p50_us, p99_us]) = fields.as_deref() else {
-            bail!("the client said {measured:?}, {status}:\n{}", fs::read_to_string(log)?);
+            bail!("unexpected output from the client: {measured:?}, {status}:\n{}", fs::read_to_string(log)?);
         };
         Ok(Outcome {
             adds_per_second: adds / seconds,

@@ -1,7 +1,7 @@
-//! `bench peer`: one of our bookies beside Apache BookKeeper's, on the same disk, in the same minutes, under the same Java
-//! client. What is compared first is the CPU time that a server takes for an add.
+//! Implements `bench peer`, which compares a Magnetar bookie with Apache BookKeeper's on the same disk, in
+//! the same run and with the same Java client. The main result is the server CPU time per add.
 //!
-//! Called by: the bench's main. Must never know: how a server stores anything; all are processes with an address.
+//! The benchmark must not depend on how a server stores data. It knows only processes and addresses.
 
 mod apache;
 mod client;
@@ -18,14 +18,14 @@ use self::server::Server;
 
 const USAGE: &str =
     "usage: bench peer [--seconds N] [--rounds N] [--payload BYTES] [--in-flight N] [--v3] [--dir DIRECTORY]
-  --seconds    how long each load lasts after as long a warm-up (default 10)
-  --rounds     rounds that count; one more goes before them (default 4)
-  --payload    bytes of an entry's payload (default 1024)
-  --in-flight  adds that the client keeps unanswered (default 1000)
-  --v3         version 3 of the protocol instead of 2
-  --dir        where the bookies' data goes (default: a temporary directory); about 30 GB are needed
-Needs a JDK 17 or newer, and Maven unless MAGNETAR_JAVA names what tests/run has built.
-LONE_BOOKIE_BIN names a bookie process other than the one built here.";
+  --seconds    duration of each load, and of the warm-up before it (default 10)
+  --rounds     number of measured rounds, after one warm-up round (default 4)
+  --payload    payload size of an entry in bytes (default 1024)
+  --in-flight  number of adds that the client keeps in flight (default 1000)
+  --v3         use protocol version 3 instead of 2
+  --dir        data directory of the bookies (default: a temporary directory); about 30 GB are needed
+Needs a JDK 17 or newer, and Maven unless MAGNETAR_JAVA points to the build of tests/run.
+Set LONE_BOOKIE_BIN to use another bookie binary instead of building one.";
 
 struct Settings {
     rounds: usize,
@@ -39,7 +39,7 @@ impl Settings {
         let mut settings = Settings { rounds: 4, load, dir: None };
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
-            let mut value = || arguments.next().with_context(|| format!("{argument} takes a value\n{USAGE}"));
+            let mut value = || arguments.next().with_context(|| format!("{argument} needs a value\n{USAGE}"));
             match argument.as_str() {
                 "--seconds" => settings.load.seconds = value()?.parse()?,
                 "--rounds" => settings.rounds = value()?.parse()?,
@@ -66,7 +66,7 @@ pub(super) fn run(arguments: &[String]) -> Result<()> {
         Some(dir) => tempfile::tempdir_in(dir),
         None => tempfile::tempdir(),
     };
-    let scratch = scratch.context("a directory for data")?;
+    let scratch = scratch.context("create the data directory")?;
     let zookeeper = apache::ZooKeeper::start(&java, scratch.path())?;
     let servers = [
         Server::ours(&binary, &scratch.path().join("ours"))?,
@@ -78,8 +78,8 @@ pub(super) fn run(arguments: &[String]) -> Result<()> {
         )?,
     ];
     let client = Client { java: &java, scratch: scratch.path() };
-    // A first round in which each server's code becomes warm, then there and back, so that what changes with time touches
-    // all alike.
+    // Round 0 warms up each server. The order is reversed in every other round, so that drift over time
+    // affects all servers equally.
     let mut rounds = Vec::new();
     for round in 0..=settings.rounds {
         let mut order = servers.iter().collect::<Vec<_>>();
@@ -98,13 +98,15 @@ pub(super) fn run(arguments: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Where the Java program and BookKeeper's jars are. Builds them like tests/run unless they are there.
+/// Returns the directory of the Java client and BookKeeper's jars. Builds them as tests/run does, unless
+/// MAGNETAR_JAVA is set.
 fn java() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("MAGNETAR_JAVA") {
         return Ok(path.into());
     }
     let here = std::env::current_exe()?;
-    let java = here.ancestors().nth(2).context("the bench lies in target/<profile>")?.join("java");
+    let java =
+        here.ancestors().nth(2).context("the bench executable must be in target/<profile>")?.join("java");
     let pom = Path::new(env!("CARGO_MANIFEST_DIR")).join("interop/java/pom.xml");
     let mut build = Command::new("mvn");
     build.args(["-B", "-q", "-f"]).arg(pom).arg(format!("-Dout={}", java.display())).arg("compile");

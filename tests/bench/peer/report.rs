@@ -1,14 +1,14 @@
-//! The table of `bench peer`, as docs/benchmarks.md shows it.
+//! Prints the table of `bench peer` for docs/benchmarks.md.
 //!
-//! Called by: the runner, once. Must never hide a spread: each figure is a median with its least and greatest.
+//! The table must show the spread, so each result is a median with its minimum and maximum.
 
 use super::client::{Load, Outcome};
 
-/// Prints a row a server, and the CPU time of the first as a part of each other's.
+/// Prints one row per server, and the ratio of the first server's CPU time to each other server's.
 pub(super) fn print(load: &Load, servers: &[&str], rounds: &[(&str, Outcome)]) {
     println!(
-        "| {} B adds, {} in flight, {} of the protocol: median (least-greatest) of {} rounds | adds/s | p50 ms | p99 ms | \
-         server CPU-s per 10^6 adds | resident MB |",
+        "| {} B adds, {} in flight, protocol {}: median (min-max) of {} rounds | adds/s | p50 ms | p99 ms \
+         | server CPU-s per 10^6 adds | resident MB |",
         load.payload_bytes,
         load.in_flight,
         load.version,
@@ -39,7 +39,7 @@ pub(super) fn print(load: &Load, servers: &[&str], rounds: &[(&str, Outcome)]) {
     }
     println!();
     for (server, theirs) in servers.iter().zip(&cpu).skip(1) {
-        println!("CPU time an add, {} / {server}: {:.2}", servers[0], cpu[0] / theirs);
+        println!("CPU time per add, {} / {server}: {:.2}", servers[0], cpu[0] / theirs);
     }
 }
 
@@ -48,7 +48,7 @@ fn shown(sorted: &[f64], digits: usize) -> String {
     format!("{:.digits$} ({least:.digits$}-{greatest:.digits$})", median(sorted))
 }
 
-/// Of an even number, the mean of the two in the middle.
+/// Returns the median. For an even count, this is the mean of the two middle values.
 fn median(sorted: &[f64]) -> f64 {
     let middle = sorted.len() / 2;
     if sorted.len().is_multiple_of(2) { (sorted[middle - 1] + sorted[middle]) / 2.0 } else { sorted[middle] }

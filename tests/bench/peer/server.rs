@@ -1,6 +1,6 @@
-//! A bookie process under load, ours or Apache's.
+//! Wraps a bookie process under load, either Magnetar's or Apache's.
 //!
-//! Called by: the runner of `bench peer`. Must never know: what it is measured for.
+//! This module must not depend on what is measured.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 
 use magnetar_tests::usage;
 
-/// A running bookie. Killed when dropped: its data are of no use afterwards.
+/// A running bookie. Dropping it kills the process, because its data is not needed afterwards.
 pub(super) struct Server {
     name: &'static str,
     address: String,
@@ -22,7 +22,7 @@ impl Server {
         Server { name, address, child }
     }
 
-    /// Starts one of ours over `dir` with its defaults.
+    /// Starts a Magnetar bookie in `dir` with default settings.
     pub(super) fn ours(binary: &Path, dir: &Path) -> Result<Self> {
         let mut child =
             Command::new(binary).arg(dir).stdout(Stdio::piped()).spawn().context("start our bookie")?;
@@ -38,7 +38,7 @@ impl Server {
         self.name
     }
 
-    /// `host:port`.
+    /// Returns the bookie's `host:port`.
     pub(super) fn address(&self) -> &str {
         &self.address
     }

@@ -1,4 +1,4 @@
-//! Apache Pulsar's jars, and the command lines of its server and its tools.
+//! Fetches Apache Pulsar's jars and builds the command lines of its server and tools.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/pulsar");
-/// As it is shipped.
+/// The JVM memory options of Pulsar's distribution.
 const SERVER_MEMORY: [&str; 5] =
     ["-Xms2g", "-Xmx2g", "-XX:MaxDirectMemorySize=4g", "-XX:+UseZGC", "-XX:+AlwaysPreTouch"];
 
@@ -17,13 +17,13 @@ pub(super) struct Apache {
 }
 
 impl Apache {
-    /// With Maven, below cargo's target directory, unless they are there.
+    /// Fetches the jars of `version` with Maven into cargo's target directory, unless they are already there.
     pub(super) fn fetch(version: &str) -> Result<Self> {
         let here = std::env::current_exe()?;
         let out = here
             .ancestors()
             .nth(2)
-            .context("the bench lies in target/<profile>")?
+            .context("the bench executable must be in target/<profile>")?
             .join(format!("pulsar-{version}"));
         let pom = fs::read(format!("{HERE}/pom.xml"))?;
         if fs::read(out.join("fetched")).ok().as_ref() != Some(&pom) {
@@ -50,17 +50,17 @@ impl Apache {
     }
 
     pub(super) fn java_version(&self) -> Result<String> {
-        let told = String::from_utf8(Command::new(&self.java).arg("--version").output()?.stdout)?;
-        Ok(told.lines().next().unwrap_or_default().to_owned())
+        let printed = String::from_utf8(Command::new(&self.java).arg("--version").output()?.stdout)?;
+        Ok(printed.lines().next().unwrap_or_default().to_owned())
     }
 
-    fn machine(&self, dir: &Path) -> Command {
+    fn jvm(&self, dir: &Path) -> Command {
         let mut command = Command::new(&self.java);
         command.arg(format!("@{HERE}/jvm.options")).arg("-cp").arg(&self.jars).current_dir(dir);
         command
     }
 
-    /// `dir` has the certificates.
+    /// Returns the command that starts a standalone in `dir`, which must contain the certificates.
     pub(super) fn standalone(
         &self,
         dir: &Path,
@@ -74,7 +74,7 @@ impl Apache {
              managedLedgerDefaultAckQuorum={acks}\n"
         );
         fs::write(dir.join("standalone.conf"), settings)?;
-        let mut command = self.machine(dir);
+        let mut command = self.jvm(dir);
         command.args(SERVER_MEMORY).arg("org.apache.pulsar.PulsarStandaloneStarter");
         let line = format!(
             "--config standalone.conf --num-bookies {bookies} -nfw -nss --metadata-dir data/meta --bookkeeper-dir data/bookies"
@@ -83,10 +83,11 @@ impl Apache {
         Ok(command)
     }
 
-    /// `pulsar-perf`. Its optimising compiler would take a core for the whole of a turn.
+    /// Returns the `pulsar-perf` command. The JVM's optimising compiler is disabled because it would occupy a
+    /// core for a whole turn.
     pub(super) fn perf(&self, dir: &Path) -> Result<Command> {
         fs::write(dir.join("client.conf"), "tlsTrustCertsFilePath=ca.pem\n")?;
-        let mut command = self.machine(dir);
+        let mut command = self.jvm(dir);
         command.args([
             "-XX:TieredStopAtLevel=1",
             "org.apache.pulsar.testclient.PulsarPerfTestTool",
@@ -101,5 +102,5 @@ fn jdk_25() -> Result<PathBuf> {
     let named = std::env::var_os("MAGNETAR_JDK25").map(PathBuf::from);
     named
         .or_else(|| installed.find(|jdk| jdk.to_string_lossy().contains("25")))
-        .context("Pulsar 5 needs a JDK 25: name one in MAGNETAR_JDK25")
+        .context("Pulsar 5 needs JDK 25: set MAGNETAR_JDK25 to its directory")
 }

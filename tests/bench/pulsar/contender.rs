@@ -1,4 +1,4 @@
-//! One side's standalone. It is stopped while the other one is measured.
+//! Runs the standalone of one side of the comparison. It is suspended while the other side is measured.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -15,10 +15,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::apache::Apache;
 use crate::server::Running;
 
-const START_MAX: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) enum Program {
-    /// With more flags.
+    /// A Magnetar binary and additional flags for it.
     Magnetar(PathBuf, String),
     Apache(Apache),
 }
@@ -26,15 +26,15 @@ pub(super) enum Program {
 pub(super) struct Contender {
     process: Running,
     command: Command,
-    /// The folder that it and its clients run in.
+    /// The working directory of the server and its clients, which contains the certificates.
     pub(super) secrets: Secrets,
-    /// The protocol, HTTP, TLS.
+    /// The ports of the binary protocol, HTTP and TLS.
     ports: [u16; 3],
     pub(super) ready_in: Duration,
 }
 
 impl Contender {
-    /// `client` is the binary of `magnetar perf`.
+    /// Starts the server and waits until it is ready. `client` is the binary that runs `magnetar perf`.
     pub(super) fn start(program: &Program, client: &Path, bookies: u32) -> Result<Self> {
         let (secrets, first) = (Secrets::for_program(client.into())?, free_block(3)?);
         let ports @ [broker, http, tls] = [first, first + 1, first + 2];
@@ -57,12 +57,12 @@ impl Contender {
         Ok(started)
     }
 
-    /// Gives how long that took.
+    /// Waits until the server is ready, and returns how long that took.
     fn wait_until_ready(&mut self) -> Result<Duration> {
         let (namespace, clock) =
             (format!("{}/admin/v2/namespaces/public/default", self.http_url()), SystemClock::default());
-        while !http::get(&namespace).is_ok_and(|answer| answer.status == 200) {
-            let is_starting = self.process.0.try_wait()?.is_none() && clock.now() < START_MAX;
+        while !http::get(&namespace).is_ok_and(|response| response.status == 200) {
+            let is_starting = self.process.0.try_wait()?.is_none() && clock.now() < START_TIMEOUT;
             let log = self.secrets.path("log");
             ensure!(is_starting, "{:?} does not start:\n{}", self.command, fs::read_to_string(log)?);
             wait::pause(clock.now() / 50);
@@ -70,7 +70,7 @@ impl Contender {
         Ok(clock.now())
     }
 
-    /// SIGKILL, and a start over the same data.
+    /// Kills the server with SIGKILL and restarts it with the same data.
     pub(super) fn kill_and_restart(&mut self) -> Result<()> {
         self.process.0.kill()?;
         self.process.0.wait()?;
@@ -93,17 +93,18 @@ impl Contender {
         }
     }
 
-    /// Lets it run for the time of `work`.
+    /// Resumes the server, runs `work`, and suspends the server again.
     pub(super) fn awake<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
         kill_process(Pid::from_child(&self.process.0), Signal::CONT)?;
         let done = work();
         kill_process(Pid::from_child(&self.process.0), Signal::STOP)?;
-        // What it left in the page cache would be written during the other side's turn.
+        // Otherwise the server's dirty pages would be written during the other side's turn.
         rustix::fs::syncfs(File::open(self.secrets.path(""))?)?;
         done
     }
 
-    /// Percent of a core, once the start has had as long to settle.
+    /// Waits for `span` so that the server settles, and then returns its idle CPU usage over `span` in
+    /// percent of a core.
     pub(super) fn idle_percent(&self, span: Duration) -> Result<f64> {
         wait::pause(span);
         let before = usage::cpu_seconds(self.pid())?;
@@ -111,19 +112,21 @@ impl Contender {
         Ok((usage::cpu_seconds(self.pid())? - before) * 100.0 / span.as_secs_f64())
     }
 
-    /// Takes a topic out of the broker's cache, and all files out of the page cache. What bookies cache themselves stays.
+    /// Unloads a topic to clear the broker's cache, and evicts all data files from the page cache. The
+    /// bookies' own caches are not cleared.
     pub(super) fn cool(&self, topic: &str) -> Result<()> {
-        let answer = http::put(
+        let response = http::put(
             &format!("http://localhost:{}/admin/v2/persistent/public/default/{topic}/unload", self.ports[1]),
             None,
         )?;
-        ensure!(answer.status == 204, "unload {topic}: {answer:?}");
+        ensure!(response.status == 204, "unload {topic}: {response:?}");
         uncache(&self.secrets.path("data"));
         Ok(())
     }
 }
 
-/// Files may go meanwhile.
+/// Evicts all files below `path` from the page cache. Errors are ignored because the server may delete files
+/// meanwhile.
 fn uncache(path: &Path) {
     if let Ok(entries) = fs::read_dir(path) {
         entries.flatten().for_each(|entry| uncache(&entry.path()));

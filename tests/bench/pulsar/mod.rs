@@ -1,4 +1,5 @@
-//! `bench pulsar`: a standalone beside Apache Pulsar's, in turns A-B-B-A, every message synced.
+//! Implements `bench pulsar`, which compares a standalone with Apache Pulsar's, in the order A-B-B-A. Both
+//! sides sync every message.
 
 mod apache;
 mod contender;
@@ -21,18 +22,18 @@ use crate::server;
 
 const NEWEST: &str = "5.0.1";
 const USAGE: &str = "usage: bench pulsar [FLAG VALUE]...
-  --against  a version of Apache Pulsar (5.0.1), `self`, or the path of another magnetar
-  --flags    more flags for that other magnetar
+  --against  a version of Apache Pulsar (default 5.0.1), `self`, or the path of another magnetar
+  --flags    additional flags for the other magnetar
   --client   magnetar (the default) or pulsar-perf, whose turns take 10 s after 10 s of warm-up
-  --rows     some of 10k,topics,1k,shared,keys,fanout,tls,large,waiting,small,batched,drain,many
-  --bookies  1 or 3 (3), on both sides
-  --rounds   of four turns, for each row (2)
-  --seconds  of a turn (10)
-  --warmup   seconds of a row's load for the JVM before its turns, six times that before the first row (15)
-Needs Maven, and for Pulsar 5 a JDK 25. Data go below TMPDIR: up to 60 GB. MAGNETAR_BIN names a binary other than the one built here.";
+  --rows     a comma-separated subset of 10k,topics,1k,shared,keys,fanout,tls,large,waiting,small,batched,drain,many
+  --bookies  number of bookies on each side, 1 or 3 (default 3)
+  --rounds   rounds of four turns for each row (default 2)
+  --seconds  duration of a turn (default 10)
+  --warmup   seconds of JVM warm-up before each row, six times as long before the first (default 15)
+Needs Maven, and for Pulsar 5 a JDK 25. Writes up to 60 GB below TMPDIR. Set MAGNETAR_BIN to use another magnetar binary.";
 const HEAD: &str =
-    "| 1 KiB, unbatched, unless said | µs of server CPU a message | ratio (range) | msg/s in | out \
-| publish p50 ms | p99 | p99.9 | bytes written a byte and copy | resident MB |
+    "| 1 KiB, unbatched, unless noted | server CPU per message, µs | ratio (range) | msg/s in | out \
+| publish p50 ms | p99 | p99.9 | write amplification per replica | resident MB |
 |---|---|---|---|---|---|---|---|---|---|";
 
 struct Options {
@@ -58,7 +59,7 @@ impl Options {
             seconds: 10,
             warmup: 15,
         };
-        let row = |id| ROWS.into_iter().find(|row| row.id == id).with_context(|| format!("no row {id}"));
+        let row = |id| ROWS.into_iter().find(|row| row.id == id).with_context(|| format!("unknown row {id}"));
         for pair in arguments.chunks(2) {
             match (pair[0].as_str(), pair.get(1).context("a value is missing")?.as_str()) {
                 ("--against", peer) => options.against = peer.into(),
@@ -71,11 +72,14 @@ impl Options {
                 ("--rounds", count) => options.rounds = count.parse()?,
                 ("--seconds", count) => options.seconds = count.parse()?,
                 ("--warmup", count) => options.warmup = count.parse()?,
-                (flag, value) => bail!("{flag} {value} is not understood"),
+                (flag, value) => bail!("invalid option: {flag} {value}"),
             }
         }
-        ensure!(options.rounds > 0 && options.seconds > 0 && options.warmup > 0, "numbers begin at 1");
-        // It cannot leave a backlog.
+        ensure!(
+            options.rounds > 0 && options.seconds > 0 && options.warmup > 0,
+            "--rounds, --seconds and --warmup must be at least 1"
+        );
+        // pulsar-perf cannot prepare a backlog, so rows that need one are skipped.
         options.rows.retain(|row| !options.pulsar_perf || row.backlog == 0);
         Ok(options)
     }
@@ -105,7 +109,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
 
     println!("\n{HEAD}");
     for (number, row) in options.rows.iter().enumerate() {
-        // A turn must not inherit a backlog, but many topics take long to create.
+        // Each turn uses a new topic so that it inherits no backlog. Rows with many topics reuse them,
+        // because creating them is slow.
         let topic = |turn: usize| format!("{}-{}", row.id, if row.topics > 1 { 0 } else { turn });
         if let Program::Apache(_) = peer {
             let seconds = options.warmup * if number == 0 { 6 } else { 1 };
@@ -135,12 +140,12 @@ fn print_setting(options: &Options, peer: &Program) -> Result<()> {
     let (kernel, cores) =
         (std::fs::read_to_string("/proc/sys/kernel/osrelease")?, std::thread::available_parallelism()?);
     let [p50, p99] = [0.5, 0.99].map(|quantile| syncs.value_at_quantile(quantile));
-    println!("- Linux {}, {cores} cores; the disk's own sync: p50 {p50} µs, p99 {p99} µs", kernel.trim());
+    println!("- Linux {}, {cores} cores; disk sync latency: p50 {p50} µs, p99 {p99} µs", kernel.trim());
     Ok(())
 }
 
-/// Means over the turns. The range is that of the ratios of neighbouring turns.
-fn print_row(row: &Row, turns: &[Vec<Turn>; 2], copies: u32) {
+/// Prints the means over all turns. The range covers the CPU ratios of adjacent turns.
+fn print_row(row: &Row, turns: &[Vec<Turn>; 2], replicas: u32) {
     let means = |figure: &dyn Fn(&Turn) -> f64| {
         turns.each_ref().map(|side| side.iter().map(figure).sum::<f64>() / side.len() as f64)
     };
@@ -160,7 +165,7 @@ fn print_row(row: &Row, turns: &[Vec<Turn>; 2], copies: u32) {
         both(1, &|turn| turn.sent.p50_ms),
         both(1, &|turn| turn.sent.p99_ms),
         both(0, &|turn| turn.sent.p999_ms),
-        both(1, &|turn| turn.cost.disk_bytes / turn.sent.messages / f64::from(row.size * copies)),
+        both(1, &|turn| turn.cost.disk_bytes / turn.sent.messages / f64::from(row.size * replicas)),
         both(0, &|turn| turn.cost.resident_mb),
     ];
     println!("| {} | {} |", row.title, cells.join(" | "));

@@ -1,5 +1,5 @@
-//! The same turn from Apache's `pulsar-perf`, as a second opinion. It reports every ten seconds: the first report is the warm-up,
-//! the second one counts.
+//! Runs a turn with Apache's `pulsar-perf`, as a cross-check of `magnetar perf`. The tool reports every ten
+//! seconds. The first report is the warm-up, and the second is measured.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use super::turn::{Cost, Turn};
 use crate::load::Side;
 use crate::server::Running;
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(300);
 
 struct Tool {
     process: Running,
@@ -24,22 +24,22 @@ struct Tool {
 }
 
 impl Tool {
-    /// Waits for the line of this number, from 0, among those with `words`.
+    /// Waits for and returns the `number`-th log line (counted from 0) that contains `words`.
     fn line(&mut self, words: &str, number: usize) -> Result<String> {
-        const PAUSE: Duration = Duration::from_millis(50);
-        for _ in 0..PATIENCE.as_millis() / PAUSE.as_millis() {
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
+        for _ in 0..OUTPUT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
             let log = fs::read_to_string(&self.log)?;
             if let Some(line) = log.lines().filter(|line| line.contains(words)).nth(number) {
                 return Ok(line.to_owned());
             }
             ensure!(self.process.0.try_wait()?.is_none(), "pulsar-perf has ended:\n{log}");
-            wait::pause(PAUSE);
+            wait::pause(POLL_INTERVAL);
         }
-        anyhow::bail!("pulsar-perf does not say {words:?}")
+        anyhow::bail!("timed out waiting for pulsar-perf to print {words:?}")
     }
 }
 
-/// The number in the place of `#`.
+/// Extracts the number at the position of `#` in `pattern`.
 fn figure(line: &str, pattern: &str) -> Result<f64> {
     let found = Regex::new(&pattern.replace('#', r" *([\d.]+) *"))?.captures(line);
     Ok(found.with_context(|| format!("{pattern} in {line}"))?[1].parse()?)

@@ -1,24 +1,24 @@
-//! The loads.
+//! Defines the loads of `bench pulsar`, one for each row of the table.
 
 #[derive(Clone, Copy)]
 pub(super) struct Row {
-    /// For `--rows`, and the name of its topics.
+    /// The id that `--rows` selects, which is also the prefix of the row's topic names.
     pub(super) id: &'static str,
     pub(super) title: &'static str,
-    /// Messages a second; 0 is flat-out.
+    /// Messages per second, or 0 for no rate limit.
     pub(super) rate: u32,
     pub(super) size: u32,
     pub(super) batched: bool,
     pub(super) topics: u32,
     pub(super) producers: u32,
-    /// Messages of a producer that may wait for their receipt.
+    /// Maximum number of messages without a receipt per producer.
     pub(super) outstanding: u32,
     pub(super) subscriptions: u32,
-    /// As Pulsar spells it.
+    /// The subscription type, in Pulsar's spelling.
     pub(super) kind: &'static str,
     pub(super) consumers: u32,
     pub(super) tls: bool,
-    /// Messages of another topic that are read from the disk meanwhile.
+    /// Number of backlog messages of another topic that are read from disk during the load.
     pub(super) backlog: u32,
 }
 
@@ -38,7 +38,7 @@ const FIRST: Row = Row {
     backlog: 0,
 };
 
-/// Rows that leave much behind come last.
+/// All loads. Those that leave much data behind come last.
 pub(super) const ROWS: [Row; 13] = [
     Row { id: "10k", title: "10,000/s", rate: 10_000, ..FIRST },
     Row { id: "topics", title: "5,000/s over 100 topics", rate: 5_000, topics: 100, ..FIRST },

@@ -1,4 +1,5 @@
-//! `bench scalable`: the suite for scalable topics at full length, against two brokers of ours or against Apache Pulsar's standalone.
+//! Implements `bench scalable`, which runs the full-length suite for scalable topics against two Magnetar
+//! brokers or Apache Pulsar's standalone.
 
 use std::time::Duration;
 
@@ -11,20 +12,20 @@ use super::contender::{Contender, Program};
 use crate::cluster::Sample;
 
 const USAGE: &str = "usage: bench scalable [--apache] [-DNAME=VALUE…] [SUBJECT…]
-  --apache     against Apache Pulsar 5.0.1, whose one process is killed where a broker of ours is
+  --apache     run against Apache Pulsar 5.0.1; cases that kill a broker kill its only process
   -D…          magnetar.changes (default 200), magnetar.kills (3), magnetar.seed (1)
-  SUBJECT      those of Scalable.java, such as reshaping, kills, delays, swell_as_shipped, idle_scalable (default: all)
-Run it through tests/run, which builds the Java program. MAGNETAR_BIN names a binary other than the one beside the bench.";
+  SUBJECT      test cases of Scalable.java, such as reshaping, kills, delays, swell_as_shipped, idle_scalable (default: all)
+Run it through tests/run, which builds the Java program. Set MAGNETAR_BIN to use another magnetar binary.";
 
 const SUBJECTS: &str = "late away resume seek lost_ack namespace dead_letters buckets crowd migrate_plain \
                         migrate_partitioned migrate_queues forgetting delays bursts chunks reshaping kills";
 
-const OF_TWO_BROKERS: [&str; 3] = ["idle_regular", "idle_scalable", "swell_as_shipped"];
+const CLUSTER_ONLY_SUBJECTS: [&str; 3] = ["idle_regular", "idle_scalable", "swell_as_shipped"];
 
-/// For how long idle brokers are watched, after twice as long to settle.
-const REST: Duration = Duration::from_secs(30);
+/// Duration of the idle measurement. The brokers get twice as long to settle first.
+const IDLE_PERIOD: Duration = Duration::from_secs(30);
 
-/// Each subject has a JVM of its own: one that has failed leaves its clients running.
+/// Runs `bench scalable`. Each test case gets its own JVM, because a failed case leaves its clients running.
 pub(crate) fn run(arguments: &[String]) -> Result<()> {
     let (flags, mut subjects): (Vec<&str>, Vec<&str>) =
         arguments.iter().map(String::as_str).partition(|word| word.starts_with('-'));
@@ -36,15 +37,17 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
         _ => bail!("{USAGE}"),
     };
     if subjects.is_empty() {
-        subjects.extend(SUBJECTS.split_whitespace().chain(OF_TWO_BROKERS.into_iter().filter(|_| !is_apache)));
+        subjects.extend(
+            SUBJECTS.split_whitespace().chain(CLUSTER_ONLY_SUBJECTS.into_iter().filter(|_| !is_apache)),
+        );
     }
-    let machine = |subject: &str| {
-        let mut machine = java::command_v5("-Xmx2g").map_err(Error::msg)?;
-        // Merges begin after five quiet minutes, and Apache's looks for sealed segments once a minute.
-        machine
-            .args(["swell_as_shipped", "forgetting"].contains(&subject).then_some("-Dmagnetar.patience=600"))
+    let jvm = |subject: &str| {
+        let mut jvm = java::command_v5("-Xmx2g").map_err(Error::msg)?;
+        // These cases need a long timeout: merges start after five idle minutes, and Apache Pulsar checks for
+        // sealed segments once a minute.
+        jvm.args(["swell_as_shipped", "forgetting"].contains(&subject).then_some("-Dmagnetar.patience=600"))
             .args(&properties);
-        Ok::<_, Error>(machine)
+        Ok::<_, Error>(jvm)
     };
     let mut failed = Vec::new();
     let mut note = |subject: &str, outcome: Result<()>| {
@@ -53,17 +56,17 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     if is_apache {
         let mut apache = Contender::start(&Program::Apache(Apache::fetch("5.0.1")?), &process::binary(), 3)?;
         for subject in subjects {
-            let mut machine = machine(subject)?;
-            machine.args([scalable::MAIN, &apache.url(false), &apache.http_url(), subject]);
-            let answer = |line: &str| {
+            let mut jvm = jvm(subject)?;
+            jvm.args([scalable::MAIN, &apache.url(false), &apache.http_url(), subject]);
+            let handle_request = |line: &str| {
                 if line == "RESTART-KILL" { apache.kill_and_restart().map(|()| true) } else { Ok(false) }
             };
-            note(subject, driver::run_with(&mut machine, answer));
+            note(subject, driver::run_with(&mut jvm, handle_request));
         }
     } else {
         for subject in subjects {
             let mut cluster = Cluster::start(etcd::program().map_err(Error::msg)?, &Layout::local(2))?;
-            note(subject, scalable::run(machine(subject)?, &mut cluster, &[subject], at_rest));
+            note(subject, scalable::run(jvm(subject)?, &mut cluster, &[subject], measure_idle_brokers));
         }
     }
     failed.iter().for_each(|(subject, error)| eprintln!("{subject}: {error:#}"));
@@ -73,15 +76,15 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     }
 }
 
-fn at_rest(cluster: &Cluster) -> Result<()> {
+fn measure_idle_brokers(cluster: &Cluster) -> Result<()> {
     let cpu =
         || cluster.brokers.iter().map(|broker| usage::cpu_seconds(broker.role.pid())).sum::<Result<f64>>();
-    wait::pause(REST * 2);
+    wait::pause(IDLE_PERIOD * 2);
     let (before, cpu_before) = (Sample::of(cluster)?, cpu()?);
-    wait::pause(REST);
-    let (after, seconds) = (Sample::of(cluster)?, REST.as_secs_f64());
+    wait::pause(IDLE_PERIOD);
+    let (after, seconds) = (Sample::of(cluster)?, IDLE_PERIOD.as_secs_f64());
     println!(
-        "both brokers: {:.1} MB, {:.2} % of a core, {:.1} requests a second to etcd, whose database has {:.1} MB",
+        "both brokers: {:.1} MB, {:.2} % of a core, {:.1} etcd requests per second; etcd database: {:.1} MB",
         after.rss_mb,
         (cpu()? - cpu_before) * 100.0 / seconds,
         (after.requests - before.requests) / seconds,

@@ -1,4 +1,5 @@
-//! One load on one side, from `magnetar perf`. Costs are counted while messages flow, not while clients connect.
+//! Runs one load against one side with `magnetar perf`. Resource usage is measured while messages flow, not
+//! while clients connect.
 
 use anyhow::Result;
 use magnetar_tests::usage;
@@ -7,10 +8,11 @@ use super::contender::Contender;
 use super::rows::Row;
 use crate::load::{Perf, Side};
 
-/// What a turn showed.
+/// The result of one turn.
 pub(super) struct Turn {
     pub(super) sent: Side,
-    /// Messages a second of one subscription; where there is a backlog, of that.
+    /// Messages per second that one subscription received. For a row with a backlog, this is the rate at
+    /// which the backlog was read.
     pub(super) received: f64,
     pub(super) cost: Cost,
 }
@@ -18,12 +20,12 @@ pub(super) struct Turn {
 pub(super) struct Cost {
     pub(super) cpu_seconds: f64,
     pub(super) disk_bytes: f64,
-    /// At the end.
+    /// Resident memory at the end of the turn.
     pub(super) resident_mb: f64,
 }
 
 impl Cost {
-    /// What the server spends during `work`.
+    /// Runs `work` and returns its result with the resources that the server used meanwhile.
     pub(super) fn of<T>(server: &Contender, work: impl FnOnce() -> Result<T>) -> Result<(T, Cost)> {
         let pid = server.pid();
         let (cpu, (_, written)) = (usage::cpu_seconds(pid)?, usage::disk_bytes(pid)?);
@@ -42,7 +44,7 @@ pub(super) fn run(server: &Contender, row: &Row, topic: &str, seconds: u64) -> R
     let perf = |line: String| {
         let mut command =
             server.secrets.command(&format!("perf {line} --service-url {}", server.url(row.tls)));
-        // Clients share their cores with the server.
+        // Clients get one thread each because they share the cores with the server.
         Perf::spawn(command.env("TOKIO_WORKER_THREADS", "1"))
     };
     if backlog > 0 {
@@ -57,7 +59,7 @@ pub(super) fn run(server: &Contender, row: &Row, topic: &str, seconds: u64) -> R
     let mut subscriptions = (0..row.subscriptions).map(subscribe).collect::<Result<Vec<_>>>()?;
     let batching = if row.batched { "" } else { "--no-batching" };
     let keys = if kind == "key_shared" { 1_000 } else { 0 };
-    // Returns with its first line, which ends the warm-up.
+    // This call returns at the producer's first progress line, which ends the warm-up.
     let producer = perf(format!(
         "produce {topic} --topics {topics} --producers {producers} --rate {rate} --size {size} --keys {keys} {batching} \
          --max-outstanding {outstanding} --warmup 1 --duration {seconds}"

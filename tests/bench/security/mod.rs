@@ -1,4 +1,5 @@
-//! `bench security`: what authentication, TLS and QUIC cost, QUIC under packet loss, and a tenant beside a noisy one.
+//! Implements `bench security`, which measures the cost of authentication, TLS and QUIC, QUIC under packet
+//! loss, and the effect of a noisy tenant on another.
 
 mod neighbours;
 
@@ -13,8 +14,8 @@ use crate::load::Perf;
 use crate::server;
 
 const USAGE: &str = "usage: bench security cost|loss|neighbours
-Loss needs root, unshare and nft (in PATH, or named by MAGNETAR_NFT). MAGNETAR_BIN names a binary other than the one built here.";
-/// Turns of each side; the median is printed.
+The loss benchmark needs root, unshare and nft (in PATH or in MAGNETAR_NFT). Set MAGNETAR_BIN to use another magnetar binary.";
+/// Number of turns per configuration. The median is printed.
 const ROUNDS: usize = 5;
 const LOSS_PERCENT: u32 = 2;
 
@@ -31,7 +32,7 @@ fn perf(secrets: &Secrets, role: &str, url: &str, line: &str) -> Result<Perf> {
     Perf::spawn(&mut secrets.command(&format!("perf {line} --service-url {url} --token-file {role}.jwt")))
 }
 
-/// The median, and the range around it.
+/// Formats the median and the range of `values`.
 fn spread(values: impl IntoIterator<Item = f64>) -> String {
     let mut values: Vec<_> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
@@ -48,11 +49,11 @@ fn cost(binary: &Path) -> Result<()> {
     let mut rounds = [[0.0; 4]; ROUNDS];
     for round in &mut rounds {
         for (micros, (_, link)) in round.iter_mut().zip(sides) {
-            *micros = micros_a_message(binary, link)?;
+            *micros = micros_per_message(binary, link)?;
         }
     }
     println!(
-        "| 1 KiB, unbatched, flat-out, in and out | µs of server CPU a message | ratio |\n|---|---|---|"
+        "| 1 KiB, unbatched, flat-out, in and out | server CPU per message, µs | ratio |\n|---|---|---|"
     );
     for (side, (name, _)) in sides.iter().enumerate() {
         println!(
@@ -64,8 +65,9 @@ fn cost(binary: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Of a fresh standalone: over this link, or with `None` without authentication.
-fn micros_a_message(binary: &Path, link: Option<&str>) -> Result<f64> {
+/// Returns the CPU microseconds per message of a fresh standalone. `link` is the ready-line field of the URL
+/// to use, or `None` for no authentication.
+fn micros_per_message(binary: &Path, link: Option<&str>) -> Result<f64> {
     const MESSAGES: u32 = 300_000;
     let secrets = Secrets::for_program(binary.into())?;
     let server = match link {
@@ -82,7 +84,8 @@ fn micros_a_message(binary: &Path, link: Option<&str>) -> Result<f64> {
     Ok((usage::cpu_seconds(server.pid())? - before) * 1e6 / f64::from(MESSAGES))
 }
 
-/// In a network namespace of its own. Only clients lose packets: the bookies are reached within the process.
+/// Measures publish latency under packet loss in a private network namespace. Only client traffic is
+/// affected, because the bookies run in the same process.
 fn loss(binary: &Path) -> Result<()> {
     if std::env::var_os(network::INSIDE).is_none() {
         let mut inside = Command::new("unshare");

@@ -1,5 +1,6 @@
-//! One tenant's publish latency, in turns alone and beside another that offers ten times its rate, has a thousand consumers that
-//! never read, and a thousand clients that list 100,000 topics again and again.
+//! Measures one tenant's publish latency, alternately alone and next to a noisy tenant. The noisy tenant
+//! publishes at ten times its rate limit, has 1,000 consumers that never read, and has 1,000 clients that
+//! repeatedly list 100,000 topics.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,13 +17,13 @@ use super::{ROUNDS, perf, spread};
 const CLIENTS: usize = 1_000;
 const QUOTA: u32 = 500;
 const MEMORY: &str = "1GiB";
-/// The noise begins within the warm-up.
+/// Arguments for `magnetar perf`. The warm-up is long enough for the noisy tenant to start.
 const LOAD: &str = "--no-batching --size 1024 --warmup 6 --duration 12";
 
-/// What was seen beside the noise.
-struct Beside {
+/// The results measured while the noisy tenant is active.
+struct NoisyResult {
     p99_ms: f64,
-    of_quota: f64,
+    quota_ratio: f64,
     lists: u64,
 }
 
@@ -39,23 +40,24 @@ pub(super) fn run(binary: &Path) -> Result<()> {
         for number in 0..100 {
             broker.admin("other", &format!("topics create-partitioned-topic rival/many/{number} -p 1000"))?;
         }
-        let (alone, Beside { p99_ms, of_quota, lists }) = (quiet_p99_ms(&broker)?, beside_noise(&broker)?);
+        let (alone, NoisyResult { p99_ms, quota_ratio, lists }) =
+            (quiet_p99_ms(&broker)?, measure_with_noise(&broker)?);
         rounds.push([
             alone,
             p99_ms,
             p99_ms / alone,
-            of_quota,
+            quota_ratio,
             lists as f64,
             usage::peak_rss_mb(broker.process.pid())?,
         ]);
     }
-    let memory = format!("most resident MB, of {MEMORY}");
+    let memory = format!("peak resident MB, with a limit of {MEMORY}");
     let names = [
         "publish p99 alone, ms",
-        "beside the noisy tenant",
+        "publish p99 next to the noisy tenant, ms",
         "ratio",
-        "its rate, of its quota",
-        "lists that it got",
+        "noisy tenant's rate / its limit",
+        "topic lists that the noisy tenant received",
         &memory,
     ];
     println!("| | median (range) |\n|---|---|");
@@ -70,9 +72,9 @@ fn quiet_p99_ms(broker: &Secured) -> Result<f64> {
     Ok(perf(&broker.secrets, "produce", broker.url("broker"), &line)?.finish()?.p99_ms)
 }
 
-fn beside_noise(broker: &Secured) -> Result<Beside> {
+fn measure_with_noise(broker: &Secured) -> Result<NoisyResult> {
     let clients = || (0..CLIENTS).map(|_| broker.connect("other")).collect::<Result<Vec<_>>>();
-    // A backlog that fills each consumer's socket, and then its queue in the broker.
+    // This backlog fills each consumer's socket, and then its send queue in the broker.
     let mut consumers = clients()?;
     for (number, consumer) in consumers.iter_mut().enumerate() {
         consumer.subscribe(1, "rival/shop/flood-0", &number.to_string(), SubType::Exclusive)?;
@@ -93,14 +95,15 @@ fn beside_noise(broker: &Secured) -> Result<Beside> {
         handles.iter().for_each(|lister| drop(lister.shutdown()));
         measured
     })?;
-    Ok(Beside {
+    Ok(NoisyResult {
         p99_ms,
-        of_quota: flood.finish()?.messages_per_second / f64::from(QUOTA),
+        quota_ratio: flood.finish()?.messages_per_second / f64::from(QUOTA),
         lists: lists.load(Ordering::Relaxed),
     })
 }
 
-/// Answers are not decoded: these clients share their cores with the broker.
+/// Requests topic lists until the connection is closed. Responses are not decoded, because these clients
+/// share the cores with the broker.
 fn list_until_closed(mut lister: Connection, lists: &AtomicU64) -> Result<()> {
     loop {
         lister.send(api::CommandGetTopicsOfNamespace {

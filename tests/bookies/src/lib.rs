@@ -1,7 +1,8 @@
-//! Bookies within a test's process: real ones, each over a folder of its own, with the metadata store in memory.
+//! Runs real bookies inside a test's process, each with its own directory, and with an in-memory metadata
+//! store.
 //!
-//! Used by the tests of the ledger client and the broker. It must never know ledgers: that would make the ledger client's
-//! tests depend on what they test.
+//! The tests of the ledger client and the broker use this crate. It must not know about ledgers, because the
+//! ledger client's tests would then depend on the code that they test.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use tempfile::TempDir;
 
 type Configure = Box<dyn Fn(&mut Config) + Send + Sync>;
 
-/// Bookies by number. What a stopped one has stored stays until all of them are dropped.
+/// A set of bookies, addressed by number. The data of a stopped bookie is kept until the set is dropped.
 pub struct Bookies {
     pub metadata: SharedMetadata,
     bookies: Vec<Option<Bookie>>,
@@ -40,12 +41,16 @@ impl Bookies {
         bookies
     }
 
-    /// Starts a bookie, over what it left when it was stopped; a new one with the next number.
+    /// Restarts a stopped bookie with its existing data, or starts a new bookie if `number` is the next
+    /// unused one.
     pub async fn start_bookie(&mut self, number: usize) {
-        self.start_bookie_if(number, Box::new(|_| Box::pin(async { Ok(()) }))).await.expect("a bookie");
+        self.start_bookie_if(number, Box::new(|_| Box::pin(async { Ok(()) })))
+            .await
+            .expect("the bookie starts");
     }
 
-    /// The same, if it is `welcome`.
+    /// Like [`start_bookie`](Self::start_bookie), but runs the given admission check first and returns any
+    /// startup error.
     pub async fn start_bookie_if(&mut self, number: usize, welcome: Welcome) -> Result<(), StartError> {
         let dir = self.dir_of(number);
         let mut config = Config::new(dir.join("journal"), vec![dir.join("ledgers")]);
@@ -61,10 +66,15 @@ impl Bookies {
     }
 
     pub async fn stop(&mut self, number: usize) {
-        self.bookies[number].take().expect("running").shutdown().await.expect("a clean end");
+        self.bookies[number]
+            .take()
+            .expect("running")
+            .shutdown()
+            .await
+            .expect("the bookie shuts down cleanly");
     }
 
-    /// Stops those that run.
+    /// Stops all running bookies.
     pub async fn stop_all(mut self) {
         for number in 0..self.bookies.len() {
             if self.is_running(number) {
@@ -74,10 +84,10 @@ impl Bookies {
     }
 
     pub fn id(number: usize) -> BookieId {
-        BookieId::new(&format!("bookie-{number}")).expect("an id")
+        BookieId::new(&format!("bookie-{number}")).expect("the bookie id is valid")
     }
 
-    /// Where a bookie stores everything.
+    /// Returns the data directory of a bookie.
     pub fn dir_of(&self, number: usize) -> PathBuf {
         self.dir.path().join(number.to_string())
     }
@@ -90,7 +100,7 @@ impl Bookies {
         self.bookies[number].is_some()
     }
 
-    /// How many there are, running or stopped.
+    /// Returns the number of bookies, including stopped ones.
     pub fn count(&self) -> usize {
         self.bookies.len()
     }

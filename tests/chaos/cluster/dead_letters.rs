@@ -1,9 +1,10 @@
-//! Messages that are given back too often go to a topic of another broker, while first that one and then their own is killed.
+//! Tests dead-lettering to a topic on another broker, while first that broker and then the source topic's
+//! broker is killed.
 //!
-//! What must hold: every message is among the dead letters, and none is left in the subscription. What may happen: a letter
-//! is there twice, where a kill came between its storing and the acknowledgement.
+//! Every message must reach the dead-letter topic, and none may remain in the subscription. A dead letter may
+//! be duplicated if a kill falls between storing it and acknowledging the original.
 
-use super::TURN;
+use super::CLUSTER_LOCK;
 use super::failover::unload;
 use anyhow::{Result, ensure};
 use magnetar_proto::pulsar::Command;
@@ -21,15 +22,15 @@ use std::time::Duration;
 
 const TOPIC: &str = "persistent://public/default/returned";
 const SUBSCRIPTION: &str = "s";
-/// Before each of the two kills.
+/// Number of messages published before each of the two kills.
 const MESSAGES: u64 = 3_000;
-/// Permits of the consumer that gives everything back.
+/// Permits of the consumer that negatively acknowledges every message.
 const QUEUE: u32 = 200;
-const LIMIT: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_dead_letter_arrives_at_another_broker_whichever_of_the_two_is_killed() -> Result<()> {
-    let _turn = TURN.lock().await;
+    let _turn = CLUSTER_LOCK.lock().await;
     let program = match magnetar_tests::etcd::program() {
         Ok(program) => program,
         Err(reason) => {
@@ -37,40 +38,46 @@ async fn every_dead_letter_arrives_at_another_broker_whichever_of_the_two_is_kil
             return Ok(());
         }
     };
-    // Of the two only those that are killed shall lose their lease.
+    // The long lease ensures that only a killed broker loses its lease.
     let layout = Layout { broker_flags: &["--lease", "8"], ..Layout::local(2) };
     let mut cluster = Cluster::start(program, &layout)?;
-    let letters = apart(&cluster)?;
+    let letters = topic_in_another_bundle(&cluster)?;
     serve(&cluster, TOPIC, 0).await?;
     serve(&cluster, &letters, 1).await?;
     let policy = serde_json::json!({"maxRedeliverCount": 1, "deadLetterTopic": letters});
     let url = format!("{}/subscription/{SUBSCRIPTION}/deadLetterPolicy", admin(&cluster.brokers[0], TOPIC));
-    let answer = http::put(&url, Some(&policy))?;
-    ensure!(answer.status < 300, "set the policy: {answer:?}");
+    let response = http::put(&url, Some(&policy))?;
+    ensure!(response.status < 300, "set the policy: {response:?}");
 
     let (consumer, addresses) = (Consumer::default(), cluster.addresses());
     let runtime = tokio::runtime::Handle::current();
     std::thread::scope(|scope| {
-        scope.spawn(|| consumer.give_everything_back(&addresses, &runtime));
-        // However this ends, a failed assertion included: the scope waits for the consumer.
-        let _ending = Ending(&consumer);
+        scope.spawn(|| consumer.nack_everything(&addresses, &runtime));
+        // The guard stops the consumer on every exit, including a panic, because the scope waits for its
+        // thread.
+        let _stop_guard = StopGuard(&consumer);
         tokio::task::block_in_place(|| runtime.block_on(kill_both(&mut cluster, &letters)))
     })?;
 
     let arrived = read_all(&cluster.brokers[0].address, &letters).await?;
     let distinct: BTreeSet<u64> = arrived.iter().copied().collect();
     let missing = (0..2 * MESSAGES).find(|number| !distinct.contains(number));
-    ensure!(missing.is_none(), "message {missing:?} is neither here nor there");
-    ensure!(distinct.len() as u64 == 2 * MESSAGES, "letters that were not published");
+    ensure!(missing.is_none(), "message {missing:?} did not reach the dead-letter topic");
+    ensure!(
+        distinct.len() as u64 == 2 * MESSAGES,
+        "the dead-letter topic has messages that were never published"
+    );
     println!(
-        "chaos/dead-letters: {} messages given back twice, all among the dead letters, {} of them again",
+        "chaos/dead-letters: {} messages were nacked twice and all reached the dead-letter topic, with {} \
+         duplicates",
         distinct.len(),
         arrived.len() - distinct.len()
     );
     Ok(())
 }
 
-/// Kills the broker of the dead letters, then that of the topic they come from, each while letters are under way.
+/// Kills the owner of the dead-letter topic and then the owner of the source topic, each while dead letters
+/// are in flight.
 async fn kill_both(cluster: &mut Cluster, letters: &str) -> Result<()> {
     publish(&cluster.brokers[0], 0..MESSAGES)?;
     let arrived = wait_for_letters(&cluster.brokers[1], letters, MESSAGES / 10);
@@ -83,9 +90,12 @@ async fn kill_both(cluster: &mut Cluster, letters: &str) -> Result<()> {
 
     publish(&cluster.brokers[0], MESSAGES..2 * MESSAGES)?;
     let arrived_now = wait_for_letters(&cluster.brokers[1], letters, arrived + MESSAGES / 10);
-    println!("chaos/dead-letters: {arrived_now} of {} when that of the topic was", arrived + MESSAGES);
+    println!(
+        "chaos/dead-letters: {arrived_now} of {} had arrived when the source topic's broker was killed",
+        arrived + MESSAGES
+    );
     cluster.brokers[0].role.kill()?;
-    wait::until("nothing is left in the subscription", LIMIT, || {
+    wait::until("nothing is left in the subscription", TIMEOUT, || {
         (backlog(&cluster.brokers[1], TOPIC, SUBSCRIPTION) == Some(0)).then_some(())
     });
     cluster.brokers[0].role.restart()?;
@@ -97,28 +107,29 @@ fn admin(broker: &Broker, topic: &str) -> String {
     format!("{}/admin/v2/{}", broker.http, topic.replace("://", "/"))
 }
 
-/// As its owner has it; `None` from others.
+/// Returns the subscription's backlog, or `None` if `broker` does not own the topic.
 fn backlog(broker: &Broker, topic: &str, subscription: &str) -> Option<u64> {
     let stats = http::get(&format!("{}/stats", admin(broker, topic))).ok()?.json().ok()?;
     stats["subscriptions"][subscription]["msgBacklog"].as_u64()
 }
 
-/// Those that came again are counted as well.
+/// Waits until the dead-letter topic has at least `count` messages, including duplicates, and returns their
+/// number.
 fn wait_for_letters(broker: &Broker, letters: &str, count: u64) -> u64 {
-    wait::until("letters arrive", LIMIT, || {
+    wait::until("letters arrive", TIMEOUT, || {
         backlog(broker, letters, "dead-letters").filter(|arrived| *arrived >= count)
     })
 }
 
 fn bundle(cluster: &Cluster, topic: &str) -> Result<String> {
     let name = topic.replace("://", "/");
-    let answer = http::get(&format!("{}/lookup/v2/topic/{name}/bundle", cluster.brokers[0].http))?;
-    ensure!(answer.status == 200, "the bundle of {topic}: {answer:?}");
-    Ok(format!("public/default/{}", answer.body.trim_matches('"')))
+    let response = http::get(&format!("{}/lookup/v2/topic/{name}/bundle", cluster.brokers[0].http))?;
+    ensure!(response.status == 200, "the bundle of {topic}: {response:?}");
+    Ok(format!("public/default/{}", response.body.trim_matches('"')))
 }
 
-/// A topic in another bundle than [`TOPIC`].
-fn apart(cluster: &Cluster) -> Result<String> {
+/// Returns the name of a topic that is not in the bundle of [`TOPIC`].
+fn topic_in_another_bundle(cluster: &Cluster) -> Result<String> {
     let own = bundle(cluster, TOPIC)?;
     for number in 0..100 {
         let letters = format!("persistent://public/default/letters-{number}");
@@ -129,7 +140,7 @@ fn apart(cluster: &Cluster) -> Result<String> {
     anyhow::bail!("all topics are in one bundle")
 }
 
-/// Has the topic served by that broker.
+/// Moves `topic` to the broker with index `by`.
 async fn serve(cluster: &Cluster, topic: &str, by: usize) -> Result<()> {
     let (from, to) = (&cluster.brokers[1 - by], &cluster.brokers[by]);
     for _ in 0..10 {
@@ -138,7 +149,7 @@ async fn serve(cluster: &Cluster, topic: &str, by: usize) -> Result<()> {
         }
         unload(from, &bundle(cluster, topic)?, to)?;
     }
-    anyhow::bail!("{topic} is not where it was sent")
+    anyhow::bail!("could not move {topic} to the chosen broker")
 }
 
 fn publish(broker: &Broker, numbers: Range<u64>) -> Result<()> {
@@ -151,18 +162,18 @@ fn publish(broker: &Broker, numbers: Range<u64>) -> Result<()> {
     Ok(())
 }
 
-/// Gives back whatever it gets, over and over.
+/// A consumer that negatively acknowledges every message that it receives.
 #[derive(Default)]
 struct Consumer {
     is_over: AtomicBool,
-    /// The same as it is waiting on.
+    /// A clone of the connection that the consumer is blocked on, so that it can be shut down.
     connection: Mutex<Option<Connection>>,
 }
 
-/// Ends the consumer when dropped.
-struct Ending<'a>(&'a Consumer);
+/// A guard that stops the consumer when dropped.
+struct StopGuard<'a>(&'a Consumer);
 
-impl Drop for Ending<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         let Consumer { is_over, connection } = self.0;
         is_over.store(true, Ordering::SeqCst);
@@ -175,19 +186,20 @@ impl Drop for Ending<'_> {
 }
 
 impl Consumer {
-    /// Connects anew, wherever the topic is, whenever its connection ends.
-    fn give_everything_back(&self, addresses: &[String], runtime: &tokio::runtime::Handle) {
+    /// Runs the consumer until it is stopped. Reconnects to the topic's current owner whenever the connection
+    /// closes.
+    fn nack_everything(&self, addresses: &[String], runtime: &tokio::runtime::Handle) {
         for address in addresses.iter().cycle() {
             if self.is_over.load(Ordering::SeqCst) {
                 return;
             }
             let owner = runtime.block_on(owner(address, TOPIC));
-            let _ = owner.and_then(|owner| self.give_back_at(&owner));
+            let _ = owner.and_then(|owner| self.nack_at(&owner));
             wait::pause(Duration::from_millis(20));
         }
     }
 
-    fn give_back_at(&self, address: &str) -> Result<()> {
+    fn nack_at(&self, address: &str) -> Result<()> {
         let mut connection = Connection::connect(address)?;
         *self.connection.lock().expect("no panic") = Some(connection.try_clone()?);
         connection.subscribe(1, TOPIC, SUBSCRIPTION, SubType::Shared)?;

@@ -1,4 +1,4 @@
-//! The owner of topics dies, or leaves in order.
+//! Tests topic failover when the owning broker is killed or shuts down gracefully.
 
 use super::{Run, rounds};
 use anyhow::{Result, ensure};
@@ -7,45 +7,45 @@ use magnetar_tests::http::put;
 use magnetar_tests::wait::holds_within;
 use std::time::Duration;
 
-/// What a stop in order may take.
-const STOP_MAX: Duration = Duration::from_secs(25);
+/// Timeout for a graceful shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn topics_of_a_killed_broker_go_on_elsewhere_after_its_lease() -> Result<()> {
+async fn topics_of_a_killed_broker_fail_over_when_its_lease_expires() -> Result<()> {
     let Some(mut run) = Run::start("kill", 20).await? else { return Ok(()) };
     spread(&run)?;
     for round in 0..rounds(2) {
         let from = run.now();
         run.cluster.brokers[round % 2].role.kill()?;
-        run.all_publish(20).await;
+        run.wait_for_receipts(20).await;
         let disturbed = run.record_gaps(from)?;
         ensure!(disturbed > 0, "round {round}: the broker that was killed served nothing");
         run.cluster.brokers[round % 2].role.restart()?;
         run.cluster.wait_for_brokers();
         spread(&run)?;
-        run.all_publish(20).await;
+        run.wait_for_receipts(20).await;
     }
     run.finish().await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn topics_of_a_broker_that_leaves_go_on_at_once() -> Result<()> {
-    let Some(mut run) = Run::start_as("leave", &nobody_dies(), 20).await? else { return Ok(()) };
+async fn topics_of_a_stopped_broker_fail_over_at_once() -> Result<()> {
+    let Some(mut run) = Run::start_as("leave", &layout_with_long_leases(), 20).await? else { return Ok(()) };
     for round in 0..rounds(2) {
         let from = run.now();
-        let status = run.cluster.brokers[round % 2].role.terminate(STOP_MAX)?;
+        let status = run.cluster.brokers[round % 2].role.terminate(STOP_TIMEOUT)?;
         ensure!(status.success(), "exit {status}");
-        run.all_publish(20).await;
+        run.wait_for_receipts(20).await;
         run.record_gaps(from)?;
         run.cluster.brokers[round % 2].role.restart()?;
         run.cluster.wait_for_brokers();
         spread(&run)?;
-        run.all_publish(20).await;
+        run.wait_for_receipts(20).await;
     }
     run.finish().await.map(drop)
 }
 
-/// Gives half of the bundles to the broker that has none, as a balanced cluster would.
+/// If one broker has no bundles, moves half of the other's to it, as load balancing would.
 fn spread(run: &Run) -> Result<()> {
     let brokers = &run.cluster.brokers;
     let (from, to) = match (brokers[0].bundles()?.len(), brokers[1].bundles()?.len()) {
@@ -57,31 +57,33 @@ fn spread(run: &Run) -> Result<()> {
     bundles.iter().take(bundles.len() / 2).try_for_each(|bundle| unload(from, bundle, to))
 }
 
-/// Two brokers that keep their leases on a busy machine: no kill waits for their end.
-pub(super) fn nobody_dies() -> Layout {
+/// Returns a layout of two brokers whose leases survive a busy machine. It suits tests that never wait for a
+/// lease to expire.
+pub(super) fn layout_with_long_leases() -> Layout {
     Layout { broker_flags: &["--lease", "15"], ..Layout::local(2) }
 }
 
-/// Moves a bundle (`tenant/namespace/range`).
+/// Moves a bundle (`tenant/namespace/range`) from one broker to another.
 pub(super) fn unload(from: &Broker, bundle: &str, to: &Broker) -> Result<()> {
     let url = format!("{}/admin/v2/namespaces/{bundle}/unload?destinationBroker={}", from.http, to.id());
-    let mut answer = put(&url, None)?;
-    // One of the two was too busy to keep its lease; it takes a new one.
+    let mut response = put(&url, None)?;
+    // Status 412 or 503 means that an overloaded broker lost its lease. The request is retried while the
+    // broker acquires a new one.
     holds_within(Duration::from_secs(60), || {
-        if matches!(answer.status, 412 | 503)
+        if matches!(response.status, 412 | 503)
             && let Ok(again) = put(&url, None)
         {
-            answer = again;
+            response = again;
         }
-        !matches!(answer.status, 412 | 503)
+        !matches!(response.status, 412 | 503)
     });
-    // A conflict: the other broker was too busy to take it in time. It is free then, until somebody asks for a topic of it. A
-    // redirect: it is there already.
+    // Status 409 means that the destination was too busy to take the bundle in time, which leaves it unowned
+    // until the next lookup. A redirect means that the bundle has already moved.
     ensure!(
-        answer.status < 400 || answer.status == 409,
+        response.status < 400 || response.status == 409,
         "unload {bundle}: {} {}",
-        answer.status,
-        answer.body
+        response.status,
+        response.body
     );
     Ok(())
 }

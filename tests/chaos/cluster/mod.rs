@@ -1,8 +1,9 @@
-//! A cluster of processes: brokers that die, leave, sleep past their lease; bundles that move; etcd that goes away.
+//! Tests a cluster of processes with brokers that crash, shut down or pause past their lease, with bundles
+//! that move, and with etcd outages.
 //!
-//! Each test prints the distribution of the publish gap: for each topic, the longest time without a receipt around an event.
-//! `MAGNETAR_CHAOS_ROUNDS` sets the rounds and `MAGNETAR_CHAOS_TOPICS` the topics; without them a few rounds show that it
-//! works, within CI's time.
+//! Each test prints the distribution of the publish gap, which is each topic's longest time without a receipt
+//! around an event. `MAGNETAR_CHAOS_ROUNDS` sets the number of rounds and `MAGNETAR_CHAOS_TOPICS` the number
+//! of topics. The defaults are small enough for CI.
 
 mod bookies;
 mod dead_letters;
@@ -23,13 +24,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 
-/// One cluster at a time: they would take each other's processor.
-static TURN: Mutex<()> = Mutex::const_new(());
+/// Lock that lets only one cluster run at a time, because clusters would compete for the CPU.
+static CLUSTER_LOCK: Mutex<()> = Mutex::const_new(());
 
-/// Messages a second over all topics.
+/// Total messages per second over all topics.
 const RATE: u32 = 2_000;
 
-/// A cluster under load, and what its producers know.
+/// A cluster under load, with its producers and the recorded publish gaps.
 struct Run {
     cluster: Cluster,
     clock: Arc<SystemClock>,
@@ -39,23 +40,24 @@ struct Run {
     _turn: MutexGuard<'static, ()>,
 }
 
-/// The figure that the environment names, or the one for CI.
-fn figure(name: &str, for_ci: usize) -> usize {
+/// Returns the number in the environment variable `name`, or `for_ci` if it is not set.
+fn env_number(name: &str, for_ci: usize) -> usize {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(for_ci)
 }
 
 fn rounds(for_ci: usize) -> usize {
-    figure("MAGNETAR_CHAOS_ROUNDS", for_ci)
+    env_number("MAGNETAR_CHAOS_ROUNDS", for_ci)
 }
 
 impl Run {
-    /// With two brokers on loopback. `None` after telling why there is no etcd.
+    /// Starts a run with two brokers on loopback. Prints the reason and returns `None` if etcd is
+    /// unavailable.
     async fn start(name: &'static str, topics_for_ci: usize) -> Result<Option<Self>> {
         Self::start_as(name, &Layout::local(2), topics_for_ci).await
     }
 
     async fn start_as(name: &'static str, layout: &Layout, topics_for_ci: usize) -> Result<Option<Self>> {
-        let turn = TURN.lock().await;
+        let turn = CLUSTER_LOCK.lock().await;
         let etcd = match magnetar_tests::etcd::program() {
             Ok(program) => program,
             Err(reason) => {
@@ -65,7 +67,7 @@ impl Run {
         };
         let cluster = Cluster::start(etcd, layout)?;
         let clock = Arc::new(SystemClock::default());
-        let topics = figure("MAGNETAR_CHAOS_TOPICS", topics_for_ci);
+        let topics = env_number("MAGNETAR_CHAOS_TOPICS", topics_for_ci);
         let rate = (RATE / u32::try_from(topics)?).clamp(1, 100);
         let publisher = |number| {
             let topic = format!("persistent://public/default/{name}-{number}");
@@ -74,7 +76,7 @@ impl Run {
         let publishers = (0..topics).map(publisher).collect();
         let gaps = Histogram::new(3)?;
         let run = Self { cluster, clock, publishers, gaps, name, _turn: turn };
-        run.all_publish(20).await;
+        run.wait_for_receipts(20).await;
         Ok(Some(run))
     }
 
@@ -82,8 +84,8 @@ impl Run {
         self.clock.now()
     }
 
-    /// Waits until every producer has had `more` further receipts.
-    async fn all_publish(&self, more: usize) {
+    /// Waits until every producer has received `more` additional receipts.
+    async fn wait_for_receipts(&self, more: usize) {
         let before: Vec<usize> = self.publishers.iter().map(Publisher::receipts).collect();
         let end = self.now() + Duration::from_secs(60);
         let behind = || {
@@ -95,21 +97,22 @@ impl Run {
         while let Some(publisher) = behind() {
             assert!(
                 self.now() < end,
-                "{} does not get on: {:?}",
+                "{} makes no progress: {:?}",
                 publisher.topic,
-                publisher.log().troubles.iter().rev().take(3).collect::<Vec<_>>()
+                publisher.log().errors.iter().rev().take(3).collect::<Vec<_>>()
             );
             self.clock.sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// Records the gaps of the producers that had trouble since `from`; gives how many had.
+    /// Records the publish gap of each producer that had an error since `from`. Returns the number of such
+    /// producers.
     fn record_gaps(&mut self, from: Duration) -> Result<usize> {
         let now = self.now();
         let mut disturbed = 0;
         for publisher in &self.publishers {
             let log = publisher.log();
-            if log.troubles.iter().any(|(at, _)| *at >= from) {
+            if log.errors.iter().any(|(at, _)| *at >= from) {
                 disturbed += 1;
                 self.gaps.record(u64::try_from(log.longest_gap(from, now).as_millis())?)?;
             }
@@ -117,7 +120,8 @@ impl Run {
         Ok(disturbed)
     }
 
-    /// Stops the producers, reads everything back, and prints what was found. Gives the gap's p50 and p99 in ms.
+    /// Stops the producers, verifies all topics and prints the result. Returns the p50 and p99 of the publish
+    /// gap in ms.
     async fn finish(self) -> Result<(u64, u64)> {
         let address = self.cluster.brokers.first().context("a broker")?.address.clone();
         let mut total = Verdict::default();
@@ -131,8 +135,8 @@ impl Run {
         }
         let (p50, p99) = (self.gaps.value_at_quantile(0.5), self.gaps.value_at_quantile(0.99));
         println!(
-            "chaos/{}: gap p50 {p50} ms, p99 {p99} ms, max {} ms over {} moves of a topic; {} acknowledged, {} read back, \
-             {} of them again, 0 lost, 0 reordered",
+            "chaos/{}: gap p50 {p50} ms, p99 {p99} ms, max {} ms over {} topic moves; {} acknowledged, {} \
+             read back, {} duplicates, 0 lost, 0 reordered",
             self.name,
             self.gaps.max(),
             self.gaps.len(),

@@ -1,31 +1,33 @@
-//! Any two nodes of the cluster stop hearing each other, in one direction or both, and hear each other again.
+//! Tests network partitions between any two nodes of a cluster, in one or both directions, and the recovery
+//! afterwards.
 //!
-//! Each node has a network namespace of its own; the producers reach all of them all the time.
+//! Each node has its own network namespace. The producers can reach all nodes at all times.
 
-use super::{Run, figure};
+use super::{Run, env_number};
 use anyhow::{Result, ensure};
 use hdrhistogram::Histogram;
 use magnetar_common::clock::Clock;
 use magnetar_tests::cluster::Layout;
-use magnetar_tests::network::{self, Network, Place};
+use magnetar_tests::network::{self, NamespaceStatus, Network};
 use std::time::Duration;
 
 const NODES: [&str; 6] = ["broker 0", "broker 1", "bookie 0", "bookie 1", "bookie 2", "etcd"];
 const ETCD: usize = 5;
 
-/// In CI: how long a cut lasts. Longer than a broker's lease.
+/// Duration of a partition in CI. Longer than a broker's lease.
 const CUT_FOR_CI: Duration = Duration::from_secs(5);
-/// In the full run cuts last from 5 to 20 s.
+/// Number of different partition durations in the full run, which range from 5 to 20 s.
 const SPREAD: u64 = 16;
 
-/// Between two cuts of the full run: what is to be healed by then is connected again. Without it two bookies would be out of
-/// reach at a time, which three copies of which two must answer do not stand.
-const REST: Duration = Duration::from_secs(5);
+/// Pause between two partitions in the full run, so that connections are re-established. Otherwise two
+/// bookies could be unreachable at once, which a 3/3/2 ledger does not tolerate.
+const RECOVERY_PAUSE: Duration = Duration::from_secs(5);
 
-/// After this long without a receipt the cluster has not healed; the figure to beat is printed.
-const HEALED_MAX: Duration = Duration::from_secs(40);
+/// Maximum time from the end of a partition to the next receipt. The test prints the actual times.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// `from` is not heard by `to`; in both directions if so.
+/// A partition that drops packets from node `from` to node `to`, and also in the reverse direction if `both`
+/// is set.
 #[derive(Clone, Copy, Debug)]
 struct Cut {
     from: usize,
@@ -39,7 +41,7 @@ impl Cut {
         format!("{} {arrow} {}", NODES[self.from], NODES[self.to])
     }
 
-    /// The broker that cannot renew its lease meanwhile.
+    /// Returns the broker that cannot renew its lease during this partition, if any.
     fn lease(self) -> Option<usize> {
         let ends = [self.from, self.to];
         ends.contains(&ETCD).then(|| ends[0].min(ends[1])).filter(|broker| *broker < 2)
@@ -56,7 +58,7 @@ impl Cut {
     }
 }
 
-/// Every one-way and two-way cut between two nodes.
+/// Returns every one-way and two-way partition between two nodes.
 fn every_cut() -> Vec<Cut> {
     let pairs = (0..NODES.len()).flat_map(|a| (a + 1..NODES.len()).map(move |b| (a, b)));
     pairs
@@ -67,7 +69,8 @@ fn every_cut() -> Vec<Cut> {
         .collect()
 }
 
-/// A lease lost, a record of a bookie's answers missing, two brokers that cannot agree.
+/// Returns three partitions: a broker loses its lease, a bookie's responses to a broker are dropped, and the
+/// two brokers cannot reach each other.
 fn cuts_for_ci() -> Vec<Cut> {
     vec![
         Cut { from: 0, to: ETCD, both: true },
@@ -76,20 +79,20 @@ fn cuts_for_ci() -> Vec<Cut> {
     ]
 }
 
-/// `MAGNETAR_CHAOS_ROUNDS=45` makes every cut once.
+/// With `MAGNETAR_CHAOS_ROUNDS=45`, the test runs every partition once.
 #[test]
 fn nothing_is_lost_when_any_two_nodes_are_cut_apart() -> Result<()> {
-    // What runs in the namespace has no other test beside it.
-    let turn = std::env::var_os(network::INSIDE).is_none().then(|| super::TURN.blocking_lock());
+    // Only the outer process takes the lock, because the process in the namespace runs no other test.
+    let turn = std::env::var_os(network::INSIDE).is_none().then(|| super::CLUSTER_LOCK.blocking_lock());
     let place = network::enter()?;
     drop(turn);
     match place {
-        Place::Done => Ok(()),
-        Place::None(reason) => {
+        NamespaceStatus::Done => Ok(()),
+        NamespaceStatus::None(reason) => {
             println!("SKIPPED chaos/partitions: {reason}");
             Ok(())
         }
-        Place::Inside => tokio::runtime::Builder::new_multi_thread()
+        NamespaceStatus::Inside => tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
             .build()?
@@ -107,7 +110,7 @@ async fn partitions() -> Result<()> {
         ..Layout::local(0)
     };
     let Some(mut run) = Run::start_as("partitions", &layout, 10).await? else { return Ok(()) };
-    let rounds = figure("MAGNETAR_CHAOS_ROUNDS", 0);
+    let rounds = env_number("MAGNETAR_CHAOS_ROUNDS", 0);
     let cuts = if rounds == 0 { cuts_for_ci() } else { every_cut() };
     let mut healing = Histogram::<u64>::new(3)?;
     for (round, cut) in cuts.iter().cycle().take(rounds.max(cuts.len())).enumerate() {
@@ -130,7 +133,7 @@ async fn partitions() -> Result<()> {
         }
         cut.heal(&network)?;
         let healed = run.now();
-        run.all_publish(5).await;
+        run.wait_for_receipts(5).await;
         let until = run.now();
         let (mut gap, mut after) = (Duration::ZERO, Duration::ZERO);
         for publisher in &run.publishers {
@@ -145,15 +148,20 @@ async fn partitions() -> Result<()> {
             "chaos/partitions: {} for {length:?}: longest gap {gap:?}, after healing {after:?}",
             cut.name()
         );
-        // That a cut was one shows where it must have had an effect.
+        // A partition between a broker and etcd must cost the lease. This proves that packets were really
+        // dropped.
         ensure!(cut.lease().is_none() || leases_lost(&run) > lost_before, "{} had no effect", cut.name());
-        ensure!(after < HEALED_MAX, "{}: a topic went on only {after:?} after healing", cut.name());
-        while rounds > 0 && run.now() < healed + REST {
-            run.all_publish(5).await;
+        ensure!(
+            after < RECOVERY_TIMEOUT,
+            "{}: a topic resumed only {after:?} after the partition healed",
+            cut.name()
+        );
+        while rounds > 0 && run.now() < healed + RECOVERY_PAUSE {
+            run.wait_for_receipts(5).await;
         }
     }
     println!(
-        "chaos/partitions: publishing went on p50 {} ms, p99 {} ms, max {} ms after healing",
+        "chaos/partitions: publishing resumed p50 {} ms, p99 {} ms, max {} ms after healing",
         healing.value_at_quantile(0.5),
         healing.value_at_quantile(0.99),
         healing.max()

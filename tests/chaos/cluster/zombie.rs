@@ -1,4 +1,4 @@
-//! The owner sleeps past its lease, wakes up, and must not get another message acknowledged.
+//! Tests that a broker that was suspended past its lease acknowledges no further message when it resumes.
 
 use super::{Run, rounds};
 use anyhow::{Context, Result, ensure};
@@ -8,22 +8,23 @@ use magnetar_tests::role::Role;
 use std::time::Duration;
 
 const TOPIC: &str = "persistent://public/default/asleep";
-/// Sends that lie in the sleeper's socket when it wakes.
-const ASLEEP: u64 = 50;
+/// Number of sends that are waiting in the suspended broker's socket when it resumes.
+const PENDING_SENDS: u64 = 50;
 
 fn signal(role: &Role, signal: rustix::process::Signal) -> Result<()> {
     let pid = rustix::process::Pid::from_raw(i32::try_from(role.pid())?).context("a pid")?;
     Ok(rustix::process::kill_process(pid, signal)?)
 }
 
-/// Until no thread of it runs. The signal alone is not enough: one thread takes it and stops the others, and on a busy machine
-/// those go on for a while.
+/// Waits until all threads of the process are stopped. Sending SIGSTOP is not enough: one thread receives it
+/// and stops the others, which can keep running for a while on a busy machine.
 fn wait_until_stopped(role: &Role) -> Result<()> {
     let tasks = format!("/proc/{}/task", role.pid());
     let runs = |task: std::io::Result<std::fs::DirEntry>| -> Result<bool> {
-        // One that cannot be read has ended since it was listed: at the next look it is not there.
+        // A thread whose state cannot be read has exited since the listing. The next listing will not contain
+        // it.
         let Ok(stat) = std::fs::read_to_string(task?.path().join("stat")) else { return Ok(true) };
-        // The state follows the name, which is in parentheses and may hold any character.
+        // The state follows the thread name, which is in parentheses and may contain any character.
         Ok(stat.rsplit(") ").next().is_none_or(|rest| !rest.starts_with('T')))
     };
     loop {
@@ -35,13 +36,13 @@ fn wait_until_stopped(role: &Role) -> Result<()> {
     }
 }
 
-/// A connection to the topic's owner, with producer 1 on it. Brokers refuse for a moment when they were too busy to keep up with
-/// their lease; official clients try again, too.
-async fn producing(run: &Run, ask: &str, topic: &str) -> Result<(String, Connection)> {
+/// Connects to the topic's owner and creates producer 1. Retries as official clients do, because an
+/// overloaded broker rejects requests briefly when it fails to renew its lease.
+async fn producing(run: &Run, lookup_address: &str, topic: &str) -> Result<(String, Connection)> {
     let end = run.now() + Duration::from_secs(60);
     loop {
         let producing = async {
-            let owner = magnetar_tests::checker::owner(ask, topic).await?;
+            let owner = magnetar_tests::checker::owner(lookup_address, topic).await?;
             let mut connection = Connection::connect(&owner)?;
             connection.create_producer(1, topic)?;
             anyhow::Ok((owner, connection))
@@ -68,10 +69,10 @@ async fn a_broker_that_slept_past_its_lease_acknowledges_nothing_more() -> Resul
         connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
         signal(&zombie.role, rustix::process::Signal::STOP)?;
         wait_until_stopped(&zombie.role)?;
-        for number in 1..=ASLEEP {
+        for number in 1..=PENDING_SENDS {
             connection.publish(1, number, b"while asleep")?;
         }
-        // The next owner writes: its receipt shows that it has fenced the sleeper's ledger.
+        // A receipt from the new owner proves that it has fenced the suspended broker's ledger.
         while !magnetar_tests::checker::owner(&awake.address, &topic)
             .await
             .is_ok_and(|next| next == awake.address)
@@ -82,7 +83,8 @@ async fn a_broker_that_slept_past_its_lease_acknowledges_nothing_more() -> Resul
         other.publish(1, 0, b"after")?;
         other.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
         signal(&zombie.role, rustix::process::Signal::CONT)?;
-        // It closes the producer or the connection; a receipt instead would be for a message that is nowhere.
+        // The old owner must close the producer or the connection. A receipt would be for a message that is
+        // not stored.
         loop {
             match connection.receive() {
                 Err(_) => break,
@@ -98,8 +100,8 @@ async fn a_broker_that_slept_past_its_lease_acknowledges_nothing_more() -> Resul
                 },
             }
         }
-        dropped += ASLEEP;
-        run.all_publish(10).await;
+        dropped += PENDING_SENDS;
+        run.wait_for_receipts(10).await;
         run.record_gaps(from)?;
     }
     println!("chaos/zombie: {dropped} sends to a sleeping owner, none acknowledged after the takeover");

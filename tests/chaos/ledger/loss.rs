@@ -1,6 +1,6 @@
-//! A network that loses packets between all processes, etcd included.
+//! Tests a ledger on a network that drops packets between all processes, including etcd.
 //!
-//! The test runs in a network namespace of its own, whose loopback drops packets at random.
+//! The test runs in its own network namespace, whose loopback interface drops packets at random.
 
 use super::load::{self, Load, compare, options};
 use super::{Cluster, seconds};
@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_ledger::Client;
 use magnetar_proto::ids::LedgerId;
-use magnetar_tests::network::{self, Place};
+use magnetar_tests::network::{self, NamespaceStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,23 +16,23 @@ use std::time::Duration;
 const PERCENT: u32 = 30;
 const SAMPLE_SECONDS: u64 = 12;
 const LOAD: Load = Load { window: 50, per_second: None };
-/// How progress is told.
+/// Interval over which progress is reported.
 const PERIOD: Duration = Duration::from_secs(10);
-/// Ledgers that may end before their time. An ended one has cost some seconds.
+/// Maximum number of ledgers that may fail during the test. Each failure costs a few seconds.
 const LEDGERS_MAX: usize = 5;
-/// What fails meanwhile is tried again so often.
-const TRIES_MAX: usize = 10;
+/// Maximum number of retries of an operation that fails because of packet loss.
+const RETRIES_MAX: usize = 10;
 
-/// MAGNETAR_CHAOS_LOSS_SECONDS=120 is the full run.
+/// MAGNETAR_CHAOS_LOSS_SECONDS=120 selects the full run.
 #[test]
 fn a_ledger_goes_on_and_loses_nothing_while_a_third_of_all_packets_is_lost() -> Result<()> {
     match network::enter()? {
-        Place::Done => Ok(()),
-        Place::None(reason) => {
+        NamespaceStatus::Done => Ok(()),
+        NamespaceStatus::None(reason) => {
             println!("SKIPPED chaos ledger loss: {reason}");
             Ok(())
         }
-        Place::Inside => tokio::runtime::Builder::new_multi_thread()
+        NamespaceStatus::Inside => tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
             .build()?
@@ -40,8 +40,8 @@ fn a_ledger_goes_on_and_loses_nothing_while_a_third_of_all_packets_is_lost() -> 
     }
 }
 
-/// Writes one ledger after the other, as a topic does: when so many packets are lost, two of three bookies can be silent for
-/// longer than a writer waits, and where there is no fourth one its ledger ends.
+/// Writes ledgers one after another, as a topic does. With this much loss, two of three bookies can exceed
+/// the writer's timeout, and without a spare bookie the ledger then fails.
 async fn lossy() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let span = seconds("MAGNETAR_CHAOS_LOSS_SECONDS", SAMPLE_SECONDS)?;
@@ -52,45 +52,45 @@ async fn lossy() -> Result<()> {
     network::lose_packets(PERCENT)?;
     let end = clock.now() + span;
     let mut ended = Vec::new();
-    let seen = loop {
+    let stats = loop {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let left = end.saturating_sub(clock.now()).max(Duration::from_secs(1));
         match load::write(&mut writer, LOAD, left, PERIOD, &acknowledged).await {
-            Ok(seen) => break seen,
+            Ok(stats) => break stats,
             Err(error) => println!("chaos ledger: {error}"),
         }
         ended.push((writer.id(), acknowledged.load(Ordering::Relaxed)));
-        ensure!(ended.len() <= LEDGERS_MAX, "one ledger after the other ends: {ended:?}");
-        writer = again(async || Ok(client.create(options()).await?)).await?;
+        ensure!(ended.len() <= LEDGERS_MAX, "too many ledgers failed: {ended:?}");
+        writer = retry(async || Ok(client.create(options()).await?)).await?;
     };
     println!(
-        "chaos ledger: {PERCENT} % of all packets lost for {} s: {} entries acknowledged, in each 10 s {:?}; latency p50 {} ms, \
-         p99 {} ms; longest gap {} ms; ledgers that ended before, with their entries: {ended:?}",
+        "chaos ledger: {PERCENT} % packet loss for {} s: {} entries acknowledged, per 10 s {:?}; latency \
+         p50 {} ms, p99 {} ms; longest gap {} ms; failed ledgers and their entry counts: {ended:?}",
         span.as_secs(),
-        seen.acknowledged,
-        seen.per_period,
-        seen.latency_ms.value_at_quantile(0.5),
-        seen.latency_ms.value_at_quantile(0.99),
-        seen.gaps_ms.max(),
+        stats.acknowledged,
+        stats.per_period,
+        stats.latency_ms.value_at_quantile(0.5),
+        stats.latency_ms.value_at_quantile(0.99),
+        stats.gaps_ms.max(),
     );
-    again(async || compare(&writer.reader(), seen.acknowledged).await).await?;
+    retry(async || compare(&writer.reader(), stats.acknowledged).await).await?;
     for (ledger, count) in ended {
-        wait_for_all(&client, ledger, count).await?;
+        recover_and_check(&client, ledger, count).await?;
     }
     Ok(())
 }
 
-/// Takes the ledger over and reads it.
-async fn wait_for_all(client: &Client, ledger: LedgerId, count: u64) -> Result<()> {
-    again(async || compare(&client.recover(ledger, b"").await?, count).await).await
+/// Recovers the ledger and checks its first `count` entries.
+async fn recover_and_check(client: &Client, ledger: LedgerId, count: u64) -> Result<()> {
+    retry(async || compare(&client.recover(ledger, b"").await?, count).await).await
 }
 
-/// Tries what fails while bookies or the metadata are silent.
-async fn again<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+/// Retries an operation that can fail while bookies or the metadata store are unreachable.
+async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let mut tries = 0;
     loop {
         match attempt().await {
-            Err(_) if tries < TRIES_MAX => tries += 1,
+            Err(_) if tries < RETRIES_MAX => tries += 1,
             result => return result,
         }
     }

@@ -1,7 +1,7 @@
-//! A replicated ledger under load on real processes: bookies that are killed, and a network that loses packets.
+//! Tests a replicated ledger under load on real processes, with killed bookies and with packet loss.
 //!
-//! What must hold: every entry that was acknowledged is read back with its bytes, and nothing stands between them. The full
-//! runs are asked for by the environment; without it a sample of them runs.
+//! Every acknowledged entry must be read back unchanged and without gaps. Environment variables select the
+//! full runs; the default is a short sample.
 
 mod kills;
 mod load;
@@ -20,17 +20,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For one operation on a machine, or a network, at its limit.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for one operation on an overloaded machine or network.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Some `magnetar bookie` processes and the etcd that they share.
+/// Several `magnetar bookie` processes and the etcd that they share.
 struct Cluster {
     bookies: Vec<Role>,
     etcd: Etcd,
 }
 
 impl Cluster {
-    /// `None` after telling why a test is skipped.
+    /// Starts the cluster. Prints the reason and returns `None` if etcd is unavailable.
     fn start(dir: &Path, bookies: usize, test: &str) -> Result<Option<Self>> {
         let program = match etcd::program() {
             Ok(program) => program,
@@ -46,10 +46,10 @@ impl Cluster {
     }
 
     async fn client(&self) -> Result<Client> {
-        let config = EtcdConfig { limit: PATIENCE, ..EtcdConfig::parse(&self.etcd.url())? };
+        let config = EtcdConfig { limit: OPERATION_TIMEOUT, ..EtcdConfig::parse(&self.etcd.url())? };
         let store = EtcdStore::connect(&config, Arc::new(SystemClock::default())).await?;
         let metadata: SharedMetadata = Arc::new(store);
-        let config = ClientConfig { registration_wait: PATIENCE, ..ClientConfig::default() };
+        let config = ClientConfig { registration_wait: OPERATION_TIMEOUT, ..ClientConfig::default() };
         Ok(Client::new(metadata, Environment::system(), config).await?)
     }
 }
@@ -66,7 +66,7 @@ fn words(etcd: &Etcd, dir: &Path) -> Result<Vec<String>> {
     Ok(words.split(' ').map(str::to_owned).collect())
 }
 
-/// The seconds that the environment asks for, or those of the sample.
+/// Returns the number of seconds in the environment variable `variable`, or `sample` if it is not set.
 fn seconds(variable: &str, sample: u64) -> Result<Duration> {
     let seconds = match std::env::var(variable) {
         Ok(seconds) => seconds.parse().with_context(|| format!("{variable} takes a number of seconds"))?,

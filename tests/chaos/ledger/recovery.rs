@@ -1,7 +1,7 @@
-//! How long a ledger is without an owner when its writer has died.
+//! Measures how long the recovery of a ledger takes after its writer has died.
 
 use super::load::{compare, options, payload};
-use super::{Cluster, PATIENCE};
+use super::{Cluster, OPERATION_TIMEOUT};
 use anyhow::{Result, bail};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_ledger::{Event, Writer};
@@ -24,7 +24,7 @@ async fn an_open_ledger_with_a_hundred_thousand_entries_is_recovered_at_once() -
         }
         confirmed(&mut writer, until - WINDOW.min(until) / 2).await?;
     }
-    // The last ones are in flight when the writer goes.
+    // The last entries are still in flight when the writer is dropped.
     let acknowledged = writer.last_add_confirmed().map_or(0, |last| last.0 + 1);
     let id = writer.id();
     drop(writer);
@@ -33,7 +33,8 @@ async fn an_open_ledger_with_a_hundred_thousand_entries_is_recovered_at_once() -
     let reader = other.recover(id, b"").await?;
     let took = clock.now();
     println!(
-        "chaos ledger: {acknowledged} acknowledged entries and what was in flight recovered in {} ms, up to {:?}",
+        "chaos ledger: recovered {acknowledged} acknowledged entries and those in flight in {} ms, up to \
+         {:?}",
         took.as_millis(),
         reader.last_entry()
     );
@@ -42,7 +43,7 @@ async fn an_open_ledger_with_a_hundred_thousand_entries_is_recovered_at_once() -
 
 async fn confirmed(writer: &mut Writer, count: u64) -> Result<()> {
     loop {
-        match tokio::time::timeout(PATIENCE, writer.next()).await? {
+        match tokio::time::timeout(OPERATION_TIMEOUT, writer.next()).await? {
             Event::Confirmed { last } if last.0 + 1 >= count => return Ok(()),
             Event::Confirmed { .. } => {}
             Event::Failed(error) => bail!("{error}"),

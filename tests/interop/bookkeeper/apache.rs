@@ -1,5 +1,5 @@
-//! Apache BookKeeper's bookies and client as processes, with their metadata in an etcd that ours share: Pulsar's metadata
-//! driver keeps them there.
+//! Runs Apache BookKeeper's bookies and client as processes. They use Pulsar's metadata driver, so they share
+//! an etcd with Magnetar.
 
 use anyhow::{Context, Result, bail};
 use magnetar_proto::ids::LedgerId;
@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-/// Four virtual machines that start at once on a busy machine.
-const START_LIMIT: Duration = Duration::from_secs(90);
+/// Startup timeout, long enough for four JVMs that start at once on a busy machine.
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 
 const DRIVERS: &[&str] = &[
     "-Dbookkeeper.metadata.bookie.drivers=org.apache.pulsar.metadata.bookkeeper.PulsarMetadataBookieDriver",
     "-Dbookkeeper.metadata.client.drivers=org.apache.pulsar.metadata.bookkeeper.PulsarMetadataClientDriver",
 ];
 
-/// Where the jars are, and the metadata.
+/// The directory of the jars and the URI of the metadata store.
 pub(crate) struct Java {
     dir: PathBuf,
     metadata: String,
@@ -31,14 +31,14 @@ impl Java {
         Self { dir, metadata: format!("metadata-store:etcd:http://{}", etcd.address()) }
     }
 
-    /// A virtual machine, still without its main class.
+    /// Returns a `java` command with the metadata drivers configured. The caller adds the main class.
     pub(crate) fn command(&self, heap: &str) -> Command {
         let mut command = java::command(&self.dir, heap);
         command.args(DRIVERS);
         command
     }
 
-    /// Makes an empty cluster in the metadata.
+    /// Initialises an empty BookKeeper cluster in the metadata store.
     pub(crate) fn init_cluster(&self, scratch: &Path) -> Result<()> {
         let conf = scratch.join("cluster.conf");
         fs::write(&conf, format!("metadataServiceUri={}\n", self.metadata))?;
@@ -52,12 +52,12 @@ impl Java {
         Ok(())
     }
 
-    /// Starts a bookie over `dir`; it need not serve yet when this returns.
+    /// Starts a bookie in `dir` without waiting until it is ready.
     pub(crate) fn bookie(&self, dir: &Path) -> Result<Bookie> {
         self.bookie_with(dir, "")
     }
 
-    /// Like [`bookie`](Self::bookie), with further lines of its settings.
+    /// Like [`bookie`](Self::bookie), but appends `more` to the configuration.
     pub(crate) fn bookie_with(&self, dir: &Path, more: &str) -> Result<Bookie> {
         let (port, _) = process::free_ports()?;
         fs::create_dir_all(dir)?;
@@ -78,7 +78,7 @@ impl Java {
         Ok(Bookie { id: format!("127.0.0.1:{port}"), log, child })
     }
 
-    /// Starts a client, which is ready when this returns.
+    /// Starts a client and waits until it is ready.
     pub(crate) fn client(&self) -> Result<Client> {
         let mut command = self.command("-Xmx256m");
         command.args(["magnetar.Main", "peer", &self.metadata, "v2"]);
@@ -89,12 +89,12 @@ impl Java {
         let mut client = Client { child, commands, answers };
         match client.answer()?.as_str() {
             "ready" => Ok(client),
-            other => bail!("the client said {other:?}"),
+            other => bail!("unexpected output from the client: {other:?}"),
         }
     }
 }
 
-/// A bookie. Killed when dropped.
+/// An Apache bookie process. Dropping it kills the process.
 pub(crate) struct Bookie {
     pub(crate) id: String,
     log: PathBuf,
@@ -102,9 +102,9 @@ pub(crate) struct Bookie {
 }
 
 impl Bookie {
-    /// Returns when it takes connections.
+    /// Waits until the bookie accepts connections.
     pub(crate) fn ready(&mut self) -> Result<()> {
-        let ended = wait::until("Apache's bookie", START_LIMIT, || {
+        let ended = wait::until("Apache's bookie", START_TIMEOUT, || {
             if let Ok(Some(status)) = self.child.try_wait() {
                 return Some(Some(status));
             }
@@ -116,7 +116,7 @@ impl Bookie {
         }
     }
 
-    /// SIGKILL, and waits for the end.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub(crate) fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
@@ -130,7 +130,7 @@ impl Drop for Bookie {
     }
 }
 
-/// Apache's client in a process of its own; see `Peer.java`. Killed when dropped.
+/// Apache's client in a separate process; see `Peer.java`. Dropping it kills the process.
 pub(crate) struct Client {
     child: Child,
     commands: ChildStdin,
@@ -138,24 +138,24 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// A ledger with so many entries, closed or abandoned.
+    /// Writes a ledger with `count` entries, and either closes it or leaves it open.
     pub(crate) fn write(&mut self, count: u64, close: bool) -> Result<LedgerId> {
         let id = self.ask(if close { "write" } else { "abandon" }, count, "ledger ")?;
         Ok(LedgerId(id.parse()?))
     }
 
-    /// Whether a ledger abandoned before has been fenced since.
+    /// Returns whether a ledger that [`write`](Self::write) left open has been fenced since.
     pub(crate) fn is_fenced(&mut self, ledger: LedgerId) -> Result<bool> {
         Ok(self.ask("append", ledger.0, "")? == "fenced")
     }
 
-    /// Takes a ledger over and reads and compares all of it; gives the last entry.
+    /// Recovers a ledger, verifies all its entries and returns the id of the last one.
     pub(crate) fn read(&mut self, ledger: LedgerId) -> Result<u64> {
         Ok(self.ask("read", ledger.0, "last ")?.parse()?)
     }
 
-    /// Reads and compares what can be read without taking the ledger over; gives the last entry.
-    pub(crate) fn look(&mut self, ledger: LedgerId) -> Result<u64> {
+    /// Verifies the entries that are readable without recovery, and returns the id of the last one.
+    pub(crate) fn read_without_recovery(&mut self, ledger: LedgerId) -> Result<u64> {
         Ok(self.ask("look", ledger.0, "last ")?.parse()?)
     }
 

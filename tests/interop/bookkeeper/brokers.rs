@@ -1,5 +1,6 @@
-//! Brokers and bookies of either make in one cluster: Apache Pulsar's broker on our bookies beside our broker, with the
-//! topics handed to and fro, and our broker on Apache BookKeeper's bookies. The client is Apache's.
+//! Tests mixed clusters with Apache's client. In one, Apache Pulsar's broker and Magnetar's share Magnetar's
+//! bookies and hand topics back and forth. In the other, Magnetar's broker runs on Apache BookKeeper's
+//! bookies.
 
 use super::apache::{Bookie, Java};
 use super::pulsar::{Exchange, PulsarBroker};
@@ -11,43 +12,45 @@ use magnetar_tests::{http, java, wait};
 use std::path::PathBuf;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-/// One where every message is an entry, and one of batches, which are acknowledged in parts.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// One topic with a message per entry, and one with batches that are partially acknowledged.
 const TOPICS: [&str; 2] = ["persistent://public/default/plain", "persistent://public/default/batches"];
 
-/// The Java programs and etcd, or why there is one of them missing.
+/// Returns the paths of the Java programs and etcd, or the reason why one is missing.
 pub(crate) fn programs() -> Result<(PathBuf, PathBuf), String> {
     Ok((java::built()?, etcd::program()?))
 }
 
-/// Who serves the topic, as the broker at `http` tells.
+/// Returns the service URL of the topic's owner, according to the broker at `http`.
 fn owner(http: &str, topic: &str) -> Result<String> {
     let mut url = format!("{http}/lookup/v2/topic/{}", topic.replace("://", "/"));
     for _ in 0..5 {
-        let answer = http::get(&url)?;
-        match answer.location {
+        let response = http::get(&url)?;
+        match response.location {
             Some(next) => url = next,
             None => {
-                let owner = answer.json()?["brokerUrl"].as_str().map(str::to_owned);
-                return owner.with_context(|| format!("{}: {}", answer.status, answer.body));
+                let owner = response.json()?["brokerUrl"].as_str().map(str::to_owned);
+                return owner.with_context(|| format!("{}: {}", response.status, response.body));
             }
         }
     }
-    anyhow::bail!("redirected in circles: {url}")
+    anyhow::bail!("too many redirects: {url}")
 }
 
-/// Has one broker give up the namespace and the other one serve the topic; then both say so.
+/// Unloads the namespace at `from` and makes the broker `to` own the topic. Waits until both brokers report
+/// the new owner.
 fn hand_over(topic: &str, to: (&str, &str), from: &str) -> Result<()> {
-    let answer = http::put(&format!("{from}/admin/v2/namespaces/public/default/unload"), None)?;
-    ensure!(answer.status < 400, "unload at {from}: {} {}", answer.status, answer.body);
-    // Asked so, a broker takes the bundle itself; Apache's may name the old owner first, of whose end it has not heard.
+    let response = http::put(&format!("{from}/admin/v2/namespaces/public/default/unload"), None)?;
+    ensure!(response.status < 400, "unload at {from}: {} {}", response.status, response.body);
+    // An authoritative lookup makes a broker take the bundle itself. Apache's broker may still return the old
+    // owner until it learns of the unload.
     let url = format!("{}/lookup/v2/topic/{}?authoritative=true", to.1, topic.replace("://", "/"));
-    wait::until("the new owner", PATIENCE, || {
-        let answer = http::get(&url).ok().filter(|answer| answer.status == 200)?;
-        (answer.json().ok()?["brokerUrl"] == to.0).then_some(())
+    wait::until("the new owner", STEP_TIMEOUT, || {
+        let response = http::get(&url).ok().filter(|response| response.status == 200)?;
+        (response.json().ok()?["brokerUrl"] == to.0).then_some(())
     });
     for http in [from, to.1] {
-        wait::until("both brokers name the new owner", PATIENCE, || {
+        wait::until("both brokers name the new owner", STEP_TIMEOUT, || {
             (owner(http, topic).ok()? == to.0).then_some(())
         });
     }
@@ -74,7 +77,7 @@ fn a_topic_is_handed_to_and_fro_between_apaches_broker_and_ours_on_our_bookies()
     let (ours, theirs) = ((our_url.as_str(), ours.http.as_str()), (&*apache.service_url, &*apache.http));
     let mut exchange = || -> Result<()> {
         for topic in TOPICS {
-            // The client asks the broker that does not serve the topic, and is sent to the other one.
+            // The client connects to the broker that does not own the topic, and is redirected.
             hand_over(topic, ours, theirs.1)?;
             client.run("all", theirs.0, topic, 0..0)?;
             client.run("write", theirs.0, topic, 0..40)?;
@@ -94,17 +97,17 @@ fn a_topic_is_handed_to_and_fro_between_apaches_broker_and_ours_on_our_bookies()
         "RAN interop bookkeeper/brokers: topics and cursors go to and fro between Apache's broker and ours"
     );
 
-    // A broker that dies leaves its ledgers open: the next one recovers them.
+    // A killed broker leaves its ledgers open, and the next owner must recover them.
     for topic in TOPICS {
         hand_over(topic, (&apache.service_url, &apache.http), ours.1)?;
     }
-    // Handing over the second one may have closed the first one in order.
+    // The writes follow both handovers, because the second one may have closed the first topic cleanly.
     for topic in TOPICS {
         client.run("write", ours.0, topic, 120..160)?;
     }
     apache.kill()?;
     for topic in TOPICS {
-        wait::until("the dead broker's lease to end", PATIENCE, || {
+        wait::until("the dead broker's lease to end", STEP_TIMEOUT, || {
             owner(ours.1, topic).ok().filter(|owner| owner == ours.0)
         });
         client.run("all", ours.0, topic, 80..160)?;
@@ -139,7 +142,7 @@ fn our_broker_serves_topics_on_apaches_bookies_also_with_one_of_them_gone() -> R
     }
     println!("RAN interop bookkeeper/brokers: our broker publishes and delivers on Apache's bookies");
 
-    // The next broker recovers what a killed one left open.
+    // The next broker recovers the ledgers that the killed one left open.
     broker.role.kill()?;
     let broker = Broker::start(&Site::local(), &etcd, &[])?;
     let url = format!("pulsar://{}", broker.address);
@@ -147,7 +150,7 @@ fn our_broker_serves_topics_on_apaches_bookies_also_with_one_of_them_gone() -> R
         client.run("rest", &url, topic, 0..40)?;
         client.run("write", &url, topic, 40..80)?;
     }
-    // Two of three are an ack quorum.
+    // Two of three bookies still form an ack quorum.
     bookies[0].kill()?;
     for topic in TOPICS {
         client.run("half", &url, topic, 40..80)?;

@@ -1,7 +1,7 @@
-//! Our re-replication over Apache's bookies as Pulsar runs them, with DbLedgerStorage: those never answer the question what
-//! they hold.
+//! Tests Magnetar's re-replication on Apache bookies with DbLedgerStorage, as Pulsar runs them. These bookies
+//! never respond to a request to list a ledger's entries.
 
-use super::{Cluster, PATIENCE, append, brokers, compare, options};
+use super::{Cluster, STEP_TIMEOUT, append, brokers, compare, options};
 use anyhow::{Result, ensure};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_ledger::replication::{AutoRecovery, Settings, drain, status};
@@ -12,9 +12,9 @@ use std::time::Duration;
 const SETTINGS: &str = "ledgerStorageClass=org.apache.bookkeeper.bookie.storage.ldb.DbLedgerStorage\n\
     dbStorage_writeCacheMaxSizeMb=16\ndbStorage_readAheadCacheMaxSizeMb=16\n";
 
-/// Each ledger was tried again and again, and never copied.
+/// Guards against re-replication retrying each ledger forever without copying it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_is_emptied_onto_apaches_bookies_that_keep_no_lists() -> Result<()> {
+async fn a_bookie_is_drained_onto_apache_bookies_that_cannot_list_entries() -> Result<()> {
     let (java, program) = match brokers::programs() {
         Ok(programs) => programs,
         Err(reason) => {
@@ -45,16 +45,16 @@ async fn a_bookie_is_emptied_onto_apaches_bookies_that_keep_no_lists() -> Result
             clock.sleep(Duration::from_millis(100)).await;
         }
     };
-    let record = tokio::time::timeout(PATIENCE * 2, copied).await??;
+    let record = tokio::time::timeout(STEP_TIMEOUT * 2, copied).await??;
     recovery.stop().await;
     ensure!(record.last_segment().1[1] == before[1], "{record:?}");
-    // The new one alone has everything.
+    // With both original bookies killed, the replacement must have every entry.
     for bookie in &mut cluster.bookies {
         if before.iter().any(|id| id.as_str() == bookie.id) {
             bookie.kill()?;
         }
     }
     compare(&cluster.client().await?.open(id, super::entries::PASSWORD).await?, 50).await?;
-    println!("RAN interop bookkeeper/copies: copies are made on bookies that keep no lists");
+    println!("RAN interop bookkeeper/copies: re-replication works on bookies that cannot list entries");
     Ok(())
 }

@@ -1,11 +1,12 @@
-//! Entries whose bytes follow from the ledger's and their own id: the same ones that `Ledgers.java` writes and expects.
+//! Generates payloads from the ledger and entry id. They match the ones that `Ledgers.java` writes and
+//! expects.
 
 use bytes::Bytes;
 use magnetar_proto::ids::{EntryId, LedgerId};
 
 const SIZES: [usize; 8] = [0, 1, 7, 100, 1_000, 1_024, 4_096, 10_000];
 
-/// What the Java program takes for the ledgers' password.
+/// The ledger password that the Java program uses.
 pub(crate) const PASSWORD: &[u8] = b"secret";
 
 pub(crate) fn payload(ledger: LedgerId, entry: EntryId) -> Bytes {

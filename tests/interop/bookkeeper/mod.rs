@@ -1,8 +1,8 @@
-//! Our ledger client on three of Apache BookKeeper's bookies, with the metadata in an etcd that Apache's client uses too:
-//! what either writes, the other one reads and recovers, and a bookie dies on the way.
+//! Tests Magnetar's ledger client on three Apache BookKeeper bookies, sharing an etcd with Apache's client.
+//! Each client reads and recovers the other's ledgers, also after a bookie is killed.
 //!
-//! `tests/run` fetches the jars and etcd and names them in MAGNETAR_JAVA and MAGNETAR_ETCD; without either the suite is
-//! skipped with a printed reason.
+//! `tests/run` fetches the jars and etcd, and sets MAGNETAR_JAVA and MAGNETAR_ETCD. If either is missing, the
+//! suite prints the reason and is skipped.
 
 mod apache;
 mod brokers;
@@ -27,8 +27,8 @@ use std::time::Duration;
 
 const BOOKIES: usize = 3;
 const ENTRIES: u64 = 300;
-/// For one step, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for one step on a busy machine.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Cluster {
     java: Java,
@@ -42,7 +42,7 @@ impl Cluster {
         Self::start_with(java, etcd, scratch, "").await
     }
 
-    /// With further lines of the bookies' settings.
+    /// Like [`start`](Self::start), but appends `settings` to each bookie's configuration.
     async fn start_with(java: PathBuf, etcd: Etcd, scratch: &Path, settings: &str) -> Result<Self> {
         let java = Java::new(java, &etcd);
         java.init_cluster(scratch)?;
@@ -55,11 +55,11 @@ impl Cluster {
     }
 
     async fn client(&self) -> Result<Client> {
-        let config = ClientConfig { registration_wait: PATIENCE, ..ClientConfig::default() };
+        let config = ClientConfig { registration_wait: STEP_TIMEOUT, ..ClientConfig::default() };
         Ok(Client::new(self.metadata.clone(), Environment::system(), config).await?)
     }
 
-    /// SIGKILLs the bookie in the first slot of the ledger's last segment.
+    /// Kills the first bookie of the ledger's last ensemble with SIGKILL.
     async fn kill_one_of(&mut self, client: &Client, ledger: LedgerId) -> Result<()> {
         let record = client.metadata(ledger).await?;
         let id = record.last_segment().1[0].to_string();
@@ -78,7 +78,7 @@ fn options(ensemble: u32, ack_quorum: u32) -> LedgerOptions {
     }
 }
 
-/// Appends all of these and waits until they are acknowledged.
+/// Appends the given entries and waits until they are acknowledged.
 async fn append(writer: &mut Writer, entries: std::ops::Range<u64>) -> Result<()> {
     for entry in entries.clone() {
         writer.append(payload(writer.id(), EntryId(entry)))?;
@@ -92,13 +92,13 @@ async fn append(writer: &mut Writer, entries: std::ops::Range<u64>) -> Result<()
             }
         }
     };
-    tokio::time::timeout(PATIENCE, all).await?
+    tokio::time::timeout(STEP_TIMEOUT, all).await?
 }
 
 async fn compare(reader: &Reader, count: u64) -> Result<()> {
     ensure!(
         reader.last_entry() == Some(EntryId(count - 1)),
-        "{:?}, not {count} entries",
+        "the last entry is {:?}, but the ledger should have {count} entries",
         reader.last_entry()
     );
     let mut next = 0;
@@ -125,38 +125,41 @@ async fn ours_and_apaches_client_read_and_recover_each_others_ledgers_on_apaches
     let mut apache = cluster.java.client()?;
     let ours = cluster.client().await?;
 
-    // Ours writes: Apache's looks at it while it is open, and reads it once it is closed.
+    // Magnetar's client writes. Apache's client reads the ledger while it is open, and again after it is
+    // closed.
     let mut writer = ours.create(options(3, 2)).await?;
     let id = writer.id();
     append(&mut writer, 0..ENTRIES - 1).await?;
-    // Others see what an add that was sent afterwards has told of.
+    // Readers learn the last add confirmed only from a later add, so one more entry is sent separately.
     append(&mut writer, ENTRIES - 1..ENTRIES).await?;
-    let seen = apache.look(id)?;
+    let seen = apache.read_without_recovery(id)?;
     ensure!((ENTRIES - 2..ENTRIES).contains(&seen), "Apache's client sees entries up to {seen}");
     compare(&writer.reader(), ENTRIES).await?;
     writer.close().await?;
     ensure!(apache.read(id)? == ENTRIES - 1);
     println!("RAN interop bookkeeper: Apache's client reads what ours wrote");
 
-    // Apache's writes: ours reads a closed ledger, and takes over an open one, whose writer is fenced from then on.
+    // Apache's client writes. Magnetar's client reads a closed ledger and recovers an open one, which fences
+    // its writer.
     let id = apache.write(ENTRIES, true)?;
     compare(&ours.open(id, PASSWORD).await?, ENTRIES).await?;
     let id = apache.write(ENTRIES, false)?;
     compare(&ours.recover(id, PASSWORD).await?, ENTRIES).await?;
-    ensure!(apache.is_fenced(id)?, "Apache's writer goes on with ledger {id}");
+    ensure!(apache.is_fenced(id)?, "Apache's writer can still append to ledger {id}");
     ensure!(apache.read(id)? == ENTRIES - 1);
     println!("RAN interop bookkeeper: ours reads and recovers what Apache's client wrote");
 
-    // And the other way round: Apache's takes over a ledger of ours.
+    // In the other direction, Apache's client recovers a ledger that Magnetar's client is writing.
     let mut writer = ours.create(options(3, 2)).await?;
     append(&mut writer, 0..ENTRIES).await?;
     ensure!(apache.read(writer.id())? == ENTRIES - 1);
     writer.append(payload(writer.id(), EntryId(ENTRIES)))?;
-    let end = tokio::time::timeout(PATIENCE, writer.next()).await?;
+    let end = tokio::time::timeout(STEP_TIMEOUT, writer.next()).await?;
     ensure!(matches!(end, Event::Failed(magnetar_ledger::LedgerError::Fenced(_))), "{end:?}");
     println!("RAN interop bookkeeper: Apache's client recovers a ledger of ours and fences its writer");
 
-    // A bookie dies: another one takes its place, and what the writer leaves open is recovered without it.
+    // A bookie is killed and replaced by an ensemble change. The open ledger is then recovered without that
+    // bookie.
     let mut writer = ours.create(options(2, 2)).await?;
     let id = writer.id();
     append(&mut writer, 0..ENTRIES).await?;
@@ -169,14 +172,14 @@ async fn ours_and_apaches_client_read_and_recover_each_others_ledgers_on_apaches
     ensure!(apache.read(id)? == 2 * ENTRIES - 1);
     println!("RAN interop bookkeeper: a dead bookie is replaced, and its ledger recovered");
 
-    // With two of three left the old ledgers are read all the same, by a client that was not there when they were written.
+    // With two of three bookies left, a new client can still write and read ledgers.
     let id = ledger_on_two_bookies(&other, &mut apache).await?;
     compare(&other.open(id, PASSWORD).await?, ENTRIES).await?;
     println!("RAN interop bookkeeper: ledgers are written and read with one of three bookies gone");
     Ok(())
 }
 
-/// A ledger on the two bookies that are left, by us, recovered by Apache's client.
+/// Writes a ledger on the two remaining bookies, and lets Apache's client recover it.
 async fn ledger_on_two_bookies(ours: &Client, apache: &mut apache::Client) -> Result<LedgerId> {
     let mut writer = ours.create(options(2, 2)).await?;
     append(&mut writer, 0..ENTRIES).await?;

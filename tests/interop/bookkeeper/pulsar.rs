@@ -1,4 +1,4 @@
-//! Apache Pulsar's broker and client as processes, beside ours in one cluster.
+//! Runs Apache Pulsar's broker and client as processes in a Magnetar cluster.
 
 use super::apache::Java;
 use anyhow::{Context, Result, bail, ensure};
@@ -9,25 +9,25 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use std::time::Duration;
 
-/// It takes ten seconds of a core.
-const START_LIMIT: Duration = Duration::from_secs(120);
+/// Startup timeout of Apache's broker, which needs about ten seconds of CPU time.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Apache Pulsar's broker. Killed when dropped.
+/// An Apache Pulsar broker process. Dropping it kills the process.
 pub(crate) struct PulsarBroker {
-    /// `pulsar://host:port`.
+    /// The service URL, `pulsar://host:port`.
     pub(crate) service_url: String,
-    /// `http://host:port`.
+    /// The URL of the HTTP port, `http://host:port`.
     pub(crate) http: String,
     log: PathBuf,
     child: Child,
 }
 
 impl PulsarBroker {
-    /// Starts a broker of the cluster in the metadata; it need not serve yet when this returns.
+    /// Starts a broker that uses the given etcd, without waiting until it is ready.
     pub(crate) fn start(java: &Java, etcd: &str, scratch: &Path) -> Result<Self> {
         let (binary, http) = process::free_ports()?;
         let conf = scratch.join("broker.conf");
-        // The load balancer and the topics that the broker itself would use are left out.
+        // The load balancer and the broker's system topics are disabled.
         let settings = format!(
             "metadataStoreUrl=etcd:http://{etcd}\nconfigurationMetadataStoreUrl=etcd:http://{etcd}\n\
              clusterName=standalone\nbrokerServicePort={binary}\nwebServicePort={http}\nbindAddress=127.0.0.1\n\
@@ -49,14 +49,14 @@ impl PulsarBroker {
         Ok(Self { service_url, http, log, child })
     }
 
-    /// Returns when it serves.
+    /// Waits until the broker is ready.
     pub(crate) fn ready(&mut self) -> Result<()> {
         let url = format!("{}/admin/v2/brokers/ready", self.http);
-        let ended = wait::until("Apache's broker", START_LIMIT, || {
+        let ended = wait::until("Apache's broker", START_TIMEOUT, || {
             if let Ok(Some(status)) = self.child.try_wait() {
                 return Some(Some(status));
             }
-            magnetar_tests::http::get(&url).is_ok_and(|answer| answer.status == 200).then_some(None)
+            magnetar_tests::http::get(&url).is_ok_and(|response| response.status == 200).then_some(None)
         });
         match ended {
             None => Ok(()),
@@ -68,7 +68,7 @@ impl PulsarBroker {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// SIGKILL, and waits for the end.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub(crate) fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
@@ -82,7 +82,7 @@ impl Drop for PulsarBroker {
     }
 }
 
-/// Apache's client in a process of its own; see `Exchange.java`. Killed when dropped.
+/// Apache's client in a separate process; see `Exchange.java`. Dropping it kills the process.
 pub(crate) struct Exchange {
     child: Child,
     commands: ChildStdin,
@@ -99,7 +99,7 @@ impl Exchange {
         Ok(Self { child, commands, answers })
     }
 
-    /// Has it publish or consume, and compare what came.
+    /// Makes the client publish, or consume and verify, the messages in `numbers`.
     pub(crate) fn run(
         &mut self,
         command: &str,
@@ -111,7 +111,7 @@ impl Exchange {
         writeln!(self.commands, "{line}")?;
         self.commands.flush()?;
         match self.answers.next() {
-            Some(answer) => ensure!(answer? == "ok", "{line}"),
+            Some(response) => ensure!(response? == "ok", "{line}"),
             None => bail!("{line}: Apache's client ended, {}", self.child.wait()?),
         }
         Ok(())

@@ -1,6 +1,6 @@
-//! `magnetar bookie` processes that share an etcd, driven by our ledger client.
+//! Tests `magnetar bookie` processes that share an etcd, using Magnetar's ledger client.
 
-use super::support::{etcd, ran, raw, soon, store, until};
+use super::support::{etcd, ran, raw, store, until, within_timeout};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use magnetar_common::metadata::{MetadataStore, SharedMetadata};
@@ -9,16 +9,16 @@ use magnetar_ledger::{Client, ClientConfig, Event, LedgerOptions, Reader, Writer
 use magnetar_proto::ids::EntryId;
 use magnetar_tests::etcd::Etcd;
 use magnetar_tests::process::free_ports;
-use magnetar_tests::role::{Role, refusal};
+use magnetar_tests::role::{Role, failed_start};
 use std::collections::BTreeMap;
 use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-const STOP_LIMIT: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The command line of a bookie with its directories below `dir`.
+/// Returns the arguments for a bookie with its directories below `dir`.
 pub(crate) fn words(etcd: &Etcd, dir: &Path, ports: (u16, u16)) -> Vec<String> {
     let (journal, first, second) = (dir.join("journal"), dir.join("ledgers-a"), dir.join("ledgers-b"));
     let words = format!(
@@ -56,7 +56,7 @@ pub(crate) async fn append(writer: &mut Writer, numbers: std::ops::Range<u64>) {
         assert_eq!(writer.append(payload(number)).expect("open"), EntryId(number));
     }
     loop {
-        match soon("a confirmation", writer.next()).await {
+        match within_timeout("a confirmation", writer.next()).await {
             Event::Confirmed { last } if last.0 + 1 >= numbers.end => return,
             Event::Confirmed { .. } => {}
             Event::Failed(error) => panic!("{error}"),
@@ -75,7 +75,7 @@ async fn read_all(reader: &Reader, count: u64) -> Result<()> {
     Ok(())
 }
 
-/// The ids below /ledgers/available.
+/// Returns the bookie ids registered below /ledgers/available.
 async fn available(metadata: &SharedMetadata) -> Vec<String> {
     let mut names = metadata.children(layout::BOOKIES).await.expect("the bookies");
     names.retain(|name| name != "readonly");
@@ -94,12 +94,12 @@ async fn three_bookies_keep_a_ledger_while_one_of_them_and_etcd_are_killed() -> 
     let ids: Vec<String> = bookies.iter().filter_map(|bookie| bookie.told("id")).map(str::to_owned).collect();
     let metadata: SharedMetadata = Arc::new(store(&etcd.address()).await);
 
-    // Every address of the ready line is one that answers.
+    // Every address in the ready line is reachable.
     let http = bookies[0].told("http").context("an address")?;
     assert_eq!(ureq::get(format!("{http}/heartbeat")).call()?.status(), 200);
     TcpStream::connect(bookies[0].told("grpc").context("an address")?)?;
 
-    // What the first start wrote, where Apache's clients and tools look for it.
+    // The first start wrote its metadata where Apache's clients and tools expect it.
     let mut sorted = ids.clone();
     sorted.sort_unstable();
     assert_eq!(available(&metadata).await, sorted);
@@ -119,7 +119,7 @@ async fn three_bookies_keep_a_ledger_while_one_of_them_and_etcd_are_killed() -> 
     assert_eq!(bookies[0].told("id"), Some(ids[0].as_str()));
     append(&mut writer, 400..500).await;
 
-    // A ledger goes on without the metadata store.
+    // Appends continue while the metadata store is down.
     etcd.kill()?;
     append(&mut writer, 500..600).await;
     etcd.restart()?;
@@ -131,9 +131,9 @@ async fn three_bookies_keep_a_ledger_while_one_of_them_and_etcd_are_killed() -> 
     let reader = client(&fresh).await?.open(ledger, b"").await?;
     read_all(&reader, 600).await?;
 
-    // A stop in order takes the bookie off the list at once, and loses nothing.
-    assert!(bookies[1].terminate(STOP_LIMIT)?.success());
-    until("off the list", async || !available(&metadata).await.contains(&ids[1])).await;
+    // A graceful shutdown unregisters the bookie at once and loses no entries.
+    assert!(bookies[1].terminate(STOP_TIMEOUT)?.success());
+    until("the bookie is unregistered", async || !available(&metadata).await.contains(&ids[1])).await;
     bookies[1].restart()?;
     bookies[2].kill()?;
     bookies[0].kill()?;
@@ -151,26 +151,26 @@ async fn a_bookie_without_its_data_or_with_anothers_is_refused() -> Result<()> {
     let ports = free_ports()?;
     let words_of_one = words(&etcd, &one, ports);
     let mut first = Role::start(&words_of_one)?;
-    let (in_use, code) = refusal(words(&etcd, &one, free_ports()?))?;
+    let (in_use, code) = failed_start(words(&etcd, &one, free_ports()?))?;
     assert!(in_use.contains("in use by another process") && code == Some(1), "{in_use}");
-    first.terminate(STOP_LIMIT)?;
+    first.terminate(STOP_TIMEOUT)?;
 
-    // The wiped bookie would deny what it has acknowledged.
+    // A wiped bookie must not start, because it would report acknowledged entries as missing.
     std::fs::rename(&one, dir.path().join("kept"))?;
-    let (wiped, code) = refusal(&words_of_one)?;
+    let (wiped, code) = failed_start(&words_of_one)?;
     assert!(wiped.contains("data directories are empty") && code == Some(1), "{wiped}");
     assert_eq!(wiped.lines().count(), 1, "{wiped}");
     let store = store(&etcd.address()).await;
     until("not announced", async || store.get(&layout_of(ports)).await.expect("get").is_none()).await;
 
-    // So would one whose ledger directory is gone, or that was given another's.
+    // The same applies to a bookie whose ledger directory was replaced by another bookie's.
     let mut second = Role::start(words(&etcd, &other, free_ports()?))?;
-    second.terminate(STOP_LIMIT)?;
+    second.terminate(STOP_TIMEOUT)?;
     std::fs::remove_dir_all(&one)?;
     std::fs::rename(dir.path().join("kept"), &one)?;
     std::fs::remove_dir_all(one.join("ledgers-b"))?;
     std::fs::rename(other.join("ledgers-b"), one.join("ledgers-b"))?;
-    let (mixed, code) = refusal(&words_of_one)?;
+    let (mixed, code) = failed_start(&words_of_one)?;
     assert!(mixed.contains("belong to different instances") && code == Some(1), "{mixed}");
     ran("refused directories");
     Ok(())
@@ -181,7 +181,7 @@ fn layout_of(ports: (u16, u16)) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_registration_is_made_again() -> Result<()> {
+async fn a_bookie_registers_again_after_losing_its_lease() -> Result<()> {
     let Some(etcd) = etcd()? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let bookie = Role::start(words(&etcd, dir.path(), free_ports()?))?;
@@ -198,9 +198,9 @@ async fn a_lost_registration_is_made_again() -> Result<()> {
     Ok(())
 }
 
-/// These need no etcd.
+/// These cases need no etcd.
 #[test]
-fn a_bookie_that_cannot_share_metadata_says_so_in_one_line() -> Result<()> {
+fn a_bookie_without_shared_metadata_fails_with_one_line() -> Result<()> {
     let dirs = ["--journal-dir", "/nonexistent/j", "--ledger-dir", "/nonexistent/l"];
     for (metadata, expected) in [
         (None, "a bookie needs --metadata etcd://host:2379"),
@@ -208,9 +208,9 @@ fn a_bookie_that_cannot_share_metadata_says_so_in_one_line() -> Result<()> {
         (Some("zk:localhost:2181"), "names no etcd cluster"),
     ] {
         let metadata = metadata.map(|url| ["--metadata", url]).into_iter().flatten();
-        let (said, code) = refusal(["bookie"].into_iter().chain(dirs).chain(metadata))?;
-        assert!(said.contains(expected) && code == Some(1), "{said}");
-        assert_eq!(said.lines().count(), 1, "{said}");
+        let (printed, code) = failed_start(["bookie"].into_iter().chain(dirs).chain(metadata))?;
+        assert!(printed.contains(expected) && code == Some(1), "{printed}");
+        assert_eq!(printed.lines().count(), 1, "{printed}");
     }
     Ok(())
 }

@@ -1,39 +1,39 @@
-//! Two `magnetar broker` processes over one etcd, as operators and clients see them.
+//! Tests two `magnetar broker` processes on one etcd from the viewpoint of operators and clients.
 
-use super::support::{SOON, ran};
+use super::support::{STEP_TIMEOUT, ran};
 use anyhow::{Context, Result, ensure};
 use magnetar_proto::pulsar::Command;
 use magnetar_tests::checker::owner;
 use magnetar_tests::cluster::{Broker, Cluster, Layout};
-use magnetar_tests::http::{self, Answer};
+use magnetar_tests::http::{self, HttpResponse};
 use magnetar_tests::process::binary;
 use magnetar_tests::raw::Connection;
-use magnetar_tests::role::refusal;
+use magnetar_tests::role::failed_start;
 use magnetar_tests::wait;
 use serde_json::json;
 use std::collections::BTreeSet;
 
-/// Follows redirects by hand, as pulsarctl does. Gives the answer and where it came from.
-fn call(method: &str, url: &str, body: Option<&serde_json::Value>) -> Result<Answer> {
+/// Sends a request and follows redirects manually, as pulsarctl does. Returns the final response.
+fn call(method: &str, url: &str, body: Option<&serde_json::Value>) -> Result<HttpResponse> {
     let mut url = url.to_owned();
     for _ in 0..5 {
-        let answer = match method {
+        let response = match method {
             "GET" => http::get(&url)?,
             "PUT" => http::put(&url, body)?,
             "POST" => http::post(&url, body)?,
             _ => http::delete(&url)?,
         };
-        if answer.status != 307 {
-            return Ok(answer);
+        if response.status != 307 {
+            return Ok(response);
         }
-        url = answer.location.context("a redirect says where to")?;
+        url = response.location.context("the redirect has no Location header")?;
     }
-    anyhow::bail!("redirected in circles: {url}")
+    anyhow::bail!("too many redirects: {url}")
 }
 
-fn ok(answer: Answer) -> Result<Answer> {
-    ensure!(answer.status < 300, "{} {}", answer.status, answer.body);
-    Ok(answer)
+fn ok(response: HttpResponse) -> Result<HttpResponse> {
+    ensure!(response.status < 300, "{} {}", response.status, response.body);
+    Ok(response)
 }
 
 fn publish(broker: &str, topic: &str, count: u64) -> Result<()> {
@@ -55,13 +55,13 @@ async fn two_brokers_share_a_namespace_and_each_answers_for_both() -> Result<()>
             return Ok(());
         }
     };
-    // No broker dies here, and none shall lose its lease to a slow disk.
+    // No broker is killed in this test, so the lease is long enough to survive a slow disk.
     let layout = Layout { broker_flags: &["--lease", "30"], ..Layout::local(2) };
     let cluster = Cluster::start(program, &layout)?;
     let [a, b] = cluster.brokers.as_slice() else { anyhow::bail!("two brokers") };
     let admin = |broker: &Broker, path: &str| format!("{}/admin/v2/{path}", broker.http);
 
-    // A partitioned topic lies over both; one call at either reaches all partitions.
+    // A partitioned topic is spread over both brokers, and one call to either broker reaches all partitions.
     let base = "persistent/public/default/parts";
     ok(call("PUT", &admin(a, &format!("{base}/partitions")), Some(&json!(8)))?)?;
     let mut owners = BTreeSet::new();
@@ -81,7 +81,7 @@ async fn two_brokers_share_a_namespace_and_each_answers_for_both() -> Result<()>
         ensure!(stats["subscriptions"]["s"].is_object(), "{stats}");
     }
 
-    // A topic of the other broker is a redirect away, for lookups by HTTP too.
+    // Both brokers resolve an HTTP lookup. A stats request to the broker that is not the owner is redirected.
     let topic = "persistent/public/default/parts-partition-0";
     let lookups = [a, b].map(|broker| http::get(&format!("{}/lookup/v2/topic/{topic}", broker.http)));
     for lookup in lookups {
@@ -89,17 +89,19 @@ async fn two_brokers_share_a_namespace_and_each_answers_for_both() -> Result<()>
         ensure!(found.status == 200 && found.json()?["brokerUrl"].is_string(), "{found:?}");
     }
     let statuses = [a, b].map(|broker| http::get(&admin(broker, &format!("{topic}/stats"))));
-    let mut statuses: Vec<u16> =
-        statuses.into_iter().map(|answer| answer.map(|answer| answer.status)).collect::<Result<_>>()?;
+    let mut statuses: Vec<u16> = statuses
+        .into_iter()
+        .map(|response| response.map(|response| response.status))
+        .collect::<Result<_>>()?;
     statuses.sort_unstable();
     ensure!(statuses == [200, 307], "{statuses:?}");
 
-    // What is split stays, what is unloaded moves; every bundle has one broker.
+    // A split bundle stays on its broker and an unloaded bundle moves. Every bundle has one owner.
     let bundle = a.bundles()?.into_iter().next().context("a bundle of the first broker")?;
     ok(call("PUT", &admin(b, &format!("namespaces/{bundle}/split")), None)?)?;
     let halves: Vec<String> = a.bundles()?;
     ensure!(!halves.contains(&bundle), "{halves:?}");
-    wait::until("the other broker knows of the cut", SOON, || {
+    wait::until("the other broker sees the split", STEP_TIMEOUT, || {
         let cut = call("GET", &admin(b, "namespaces/public/default/bundles"), None)
             .and_then(ok)
             .ok()?
@@ -116,7 +118,7 @@ async fn two_brokers_share_a_namespace_and_each_answers_for_both() -> Result<()>
         publish(&owner(&a.address, &topic).await?, &topic, 1)?;
     }
 
-    // The same by the command line.
+    // The command line lists the same bundles.
     let listed = std::process::Command::new(binary())
         .args(["admin", "bundles", "list", "--output", "json", "--admin-url", &a.http])
         .output()?;
@@ -124,19 +126,19 @@ async fn two_brokers_share_a_namespace_and_each_answers_for_both() -> Result<()>
     let listed = listed.as_object().context("a map")?;
     ensure!(listed.len() == a.bundles()?.len() + b.bundles()?.len(), "{listed:?}");
 
-    // Isolation: a namespace of its own broker.
+    // A namespace isolation policy that is set on one broker is visible on the other.
     let policy = json!({ "namespaces": ["public/alone"], "primary": ["no-such-host"], "secondary": [] });
     let policies = "clusters/standalone/namespaceIsolationPolicies/p";
     ok(call("POST", &admin(a, policies), Some(&policy))?)?;
     ensure!(ok(call("GET", &admin(b, policies), None)?)?.json()?["primary"] == json!(["no-such-host"]));
     ok(call("DELETE", &admin(a, policies), None)?)?;
 
-    // All of it goes, wherever it is.
+    // Deleting the partitioned topic removes its partitions on both brokers.
     ok(call("DELETE", &admin(a, &format!("{base}/partitions?force=true")), None)?)?;
     let left = ok(call("GET", &admin(b, "persistent/public/default"), None)?)?.json()?;
     ensure!(left == json!([]), "{left}");
 
-    // Namespaces of an anti-affinity group have no broker in common.
+    // Namespaces of an anti-affinity group share no broker.
     let mut served = Vec::new();
     for name in ["apart-1", "apart-2"] {
         let namespace = admin(a, &format!("namespaces/public/{name}"));
@@ -153,9 +155,9 @@ async fn two_brokers_share_a_namespace_and_each_answers_for_both() -> Result<()>
     Ok(())
 }
 
-/// This needs no etcd.
+/// These cases need no etcd.
 #[test]
-fn a_broker_that_cannot_start_says_why_in_one_line() -> Result<()> {
+fn a_broker_that_cannot_start_prints_the_reason_in_one_line() -> Result<()> {
     let url = ["--metadata", "etcd://127.0.0.1:1"];
     let quorums = ["--ensemble", "2", "--write-quorum", "3"];
     for (words, expected) in [
@@ -164,11 +166,11 @@ fn a_broker_that_cannot_start_says_why_in_one_line() -> Result<()> {
         ([url, ["--ensemble", "2"]].concat(), "each must be at least the next"),
         ([url.as_slice(), &quorums].concat(), "each must be at least the next"),
     ] {
-        let (said, code) = refusal(["broker"].into_iter().chain(words))?;
-        assert!(said.contains(expected) && code == Some(1), "{said}");
-        assert_eq!(said.lines().count(), 1, "{said}");
+        let (printed, code) = failed_start(["broker"].into_iter().chain(words))?;
+        assert!(printed.contains(expected) && code == Some(1), "{printed}");
+        assert_eq!(printed.lines().count(), 1, "{printed}");
     }
-    let (said, code) = refusal(["standalone", "--metadata", "etcd://127.0.0.1:1"])?;
-    assert!(said.contains("magnetar broker") && code == Some(1), "{said}");
+    let (printed, code) = failed_start(["standalone", "--metadata", "etcd://127.0.0.1:1"])?;
+    assert!(printed.contains("magnetar broker") && code == Some(1), "{printed}");
     Ok(())
 }

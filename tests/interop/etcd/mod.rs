@@ -1,6 +1,6 @@
-//! A real etcd under our metadata store and under `magnetar bookie` processes.
+//! Tests the metadata store, bookies and brokers against a real etcd.
 //!
-//! `tests/run` fetches etcd and names it in MAGNETAR_ETCD; where there is none the tests are skipped with a printed reason.
+//! `tests/run` fetches etcd and sets MAGNETAR_ETCD. Without etcd, the tests print the reason and are skipped.
 
 mod bookies;
 mod brokers;

@@ -1,4 +1,5 @@
-//! A bookie process that is lost for good: what it held is copied to another one, by the others, over etcd.
+//! Tests that the remaining bookies re-replicate the ledgers of a permanently lost bookie, coordinating
+//! through etcd.
 
 use super::bookies::{append, client, options, payload, words};
 use super::support::{etcd, ran, store, until};
@@ -12,15 +13,15 @@ use magnetar_proto::bookkeeper::metadata_format::LedgerState;
 use magnetar_proto::ids::{EntryId, LedgerId};
 use magnetar_tests::etcd::Etcd;
 use magnetar_tests::process::{binary, free_ports};
-use magnetar_tests::role::{Role, refusal};
+use magnetar_tests::role::{Role, failed_start};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-/// A bookie whose absence is noticed soon, but not for one slow sync of etcd's disk.
-const IMPATIENT: &str = "--session-timeout 5 --lost-bookie-delay 3 --open-ledger-grace 1";
-/// For tests in which no bookie is lost.
-const PATIENT: &str = "--session-timeout 30 --lost-bookie-delay 30 --open-ledger-grace 1";
+/// Flags with which a lost bookie is detected quickly, but not because of one slow sync of etcd's disk.
+const FAST_RECOVERY_FLAGS: &str = "--session-timeout 5 --lost-bookie-delay 3 --open-ledger-grace 1";
+/// Flags with long timeouts, for tests in which no bookie is lost.
+const SLOW_RECOVERY_FLAGS: &str = "--session-timeout 30 --lost-bookie-delay 30 --open-ledger-grace 1";
 
 fn start(etcd: &Etcd, dir: &Path, rack: &str, flags: &str) -> Result<Role> {
     let mut words = words(etcd, dir, free_ports()?);
@@ -42,13 +43,13 @@ async fn ledger(metadata: &SharedMetadata, options: LedgerOptions, count: u64) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_killed_and_wiped_bookie_held_is_copied_to_a_new_one() -> Result<()> {
+async fn a_killed_and_wiped_bookie_is_re_replicated_to_a_new_one() -> Result<()> {
     let Some(etcd) = etcd()? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let path = |number: usize| dir.path().join(number.to_string());
     let mut bookies = Vec::new();
     for number in 0..3 {
-        bookies.push(start(&etcd, &path(number), &format!("/r{number}"), IMPATIENT)?);
+        bookies.push(start(&etcd, &path(number), &format!("/r{number}"), FAST_RECOVERY_FLAGS)?);
     }
     let metadata: SharedMetadata = Arc::new(store(&etcd.address()).await);
     let mut ledgers = Vec::new();
@@ -65,7 +66,7 @@ async fn what_a_killed_and_wiped_bookie_held_is_copied_to_a_new_one() -> Result<
     let lost = id(&bookies[0])?;
     bookies[0].kill()?;
     std::fs::remove_dir_all(path(0))?;
-    let newcomer = start(&etcd, &path(3), "/r0", IMPATIENT)?;
+    let newcomer = start(&etcd, &path(3), "/r0", FAST_RECOVERY_FLAGS)?;
     let client = client(&metadata).await?;
     for (ledger, _) in &ledgers {
         until("replaced", async || {
@@ -75,16 +76,17 @@ async fn what_a_killed_and_wiped_bookie_held_is_copied_to_a_new_one() -> Result<
         })
         .await;
     }
-    until("no marks", async || status(&metadata).await.expect("told").marked.is_empty()).await;
+    until("no marks", async || status(&metadata).await.expect("status").marked.is_empty()).await;
     let http = newcomer.told("http").context("an address")?;
     let metrics = ureq::get(format!("{http}/metrics")).call()?.body_mut().read_to_string()?;
     assert!(metrics.contains("replication_worker_NUM_ENTRIES_WRITTEN"), "{metrics}");
 
-    // The emptied one does not come back as if nothing had happened.
-    let (said, code) = refusal(words(&etcd, &path(0), port_of(&lost)?))?;
-    assert!(said.contains("data directories are empty") && code == Some(1), "{said}");
+    // The wiped bookie must refuse to start.
+    let (printed, code) = failed_start(words(&etcd, &path(0), port_of(&lost)?))?;
+    assert!(printed.contains("data directories are empty") && code == Some(1), "{printed}");
 
-    // Each entry of the last ledgers is on every bookie of the ensemble: the newcomer alone can give those of three copies.
+    // In ledgers that are not striped, every bookie of the ensemble has every entry, so the new bookie alone
+    // must serve them.
     bookies[1].kill()?;
     bookies[2].kill()?;
     for (ledger, count) in ledgers.into_iter().filter(|(_, count)| *count != 100) {
@@ -107,22 +109,27 @@ fn port_of(bookie: &BookieId) -> Result<(u16, u16)> {
     Ok((port.parse()?, free_ports()?.0))
 }
 
-/// What a tool said, if it ended well.
+/// Runs a `magnetar bookie` subcommand and returns its stdout. Fails with its stderr if the command fails.
 fn tool(words: &str, etcd: &Etcd) -> Result<String> {
     let words = format!("bookie {words} --metadata {}", etcd.url());
     let output = Command::new(binary()).args(words.split(' ')).stdin(Stdio::null()).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{words}: {}: {said}", output.status);
+    let printed = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{words}: {}: {printed}", output.status);
     Ok(String::from_utf8(output.stdout)?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_is_emptied_stopped_and_forgotten_from_the_command_line() -> Result<()> {
+async fn a_bookie_is_drained_stopped_and_forgotten_from_the_command_line() -> Result<()> {
     let Some(etcd) = etcd()? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let mut bookies = Vec::new();
     for number in 0..4 {
-        bookies.push(start(&etcd, &dir.path().join(number.to_string()), &format!("/r{number}"), PATIENT)?);
+        bookies.push(start(
+            &etcd,
+            &dir.path().join(number.to_string()),
+            &format!("/r{number}"),
+            SLOW_RECOVERY_FLAGS,
+        )?);
     }
     let metadata: SharedMetadata = Arc::new(store(&etcd.address()).await);
     let wide = LedgerOptions { ensemble: 4, write_quorum: 2, ..options() };
@@ -131,33 +138,35 @@ async fn a_bookie_is_emptied_stopped_and_forgotten_from_the_command_line() -> Re
     let client = client(&metadata).await?;
     let leaving = client.metadata(narrow).await?.last_segment().1[0].clone();
 
-    let asked = tool(&format!("drain {leaving} --no-wait"), &etcd)?;
-    assert_eq!(asked, format!("bookie {leaving} is being emptied\n"));
+    let requested = tool(&format!("drain {leaving} --no-wait"), &etcd)?;
+    assert_eq!(requested, format!("bookie {leaving} is being emptied\n"));
     until("read-only", async || {
         metadata.get(&layout::bookie_read_only(&leaving)).await.expect("get").is_some()
     })
     .await;
-    // Four bookies of four: there is none to take its place, until another one is started.
-    until("marked", async || !status(&metadata).await.expect("told").marked.is_empty()).await;
-    let spare = start(&etcd, &dir.path().join("4"), "/r4", PATIENT)?;
-    let told = tool(&format!("drain {leaving}"), &etcd)?;
-    assert!(told.ends_with(&format!("then `magnetar bookie forget {leaving}`\n")), "{told}");
-    until("no marks", async || status(&metadata).await.expect("told").marked.is_empty()).await;
-    // The auditor's office is free for a moment when its bookie was too busy to keep its lease.
-    until("an auditor", async || status(&metadata).await.expect("told").auditor.is_some()).await;
-    let lacking = tool("under-replicated", &etcd)?;
-    assert!(lacking.contains("under-replicated ledgers: 0") && lacking.contains("auditor: "), "{lacking}");
+    // One ledger uses all four bookies, so there is no replacement until a fifth one starts.
+    until("marked", async || !status(&metadata).await.expect("status").marked.is_empty()).await;
+    let spare = start(&etcd, &dir.path().join("4"), "/r4", SLOW_RECOVERY_FLAGS)?;
+    let drained = tool(&format!("drain {leaving}"), &etcd)?;
+    assert!(drained.ends_with(&format!("then `magnetar bookie forget {leaving}`\n")), "{drained}");
+    until("no marks", async || status(&metadata).await.expect("status").marked.is_empty()).await;
+    // There is briefly no auditor if its bookie was too busy to renew its lease.
+    until("an auditor", async || status(&metadata).await.expect("status").auditor.is_some()).await;
+    let report = tool("under-replicated", &etcd)?;
+    assert!(report.contains("under-replicated ledgers: 0") && report.contains("auditor: "), "{report}");
     for ledger in [narrow, one_too_many] {
         let named = client.metadata(ledger).await?.segments.into_values().flatten().collect::<Vec<_>>();
         assert!(!named.contains(&leaving), "{named:?}");
     }
     assert!(client.metadata(one_too_many).await?.last_segment().1.contains(&id(&spare)?));
 
-    let running = tool(&format!("forget {leaving}"), &etcd).expect_err("it runs").to_string();
+    let running = tool(&format!("forget {leaving}"), &etcd)
+        .expect_err("a running bookie cannot be forgotten")
+        .to_string();
     assert!(running.contains("stop it first"), "{running}");
     let at = bookies.iter().position(|role| role.told("id") == Some(leaving.as_str())).context("a role")?;
     bookies[at].terminate(std::time::Duration::from_secs(20))?;
-    // Gone at once, or as soon as a slow etcd gets to it.
+    // The registration disappears at once, or a little later if etcd is slow.
     until("unregistered", async || {
         metadata.get(&layout::bookie_read_only(&leaving)).await.expect("get").is_none()
     })

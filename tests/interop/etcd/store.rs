@@ -1,6 +1,7 @@
-//! The store keeps the metadata contract over a real etcd, and lays keys out as Pulsar does.
+//! Tests that the etcd store satisfies the metadata contract on a real etcd, and uses the same key layout as
+//! Pulsar.
 
-use super::support::{bytes, clock, etcd, ran, raw, soon, store, told};
+use super::support::{bytes, clock, etcd, event_text, ran, raw, store, within_timeout};
 use anyhow::Result;
 use magnetar_common::metadata::{
     EtcdConfig, EtcdStore, Expect, MetadataError, MetadataStore, Op, Version, conformance,
@@ -40,7 +41,7 @@ async fn keys_versions_and_leases_are_etcds_own() -> Result<()> {
     assert_eq!((found[0].value(), found[0].version(), found[0].lease()), (&b"\0"[..], 1, lease.id().0));
     assert_eq!(raw.lease_client().time_to_live(lease.id().0, None).await?.granted_ttl(), 10);
 
-    // What others write without our rules is read as it is.
+    // Keys that other clients write without following the store's naming rules are read unchanged.
     raw.put("/odd//key/", "1", None).await?;
     raw.put("/odd", "1", None).await?;
     let put = raw.put("/odd", "2", None).await?;
@@ -53,10 +54,10 @@ async fn keys_versions_and_leases_are_etcds_own() -> Result<()> {
 }
 
 #[tokio::test]
-async fn long_listings_are_complete_and_skip_what_lies_deep() -> Result<()> {
+async fn long_listings_are_complete_and_children_exclude_nested_keys() -> Result<()> {
     let Some(etcd) = etcd()? else { return Ok(()) };
     let (store, mut raw) = (store(&etcd.address()).await, raw(&etcd).await);
-    // More than a page of names, and more below one name than a page holds.
+    // Both the number of children and the number of keys below one child exceed the page size.
     let flat = (0..2_500).map(|number| format!("/d/{number:05}"));
     let deep = (0..2_500).map(|number| format!("/d/00007/x/{number:05}"));
     let mut keys: Vec<String> = flat.chain(deep).collect();
@@ -79,7 +80,7 @@ async fn long_listings_are_complete_and_skip_what_lies_deep() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_etcd_will_never_take_is_refused_not_retried() -> Result<()> {
+async fn requests_over_etcds_limits_fail_without_retries() -> Result<()> {
     let Some(etcd) = etcd()? else { return Ok(()) };
     let store = store(&etcd.address()).await;
     let op = |number| Op::Put {
@@ -98,7 +99,7 @@ async fn what_etcd_will_never_take_is_refused_not_retried() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_member_that_is_down_is_passed_over() -> Result<()> {
+async fn a_member_that_is_down_is_skipped() -> Result<()> {
     let Some(etcd) = etcd()? else { return Ok(()) };
     let config = EtcdConfig::parse(&format!("etcd://127.0.0.1:1,{}", etcd.address()))?;
     let store = EtcdStore::connect(&config, clock()).await?;
@@ -106,7 +107,7 @@ async fn a_member_that_is_down_is_passed_over() -> Result<()> {
     for number in 0..50 {
         store.put("/k", bytes("v"), Expect::Any).await?;
         let expected = if number == 0 { "+/k" } else { "/k" };
-        assert_eq!(told(soon("an event", watch.next()).await), expected);
+        assert_eq!(event_text(within_timeout("an event", watch.next()).await), expected);
     }
     ran("a member down");
     Ok(())

@@ -1,4 +1,5 @@
-//! What the tests share: etcd or a skip, stores over it, and a client that looks past the store.
+//! Provides helpers for the etcd tests: starting etcd, creating stores, and a raw client that bypasses the
+//! store.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -8,13 +9,13 @@ use magnetar_tests::etcd::{Etcd, program};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bounds what should take milliseconds, on a busy machine.
-pub(crate) const SOON: Duration = Duration::from_secs(60);
+/// Timeout for steps that normally take milliseconds. Generous because the machine may be busy.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// For one operation among thousands at once, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout of a store operation, long enough for thousands of concurrent operations on a busy machine.
+const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster of this test's own, or `None` after telling why not.
+/// Starts a private etcd. Prints the reason and returns `None` if etcd is unavailable.
 pub(crate) fn etcd() -> Result<Option<Etcd>> {
     match program() {
         Ok(program) => Etcd::start(program).map(Some),
@@ -25,7 +26,7 @@ pub(crate) fn etcd() -> Result<Option<Etcd>> {
     }
 }
 
-/// Tells that a test ran.
+/// Prints the marker that shows that a test ran and was not skipped.
 pub(crate) fn ran(test: &str) {
     println!("RAN interop/etcd: {test}");
 }
@@ -34,14 +35,14 @@ pub(crate) fn clock() -> Arc<SystemClock> {
     Arc::new(SystemClock::default())
 }
 
-/// A store over the cluster at `host:port`.
+/// Connects a store to the etcd at `host:port`.
 pub(crate) async fn store(address: &str) -> EtcdStore {
     let config = EtcdConfig::parse(&format!("etcd://{address}")).expect("a URL");
-    let config = EtcdConfig { limit: PATIENCE, ..config };
+    let config = EtcdConfig { limit: STORE_TIMEOUT, ..config };
     EtcdStore::connect(&config, clock()).await.expect("a store")
 }
 
-/// A client without our store between.
+/// Connects a raw etcd client that bypasses the store.
 pub(crate) async fn raw(etcd: &Etcd) -> etcd_client::Client {
     etcd_client::Client::connect([etcd.address()], None).await.expect("a client")
 }
@@ -50,17 +51,17 @@ pub(crate) fn bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
-/// What comes of a future that must not take long.
-pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(SOON, future).await {
+/// Awaits `future`, and panics with the description `what` if it times out.
+pub(crate) async fn within_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
+    match tokio::time::timeout(STEP_TIMEOUT, future).await {
         Ok(outcome) => outcome,
-        Err(_) => panic!("{what}: not within {SOON:?}"),
+        Err(_) => panic!("timed out after {STEP_TIMEOUT:?} waiting for: {what}"),
     }
 }
 
-/// Asks until the answer is `true`.
+/// Polls `holds` until it returns true, and panics on timeout.
 pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
-    soon(what, async {
+    within_timeout(what, async {
         while !holds().await {
             clock().sleep(Duration::from_millis(20)).await;
         }
@@ -68,8 +69,8 @@ pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl 
     .await;
 }
 
-/// An event as one word, for comparing a whole history.
-pub(crate) fn told(event: Option<WatchEvent>) -> String {
+/// Formats a watch event as a short string for comparisons.
+pub(crate) fn event_text(event: Option<WatchEvent>) -> String {
     match event {
         Some(WatchEvent::Changed { key, created, .. }) => format!("{}{key}", if created { "+" } else { "" }),
         Some(WatchEvent::Deleted { key }) => format!("-{key}"),

@@ -1,6 +1,8 @@
-//! The official Go client against a real standalone; each subject is a function of the Go program beside this file.
+//! Tests the official Go client against a real standalone. Each test case is a function of the Go program
+//! next to this file.
 //!
-//! `tests/run` builds the program and names it in MAGNETAR_GO; without it the suite is skipped with a printed reason.
+//! `tests/run` builds the program and sets MAGNETAR_GO. Without it, the suite prints the reason and is
+//! skipped.
 
 use anyhow::{Context, Result};
 use magnetar_tests::driver;
@@ -10,7 +12,7 @@ use std::process::Command;
 #[test]
 fn subscriptions_positions_redelivery_and_churn() -> Result<()> {
     let Some(program) = std::env::var_os("MAGNETAR_GO") else {
-        println!("SKIPPED interop go: MAGNETAR_GO names no built program (run tests/run)");
+        println!("SKIPPED interop go: MAGNETAR_GO is not set (run tests/run)");
         return Ok(());
     };
     let dir = tempfile::tempdir()?;

@@ -1,4 +1,4 @@
-//! The bookies of one suite: processes that can be killed and started again at the same address.
+//! Runs the bookie processes of one test. They can be killed and restarted at the same address.
 
 use anyhow::{Context, Result, bail};
 use magnetar_tests::process;
@@ -7,19 +7,20 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Address to bookie. All are killed when this is dropped.
+/// The bookies by address. Dropping the set kills all of them.
 pub(crate) struct Bookies(BTreeMap<String, Bookie>);
 
 struct Bookie {
     dir: PathBuf,
     port: u16,
-    /// Where the files for TLS are, if it takes requests over mutual TLS only.
+    /// The directory of the TLS files, if the bookie requires mutual TLS.
     tls: Option<PathBuf>,
     child: Child,
 }
 
 impl Bookies {
-    /// Starts `count` bookies below `dir`, over mutual TLS only when `tls` names its files; they serve when this returns.
+    /// Starts `count` bookies below `dir` and waits until they are ready. With `tls`, they require mutual TLS
+    /// and use the files in that directory.
     pub(crate) fn start(dir: &Path, count: usize, tls: Option<&Path>) -> Result<Self> {
         let mut bookies = BTreeMap::new();
         for number in 0..count {
@@ -36,12 +37,12 @@ impl Bookies {
         Ok(bookies)
     }
 
-    /// `host:port`, joined by a plus.
+    /// Returns the `host:port` of all bookies, joined by `+`.
     pub(crate) fn addresses(&self) -> String {
         self.0.keys().cloned().collect::<Vec<_>>().join("+")
     }
 
-    /// SIGKILL, and waits for the end. Killing a dead one changes nothing.
+    /// Kills a bookie with SIGKILL and waits for it to exit. Does nothing if it has already exited.
     pub(crate) fn kill(&mut self, address: &str) -> Result<()> {
         let bookie = self.0.get_mut(address).with_context(|| format!("no bookie {address}"))?;
         bookie.child.kill()?;
@@ -49,7 +50,7 @@ impl Bookies {
         Ok(())
     }
 
-    /// Starts a killed bookie over its old directories; it serves when this returns.
+    /// Restarts a killed bookie with its existing data and waits until it is ready.
     pub(crate) fn restart(&mut self, address: &str) -> Result<()> {
         let bookie = self.0.get_mut(address).with_context(|| format!("no bookie {address}"))?;
         bookie.child = spawn(&bookie.dir, bookie.port, bookie.tls.as_deref())?;
@@ -66,7 +67,7 @@ impl Drop for Bookies {
     }
 }
 
-/// What a bookie logs is seen with the test's output.
+/// Starts a bookie process. Its log goes to the test's output.
 fn spawn(dir: &Path, port: u16, tls: Option<&Path>) -> Result<Child> {
     Command::new(env!("CARGO_BIN_EXE_lone_bookie"))
         .arg(dir)

@@ -1,4 +1,4 @@
-//! An authority with certificates for bookies and a client, and a stranger's certificate of another authority.
+//! Generates a CA with certificates for the bookies and a client, and one certificate from an untrusted CA.
 
 use anyhow::Result;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
@@ -6,7 +6,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// Writes `ca.pem`, and `NAME.pem` with `NAME.key` for `bookie`, `client` and `stranger`.
+/// Writes `ca.pem`, and `NAME.pem` and `NAME.key` for `bookie`, `client` and the untrusted `stranger`.
 pub(crate) fn write(dir: &Path) -> Result<()> {
     let (known, unknown) = (authority()?, authority()?);
     fs::write(dir.join("ca.pem"), known.pem())?;

@@ -1,7 +1,8 @@
-//! Apache BookKeeper's own client against four of our bookies: one test a subject, over versions 2 and 3 of the protocol.
+//! Tests Apache BookKeeper's client against four Magnetar bookies, with protocol versions 2 and 3. Each test
+//! runs one case of the Java program.
 //!
-//! `tests/run` builds the Java program beside this file and names the directory in MAGNETAR_JAVA; without it the suites
-//! are skipped with a printed reason.
+//! `tests/run` builds the Java program next to this file and sets MAGNETAR_JAVA. Without it, the tests print
+//! the reason and are skipped.
 
 mod bookies;
 mod certificates;
@@ -12,7 +13,7 @@ use magnetar_tests::java;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
-/// Three for an ensemble and one to replace a dead one.
+/// Number of bookies: three for an ensemble and one to replace a killed bookie.
 const BOOKIES: usize = 4;
 
 fn run(subject: &str) -> Result<()> {
@@ -73,7 +74,7 @@ fn readers_learn_what_is_confirmed() -> Result<()> {
 }
 
 #[test]
-fn a_reader_that_caught_up_is_told_what_is_new() -> Result<()> {
+fn a_reader_that_caught_up_is_notified_of_new_entries() -> Result<()> {
     run("waiting")
 }
 
@@ -93,7 +94,7 @@ fn writing_goes_on_over_dead_bookies() -> Result<()> {
 }
 
 #[test]
-fn bookies_tell_what_they_hold() -> Result<()> {
+fn bookies_report_what_they_store() -> Result<()> {
     run("information")
 }
 

@@ -1,4 +1,5 @@
-//! Kafka's clients and tools on Magnetar's topics. One test for each Python suite beside this file, which starts its own processes.
+//! Tests Kafka's clients and tools on Magnetar's topics. Each test runs one Python suite next to this file,
+//! which starts its own processes.
 
 use anyhow::Result;
 use magnetar_tests::etcd;
@@ -24,7 +25,7 @@ fn members_keep_their_partitions_over_restarts_and_changes_of_protocol() -> Resu
 }
 
 #[test]
-fn topics_are_administered_and_keep_what_their_configuration_says() -> Result<()> {
+fn topics_are_administered_and_retain_records_as_configured() -> Result<()> {
     run("topics", Ok(()))
 }
 
@@ -34,7 +35,7 @@ fn a_deletion_leaves_nothing_behind_while_clients_are_connected() -> Result<()> 
 }
 
 #[test]
-fn a_role_of_kafkas_does_no_more_than_it_may() -> Result<()> {
+fn a_kafka_client_is_limited_to_the_permissions_of_its_role() -> Result<()> {
     run("rights", Ok(()))
 }
 

@@ -1,7 +1,8 @@
-//! The official Java clients against a real standalone: a test a group of subjects; each is a class in `magnetar.pulsar`.
+//! Tests the official Java clients against a real standalone. Each test runs a group of cases, and each case
+//! is a class in `magnetar.pulsar`.
 //!
-//! `tests/run` builds the Java programs in `interop/java` and names their directories in MAGNETAR_JAVA and MAGNETAR_JAVA_V5;
-//! without them the suites are skipped with a printed reason.
+//! `tests/run` builds the Java programs in `interop/java` and sets MAGNETAR_JAVA and MAGNETAR_JAVA_V5.
+//! Without them, the tests print the reason and are skipped.
 
 mod scalable;
 
@@ -90,7 +91,8 @@ fn the_client_of_pulsar_5_sees_regular_topics_as_segments() -> Result<()> {
     run_in(java::command_v5(HEAP), "pulsar-client-v5", "magnetar.pulsar.Segments", &[])
 }
 
-/// But `positions`: a consumer of 5.0.1 that seeks may not get again what it acknowledged just before, from Apache's broker neither.
+/// The `positions` case is excluded. After a seek, a 5.0.1 consumer may not receive the messages that it had
+/// just acknowledged, even from Apache's broker.
 #[test]
 fn the_classic_client_of_pulsar_5_passes_as_well() -> Result<()> {
     let subjects =

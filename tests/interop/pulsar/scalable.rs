@@ -1,4 +1,5 @@
-//! Pulsar 5's own client on scalable topics. `bench scalable` runs the same subjects against Apache Pulsar, and longer ones.
+//! Tests Pulsar 5's client on scalable topics. `bench scalable` runs the same cases and longer ones, also
+//! against Apache Pulsar.
 
 use anyhow::Result;
 use magnetar_tests::cluster::{Cluster, Layout};
@@ -10,26 +11,26 @@ fn on_a_standalone(subjects: &[&str]) -> Result<()> {
     run_in(java::command_v5(HEAP), "pulsar-client-v5", scalable::MAIN, subjects)
 }
 
-/// Runs a subject that splits and merges segments many times.
+/// Runs a test case that splits and merges segments many times.
 fn with_many_changes(subject: &str) -> Result<()> {
-    let machine = java::command_v5(HEAP).map(|mut machine| {
-        machine.arg(format!("-Dmagnetar.changes={}", sample_or_full(60, 200)));
-        machine
+    let jvm = java::command_v5(HEAP).map(|mut jvm| {
+        jvm.arg(format!("-Dmagnetar.changes={}", sample_or_full(60, 200)));
+        jvm
     });
-    run_in(machine, "pulsar-client-v5", scalable::MAIN, &[subject])
+    run_in(jvm, "pulsar-client-v5", scalable::MAIN, &[subject])
 }
 
 fn on_two_brokers(properties: &[&str], subjects: &[&str]) -> Result<()> {
     let what = format!("interop java/pulsar-client-v5 on two brokers {}", subjects.join(" "));
-    let (etcd, mut machine) = match etcd::program().and_then(|etcd| Ok((etcd, java::command_v5(HEAP)?))) {
+    let (etcd, mut jvm) = match etcd::program().and_then(|etcd| Ok((etcd, java::command_v5(HEAP)?))) {
         Ok(programs) => programs,
         Err(reason) => {
             println!("SKIPPED {what}: {reason}");
             return Ok(());
         }
     };
-    machine.args(properties);
-    scalable::run(machine, &mut Cluster::start(etcd, &Layout::local(2))?, subjects, |_| Ok(()))?;
+    jvm.args(properties);
+    scalable::run(jvm, &mut Cluster::start(etcd, &Layout::local(2))?, subjects, |_| Ok(()))?;
     println!("RAN {what}");
     Ok(())
 }

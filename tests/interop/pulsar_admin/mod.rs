@@ -1,7 +1,8 @@
-//! Apache's pulsar-admin against a real standalone: a sample of `verbs.txt`, and whether that table is complete.
+//! Tests Apache's pulsar-admin against a real standalone with a sample of `verbs.txt`, and checks that the
+//! table covers every command. `whole.rs` runs the whole table.
 //!
-//! `tests/run` builds the Java program that calls the tool, and sets up the Python client that sees what policies do; without
-//! them the tests are skipped with a printed reason. `whole.rs` runs the whole table.
+//! `tests/run` builds the Java program that calls the tool, and sets up the Python client that observes the
+//! effects of policies. Without them, the tests print the reason and are skipped.
 
 use anyhow::{Result, ensure};
 use magnetar_tests::java;
@@ -15,8 +16,7 @@ fn the_table_has_every_command_and_a_sample_of_it_holds() -> Result<()> {
     let (java, python) = match (java::built(), std::env::var_os("MAGNETAR_PYTHON")) {
         (Ok(java), Some(python)) => (java, python),
         (java, _) => {
-            let reason =
-                java.err().unwrap_or_else(|| "MAGNETAR_PYTHON names no interpreter (run tests/run)".into());
+            let reason = java.err().unwrap_or_else(|| "MAGNETAR_PYTHON is not set (run tests/run)".into());
             println!("SKIPPED interop java/pulsar-admin: {reason}");
             return Ok(());
         }
@@ -28,7 +28,7 @@ fn the_table_has_every_command_and_a_sample_of_it_holds() -> Result<()> {
     let table = Table::load()?;
     let mut run = Run::start(&java, &python, &brokers)?;
     let missing = run.missing(&table)?;
-    ensure!(missing.is_empty(), "in no row of verbs.txt: {missing:#?}");
+    ensure!(missing.is_empty(), "commands without a row in verbs.txt: {missing:#?}");
     let mut failed = Vec::new();
     run.table(&table, &Selection::Sample, |outcomes| {
         failed.extend(

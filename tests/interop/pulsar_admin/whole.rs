@@ -1,6 +1,7 @@
-//! Runs all of `verbs.txt`: `tests/run cargo run -p magnetar-tests --bin pulsar_admin`, with what the usage below names.
+//! Runs all rows of `verbs.txt`. Start it with `tests/run cargo run -p magnetar-tests --bin
+//! pulsar_admin`; `USAGE` lists the options.
 //!
-//! It prints the outcome of each group with what was not as expected, and fails when anything was not.
+//! The program prints the result of each group with its failed rows, and fails if any row does.
 
 use anyhow::{Context, Result, bail, ensure};
 use magnetar_tests::cluster::{Cluster, Layout};
@@ -10,14 +11,14 @@ use magnetar_tests::{etcd, java};
 use tempfile::TempDir;
 
 const USAGE: &str = "usage: pulsar_admin [--brokers N | --urls SERVICE-URL HTTP-URL] [--only TEXT]
-  --brokers    a cluster of N brokers, with etcd and bookies, instead of a standalone
-  --urls       brokers that run already, such as pulsar://127.0.0.1:6650 http://127.0.0.1:8080
-  --only       only rows in which this stands, or whose group's name has it";
+  --brokers    start a cluster of N brokers, with etcd and bookies, instead of a standalone
+  --urls       use running brokers, such as pulsar://127.0.0.1:6650 http://127.0.0.1:8080
+  --only       run only the rows whose text or group name contains TEXT";
 
-/// Enough for a sentence and the beginning of a stack trace.
+/// Maximum length of a printed failure. Fits a sentence and the start of a stack trace.
 const PROBLEM_CHARS: usize = 300;
 
-/// What runs the brokers, if that is up to us.
+/// The brokers under test: started by this program, or already running elsewhere.
 enum Running {
     Standalone { process: Standalone, _data: TempDir },
     Cluster(Cluster),
@@ -50,12 +51,11 @@ impl Running {
 fn main() -> Result<()> {
     let (running, selection) = parse(std::env::args().skip(1))?;
     let java = java::built().map_err(anyhow::Error::msg)?;
-    let python = std::env::var_os("MAGNETAR_PYTHON")
-        .context("MAGNETAR_PYTHON names no interpreter (run tests/run)")?;
+    let python = std::env::var_os("MAGNETAR_PYTHON").context("MAGNETAR_PYTHON is not set (run tests/run)")?;
     let table = Table::load()?;
     let mut run = Run::start(&java, &python, &running.brokers())?;
     let missing = run.missing(&table)?;
-    ensure!(missing.is_empty(), "in no row: {missing:#?}");
+    ensure!(missing.is_empty(), "commands without a row in verbs.txt: {missing:#?}");
     let (mut passed, mut failed) = (0, 0);
     run.table(&table, &selection, |outcomes| {
         let problems = print(outcomes);
@@ -63,7 +63,7 @@ fn main() -> Result<()> {
         passed += outcomes.len() - problems;
     })?;
     println!("{passed} rows passed, {failed} failed");
-    ensure!(failed == 0, "not everything is as the table expects");
+    ensure!(failed == 0, "some rows failed");
     Ok(())
 }
 
@@ -81,7 +81,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<(Running, Select
     Ok((running.map_or_else(Running::standalone, Ok)?, selection))
 }
 
-/// Prints a group, and tells how many of its rows failed.
+/// Prints the result of a group and returns the number of failed rows.
 fn print(outcomes: &[Outcome]) -> usize {
     let Some(first) = outcomes.first() else { return 0 };
     let failed: Vec<_> =

@@ -1,7 +1,8 @@
-//! The official Python client (the C++ core beneath it) against a real standalone: one test a suite beside this file.
+//! Tests the official Python client, which wraps the C++ client, against a real standalone. Each test runs
+//! one suite next to this file.
 //!
-//! `tests/run` makes the virtual environment and names its interpreter in MAGNETAR_PYTHON; without it the suites are
-//! skipped with a printed reason.
+//! `tests/run` creates the virtual environment and sets MAGNETAR_PYTHON. Without it, the tests print the
+//! reason and are skipped.
 
 use anyhow::{Context, Result, bail};
 use magnetar_tests::driver;
@@ -10,7 +11,7 @@ use std::process::Command;
 
 fn run(suite: &str) -> Result<()> {
     let Some(python) = std::env::var_os("MAGNETAR_PYTHON") else {
-        println!("SKIPPED interop python/{suite}: MAGNETAR_PYTHON names no interpreter (run tests/run)");
+        println!("SKIPPED interop python/{suite}: MAGNETAR_PYTHON is not set (run tests/run)");
         return Ok(());
     };
     let dir = tempfile::tempdir()?;
@@ -30,7 +31,7 @@ fn run(suite: &str) -> Result<()> {
 #[test]
 fn the_example_of_the_readme_works_when_pasted() -> Result<()> {
     let Some(python) = std::env::var_os("MAGNETAR_PYTHON") else {
-        println!("SKIPPED interop python/readme: MAGNETAR_PYTHON names no interpreter (run tests/run)");
+        println!("SKIPPED interop python/readme: MAGNETAR_PYTHON is not set (run tests/run)");
         return Ok(());
     };
     let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md"))?;

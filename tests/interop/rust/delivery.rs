@@ -1,6 +1,7 @@
-//! Order, negative acknowledgement, seek, readers, codecs, reconnect.
+//! Tests ordering, negative acknowledgement, seek, readers, compression and reconnecting with the `pulsar`
+//! crate.
 
-use super::{Bytes, Fixture, batched, drain, receive, receive_soon, send_all, text, texts, unbatched};
+use super::{Bytes, Fixture, batched, drain, receive, send_all, text, texts, try_receive, unbatched};
 use anyhow::{Context, Result};
 use futures::TryStreamExt;
 use pulsar::compression::{Compression, CompressionLz4, CompressionSnappy, CompressionZlib, CompressionZstd};
@@ -36,14 +37,15 @@ async fn negative_acknowledgement_brings_the_message_back() -> Result<()> {
     }
     let again: BTreeSet<String> = drain(&mut consumer, 3).await?.into_iter().collect();
     assert_eq!(again, texts(3).into_iter().collect());
-    assert!(receive_soon(&mut consumer).await.is_none());
+    assert!(try_receive(&mut consumer).await.is_none());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn seek_goes_back_to_a_message() -> Result<()> {
     let fixture = Fixture::new().await?;
-    // The crate makes its new consumer before it lets go of the old one, so only a shared subscription can seek.
+    // The crate creates its new consumer before it closes the old one, so only a shared subscription can
+    // seek.
     let mut consumer = fixture.consumer("seek", SubType::Shared, "a").await?;
     let mut producer = fixture.producer("seek", unbatched()).await?;
     send_all(&mut producer, &texts(10)).await?;
@@ -55,8 +57,8 @@ async fn seek_goes_back_to_a_message() -> Result<()> {
     }
     let client = fixture.client.clone();
     consumer.seek(None, Some(ids[5].clone()), None, client).await?;
-    // Whether the message itself comes too is the client's choice; what follows must. What the old consumer had got
-    // already comes later than the rest.
+    // The client decides whether the target message itself is delivered, but all later ones must be. Messages
+    // that the old consumer had already received arrive after the others.
     let mut got = BTreeSet::new();
     while !texts(10)[6..].iter().all(|text| got.contains(text)) {
         let message = receive(&mut consumer).await?;
@@ -85,7 +87,7 @@ async fn a_reader_reads_from_the_start_without_a_subscription() -> Result<()> {
             .await?;
         let mut got = Vec::new();
         while got.len() < 100 {
-            let message = tokio::time::timeout(super::RECEIVE_LIMIT, reader.try_next()).await??;
+            let message = tokio::time::timeout(super::RECEIVE_TIMEOUT, reader.try_next()).await??;
             got.push(text(&message.context("the reader ended")?));
         }
         assert_eq!(got, texts(100));
@@ -126,8 +128,8 @@ async fn a_restart_of_the_broker_is_survived_by_producer_and_consumer() -> Resul
     assert_eq!(drain(&mut consumer, 5).await?, texts(10)[..5]);
     fixture.process.kill()?;
     fixture.process.restart()?;
-    // What the client had received before the kill comes first. Acknowledgements just before it carried no receipt, so
-    // some of them may not have been durable: those messages come again.
+    // Messages that the client received before the kill arrive first. The last acknowledgements had no
+    // receipt and may not have been durable, so those messages may be redelivered.
     let receipt = producer.send_non_blocking("after".to_string()).await?;
     receipt.await?;
     let mut rest = BTreeSet::new();
@@ -140,8 +142,8 @@ async fn a_restart_of_the_broker_is_survived_by_producer_and_consumer() -> Resul
             Err(_) => false,
         };
         if !acknowledged {
-            // The crate's consumer gives up when its own retries run out before the broker is back, which may show at an
-            // acknowledgement too: then it is for the application to subscribe again.
+            // The crate's consumer gives up if its retries run out before the broker is back, which can also
+            // surface as a failed ack. The application must then subscribe again.
             consumer = fixture.consumer("restart", SubType::Exclusive, "a").await?;
         }
     }

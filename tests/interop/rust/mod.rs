@@ -1,5 +1,5 @@
-//! The `pulsar` crate, a client with its own implementation of the protocol (version 12, no feature flags), against a
-//! real standalone.
+//! Tests the `pulsar` crate against a real standalone. The crate has its own implementation of the protocol
+//! (version 12, no feature flags).
 
 mod delivery;
 mod subscriptions;
@@ -12,9 +12,9 @@ use pulsar::{Consumer, Producer, ProducerOptions, Pulsar, SubType, TokioExecutor
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// A message that has not come by then is missing.
-const RECEIVE_LIMIT: Duration = Duration::from_secs(20);
-/// How long silence must last to be believed.
+/// Timeout for receiving a message that is expected.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time without a message after which a test concludes that none will arrive.
 const SILENCE: Duration = Duration::from_millis(300);
 
 type Bytes = Vec<u8>;
@@ -88,13 +88,13 @@ async fn send_all(producer: &mut Producer<TokioExecutor>, texts: &[String]) -> R
 }
 
 async fn receive(consumer: &mut Consumer<Bytes, TokioExecutor>) -> Result<pulsar::consumer::Message<Bytes>> {
-    tokio::time::timeout(RECEIVE_LIMIT, consumer.try_next())
+    tokio::time::timeout(RECEIVE_TIMEOUT, consumer.try_next())
         .await
-        .context("no message came")??
+        .context("timed out waiting for a message")??
         .context("the consumer ended")
 }
 
-async fn receive_soon(
+async fn try_receive(
     consumer: &mut Consumer<Bytes, TokioExecutor>,
 ) -> Option<pulsar::consumer::Message<Bytes>> {
     tokio::time::timeout(SILENCE, consumer.try_next()).await.ok()?.ok()?

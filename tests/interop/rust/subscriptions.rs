@@ -1,6 +1,6 @@
-//! All four subscription types, batched and not.
+//! Tests all four subscription types with the `pulsar` crate, with and without batching.
 
-use super::{Fixture, RECEIVE_LIMIT, batched, drain, receive_soon, send_all, text, texts, unbatched};
+use super::{Fixture, RECEIVE_TIMEOUT, batched, drain, send_all, text, texts, try_receive, unbatched};
 use anyhow::Result;
 use magnetar_common::clock::{Clock, SystemClock};
 use pulsar::SubType;
@@ -41,15 +41,15 @@ async fn shared_spreads_messages_and_each_is_seen_once() -> Result<()> {
         let mut producer = fixture.producer(&topic, options).await?;
         send_all(&mut producer, &texts(COUNT)).await?;
         let mut seen = BTreeMap::new();
-        let (clock, limit) = (SystemClock::default(), 3 * RECEIVE_LIMIT);
+        let (clock, limit) = (SystemClock::default(), 3 * RECEIVE_TIMEOUT);
         while seen.len() < COUNT {
             for (index, consumer) in consumers.iter_mut().enumerate() {
-                while let Some(message) = receive_soon(consumer).await {
+                while let Some(message) = try_receive(consumer).await {
                     assert_eq!(seen.insert(text(&message), index), None, "delivered twice");
                     consumer.ack(&message).await?;
                 }
             }
-            assert!(clock.now() < limit, "only {} of {COUNT} came", seen.len());
+            assert!(clock.now() < limit, "received only {} of {COUNT} messages", seen.len());
         }
     }
     Ok(())
@@ -78,10 +78,10 @@ async fn key_shared_keeps_each_key_at_one_consumer_and_in_order() -> Result<()> 
     let mut owners = BTreeMap::new();
     let mut order: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     let mut count = 0;
-    let (clock, limit) = (SystemClock::default(), 3 * RECEIVE_LIMIT);
+    let (clock, limit) = (SystemClock::default(), 3 * RECEIVE_TIMEOUT);
     while count < COUNT {
         for (index, consumer) in consumers.iter_mut().enumerate() {
-            while let Some(message) = receive_soon(consumer).await {
+            while let Some(message) = try_receive(consumer).await {
                 let key = message.metadata().partition_key.clone().unwrap_or_default();
                 assert_eq!(*owners.entry(key.clone()).or_insert(index), index, "{key} moved");
                 order.entry(key).or_default().push(text(&message).parse()?);
@@ -89,7 +89,7 @@ async fn key_shared_keeps_each_key_at_one_consumer_and_in_order() -> Result<()> 
                 count += 1;
             }
         }
-        assert!(clock.now() < limit, "only {count} of {COUNT} came");
+        assert!(clock.now() < limit, "received only {count} of {COUNT} messages");
     }
     for numbers in order.values() {
         assert!(numbers.is_sorted());

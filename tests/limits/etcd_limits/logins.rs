@@ -1,22 +1,23 @@
-//! etcd with JWT logins: tokens end with their time and with any change of any user.
+//! Tests etcd with JWT authentication, where tokens become invalid when they expire and whenever any user is
+//! changed.
 
-use super::{clock, etcd, soon, told};
+use super::{clock, etcd, event_text, within_timeout};
 use anyhow::Result;
 use etcd_client::{Client, ConnectOptions};
 use magnetar_common::clock::Clock as _;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdUser, Expect, MetadataError, MetadataStore as _};
 use std::time::Duration;
 
-/// Shorter than the lease below lives.
-const TOKEN: &str = "2s";
+/// Lifetime of an etcd token, which is shorter than the lease in the test.
+const TOKEN_TTL: &str = "2s";
 
 #[tokio::test]
-async fn ended_tokens_and_changed_passwords_lock_nobody_out() -> Result<()> {
+async fn expired_tokens_and_changed_passwords_do_not_lock_the_store_out() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (secret, password_file) = (dir.path().join("secret"), dir.path().join("password"));
     std::fs::write(&secret, "a secret that signs the tokens of this test")?;
     std::fs::write(&password_file, "first\n")?;
-    let tokens = format!("--auth-token=jwt,priv-key={},sign-method=HS256,ttl={TOKEN}", secret.display());
+    let tokens = format!("--auth-token=jwt,priv-key={},sign-method=HS256,ttl={TOKEN_TTL}", secret.display());
     let Some(etcd) = etcd("logins", &[tokens])? else { return Ok(()) };
     let mut admin = Client::connect([etcd.address()], None).await?;
     admin.user_add("root", "first", None).await?;
@@ -41,7 +42,7 @@ async fn ended_tokens_and_changed_passwords_lock_nobody_out() -> Result<()> {
     for number in 0..3 {
         as_root("first").await?.user_add(format!("somebody{number}"), "x", None).await?;
         store.put(&format!("/w/{number}"), "1".into(), Expect::Missing).await?;
-        assert_eq!(told(soon("an event", watch.next()).await), format!("/w/{number}"));
+        assert_eq!(event_text(within_timeout("an event", watch.next()).await), format!("/w/{number}"));
         assert!(store.get("/w/e").await?.is_some());
     }
 
@@ -50,14 +51,14 @@ async fn ended_tokens_and_changed_passwords_lock_nobody_out() -> Result<()> {
     let named = matches!(&refused, Err(MetadataError::Unavailable(text)) if text.contains("password"));
     assert!(named, "{refused:?}");
     std::fs::write(&password_file, "second\n")?;
-    soon("the new password", async {
+    within_timeout("the new password", async {
         while store.put("/w/a", "1".into(), Expect::Any).await.is_err() {
             clock().sleep(Duration::from_millis(100)).await;
         }
     })
     .await;
     assert!(store.get("/w/e").await?.is_some(), "the lease was kept alive");
-    soon("the end of the lease", lease.revoke()).await;
+    within_timeout("the end of the lease", lease.revoke()).await;
     assert_eq!(store.get("/w/e").await, Ok(None));
     Ok(())
 }

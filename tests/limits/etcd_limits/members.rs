@@ -1,25 +1,25 @@
-//! One of three etcd members is cut off from the others, but not from us.
+//! Tests an etcd member that is partitioned from its two peers but still reachable by clients.
 
-use super::{SOON, soon, store, told};
+use super::{STEP_TIMEOUT, event_text, store, within_timeout};
 use anyhow::{Context as _, Result};
 use magnetar_common::metadata::{Expect, MetadataStore as _};
 use magnetar_tests::etcd::{Etcd, program};
-use magnetar_tests::network::{self, Network, Place};
+use magnetar_tests::network::{self, NamespaceStatus, Network};
 use magnetar_tests::wait;
 use std::time::Duration;
 
-/// Of the stores: each begins at a member of its own choice.
+/// Number of stores. Several are needed because each one chooses its initial member itself.
 const STORES: usize = 6;
 
 #[test]
-fn a_member_that_lost_the_others_is_left_for_one_that_has_them() -> Result<()> {
+fn a_store_switches_away_from_a_partitioned_member() -> Result<()> {
     match network::enter()? {
-        Place::Done => Ok(()),
-        Place::None(reason) => {
+        NamespaceStatus::Done => Ok(()),
+        NamespaceStatus::None(reason) => {
             println!("SKIPPED limits/members: {reason}");
             Ok(())
         }
-        Place::Inside => tokio::runtime::Builder::new_multi_thread()
+        NamespaceStatus::Inside => tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
             .build()?
@@ -45,17 +45,20 @@ async fn one_is_cut_off() -> Result<()> {
         let watch = store.watch("/w/");
         stores.push((store, lease, watch));
     }
-    let leader = wait::until("a leader", SOON, || etcd.leader());
+    let leader = wait::until("a leader", STEP_TIMEOUT, || etcd.leader());
     let alone = (leader + 1) % 3;
     for other in (0..3).filter(|other| *other != alone) {
         network.cut(alone, other)?;
         network.cut(other, alone)?;
     }
-    // Longer than a lease lives.
+    // The 20 rounds last longer than a lease.
     for round in 0..20 {
         for (number, (store, _, _)) in stores.iter().enumerate() {
             let key = format!("/w/{number}/{round}");
-            soon("a write", async { while store.put(&key, "1".into(), Expect::Any).await.is_err() {} }).await;
+            within_timeout("a write", async {
+                while store.put(&key, "1".into(), Expect::Any).await.is_err() {}
+            })
+            .await;
         }
         wait::pause(Duration::from_secs(1));
     }
@@ -63,7 +66,7 @@ async fn one_is_cut_off() -> Result<()> {
         let kept = store.get(&format!("/e/{number}")).await?.context("the key of a lease")?;
         assert_eq!(kept.lease, Some(lease.id()));
         let last = format!("/w/{}/19", STORES - 1);
-        soon("all changes", async { while told(watch.next().await) != last {} }).await;
+        within_timeout("all changes", async { while event_text(watch.next().await) != last {} }).await;
     }
     Ok(())
 }

@@ -1,36 +1,37 @@
-//! One etcd member of three is cut off from the others, then all of them are away: open topics go on, and afterwards every broker
-//! has the same picture.
+//! Tests a partition of one of three etcd members, followed by an outage of all three. Open topics must keep
+//! working, and afterwards all brokers must agree on the cluster state.
 //!
-//! `MAGNETAR_OUTAGE_S=600 MAGNETAR_OUTAGE_TOPICS=5000` is what is promised to users; without them a sample runs.
+//! `MAGNETAR_OUTAGE_S=600 MAGNETAR_OUTAGE_TOPICS=5000` tests the documented guarantee. The default is a short
+//! sample.
 
-use super::SOON;
+use super::STEP_TIMEOUT;
 use anyhow::{Context as _, Result, ensure};
 use magnetar_common::clock::{Clock as _, SystemClock};
 use magnetar_tests::checker::check;
 use magnetar_tests::cluster::{Cluster, Layout};
 use magnetar_tests::etcd::program;
-use magnetar_tests::network::{self, Network, Place};
+use magnetar_tests::network::{self, NamespaceStatus, Network};
 use magnetar_tests::publisher::Publisher;
 use magnetar_tests::{http, wait};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Of this many topics one is published to all the time.
+/// One in this many topics has a producer that publishes continuously.
 const QUIET_TOPICS: usize = 25;
 
-fn figure(name: &str, sample: u64) -> u64 {
+fn env_number(name: &str, sample: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(sample)
 }
 
 #[test]
 fn open_topics_go_on_without_etcd_and_all_brokers_agree_after_it() -> Result<()> {
     match network::enter()? {
-        Place::Done => Ok(()),
-        Place::None(reason) => {
+        NamespaceStatus::Done => Ok(()),
+        NamespaceStatus::None(reason) => {
             println!("SKIPPED limits/outage: {reason}");
             Ok(())
         }
-        Place::Inside => tokio::runtime::Builder::new_multi_thread()
+        NamespaceStatus::Inside => tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
             .build()?
@@ -38,25 +39,26 @@ fn open_topics_go_on_without_etcd_and_all_brokers_agree_after_it() -> Result<()>
     }
 }
 
-/// What a broker tells of the cluster.
-fn picture(cluster: &Cluster, broker: usize, topics: usize) -> Option<Vec<String>> {
+/// Returns a broker's view of the cluster: brokers, leader, namespace policies, topics and a sample of
+/// owners.
+fn cluster_view(cluster: &Cluster, broker: usize, topics: usize) -> Option<Vec<String>> {
     let http = &cluster.brokers[broker].http;
-    let told = |path: &str| {
-        let answer = http::get(&format!("{http}{path}")).ok()?;
-        (answer.status == 200).then_some(answer.body)
+    let fetch = |path: &str| {
+        let response = http::get(&format!("{http}{path}")).ok()?;
+        (response.status == 200).then_some(response.body)
     };
     let mut all = vec![
-        told("/admin/v2/brokers")?,
-        told("/admin/v2/brokers/leaderBroker")?,
-        told("/admin/v2/namespaces/public/default")?,
+        fetch("/admin/v2/brokers")?,
+        fetch("/admin/v2/brokers/leaderBroker")?,
+        fetch("/admin/v2/namespaces/public/default")?,
     ];
-    let listed = told("/admin/v2/persistent/public/default")?;
+    let listed = fetch("/admin/v2/persistent/public/default")?;
     let mut listed: Vec<String> = serde_json::from_str(&listed).ok()?;
     listed.sort_unstable();
     all.extend(listed);
     for topic in (0..topics).step_by(topics.div_ceil(10)) {
-        let answer = told(&format!("/lookup/v2/topic/persistent/public/default/topic-{topic}"))?;
-        let found: serde_json::Value = serde_json::from_str(&answer).ok()?;
+        let response = fetch(&format!("/lookup/v2/topic/persistent/public/default/topic-{topic}"))?;
+        let found: serde_json::Value = serde_json::from_str(&response).ok()?;
         all.push(found["brokerUrl"].to_string());
     }
     Some(all)
@@ -70,8 +72,8 @@ async fn outages() -> Result<()> {
             return Ok(());
         }
     };
-    let topics = usize::try_from(figure("MAGNETAR_OUTAGE_TOPICS", 50))?;
-    let length = Duration::from_secs(figure("MAGNETAR_OUTAGE_S", 8));
+    let topics = usize::try_from(env_number("MAGNETAR_OUTAGE_TOPICS", 50))?;
+    let length = Duration::from_secs(env_number("MAGNETAR_OUTAGE_S", 8));
     let network = Network::new(3)?;
     let layout = Layout { etcd: network.sites.clone(), ..Layout::local(2) };
     let mut cluster = Cluster::start(program, &layout)?;
@@ -80,13 +82,13 @@ async fn outages() -> Result<()> {
     let mut publishers = Vec::new();
     for number in 0..topics {
         let name = format!("persistent/public/default/topic-{number}");
-        wait::until("a topic", SOON, || {
-            let answer = http::put(&format!("{}/admin/v2/{name}", brokers[0]), None).ok()?;
-            let answer = match answer.location {
+        wait::until("a topic", STEP_TIMEOUT, || {
+            let response = http::put(&format!("{}/admin/v2/{name}", brokers[0]), None).ok()?;
+            let response = match response.location {
                 Some(elsewhere) => http::put(&elsewhere, None).ok()?,
-                None => answer,
+                None => response,
             };
-            (answer.status < 300 || answer.status == 409).then_some(())
+            (response.status < 300 || response.status == 409).then_some(())
         });
         if number % QUIET_TOPICS == 0 {
             let topic = format!("persistent://public/default/topic-{number}");
@@ -95,30 +97,31 @@ async fn outages() -> Result<()> {
     }
     let all_publish = |what: &str| {
         let before: Vec<usize> = publishers.iter().map(Publisher::receipts).collect();
-        wait::until(what, SOON, || {
+        wait::until(what, STEP_TIMEOUT, || {
             let mut pairs = publishers.iter().zip(&before);
             pairs.all(|(publisher, before)| publisher.receipts() > before + 10).then_some(())
         });
     };
     let agree = |cluster: &Cluster, what: &str| {
         let from = clock.now();
-        // A change that each must hear of.
+        // Every broker must see this policy change.
         let policy = serde_json::json!(u64::try_from(from.as_millis()).unwrap_or(1) % 100_000 + 1);
         let url = format!("{}/admin/v2/namespaces/public/default/messageTTL", brokers[0]);
-        wait::until("a changed policy", SOON, || {
-            http::post(&url, Some(&policy)).is_ok_and(|answer| answer.status < 300).then_some(())
+        wait::until("a changed policy", STEP_TIMEOUT, || {
+            http::post(&url, Some(&policy)).is_ok_and(|response| response.status < 300).then_some(())
         });
-        wait::until("the same picture", SOON, || {
-            let first = picture(cluster, 0, topics)?;
-            (picture(cluster, 1, topics)? == first && first[2].contains(&policy.to_string())).then_some(())
+        wait::until("both brokers report the same cluster state", STEP_TIMEOUT, || {
+            let first = cluster_view(cluster, 0, topics)?;
+            (cluster_view(cluster, 1, topics)? == first && first[2].contains(&policy.to_string()))
+                .then_some(())
         });
-        println!("limits/outage: {what}: the same picture after {:?}", clock.now() - from);
+        println!("limits/outage: {what}: the brokers agree after {:?}", clock.now() - from);
     };
     all_publish("messages before");
     agree(&cluster, "before");
 
     let began = clock.now();
-    let leader = wait::until("a leader", SOON, || cluster.etcd.leader());
+    let leader = wait::until("a leader", STEP_TIMEOUT, || cluster.etcd.leader());
     let alone = (leader + 1) % 3;
     for other in (0..3).filter(|other| *other != alone) {
         network.cut(alone, other)?;
@@ -146,8 +149,8 @@ async fn outages() -> Result<()> {
     for publisher in publishers {
         let topic = publisher.topic.clone();
         let log = publisher.finish().await?;
-        let trouble = log.troubles.iter().find(|(at, _)| *at >= began && *at < back);
-        ensure!(trouble.is_none(), "{topic}: {trouble:?} while etcd was not whole");
+        let error = log.errors.iter().find(|(at, _)| *at >= began && *at < back);
+        ensure!(error.is_none(), "{topic}: {error:?} during the etcd faults");
         longest = longest.max(log.longest_gap(began, back));
         logs.push((topic, log));
     }

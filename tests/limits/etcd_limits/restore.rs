@@ -1,6 +1,7 @@
-//! An etcd that is put back to a backup under running processes: its revisions count on from there.
+//! Tests an etcd that is restored from a backup while its clients keep running, which makes its revision go
+//! backwards.
 
-use super::{etcd, soon, store, told};
+use super::{etcd, event_text, store, within_timeout};
 use anyhow::{Result, ensure};
 use magnetar_common::metadata::{Expect, MetadataStore as _};
 use std::path::Path;
@@ -14,11 +15,10 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 #[tokio::test]
-async fn who_runs_on_while_etcd_is_put_back_hears_that_it_must_list_again_and_loses_its_lease() -> Result<()>
-{
+async fn a_restore_of_etcd_makes_running_clients_resync_and_lose_their_leases() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (data, backup) = (dir.path().join("etcd"), dir.path().join("backup"));
-    // The last of two flags counts.
+    // This `--data-dir` overrides the default one, because etcd uses the last occurrence of a flag.
     let flags = [format!("--data-dir={}", data.display())];
     let Some(mut etcd) = etcd("restore", &flags)? else { return Ok(()) };
     let store = store(&etcd.url()).await?;
@@ -27,24 +27,24 @@ async fn who_runs_on_while_etcd_is_put_back_hears_that_it_must_list_again_and_lo
     etcd.kill()?;
     copy(&data, &backup)?;
     etcd.restart()?;
-    // Only reads are repeated over a connection that has just ended.
+    // A read comes first, because only reads are retried after the connection has broken.
     assert!(store.get("/w/kept").await?.is_some());
-    // Put after the backup by a lease that is in it.
+    // This key is written after the backup, with a lease that the backup contains.
     store.put_ephemeral("/e/a", "1".into(), Expect::Missing, lease.id()).await?;
     let (mut watch, mut quiet) = (store.watch("/w/"), store.watch("/quiet/"));
     for number in 0..50 {
         store.put("/w/lost", "1".into(), Expect::Any).await?;
-        assert_eq!(told(soon("an event", watch.next()).await), "/w/lost", "{number}");
+        assert_eq!(event_text(within_timeout("an event", watch.next()).await), "/w/lost", "{number}");
     }
     etcd.kill()?;
     std::fs::remove_dir_all(&data)?;
     copy(&backup, &data)?;
     etcd.restart()?;
-    assert_eq!(told(soon("an event", watch.next()).await), "resync");
-    assert_eq!(told(soon("an event", quiet.next()).await), "resync");
+    assert_eq!(event_text(within_timeout("an event", watch.next()).await), "resync");
+    assert_eq!(event_text(within_timeout("an event", quiet.next()).await), "resync");
     assert_eq!(store.get("/w/lost").await, Ok(None));
     store.put("/w/new", "1".into(), Expect::Missing).await?;
-    assert_eq!(told(soon("an event", watch.next()).await), "/w/new");
-    soon("the end of a lease whose keys are gone", lease.lost()).await;
+    assert_eq!(event_text(within_timeout("an event", watch.next()).await), "/w/new");
+    within_timeout("the end of a lease whose keys are gone", lease.lost()).await;
     Ok(())
 }

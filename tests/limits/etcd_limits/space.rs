@@ -1,6 +1,7 @@
-//! etcd's database is full: what is there goes on, everybody says what to do, and after it was done all goes on.
+//! Tests a full etcd database. Existing topics keep working, every process logs how to fix it, and everything
+//! resumes after the fix.
 
-use super::{SOON, etcd, raw, soon, store};
+use super::{STEP_TIMEOUT, etcd, raw, store, within_timeout};
 use anyhow::{Context as _, Result};
 use etcd_client::{AlarmAction, AlarmType, Client};
 use magnetar_common::clock::SystemClock;
@@ -17,11 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const QUOTA_BYTES: usize = 16 << 20;
-/// Promised to users, from `alarm disarm` on.
-const BACK: Duration = Duration::from_secs(30);
+/// Documented maximum time to resume after `alarm disarm`.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const STEPS: &str = "alarm disarm";
 
-/// Somebody writes the same key until etcd takes nothing more.
+/// Overwrites one key until etcd rejects writes for lack of space.
 async fn fill(raw: &mut Client) -> Result<()> {
     for _ in 0..QUOTA_BYTES {
         if let Err(error) = raw.put("/others", vec![b'x'; 1 << 20], None).await {
@@ -29,11 +30,11 @@ async fn fill(raw: &mut Client) -> Result<()> {
             return Ok(());
         }
     }
-    anyhow::bail!("it never was full")
+    anyhow::bail!("etcd never ran out of space")
 }
 
-/// What the error message tells the operator to do.
-async fn mend(raw: &mut Client) -> Result<()> {
+/// Performs the steps that the error message recommends: compact, defragment and disarm the alarm.
+async fn repair(raw: &mut Client) -> Result<()> {
     let revision = raw.get("/others", None).await?.header().context("a header")?.revision();
     raw.compact(revision, Some(etcd_client::CompactionOptions::new().with_physical())).await?;
     raw.defragment().await?;
@@ -57,10 +58,10 @@ async fn a_full_etcd_still_reads_deletes_and_keeps_leases() -> Result<()> {
     assert!(matches!(&refused, Err(MetadataError::Unavailable(text)) if text.contains(STEPS)), "{refused:?}");
     store.delete("/a", Expect::Any).await?;
     assert_eq!(store.get("/a").await, Ok(None));
-    // Longer than the lease lives without being renewed.
+    // The wait is longer than the lease would last without renewal.
     let lost = tokio::time::timeout(Duration::from_secs(8), lease.lost()).await;
     assert!(lost.is_err() && store.get("/e").await?.is_some(), "the lease ended");
-    mend(&mut raw).await?;
+    repair(&mut raw).await?;
     store.put("/b", "1".into(), Expect::Missing).await?;
     Ok(())
 }
@@ -80,7 +81,7 @@ fn start_bookie(etcd: &Etcd, dir: &std::path::Path) -> Result<Role> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_names_the_way_out_of_a_full_etcd_and_goes_on_after_it() -> Result<()> {
+async fn a_cluster_explains_how_to_fix_a_full_etcd_and_resumes_afterwards() -> Result<()> {
     let Some(etcd) = etcd("space", &[format!("--quota-backend-bytes={QUOTA_BYTES}")])? else { return Ok(()) };
     let (dir, mut raw) = (tempfile::tempdir()?, raw(&etcd).await?);
     let bookies = (0..3).map(|number| start_bookie(&etcd, &dir.path().join(number.to_string())));
@@ -94,7 +95,9 @@ async fn a_cluster_names_the_way_out_of_a_full_etcd_and_goes_on_after_it() -> Re
     let publisher = Publisher::start(Arc::new(SystemClock::default()), addresses, name.into(), 100);
     let publishes = || {
         let before = publisher.receipts();
-        wait::until("messages are taken", SOON, || (publisher.receipts() > before + 50).then_some(()));
+        wait::until("messages are accepted", STEP_TIMEOUT, || {
+            (publisher.receipts() > before + 50).then_some(())
+        });
     };
     publishes();
 
@@ -103,15 +106,15 @@ async fn a_cluster_names_the_way_out_of_a_full_etcd_and_goes_on_after_it() -> Re
     let refused = http::put(&topic("new"), None)?;
     assert!(refused.status >= 500 && refused.body.contains(STEPS), "{refused:?}");
     for role in bookies.iter().chain([&broker.role]) {
-        wait::until("the log names the way out", SOON, || {
+        wait::until("the log explains how to free space", STEP_TIMEOUT, || {
             role.log().iter().any(|line| line.contains(STEPS)).then_some(())
         });
     }
     publishes();
 
-    soon("the operator", mend(&mut raw)).await?;
-    wait::until("a new topic", BACK, || {
-        http::put(&topic("new"), None).is_ok_and(|answer| answer.status < 300).then_some(())
+    within_timeout("the repair of etcd", repair(&mut raw)).await?;
+    wait::until("a new topic", RECOVERY_TIMEOUT, || {
+        http::put(&topic("new"), None).is_ok_and(|response| response.status < 300).then_some(())
     });
     publishes();
     let log = publisher.finish().await?;

@@ -1,6 +1,6 @@
-//! Watches that missed much, and watches that hear nothing for long.
+//! Tests watches that miss many events, and watches that are idle for a long time.
 
-use super::{SOON, etcd, raw, soon, store, told};
+use super::{STEP_TIMEOUT, etcd, event_text, raw, store, within_timeout};
 use anyhow::Result;
 use magnetar_common::metadata::MetadataStore as _;
 use magnetar_tests::etcd::{Etcd, program};
@@ -10,33 +10,34 @@ use magnetar_tests::wait;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// More than the 4 MiB that gRPC takes in one message by default; etcd tells what was missed in one.
+/// Number of missed events. etcd sends them in one message, which then exceeds gRPC's default limit of 4 MiB.
 const MISSED: usize = 300;
 const VALUE_BYTES: usize = 20_000;
 
 #[tokio::test]
-async fn a_watch_hears_of_all_that_it_missed_however_much_that_is() -> Result<()> {
+async fn a_watch_receives_all_missed_events_regardless_of_their_size() -> Result<()> {
     let Some(etcd) = etcd("watches", &[])? else { return Ok(()) };
     let proxy = Proxy::start(etcd.address()).await?;
     let (store, mut raw) = (store(&format!("etcd://{}", proxy.address())).await?, raw(&etcd).await?);
     let mut watch = store.watch("/w/");
     raw.put("/w/first", "1", None).await?;
-    assert_eq!(told(soon("an event", watch.next()).await), "/w/first");
+    assert_eq!(event_text(within_timeout("an event", watch.next()).await), "/w/first");
     proxy.set(Mode::Cut);
     for number in 0..MISSED {
         raw.put(format!("/w/{number}"), vec![b'x'; VALUE_BYTES], None).await?;
     }
     proxy.set(Mode::Open);
     for number in 0..MISSED {
-        assert_eq!(told(soon("a missed event", watch.next()).await), format!("/w/{number}"));
+        assert_eq!(event_text(within_timeout("a missed event", watch.next()).await), format!("/w/{number}"));
     }
     Ok(())
 }
 
-/// etcd closes a connection that is probed more than once in 5 s, or at all while nothing is asked over it, at the third time.
+/// Duration of the idle test. etcd closes a connection at the third keep-alive ping that comes within 5 s of
+/// the previous one or without an active request.
 const QUIET: Duration = Duration::from_secs(17);
 
-/// Our ends of the connections to these ports.
+/// Returns the local addresses of the established connections to `ports`.
 fn connections(ports: &[String]) -> BTreeSet<String> {
     let table = std::fs::read_to_string("/proc/self/net/tcp").unwrap_or_default();
     let ends = table.lines().filter_map(|line| {
@@ -48,7 +49,7 @@ fn connections(ports: &[String]) -> BTreeSet<String> {
     ends.collect()
 }
 
-/// As `/proc/net/tcp` tells it.
+/// The state code of an established connection in `/proc/net/tcp`.
 const ESTABLISHED: &str = "01";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -67,8 +68,9 @@ async fn quiet_connections_are_not_probed_so_often_that_etcd_closes_them() -> Re
     let ports = url.split(',').filter_map(|url| url.rsplit(':').next()?.parse::<u16>().ok());
     let ports: Vec<String> = ports.map(|port| format!("{port:04X}")).collect();
     assert_eq!(ports.len(), 3);
-    let first = wait::until("a connection", SOON, || Some(connections(&ports)).filter(|all| !all.is_empty()));
+    let first =
+        wait::until("a connection", STEP_TIMEOUT, || Some(connections(&ports)).filter(|all| !all.is_empty()));
     let another = || !connections(&ports).is_subset(&first);
-    assert!(!wait::holds_within(QUIET, another), "a connection had to be made again");
+    assert!(!wait::holds_within(QUIET, another), "the store had to reconnect");
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! Those who use ledgers: each drives the machines of `magnetar_ledger::protocol` as the shells of that crate do, with
-//! messages instead of sockets. What the shells decide by themselves is told again here, and nothing more.
+//! Simulates the users of ledgers. Each actor drives the state machines of `magnetar_ledger::protocol` as
+//! that crate's async shells do, with messages instead of sockets. Only the shells' own logic is replicated
+//! here.
 
 mod reader;
 mod reading;
@@ -20,28 +21,28 @@ use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest, DigestType};
 use magnetar_proto_bookkeeper::v2::{Flags, MasterKey, Request, Response};
 use magnetar_proto_bookkeeper::{Code, master_key};
 
-/// Somebody who asks, and goes on with the answers.
+/// A simulated ledger client that sends requests and reacts to responses.
 pub(super) trait Actor {
     fn start(&mut self, outside: &mut Outside);
-    /// Answers to questions of another epoch are not handed on.
+    /// Handles the result of a request. Results of requests from an earlier epoch are not delivered.
     fn on_reply(&mut self, outside: &mut Outside, tag: Tag, reply: Reply);
     fn on_timer(&mut self, outside: &mut Outside);
-    /// The process dies.
+    /// Simulates a crash of the actor's process.
     fn die(&mut self, outside: &mut Outside);
-    /// Nothing goes wrong any more: what must come to an end begins now.
+    /// Notifies the actor that faults have stopped, so that it starts the work that must finish.
     fn on_healed(&mut self, outside: &mut Outside);
-    /// Counts what makes earlier questions meaningless.
+    /// Returns a counter that increases whenever the actor abandons its pending requests.
     fn epoch(&self) -> u64;
-    /// Whether the run may end as far as this actor is concerned.
+    /// Returns whether the actor has finished all work that the run must wait for.
     fn is_done(&self) -> bool;
-    /// Recoveries begun.
+    /// Returns the number of recovery attempts.
     fn attempts(&self) -> u64 {
         0
     }
     fn describe(&self) -> String;
 }
 
-/// How the entries of a ledger are sent and checked.
+/// The digest and master key with which a ledger's requests are built and its responses verified.
 struct Wire {
     ledger: LedgerId,
     digest: Digest,
@@ -72,7 +73,7 @@ impl Wire {
         Request::Read { ledger_id: self.ledger, entry_id, flags, master_key }
     }
 
-    /// What an answer to a read says.
+    /// Classifies the response to a read.
     fn answer(&self, entry: Option<EntryId>, reply: Reply) -> Answer {
         match reply {
             Reply::Bookie(Some(Response::Read { code: Code::Ok, body: Some(body), .. })) => {
@@ -94,7 +95,7 @@ impl Wire {
     }
 }
 
-/// What an answer to an add says.
+/// Classifies the response to an add.
 fn outcome_of(reply: &Reply) -> AddOutcome {
     match reply {
         Reply::Bookie(Some(Response::Add { code: Code::Ok, .. })) => AddOutcome::Stored,
@@ -104,7 +105,7 @@ fn outcome_of(reply: &Reply) -> AddOutcome {
     }
 }
 
-/// The payload in a stored body, `None` when it is not that entry's.
+/// Returns the payload of a stored entry body, or `None` if the body is not valid for that entry.
 pub(super) fn payload_of(ledger: LedgerId, entry: EntryId, body: Bytes) -> Option<Bytes> {
     let opened = Digest::new(DigestType::Crc32c, b"").open(body, ledger, Some(entry));
     opened.ok().map(|(_, payload)| payload)

@@ -1,5 +1,5 @@
-//! A reader that follows a ledger without disturbing its writer, and reads it from the beginning once nothing goes wrong
-//! any more.
+//! Simulates a reader that tails a ledger without fencing its writer. Once faults have stopped, it rereads
+//! the ledger from the start.
 
 use super::reading::{Failed, Reading};
 use super::{Actor, Wire};
@@ -12,7 +12,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::metadata_format::LedgerState;
 use magnetar_proto_bookkeeper::v2::Flags;
 
-/// See the module.
+/// A simulated tailing reader of one ledger.
 pub(crate) struct Reader {
     me: ActorId,
     wire: Wire,
@@ -21,7 +21,7 @@ pub(crate) struct Reader {
     current: Option<Versioned>,
     /// The next entry to read.
     next: EntryId,
-    /// The last entry that may be read. Only rises.
+    /// The last entry that may be read. It never decreases.
     limit: Option<EntryId>,
     epoch: u64,
     last_failure: String,
@@ -30,7 +30,7 @@ pub(crate) struct Reader {
 enum Phase {
     Idle,
     Opening,
-    /// Asks for the last add confirmed.
+    /// The reader is requesting the last add confirmed from the bookies.
     Asking(FenceMachine),
     Reading(Reading),
     Done,
@@ -51,7 +51,7 @@ impl Reader {
         }
     }
 
-    fn later(&mut self, outside: &mut Outside, why: String) {
+    fn retry_later(&mut self, outside: &mut Outside, why: String) {
         self.last_failure = why;
         self.phase = Phase::Idle;
         self.epoch += 1;
@@ -71,37 +71,37 @@ impl Reader {
         }
         for (slot, host) in hosts.into_iter().enumerate() {
             let (tag, request) = (Tag::Ask { slot, entry: None }, self.wire.read(None, Flags::NONE));
-            outside.ask_bookie(self.me, self.epoch, host, tag, request);
+            outside.send_to_bookie(self.me, self.epoch, host, tag, request);
         }
     }
 
-    /// Begins with the next entry, if it may be read.
+    /// Starts reading the next entry, if it is within the limit.
     fn read(&mut self, outside: &mut Outside) {
         if self.limit >= Some(self.next) {
             let record = &self.current.as_ref().expect("the record was read").record;
             self.phase = Phase::Reading(Reading::new(outside, &self.wire, self.quorum, record, self.next));
-            return self.go_on(outside);
+            return self.advance(outside);
         }
         let current = self.current.as_ref().expect("the record was read");
         if matches!(current.record.state, LedgerState::Closed { .. }) && !outside.hostile {
             self.phase = Phase::Done;
         } else {
-            self.later(outside, "nothing new".into());
+            self.retry_later(outside, "nothing new".into());
         }
     }
 
-    fn go_on(&mut self, outside: &mut Outside) {
+    fn advance(&mut self, outside: &mut Outside) {
         let Phase::Reading(reading) = &mut self.phase else { return };
-        match reading.go_on(outside, self.me, self.epoch, &self.wire) {
+        match reading.advance(outside, self.me, self.epoch, &self.wire) {
             None => {}
             Some(Failed::Denied) => {
                 let read_at = self.current.as_ref().expect("the record was read").version;
                 if read_at == outside.store.get(self.wire.ledger).version {
                     outside.checker.on_denied(self.wire.ledger, self.next);
                 }
-                self.later(outside, format!("no entry {}", self.next));
+                self.retry_later(outside, format!("no entry {}", self.next));
             }
-            Some(Failed::Unreadable) => self.later(outside, format!("cannot read entry {}", self.next)),
+            Some(Failed::Unreadable) => self.retry_later(outside, format!("cannot read entry {}", self.next)),
         }
     }
 
@@ -116,7 +116,9 @@ impl Reader {
                         self.limit = self.limit.max(last);
                         self.read(outside);
                     }
-                    Progress::Stuck => self.later(outside, "the end cannot be told".into()),
+                    Progress::Stuck => {
+                        self.retry_later(outside, "the last add confirmed cannot be determined".into())
+                    }
                 }
             }
             (Phase::Reading(reading), Some(entry)) => {
@@ -125,7 +127,7 @@ impl Reader {
                     self.next = entry.next();
                     return self.read(outside);
                 }
-                self.go_on(outside);
+                self.advance(outside);
             }
             _ => {}
         }
@@ -134,13 +136,13 @@ impl Reader {
 
 impl Actor for Reader {
     fn start(&mut self, outside: &mut Outside) {
-        self.later(outside, "not begun".into());
+        self.retry_later(outside, "not begun".into());
     }
 
     fn on_reply(&mut self, outside: &mut Outside, tag: Tag, reply: Reply) {
         match (tag, reply) {
             (Tag::Get, Reply::Store(Some(StoreReply::Record(current)))) => self.opened(outside, *current),
-            (Tag::Get, _) => self.later(outside, "no metadata".into()),
+            (Tag::Get, _) => self.retry_later(outside, "no metadata".into()),
             (Tag::Ask { slot, entry }, reply) => {
                 let answer = self.wire.answer(entry, reply);
                 self.on_answer(outside, slot, entry, answer);
@@ -154,20 +156,20 @@ impl Actor for Reader {
             Phase::Idle => {
                 self.epoch += 1;
                 self.phase = Phase::Opening;
-                outside.ask_store(self.me, self.epoch, StoreOp::Get(self.wire.ledger));
+                outside.send_to_store(self.me, self.epoch, StoreOp::Get(self.wire.ledger));
             }
-            Phase::Reading(_) => self.go_on(outside),
+            Phase::Reading(_) => self.advance(outside),
             Phase::Opening | Phase::Asking(_) | Phase::Done => {}
         }
     }
 
     fn die(&mut self, outside: &mut Outside) {
-        self.later(outside, "the process died".into());
+        self.retry_later(outside, "the process died".into());
     }
 
     fn on_healed(&mut self, outside: &mut Outside) {
         self.next = EntryId::ZERO;
-        self.later(outside, "from the beginning".into());
+        self.retry_later(outside, "from the beginning".into());
     }
 
     fn epoch(&self) -> u64 {

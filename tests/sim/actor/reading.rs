@@ -1,5 +1,5 @@
-//! One entry from whichever replica gives it, as `magnetar_ledger`'s shell around [`HedgedRead`] gets it. What that shell
-//! knows of bookies that are slow or gone only changes the order of asking, and is left out.
+//! Reads one entry from any replica, as `magnetar_ledger`'s shell around [`HedgedRead`] does. That shell's
+//! tracking of slow or failed bookies is omitted, because it only changes the order of the requests.
 
 use super::Wire;
 use crate::messages::{ActorId, HostId, Tag};
@@ -14,25 +14,25 @@ use magnetar_proto_bookkeeper::v2::Flags;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// See the module.
+/// A read of one entry that is in progress.
 pub(super) struct Reading {
     entry: EntryId,
     hosts: Vec<HostId>,
     machine: HedgedRead,
-    /// When the slots were asked that have not answered.
+    /// The send time of each pending request, by ensemble slot.
     asked_at: BTreeMap<usize, Time>,
 }
 
-/// How a read ended that did not find its entry.
+/// The reason why a read did not return its entry.
 pub(super) enum Failed {
-    /// Every replica proves absence.
+    /// Every replica reported the entry as missing.
     Denied,
-    /// No replica gave it, and at least one might have it.
+    /// No replica returned the entry, but at least one may have it.
     Unreadable,
 }
 
 impl Reading {
-    /// Begins; [`go_on`](Self::go_on) asks.
+    /// Prepares a read. [`advance`](Self::advance) sends the requests.
     pub(super) fn new(
         outside: &mut Outside,
         wire: &Wire,
@@ -46,8 +46,9 @@ impl Reading {
         Self { entry, hosts, machine, asked_at: BTreeMap::new() }
     }
 
-    /// Asks whom it is time to ask. `None`: to be called again at the actor's next timer.
-    pub(super) fn go_on(
+    /// Sends the requests that are due. Returns `None` while the read is in progress; the actor then calls
+    /// this again at its next timer.
+    pub(super) fn advance(
         &mut self,
         outside: &mut Outside,
         me: ActorId,
@@ -63,11 +64,12 @@ impl Reading {
                         Tag::Ask { slot, entry: Some(self.entry) },
                         wire.read(Some(self.entry), Flags::NONE),
                     );
-                    outside.ask_bookie(me, epoch, self.hosts[slot], tag, request);
+                    outside.send_to_bookie(me, epoch, self.hosts[slot], tag, request);
                 }
                 Step::Wait(until) => {
                     if let Some(until) = until {
-                        // Not too early by a part of a microsecond, or time would stand still.
+                        // The deadline is rounded up to a whole microsecond, because otherwise simulated time
+                        // would not advance.
                         let until = Time::try_from(until.as_nanos().div_ceil(1000)).unwrap_or(Time::MAX);
                         outside.timer(me, epoch, until.saturating_sub(outside.now));
                     }
@@ -79,7 +81,8 @@ impl Reading {
         }
     }
 
-    /// A replica answered, perhaps to a read of an earlier entry. Without the entry, [`go_on`](Self::go_on) comes next.
+    /// Handles a replica's response, which may belong to an earlier entry. If no entry is returned, the
+    /// caller must call [`advance`](Self::advance).
     pub(super) fn on_answer(
         &mut self,
         outside: &mut Outside,

@@ -1,4 +1,5 @@
-//! A recovery of a ledger, as `magnetar_ledger::Client::recover` is, by somebody who tries until it is done.
+//! Simulates a client that recovers a ledger as `magnetar_ledger::Client::recover` does, and retries until it
+//! succeeds.
 
 use super::reading::{Failed, Reading};
 use super::{Actor, Wire, outcome_of};
@@ -16,22 +17,22 @@ use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::v2::Flags;
 use std::collections::BTreeMap;
 
-/// Attempts that a recovery may need once nothing goes wrong any more: one that began before, and one that fails because
-/// bookies are still starting.
+/// Maximum number of epochs that a recovery may use after faults have stopped. It allows for an attempt that
+/// started earlier, and for attempts that fail while bookies are restarting.
 const HEALED_ATTEMPTS_MAX: u64 = 40;
 
-/// See the module.
+/// A simulated client that recovers one ledger.
 pub(crate) struct Recoverer {
     me: ActorId,
     wire: Wire,
     quorum: Quorum,
     begins_at: Time,
     phase: Phase,
-    /// The record as it was read or written last.
+    /// The ledger metadata as last read or written.
     current: Option<Versioned>,
-    /// What is being written to the store.
-    wanted: Option<LedgerMetadata>,
-    /// Also counts attempts.
+    /// The metadata that is being written to the store.
+    pending_record: Option<LedgerMetadata>,
+    /// The current epoch, from which the number of attempts is also derived.
     epoch: u64,
     healed_at_epoch: Option<u64>,
     last_failure: String,
@@ -39,10 +40,10 @@ pub(crate) struct Recoverer {
 
 enum Phase {
     Idle,
-    /// Until the record says that the ledger is in recovery, or closed.
+    /// The recovery is updating the metadata, until its state is in recovery or closed.
     Claiming,
     Running(Box<Running>),
-    /// The length at the end is told by the last entry.
+    /// The recovery is reading the last entry, which carries the ledger's length.
     Measuring {
         running: Box<Running>,
         read: Reading,
@@ -56,9 +57,9 @@ enum Phase {
 
 struct Running {
     machine: RecoveryMachine,
-    /// The last ensemble as recorded.
+    /// The last ensemble in the metadata, which receives the recovery's reads.
     asked: Vec<HostId>,
-    /// The recovery's own.
+    /// The ensemble to which the recovery rewrites entries.
     ensemble: Vec<HostId>,
     generations: Vec<u64>,
     segments: BTreeMap<EntryId, Vec<HostId>>,
@@ -73,7 +74,7 @@ impl Recoverer {
             begins_at,
             phase: Phase::Idle,
             current: None,
-            wanted: None,
+            pending_record: None,
             epoch: 0,
             healed_at_epoch: None,
             last_failure: String::new(),
@@ -87,7 +88,7 @@ impl Recoverer {
             return outside.checker.violated(format!("recovery of ledger {ledger} does not end: {failure}"));
         }
         self.phase = Phase::Claiming;
-        outside.ask_store(self.me, self.epoch, StoreOp::Get(self.wire.ledger));
+        outside.send_to_store(self.me, self.epoch, StoreOp::Get(self.wire.ledger));
     }
 
     fn fail(&mut self, outside: &mut Outside, why: String) {
@@ -98,10 +99,10 @@ impl Recoverer {
         outside.timer(self.me, self.epoch, pause);
     }
 
-    /// Goes on with the record as it is now.
+    /// Decides the next metadata update from the current metadata, and sends it.
     fn decide(&mut self, outside: &mut Outside) {
         let current = self.current.as_ref().expect("the record was read");
-        let wanted = match &self.phase {
+        let pending_record = match &self.phase {
             Phase::Claiming => Ok(record::begin_recovery(&current.record)),
             Phase::Closing { running, closed } => {
                 let segments = running.segments.iter();
@@ -110,21 +111,21 @@ impl Recoverer {
             }
             _ => return,
         };
-        match wanted {
-            Ok(Some(wanted)) => {
+        match pending_record {
+            Ok(Some(pending_record)) => {
                 let blind =
                     matches!(self.phase, Phase::Closing { .. }) && outside.has(Defect::CloseWithoutCompare);
                 let expected = (!blind).then_some(current.version);
-                let put = StoreOp::Put(self.wire.ledger, Box::new(wanted.clone()), expected);
-                self.wanted = Some(wanted);
-                outside.ask_store(self.me, self.epoch, put);
+                let put = StoreOp::Put(self.wire.ledger, Box::new(pending_record.clone()), expected);
+                self.pending_record = Some(pending_record);
+                outside.send_to_store(self.me, self.epoch, put);
             }
             Ok(None) => self.recorded(outside),
             Err(error) => outside.checker.violated(format!("ledger {}: {error}", self.wire.ledger)),
         }
     }
 
-    /// The record says what was wanted, or that the ledger is closed.
+    /// Continues after the metadata has reached the intended state, or shows that the ledger is closed.
     fn recorded(&mut self, outside: &mut Outside) {
         let record = &self.current.as_ref().expect("the record was read").record;
         if let LedgerState::Closed { last_entry, .. } = record.state {
@@ -133,7 +134,7 @@ impl Recoverer {
         }
         let (start, ensemble) = record.last_segment();
         let asked = outside.hosts_of(ensemble);
-        outside.trouble_recovery(self.me, self.wire.ledger, &asked);
+        outside.disturb_recovery(self.me, self.wire.ledger, &asked);
         let mut quorum = self.quorum;
         if outside.has(Defect::EndWithoutCoverage) {
             let size = |size: usize| u32::try_from(size).expect("ensembles are small");
@@ -160,7 +161,7 @@ impl Recoverer {
                     let flags = if unfenced { Flags::NONE } else { Flags::RECOVERY_READ };
                     let request = self.wire.read(entry, flags);
                     let tag = Tag::Ask { slot, entry };
-                    outside.ask_bookie(self.me, self.epoch, running.asked[slot], tag, request);
+                    outside.send_to_bookie(self.me, self.epoch, running.asked[slot], tag, request);
                 }
                 Action::Send { slot, entry } => {
                     running.send(outside, self.me, self.epoch, &self.wire, slot, entry);
@@ -195,12 +196,14 @@ impl Recoverer {
         }
     }
 
-    /// Goes on reading the last entry.
+    /// Continues reading the last entry.
     fn measure(&mut self, outside: &mut Outside) {
         let Phase::Measuring { read, .. } = &mut self.phase else { return };
-        match read.go_on(outside, self.me, self.epoch, &self.wire) {
+        match read.advance(outside, self.me, self.epoch, &self.wire) {
             None => {}
-            Some(Failed::Denied) => self.fail(outside, "every replica denies the last entry".into()),
+            Some(Failed::Denied) => {
+                self.fail(outside, "every replica reports the last entry as missing".into())
+            }
             Some(Failed::Unreadable) => self.fail(outside, "the last entry cannot be read".into()),
         }
     }
@@ -225,14 +228,14 @@ impl Recoverer {
                 self.decide(outside);
             }
             (_, Some(StoreReply::Written(version))) => {
-                let record = self.wanted.take().expect("it was written because it was wanted");
+                let record = self.pending_record.take().expect("a metadata write was pending");
                 self.current = Some(Versioned { record, version });
                 self.recorded(outside);
             }
             (Tag::Get, None) => self.fail(outside, "no metadata".into()),
-            // Whether it was written only the record can tell.
+            // Only rereading the metadata shows whether the write was applied.
             (_, Some(StoreReply::Conflict) | None) => {
-                outside.ask_store(self.me, self.epoch, StoreOp::Get(self.wire.ledger));
+                outside.send_to_store(self.me, self.epoch, StoreOp::Get(self.wire.ledger));
             }
         }
     }
@@ -256,7 +259,7 @@ impl Running {
             entry.last_add_confirmed = entry.id.prev();
         }
         let tag = Tag::Add { slot, generation: self.generations[slot], entry: entry.id };
-        outside.ask_bookie(me, epoch, self.ensemble[slot], tag, wire.add(&entry, Flags::RECOVERY_WRITE));
+        outside.send_to_bookie(me, epoch, self.ensemble[slot], tag, wire.add(&entry, Flags::RECOVERY_WRITE));
     }
 
     fn replace(&mut self, outside: &mut Outside, first_entry: EntryId, failed: Slots) {
@@ -337,7 +340,7 @@ impl Actor for Recoverer {
         matches!(self.phase, Phase::Done)
     }
 
-    /// An attempt that fails counts twice.
+    /// Returns the number of attempts. A failed attempt advances the epoch twice.
     fn attempts(&self) -> u64 {
         self.epoch.div_ceil(2)
     }

@@ -1,4 +1,5 @@
-//! The writer of a ledger, as `magnetar_ledger::Writer` is: it appends, changes its ensemble, and may close.
+//! Simulates the writer of a ledger, like `magnetar_ledger::Writer`. It appends, changes its ensemble and may
+//! close the ledger.
 
 use super::{Actor, Wire, outcome_of};
 use crate::defect::Defect;
@@ -14,10 +15,10 @@ use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::v2::Flags;
 use std::rc::Rc;
 
-/// Entries that are not confirmed at once.
+/// Maximum number of unconfirmed entries.
 const PIPELINE_MAX: u64 = 24;
 
-/// See the module.
+/// The simulated writer of one ledger.
 pub(crate) struct Writer {
     me: ActorId,
     plan: Rc<LedgerPlan>,
@@ -26,10 +27,10 @@ pub(crate) struct Writer {
     slots: Vec<Slot>,
     current: Versioned,
     change: Option<Change>,
-    /// What the record is to become once no change is running.
+    /// The closed state to write to the metadata once no ensemble change is in progress.
     closing: Option<LedgerState>,
-    /// What is being written to the store.
-    wanted: Option<LedgerMetadata>,
+    /// The metadata that is being written to the store.
+    pending_record: Option<LedgerMetadata>,
     reported: Option<EntryId>,
     epoch: u64,
     has_ended: bool,
@@ -40,7 +41,7 @@ struct Slot {
     generation: u64,
 }
 
-/// A change of the ensemble that is being recorded.
+/// An ensemble change that is being written to the metadata.
 struct Change {
     first_entry: EntryId,
     before: Vec<HostId>,
@@ -65,7 +66,7 @@ impl Writer {
             current,
             change: None,
             closing: None,
-            wanted: None,
+            pending_record: None,
             reported: None,
             epoch: 0,
             has_ended: false,
@@ -82,7 +83,7 @@ impl Writer {
         }
     }
 
-    /// Carries out what the machine wants, and tells what is confirmed.
+    /// Executes the state machine's actions, and reports newly confirmed entries to the checker.
     fn act(&mut self, outside: &mut Outside) {
         if self.has_ended || self.closing.is_some() {
             return;
@@ -115,7 +116,7 @@ impl Writer {
         }
         let Slot { host, generation } = self.slots[slot];
         let tag = Tag::Add { slot, generation, entry: entry.id };
-        outside.ask_bookie(self.me, self.epoch, host, tag, self.wire.add(&entry, Flags::NONE));
+        outside.send_to_bookie(self.me, self.epoch, host, tag, self.wire.add(&entry, Flags::NONE));
     }
 
     fn change_ensemble(&mut self, outside: &mut Outside, first_entry: EntryId, failed: Slots) {
@@ -131,10 +132,10 @@ impl Writer {
         self.decide(outside);
     }
 
-    /// Asks the store for what is wanted, given the record as it was read last.
+    /// Derives the pending metadata update from the metadata that was read last, and sends it to the store.
     fn decide(&mut self, outside: &mut Outside) {
         let record = &self.current.record;
-        let wanted = match (&self.change, self.closing) {
+        let pending_record = match (&self.change, self.closing) {
             (Some(change), _) => {
                 let (before, ensemble) = (outside.ids(&change.before), outside.ids(&change.ensemble));
                 record::change_ensemble(record, change.first_entry, &before, &ensemble)
@@ -142,20 +143,20 @@ impl Writer {
             (None, Some(closed)) => record::close_written(record, closed),
             (None, None) => return,
         };
-        match wanted {
-            Ok(Some(wanted)) => {
+        match pending_record {
+            Ok(Some(pending_record)) => {
                 let blind = self.change.is_none() && outside.has(Defect::CloseWithoutCompare);
                 let expected = (!blind).then_some(self.current.version);
-                let put = StoreOp::Put(self.wire.ledger, Box::new(wanted.clone()), expected);
-                self.wanted = Some(wanted);
-                outside.ask_store(self.me, self.epoch, put);
+                let put = StoreOp::Put(self.wire.ledger, Box::new(pending_record.clone()), expected);
+                self.pending_record = Some(pending_record);
+                outside.send_to_store(self.me, self.epoch, put);
             }
             Ok(None) => self.settled(outside),
             Err(_) => self.taken_over(outside),
         }
     }
 
-    /// The record is as wanted.
+    /// Continues after the metadata has reached the intended state.
     fn settled(&mut self, outside: &mut Outside) {
         if self.change.is_none() {
             self.has_ended = true;
@@ -165,7 +166,7 @@ impl Writer {
             self.take_over_change();
         }
         self.change = None;
-        // A close may have waited for it.
+        // A close may have been waiting for this ensemble change.
         self.decide(outside);
     }
 
@@ -196,7 +197,7 @@ impl Writer {
                 self.decide(outside);
             }
             (_, Some(StoreReply::Written(version))) => {
-                let record = self.wanted.take().expect("it was written because it was wanted");
+                let record = self.pending_record.take().expect("a metadata write was pending");
                 self.current = Versioned { record, version };
                 self.settled(outside);
             }
@@ -204,16 +205,17 @@ impl Writer {
                 self.change = None;
                 self.machine.on_no_replacement();
             }
-            // Whether it was written only the record can tell. A close gives up when it cannot be read.
+            // Only rereading the metadata shows whether a write was applied. A close gives up if that read
+            // fails.
             (Tag::Get, None) if self.change.is_none() => self.has_ended = true,
             (_, Some(StoreReply::Conflict) | None) => {
-                outside.ask_store(self.me, self.epoch, StoreOp::Get(self.wire.ledger));
+                outside.send_to_store(self.me, self.epoch, StoreOp::Get(self.wire.ledger));
             }
         }
         self.act(outside);
     }
 
-    /// Closes at what is confirmed, once a running change has ended.
+    /// Closes the ledger at the last add confirmed, after any ensemble change in progress has finished.
     fn close(&mut self, outside: &mut Outside) {
         let last_entry = self.machine.last_add_confirmed();
         let length = self.machine.confirmed_length();
@@ -237,7 +239,7 @@ impl Actor for Writer {
             let below = Quorum::new(size(quorum.ensemble()), size(quorum.write()), size(quorum.ack() - 1));
             self.machine = WriterMachine::new(below.expect("still valid"));
         }
-        let after = outside.between(1, self.plan.append_every);
+        let after = outside.between(1, self.plan.append_interval);
         outside.timer(self.me, self.epoch, after);
     }
 
@@ -280,12 +282,12 @@ impl Actor for Writer {
             self.close(outside);
         }
         self.act(outside);
-        let after = outside.between(1, 2 * self.plan.append_every);
+        let after = outside.between(1, 2 * self.plan.append_interval);
         outside.timer(self.me, self.epoch, after);
     }
 
     fn die(&mut self, outside: &mut Outside) {
-        // Most writers live, or there would be little to recover.
+        // Most writers survive this fault, because otherwise there would be little to recover.
         if outside.random.below(4) == 0 {
             self.epoch += 1;
             self.has_ended = true;
@@ -298,7 +300,7 @@ impl Actor for Writer {
         self.epoch
     }
 
-    /// Its end is not asked for: whoever recovers the ledger ends it.
+    /// Always returns true. The run does not wait for the writer, because a recovery closes its ledger.
     fn is_done(&self) -> bool {
         true
     }

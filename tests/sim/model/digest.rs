@@ -1,22 +1,23 @@
-//! 128 bits that stand for a value: fast, the same in every run, and not meant to withstand an adversary.
+//! Computes 128-bit digests of states. The hash is fast and deterministic, but not cryptographic.
 //!
-//! [`Slots`](magnetar_ledger::protocol::quorum::Slots) are the only values that hash 128 bits, and by that are told apart
-//! from everything else in a machine: what it knows of a slot is kept beside what it knows of none, so that slots can
-//! change places. See [`Views`].
+//! [`Slots`](magnetar_ledger::protocol::quorum::Slots) are the only values that hash as 128 bits, which
+//! distinguishes them from everything else in a state machine. Per-slot information is kept apart from the
+//! rest, so that slots can be permuted. See [`Views`].
 
 use super::BOOKIES_MAX;
 use std::hash::{Hash, Hasher};
 
-/// Odd constants with bits all over.
+/// The multipliers of the two hash lanes: odd constants with well-mixed bits.
 const LANES: [u64; 2] = [0x9e37_79b9_7f4a_7c15, 0xd6e8_feb8_6659_fd93];
 
-/// A machine, as hashing sees it. Equal machines have equal views, and renaming the slots of a machine does nothing to its
-/// views but to put `bits` into the new order: a machine has nothing of a slot but sets that it is in or not.
+/// The hash of a state machine, split into per-slot bits and the rest. Equal machines have equal views.
+/// Renaming slots only permutes `bits`, because a machine stores nothing about a slot except its membership
+/// in sets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Views {
-    /// All but the sets of slots. It tells how many sets there are and what each is.
+    /// The digest of everything except the slot sets. It determines the number of sets and the role of each.
     pub(super) rest: u128,
-    /// By slot, which of the sets it is in: a bit a set, in the order of hashing.
+    /// The set memberships of each slot, with one bit per set in hashing order.
     pub(super) bits: [u64; BOOKIES_MAX],
 }
 
@@ -29,7 +30,7 @@ impl Views {
     }
 }
 
-/// Takes in what a digest is made of.
+/// The hasher that computes a digest and collects the slot sets.
 pub(super) struct Lanes {
     lanes: [u64; 2],
     bits: [u64; BOOKIES_MAX],
@@ -52,7 +53,7 @@ impl Lanes {
     }
 }
 
-/// The digest of a single word.
+/// Returns the digest of a single word.
 pub(super) fn digest_of_word(word: u64) -> u128 {
     let mut lanes = Lanes::new();
     lanes.write_u64(word);
@@ -79,7 +80,7 @@ impl Hasher for Lanes {
         }
     }
 
-    /// A set of slots.
+    /// Records a set of slots, which is the only kind of value that hashes as `u128`.
     fn write_u128(&mut self, set: u128) {
         self.sets += 1;
         for (slot, bits) in self.bits.iter_mut().enumerate() {

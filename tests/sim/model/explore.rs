@@ -1,4 +1,4 @@
-//! Visits every state that can be reached, each once, depth first, on some threads.
+//! Visits every reachable state once, depth first and on several threads.
 
 use super::Model;
 use super::state::State;
@@ -8,30 +8,30 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-/// Digests are kept in so many sets, each with a lock: two threads rarely want the same one.
+/// Number of separately locked sets of digests. Enough that threads rarely contend.
 const SHARDS: usize = 256;
 
-/// A thread with more steps than this before it gives some away when another one has none.
+/// Number of pending steps above which a thread shares some with an idle thread.
 const STEPS_TO_SHARE: usize = 16;
 
-/// What an exploration came to.
+/// The result of an exploration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explored {
-    /// States visited. Those that differ only in the names of bookies or recoveries count once.
+    /// Number of states visited. States that differ only in the names of bookies or recoveries count once.
     pub states: usize,
-    /// Steps taken between them.
+    /// Number of steps executed.
     pub steps: u64,
-    /// Whether there are no others; with a violation the search ends early.
+    /// Whether all reachable states were visited. A violation or the state limit ends the search early.
     pub exhausted: bool,
-    /// What must hold and does not, with the steps that lead there.
+    /// The violated invariant and the steps that lead to the violation, if any.
     pub violation: Option<(String, Vec<String>)>,
 }
 
-/// Digests are random already.
+/// An identity hasher, which suffices because digests are already uniformly distributed.
 #[derive(Default)]
-struct AsIs(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for AsIs {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -45,21 +45,21 @@ impl Hasher for AsIs {
     }
 }
 
-type Digests = HashSet<u128, BuildHasherDefault<AsIs>>;
+type Digests = HashSet<u128, BuildHasherDefault<IdentityHasher>>;
 
-/// A state that was reached, and how.
+/// A visited state and the step that led to it.
 struct Visited {
     state: State,
-    /// None: the first state.
+    /// The previous state and the step from it, or `None` for the initial state.
     by: Option<(Arc<Visited>, Step)>,
 }
 
 impl Visited {
-    /// The steps from the first state to this one.
-    fn told(&self) -> Vec<String> {
+    /// Returns descriptions of the steps from the initial state to this one.
+    fn path(&self) -> Vec<String> {
         let (mut steps, mut at) = (Vec::new(), self);
         while let Some((from, step)) = &at.by {
-            steps.push(from.state.tell(*step));
+            steps.push(from.state.describe(*step));
             at = from;
         }
         steps.reverse();
@@ -67,35 +67,35 @@ impl Visited {
     }
 }
 
-/// A step that is yet to be taken.
+/// A step that has not been executed yet, with its starting state.
 type Open = (Arc<Visited>, Step);
 
-/// What the threads have in common.
+/// The state that the search threads share.
 struct Search<'a> {
     model: &'a Model,
     states_max: usize,
     seen: Vec<Mutex<Digests>>,
     states: AtomicUsize,
     steps: AtomicU64,
-    /// Ended early.
+    /// Whether the search was ended early.
     stopped: AtomicBool,
     violation: Mutex<Option<(String, Vec<String>)>>,
-    given: Mutex<Given>,
+    shared: Mutex<SharedWork>,
     changed: Condvar,
-    /// Threads that wait for steps.
+    /// Number of threads that are waiting for work.
     idle: AtomicUsize,
     threads: usize,
 }
 
-/// Steps that a thread left to others.
+/// The steps that a thread has offered to idle threads.
 #[derive(Default)]
-struct Given {
+struct SharedWork {
     open: Vec<Open>,
     done: bool,
 }
 
-/// Explores the model on so many threads, as long as it has at most so many states. States are told apart by 128 bits of
-/// their digest.
+/// Explores the model on `threads` threads, and stops after `states_max` states. States are identified by a
+/// 128-bit digest.
 pub fn explore(model: &Model, states_max: usize, threads: usize) -> Explored {
     let threads = threads.max(1);
     let search = Search {
@@ -106,14 +106,14 @@ pub fn explore(model: &Model, states_max: usize, threads: usize) -> Explored {
         steps: AtomicU64::new(0),
         stopped: AtomicBool::new(false),
         violation: Mutex::default(),
-        given: Mutex::default(),
+        shared: Mutex::default(),
         changed: Condvar::new(),
         idle: AtomicUsize::new(0),
         threads,
     };
     let mut open = Vec::new();
     search.visit(State::new(model), None, &mut open);
-    lock(&search.given).open = open;
+    lock(&search.shared).open = open;
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| search.work());
@@ -128,7 +128,7 @@ pub fn explore(model: &Model, states_max: usize, threads: usize) -> Explored {
 }
 
 impl Search<'_> {
-    /// Takes steps until nobody has any.
+    /// Executes steps until no thread has any left.
     fn work(&self) {
         let mut steps = 0;
         while let Some(mut open) = self.receive() {
@@ -148,10 +148,10 @@ impl Search<'_> {
         self.steps.fetch_add(steps, Ordering::Relaxed);
     }
 
-    /// Notes a state that was not seen before, with the steps that are possible in it.
+    /// Checks a state that has not been seen before, and queues the steps that are possible in it.
     fn visit(&self, state: State, by: Option<Open>, open: &mut Vec<Open>) {
         let digest = state.digest(self.model);
-        // Other bits than those by which the set finds its place.
+        // The shard uses the top bits, so that it is independent of the position within the hash set.
         let shard = (digest >> 96) as usize % SHARDS;
         if !lock(&self.seen[shard]).insert(digest) {
             return;
@@ -159,7 +159,7 @@ impl Search<'_> {
         let violation = state.violation(self.model);
         let visited = Arc::new(Visited { state, by });
         if let Some(violation) = violation {
-            lock(&self.violation).get_or_insert_with(|| (violation, visited.told()));
+            lock(&self.violation).get_or_insert_with(|| (violation, visited.path()));
             self.stopped.store(true, Ordering::Relaxed);
         }
         if self.states.fetch_add(1, Ordering::Relaxed) + 1 >= self.states_max {
@@ -168,30 +168,30 @@ impl Search<'_> {
         open.extend(visited.state.possible(self.model).into_iter().map(|step| (visited.clone(), step)));
     }
 
-    /// Leaves the older half, from which most is to be reached, to others.
+    /// Offers the older half of `open`, which leads to the most states, to idle threads.
     fn share(&self, open: &mut Vec<Open>) {
-        let mut given = lock(&self.given);
-        if given.open.is_empty() {
-            given.open.extend(open.drain(..open.len() / 2));
+        let mut shared = lock(&self.shared);
+        if shared.open.is_empty() {
+            shared.open.extend(open.drain(..open.len() / 2));
             self.changed.notify_one();
         }
     }
 
-    /// Steps that somebody left. `None`: all threads have come to the end.
+    /// Waits for steps that another thread has offered. Returns `None` when all threads have finished.
     fn receive(&self) -> Option<Vec<Open>> {
-        let mut given = lock(&self.given);
+        let mut shared = lock(&self.shared);
         self.idle.fetch_add(1, Ordering::Relaxed);
         loop {
-            if !given.open.is_empty() {
+            if !shared.open.is_empty() {
                 self.idle.fetch_sub(1, Ordering::Relaxed);
-                return Some(std::mem::take(&mut given.open));
+                return Some(std::mem::take(&mut shared.open));
             }
-            if given.done || self.idle.load(Ordering::Relaxed) == self.threads {
-                given.done = true;
+            if shared.done || self.idle.load(Ordering::Relaxed) == self.threads {
+                shared.done = true;
                 self.changed.notify_all();
                 return None;
             }
-            given = self.changed.wait(given).unwrap_or_else(PoisonError::into_inner);
+            shared = self.changed.wait(shared).unwrap_or_else(PoisonError::into_inner);
         }
     }
 }

@@ -1,18 +1,20 @@
-//! The core of the protocol, every schedule of it: a writer, recoveries and bookies small enough that all states can be
-//! visited. The machines and the rules for the record are those that production runs; a state is their values, and what is
-//! under way.
+//! Model-checks the core of the ledger protocol. It explores every schedule of a writer, recoveries and
+//! bookies, within bounds small enough to visit all states. The state machines and metadata rules are those
+//! of production. A state consists of their values and the messages in flight.
 //!
-//! **Why an explorer of our own** and not stateright: its actors would be a second version of the protocol, and what is
-//! left of it then, a depth-first search with a set of digests, is the hundred lines of `explore`.
+//! **Why not stateright:** its actors would be a second implementation of the protocol. The rest of it is a
+//! depth-first search with a set of digests, which is the hundred lines of `explore`.
 //!
-//! What the model leaves out: bookies keep everything and answer at once, so an answer is delivered with its request; a
-//! request whose asker has given up may still arrive at any later time, or never. How often askers give up is bounded.
-//! Changing the record is one step: compare-and-set and reading again after an unknown outcome come to that.
+//! **Simplifications.** Bookies never lose data and respond at once, so a response is delivered together with
+//! its request. A request that timed out may still arrive at any later time, or never. The number of timeouts
+//! is bounded. A metadata update is one step, which is equivalent to compare-and-set followed by a reread
+//! after an unknown outcome.
 //!
-//! States that differ in names only are visited once. Recoveries are all alike. Bookies are where the ensemble is all of
-//! them and every entry goes to each: then slot and bookie are one, nobody is ever replaced, and the machines look at slots
-//! only as members of sets, whose sizes they compare. So renaming turns every schedule of a state into one of the renamed
-//! state, and what must hold speaks of no name.
+//! **Symmetry.** States that differ only in names are visited once. Recoveries are always interchangeable.
+//! Bookies are interchangeable if all of them are in the ensemble and each receives every entry. Then slot
+//! and bookie coincide, no bookie is ever replaced, and the state machines use slots only as members of sets
+//! whose sizes they compare. Renaming therefore maps every schedule of a state to a schedule of the renamed
+//! state, and no invariant mentions a name.
 
 mod digest;
 mod explore;
@@ -25,35 +27,35 @@ pub use explore::{Explored, explore};
 
 use super::defect::Defect;
 
-/// Names there are; a model may use fewer.
+/// Maximum number of bookies in a model.
 const BOOKIES_MAX: usize = 6;
 const ENTRIES_MAX: usize = 6;
-/// The writer and the recoveries.
-const ASKERS_MAX: usize = 4;
+/// Maximum number of clients: the writer and the recoveries.
+const CLIENTS_MAX: usize = 4;
 
 /// The bounds within which every state is visited.
 #[derive(Clone, Copy, Debug)]
 pub struct Model {
     /// Ensemble size, write quorum and ack quorum.
     pub sizes: (u32, u32, u32),
-    /// Bookies, at least as many as the ensemble has.
+    /// Number of bookies. Must be at least the ensemble size.
     pub bookies: usize,
-    /// Entries that the writer appends.
+    /// Number of entries that the writer appends.
     pub entries: u64,
-    /// Entries that are not confirmed at once.
+    /// Maximum number of unconfirmed entries.
     pub pipeline: u64,
-    /// Recoveries that run at the same time.
+    /// Number of concurrent recoveries.
     pub recoveries: usize,
-    /// Attempts that each of them has.
+    /// Number of attempts per recovery.
     pub attempts: u8,
-    /// Requests that their askers give up, all together.
+    /// Total number of requests that may time out.
     pub losses: u8,
-    /// A planted defect; those of bookies' disks mean nothing here.
+    /// An injected defect. Defects of a bookie's storage have no effect in the model.
     pub defect: Option<Defect>,
 }
 
 impl Model {
-    /// Whether nothing but its name tells one bookie from another. See the module.
+    /// Returns whether bookies differ only in their names. The module comment explains the symmetry.
     fn bookies_are_interchangeable(&self) -> bool {
         let (ensemble, write, _) = self.sizes;
         ensemble == write && ensemble as usize == self.bookies

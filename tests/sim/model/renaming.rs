@@ -1,4 +1,5 @@
-//! What the exploration rests on: renamed states are states of the same schedule, and have the same digest.
+//! Tests the symmetry that the exploration relies on: renaming bookies and recoveries preserves schedules and
+//! digests.
 
 use super::state::{Message, State};
 use super::steps::Step;
@@ -16,7 +17,7 @@ const MODEL: Model = Model {
     defect: None,
 };
 
-/// By old name, the new one.
+/// A permutation that maps each old bookie or recovery index to its new one.
 struct Names {
     bookies: [u8; 3],
     recoveries: [usize; 2],
@@ -24,23 +25,26 @@ struct Names {
 
 impl Names {
     fn message(&self, message: &Message) -> Message {
-        let renamed = |asker: u8| match asker {
+        let renamed = |sender: u8| match sender {
             0 => 0,
             recovery => self.recoveries[usize::from(recovery) - 1] as u8 + 1,
         };
-        let slot = match message.asker {
+        let slot = match message.sender {
             Some(_) => self.bookies[usize::from(message.slot)],
             None => message.slot,
         };
         let bookie = self.bookies[usize::from(message.bookie)];
-        Message { bookie, slot, asker: message.asker.map(renamed), ..*message }
+        Message { bookie, slot, sender: message.sender.map(renamed), ..*message }
     }
 
-    /// The step of `to` that is this one of `from`.
+    /// Returns the step in `to` that corresponds to `step` in `from`.
     fn step(&self, from: &State, to: &State, step: Step) -> Step {
         let index = |index: usize| {
             let renamed = self.message(&from.messages[index]);
-            to.messages.iter().position(|message| *message == renamed).expect("the same is under way")
+            to.messages
+                .iter()
+                .position(|message| *message == renamed)
+                .expect("the renamed message is in flight")
         };
         match step {
             Step::Append | Step::Record => step,

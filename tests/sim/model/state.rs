@@ -1,7 +1,7 @@
-//! A state of the model, and what must hold in it.
+//! Defines a state of the model and its invariants.
 
 use super::digest::{Lanes, Views, digest_of_word};
-use super::{ASKERS_MAX, BOOKIES_MAX, ENTRIES_MAX, Model};
+use super::{BOOKIES_MAX, CLIENTS_MAX, ENTRIES_MAX, Model};
 use crate::defect::Defect;
 use bytes::Bytes;
 use magnetar_ledger::protocol::fencing::FoundEntry;
@@ -17,10 +17,10 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// Names of the bookies, and the payloads of the entries.
+/// The names of the bookies, which also serve as the payloads of the entries.
 pub(super) const NAMES: [&str; BOOKIES_MAX] = ["a", "b", "c", "d", "e", "f"];
 
-/// See the module. Cloning it copies next to nothing: a step changes one of the parts.
+/// One state of the model. Cloning is cheap, because the parts are shared and a step changes few of them.
 #[derive(Clone)]
 pub(super) struct State {
     pub(super) bookies: [Bookie; BOOKIES_MAX],
@@ -28,15 +28,15 @@ pub(super) struct State {
     pub(super) writer: Part<Writer>,
     pub(super) recoveries: Vec<Part<Recovery>>,
     pub(super) losses_left: u8,
-    /// In no order.
+    /// The requests in flight, in no particular order.
     pub(super) messages: Vec<Message>,
 }
 
-/// A part of states, shared by those that have the same.
+/// A copy-on-write part of a state, with its cached hash.
 #[derive(Clone)]
 pub(super) struct Part<T> {
     value: Arc<T>,
-    /// `None`: it has changed since.
+    /// The cached hash, or `None` if the value has changed since it was computed.
     views: Option<Views>,
 }
 
@@ -45,13 +45,13 @@ impl<T: Clone + Hash> Part<T> {
         Self { views: Some(Views::of(&value)), value: Arc::new(value) }
     }
 
-    /// To be changed.
+    /// Returns the value for modification and invalidates the cached hash.
     pub(super) fn change(&mut self) -> &mut T {
         self.views = None;
         Arc::make_mut(&mut self.value)
     }
 
-    /// Looks at it again after a change.
+    /// Recomputes the cached hash after a change.
     pub(super) fn settle(&mut self) {
         if self.views.is_none() {
             self.views = Some(Views::of(&*self.value));
@@ -71,17 +71,18 @@ impl<T> Deref for Part<T> {
     }
 }
 
-/// What a bookie keeps.
+/// The stored state of one bookie.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Bookie {
-    /// By entry, the last add confirmed that its body tells; all else follows from the id.
+    /// The last add confirmed in each stored entry, by entry id. All other fields of an entry follow from its
+    /// id.
     entries: [Option<Option<EntryId>>; ENTRIES_MAX],
     pub(super) fenced: bool,
 }
 
 impl Bookie {
     pub(super) fn entry(&self, id: EntryId) -> Option<FoundEntry> {
-        let last_add_confirmed = self.told_by(id)?;
+        let last_add_confirmed = self.stored_lac(id)?;
         Some(FoundEntry { id, last_add_confirmed, length: id.0 + 1, payload: payload(id) })
     }
 
@@ -90,8 +91,9 @@ impl Bookie {
         self.entry(EntryId(newest as u64))
     }
 
-    /// The last add confirmed that its copy of an entry tells; `None`: it has none.
-    pub(super) fn told_by(&self, id: EntryId) -> Option<Option<EntryId>> {
+    /// Returns the last add confirmed in this bookie's replica of an entry, or `None` if it does not have the
+    /// entry.
+    pub(super) fn stored_lac(&self, id: EntryId) -> Option<Option<EntryId>> {
         self.entries[id.0 as usize]
     }
 
@@ -99,11 +101,11 @@ impl Bookie {
         self.entries[id.0 as usize] = Some(last_add_confirmed);
     }
 
-    /// Equal for equal bookies only.
+    /// Encodes the bookie's state as a word that is unique for each state.
     fn word(&self) -> u64 {
         let code = |entry: &Option<Option<EntryId>>| match entry {
             None => 0,
-            Some(told) => 1 + told.map_or(0, |last| last.0 + 1),
+            Some(lac) => 1 + lac.map_or(0, |last| last.0 + 1),
         };
         self.entries.iter().fold(self.fenced.into(), |word, entry| word << 8 | code(entry))
     }
@@ -112,9 +114,9 @@ impl Bookie {
 #[derive(Clone, Hash)]
 pub(super) struct Writer {
     pub(super) machine: WriterMachine,
-    /// Bookie and generation by slot.
+    /// The bookie and generation of each ensemble slot.
     pub(super) slots: Vec<(u8, u8)>,
-    /// A change of the ensemble that the record does not say yet.
+    /// An ensemble change that is not yet in the metadata.
     pub(super) change: Option<Change>,
     pub(super) appended: u64,
 }
@@ -131,13 +133,13 @@ pub(super) struct Change {
 pub(super) struct Recovery {
     pub(super) attempts_left: u8,
     pub(super) running: Option<Running>,
-    /// Where the attempt wants to close the ledger.
+    /// The closed state that the current attempt is about to write.
     pub(super) closing: Option<LedgerState>,
     pub(super) done: bool,
 }
 
 impl Recovery {
-    /// Nothing comes of it any more.
+    /// Returns whether the recovery is finished and can take no further step.
     pub(super) fn is_over(&self) -> bool {
         self.done && self.attempts_left == 0 && self.running.is_none() && self.closing.is_none()
     }
@@ -151,19 +153,19 @@ pub(super) struct Running {
     pub(super) segments: BTreeMap<EntryId, Vec<u8>>,
 }
 
-/// A request under way to a bookie.
+/// A request in flight to a bookie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Message {
     pub(super) bookie: u8,
-    /// Who still waits for the answer: 0 is the writer.
-    pub(super) asker: Option<u8>,
+    /// The client that is still waiting for the response, if any. The writer is 0.
+    pub(super) sender: Option<u8>,
     pub(super) slot: u8,
-    pub(super) what: What,
+    pub(super) kind: RequestKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
-    /// All that is not said here follows from the id.
+pub(super) enum RequestKind {
+    /// An add request. The entry's other fields follow from its id.
     Add {
         generation: u8,
         id: EntryId,
@@ -177,14 +179,14 @@ pub(super) enum What {
 }
 
 impl Message {
-    /// Equal for equal messages of one asker to one bookie only.
+    /// Encodes the message as a word that is unique among the messages from one client to one bookie.
     fn word(&self) -> u64 {
         let code = |id: Option<EntryId>| id.map_or(0, |id| id.0 + 1);
-        let fields = match self.what {
-            What::Add { generation, id, last_add_confirmed, recovery } => {
+        let fields = match self.kind {
+            RequestKind::Add { generation, id, last_add_confirmed, recovery } => {
                 [1, generation.into(), id.0, code(last_add_confirmed), recovery.into()]
             }
-            What::Ask { entry, fencing } => [2, 0, code(entry), 0, fencing.into()],
+            RequestKind::Ask { entry, fencing } => [2, 0, code(entry), 0, fencing.into()],
         };
         fields.into_iter().fold(self.slot.into(), |word, field| word << 8 | field)
     }
@@ -246,14 +248,14 @@ impl State {
         }
     }
 
-    /// The same for states that differ only in the names of recoveries, and for those that differ only in the names of
-    /// bookies if these are [interchangeable](Model::bookies_are_interchangeable).
+    /// Returns a digest that ignores the names of recoveries, and also those of bookies if they are
+    /// [interchangeable](Model::bookies_are_interchangeable).
     pub(super) fn digest(&self, model: &Model) -> u128 {
-        let mut messages = [[0_u128; 1 + ASKERS_MAX]; BOOKIES_MAX];
+        let mut messages = [[0_u128; 1 + CLIENTS_MAX]; BOOKIES_MAX];
         for message in &self.messages {
-            let asker = message.asker.map_or(0, |asker| usize::from(asker) + 1);
+            let sender = message.sender.map_or(0, |sender| usize::from(sender) + 1);
             let slot = if model.bookies_are_interchangeable() { 0 } else { message.slot };
-            let sum = &mut messages[usize::from(message.bookie)][asker];
+            let sum = &mut messages[usize::from(message.bookie)][sender];
             *sum = sum.wrapping_add(digest_of_word(Message { slot, ..*message }.word()));
         }
         let count = self.recoveries.len();
@@ -262,17 +264,18 @@ impl State {
         digests.min().unwrap_or_else(|| self.digest_in_order(model, &messages, 0..0))
     }
 
-    /// The recoveries in this order.
+    /// Returns the digest with the recoveries taken in `order`.
     fn digest_in_order(
         &self,
         model: &Model,
-        messages: &[[u128; 1 + ASKERS_MAX]; BOOKIES_MAX],
+        messages: &[[u128; 1 + CLIENTS_MAX]; BOOKIES_MAX],
         order: impl Iterator<Item = usize> + Clone,
     ) -> u128 {
         let writer = self.writer.views();
         let recoveries = order.map(|number| (number, self.recoveries[number].views()));
         let mut bookies = [0; BOOKIES_MAX];
-        // Beside a bookie the slot of the same number: where it is not the bookie's, no two of them change places.
+        // Each bookie is hashed with the slot of the same number. If that slot is not the bookie's, the model
+        // never permutes them, so the pairing is harmless.
         for (number, digest) in bookies.iter_mut().enumerate().take(model.bookies) {
             let mut lanes = Lanes::new();
             lanes.write_u64(self.bookies[number].word());
@@ -297,7 +300,7 @@ impl State {
         lanes.digest()
     }
 
-    /// What must hold and does not.
+    /// Returns the invariant that this state violates, if any.
     pub(super) fn violation(&self, model: &Model) -> Option<String> {
         let confirmed = self.writer.machine.last_add_confirmed();
         let settled = match self.record.state {
@@ -309,12 +312,12 @@ impl State {
         };
         let quorum = quorum(model);
         for entry in (0..settled.map_or(0, |last| last.0 + 1)).map(EntryId) {
-            // What a new reader would find.
+            // Only replicas that a new reader would find through the metadata count.
             let ensemble = bookies_of(self.record.ensemble_of(entry));
-            let holds = |slot: &usize| self.bookies[usize::from(ensemble[*slot])].told_by(entry).is_some();
+            let holds = |slot: &usize| self.bookies[usize::from(ensemble[*slot])].stored_lac(entry).is_some();
             let copies = quorum.write_set(entry).filter(holds).count();
             if !quorum.is_acknowledged(copies) {
-                return Some(format!("entry {entry} has {copies} copies where the record says"));
+                return Some(format!("entry {entry} has only {copies} replicas in its recorded ensemble"));
             }
         }
         None

@@ -1,7 +1,9 @@
-//! What can happen next in a state, and what it leads to.
+//! Defines the steps that are possible in a state of the model, and their effects.
 
 use super::Model;
-use super::state::{Change, Message, Part, Recovery, Running, State, What, bookies_of, ids, payload, quorum};
+use super::state::{
+    Change, Message, Part, Recovery, RequestKind, Running, State, bookies_of, ids, payload, quorum,
+};
 use crate::defect::Defect;
 use magnetar_ledger::protocol::fencing::Answer;
 use magnetar_ledger::protocol::quorum::{Quorum, Slots};
@@ -12,17 +14,18 @@ use magnetar_proto_base::ids::EntryId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerState;
 use std::collections::BTreeMap;
 
-/// The writer, among those who ask.
+/// The client number of the writer.
 const WRITER: u8 = 0;
 
-/// Entries that a recovery probes at once. More change nothing but the number of states: they are judged in order.
+/// Number of entries that a recovery reads concurrently. A larger window would only add states, because
+/// results are evaluated in order.
 const WINDOW: u64 = 1;
 
-/// Something that can happen.
+/// A transition of the model.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
     Append,
-    /// The record is to say which ensemble the writer has.
+    /// The writer stores its ensemble change in the metadata.
     Record,
     /// A recovery begins an attempt.
     Begin(usize),
@@ -32,7 +35,7 @@ pub(super) enum Step {
 }
 
 impl State {
-    /// Takes a step, one of those that are [possible](Self::possible).
+    /// Executes `step`, which must be [possible](Self::possible) in this state.
     pub(super) fn take(&mut self, model: &Model, step: Step) {
         match step {
             Step::Append => {
@@ -50,28 +53,28 @@ impl State {
             }
             Step::GiveUp(index) => {
                 self.losses_left -= 1;
-                let asker = self.messages[index].asker.take();
-                let Message { slot, what, .. } = self.messages[index];
-                match what {
-                    What::Add { id, .. } => self.added(model, asker, slot, id, AddOutcome::Failed),
-                    What::Ask { entry, .. } => {
+                let sender = self.messages[index].sender.take();
+                let Message { slot, kind, .. } = self.messages[index];
+                match kind {
+                    RequestKind::Add { id, .. } => self.added(model, sender, slot, id, AddOutcome::Failed),
+                    RequestKind::Ask { entry, .. } => {
                         let unknown = match model.defect {
                             Some(Defect::ErrorTakenForAbsence) => Answer::Absent,
                             _ => Answer::Unknown,
                         };
-                        self.answered(model, asker, slot, entry, unknown);
+                        self.answered(model, sender, slot, entry, unknown);
                     }
                 }
             }
         }
-        self.forget_what_means_nothing();
+        self.normalize();
         self.record.settle();
         self.writer.settle();
         self.recoveries.iter_mut().for_each(Part::settle);
     }
 
-    /// What a step does, for people.
-    pub(super) fn tell(&self, step: Step) -> String {
+    /// Describes a step for a violation report.
+    pub(super) fn describe(&self, step: Step) -> String {
         match step {
             Step::Deliver(index) | Step::GiveUp(index) => format!("{step:?}: {:?}", self.messages[index]),
             Step::Record => format!("{step:?}: {:?}", self.writer.change.as_ref().map(|c| &c.ensemble)),
@@ -80,7 +83,7 @@ impl State {
         }
     }
 
-    /// What can happen in this state.
+    /// Returns the steps that are possible in this state.
     pub(super) fn possible(&self, model: &Model) -> Vec<Step> {
         let mut steps = Vec::new();
         let confirmed = self.writer.machine.last_add_confirmed().map_or(0, |last| last.0 + 1);
@@ -100,7 +103,7 @@ impl State {
         }
         for (index, message) in self.messages.iter().enumerate() {
             steps.push(Step::Deliver(index));
-            if self.losses_left > 0 && message.asker.is_some() {
+            if self.losses_left > 0 && message.sender.is_some() {
                 steps.push(Step::GiveUp(index));
             }
         }
@@ -108,30 +111,30 @@ impl State {
     }
 
     fn deliver(&mut self, model: &Model, message: Message) {
-        let Message { bookie, asker, slot, what } = message;
+        let Message { bookie, sender, slot, kind } = message;
         let bookie = &mut self.bookies[usize::from(bookie)];
-        match what {
-            What::Add { id, last_add_confirmed, recovery, .. } => {
+        match kind {
+            RequestKind::Add { id, last_add_confirmed, recovery, .. } => {
                 if bookie.fenced && !recovery {
-                    return self.added(model, asker, slot, id, AddOutcome::Fenced);
+                    return self.added(model, sender, slot, id, AddOutcome::Fenced);
                 }
                 bookie.store(id, last_add_confirmed);
-                self.added(model, asker, slot, id, AddOutcome::Stored);
+                self.added(model, sender, slot, id, AddOutcome::Stored);
             }
-            What::Ask { entry, fencing } => {
+            RequestKind::Ask { entry, fencing } => {
                 bookie.fenced |= fencing;
                 let found = match entry {
                     Some(entry) => bookie.entry(entry),
                     None => bookie.newest(),
                 };
                 let answer = found.map_or(Answer::Absent, Answer::Entry);
-                self.answered(model, asker, slot, entry, answer);
+                self.answered(model, sender, slot, entry, answer);
             }
         }
     }
 
-    fn added(&mut self, model: &Model, asker: Option<u8>, slot: u8, id: EntryId, outcome: AddOutcome) {
-        match asker {
+    fn added(&mut self, model: &Model, sender: Option<u8>, slot: u8, id: EntryId, outcome: AddOutcome) {
+        match sender {
             None => {}
             Some(WRITER) => {
                 self.writer.change().machine.on_added(usize::from(slot), id, outcome);
@@ -149,12 +152,12 @@ impl State {
     fn answered(
         &mut self,
         model: &Model,
-        asker: Option<u8>,
+        sender: Option<u8>,
         slot: u8,
         entry: Option<EntryId>,
         answer: Answer,
     ) {
-        let Some(number) = asker else { return };
+        let Some(number) = sender else { return };
         let index = usize::from(number) - 1;
         if let Some(running) = &mut self.recoveries[index].change().running {
             running.machine.on_answer(usize::from(slot), entry, answer);
@@ -241,23 +244,23 @@ impl State {
     }
 
     fn act_recovery(&mut self, model: &Model, index: usize) {
-        let asker = index as u8 + 1;
+        let sender = index as u8 + 1;
         let recovery = self.recoveries[index].change();
         let Recovery { running: Some(running), closing, .. } = recovery else { return };
         while let Some(action) = running.machine.poll_action() {
             match action {
                 recovery::Action::Ask { slot, entry } => {
                     let unfenced = model.defect == Some(Defect::RecoveryReadsUnfenced) && entry.is_some();
-                    let what = What::Ask { entry, fencing: !unfenced };
+                    let kind = RequestKind::Ask { entry, fencing: !unfenced };
                     let bookie = running.asked[slot];
-                    self.messages.push(Message { bookie, asker: Some(asker), slot: slot as u8, what });
+                    self.messages.push(Message { bookie, sender: Some(sender), slot: slot as u8, kind });
                 }
                 recovery::Action::Send { slot, mut entry } => {
                     if model.defect == Some(Defect::RecoveredTakenForConfirmed) {
                         entry.last_add_confirmed = entry.id.prev();
                     }
                     let (bookie, generation) = running.slots[slot];
-                    self.messages.push(add(bookie, asker, slot, generation, &entry, true));
+                    self.messages.push(add(bookie, sender, slot, generation, &entry, true));
                 }
                 recovery::Action::Replace { first_entry, failed, .. } => {
                     let before: Vec<u8> = running.slots.iter().map(|(bookie, _)| *bookie).collect();
@@ -287,74 +290,81 @@ impl State {
     fn close(&mut self, index: usize) {
         let recovery = self.recoveries[index].change();
         let closed = recovery.closing.take().expect("the end was found");
-        let running = recovery.running.take().expect("by an attempt");
+        let running = recovery.running.take().expect("a closing recovery has a running attempt");
         recovery.done = true;
         let segments = running.segments.iter().map(|(first, ensemble)| (*first, ids(ensemble))).collect();
         let wanted = record::close_recovered(&self.record, closed, &segments);
-        if let Some(record) = wanted.expect("nobody opens a ledger again") {
+        if let Some(record) = wanted.expect("a ledger is never reopened") {
             self.record = Part::new(record);
         }
     }
 
-    /// Nobody waits for answers to those who have ended, or from bookies that were replaced; and what nobody waits for and
-    /// what changes nothing might as well not be under way. So states that differ in nothing else are one.
-    fn forget_what_means_nothing(&mut self) {
+    /// Removes details that cannot affect later steps, so that equivalent states are merged. No client waits
+    /// for a response if it has finished or the bookie was replaced. A request that no client waits for is
+    /// dropped if it would change nothing.
+    fn normalize(&mut self) {
         if matches!(self.record.state, LedgerState::Closed { .. }) {
-            // Recoveries take the end as they find it, and what they have under way can only fence and add copies.
+            // Once the ledger is closed, recoveries accept its end, and their requests in flight can only
+            // fence and add replicas.
             for recovery in self.recoveries.iter_mut().filter(|recovery| !recovery.is_over()) {
                 *recovery.change() = Recovery { attempts_left: 0, running: None, closing: None, done: true };
             }
-            self.messages.retain(|message| message.asker == Some(WRITER));
+            self.messages.retain(|message| message.sender == Some(WRITER));
         }
         let (writer, recoveries) = (&*self.writer, &self.recoveries);
-        let waits = |asker: u8, slot: usize, what: &What| match (asker, what) {
-            (WRITER, What::Add { generation, .. }) => {
+        let waits = |sender: u8, slot: usize, kind: &RequestKind| match (sender, kind) {
+            (WRITER, RequestKind::Add { generation, .. }) => {
                 writer.machine.failure().is_none() && writer.slots[slot].1 == *generation
             }
-            (number, what) => {
+            (number, kind) => {
                 let recovery = &recoveries[usize::from(number) - 1];
                 recovery.closing.is_none()
-                    && recovery.running.as_ref().is_some_and(|running| match what {
-                        What::Add { generation, .. } => running.slots[slot].1 == *generation,
-                        What::Ask { entry, .. } => running.machine.awaits(*entry),
+                    && recovery.running.as_ref().is_some_and(|running| match kind {
+                        RequestKind::Add { generation, .. } => running.slots[slot].1 == *generation,
+                        RequestKind::Ask { entry, .. } => running.machine.awaits(*entry),
                     })
             }
         };
         for message in &mut self.messages {
             let slot = usize::from(message.slot);
-            message.asker = message.asker.filter(|asker| waits(*asker, slot, &message.what));
+            message.sender = message.sender.filter(|sender| waits(*sender, slot, &message.kind));
         }
         let bookies = &self.bookies;
         self.messages.retain(|message| {
             let bookie = &bookies[usize::from(message.bookie)];
-            message.asker.is_some()
-                || match message.what {
-                    What::Add { id, last_add_confirmed, recovery, .. } => {
-                        bookie.told_by(id) != Some(last_add_confirmed) && (recovery || !bookie.fenced)
+            message.sender.is_some()
+                || match message.kind {
+                    RequestKind::Add { id, last_add_confirmed, recovery, .. } => {
+                        bookie.stored_lac(id) != Some(last_add_confirmed) && (recovery || !bookie.fenced)
                     }
-                    What::Ask { fencing, .. } => fencing && !bookie.fenced,
+                    RequestKind::Ask { fencing, .. } => fencing && !bookie.fenced,
                 }
         });
-        // Where nobody waits, what else the request says changes nothing.
-        for message in self.messages.iter_mut().filter(|message| message.asker.is_none()) {
+        // If no client waits for a request, its remaining fields have no effect.
+        for message in self.messages.iter_mut().filter(|message| message.sender.is_none()) {
             message.slot = 0;
-            match &mut message.what {
-                What::Add { generation, .. } => *generation = 0,
-                What::Ask { entry, .. } => *entry = None,
+            match &mut message.kind {
+                RequestKind::Add { generation, .. } => *generation = 0,
+                RequestKind::Ask { entry, .. } => *entry = None,
             }
         }
     }
 }
 
-/// The request to keep an entry. Its bytes are the model's to make up again: they must be those that the writer gave it.
-fn add(bookie: u8, asker: u8, slot: usize, generation: u8, entry: &PendingEntry, recovery: bool) -> Message {
+/// Builds an add request. The model reconstructs payloads from entry ids, so the payload must be the one that
+/// was appended.
+fn add(bookie: u8, sender: u8, slot: usize, generation: u8, entry: &PendingEntry, recovery: bool) -> Message {
     let PendingEntry { id, prefix: _, payload: bytes, length, last_add_confirmed } = entry;
-    assert!(*bytes == payload(*id) && *length == id.0 + 1, "another entry than was appended");
-    let what = What::Add { generation, id: *id, last_add_confirmed: *last_add_confirmed, recovery };
-    Message { bookie, asker: Some(asker), slot: slot as u8, what }
+    assert!(
+        *bytes == payload(*id) && *length == id.0 + 1,
+        "the entry differs from the one that was appended"
+    );
+    let kind = RequestKind::Add { generation, id: *id, last_add_confirmed: *last_add_confirmed, recovery };
+    Message { bookie, sender: Some(sender), slot: slot as u8, kind }
 }
 
-/// The ensemble with the first bookies that are not in it in the failed slots.
+/// Replaces the failed slots with the lowest-numbered spare bookies. Returns the new ensemble and the slots
+/// that changed.
 fn replace(model: &Model, before: &[u8], failed: Slots) -> (Vec<u8>, Slots) {
     let spare = (0..model.bookies as u8).filter(|bookie| !before.contains(bookie));
     let (mut ensemble, mut changed) = (before.to_vec(), Slots::NONE);

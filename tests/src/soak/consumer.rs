@@ -1,10 +1,10 @@
-//! Consumers and readers that come and go, and check what they get.
+//! Runs short-lived consumers and readers that verify the messages they receive.
 //!
-//! Called by: the lives of topics. Must never know: how fast producers publish.
+//! The topic workloads use this module. It must not depend on the publish rate.
 
-use super::deliveries::{Deliveries, Fit, Order};
+use super::deliveries::{Arrival, Deliveries, Order};
 use super::producer::{KEYS, Stream};
-use super::world::{STUCK_MAX, World, count};
+use super::world::{STALL_TIMEOUT, World, count};
 use crate::publisher::Connection;
 use anyhow::{Context, Result, bail};
 use magnetar_common::clock::Clock;
@@ -18,22 +18,23 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const PERMITS: u32 = 200;
-/// Acknowledged together; fewer after a moment of silence.
-const ACKS: usize = 20;
-const SILENCE: Duration = Duration::from_millis(50);
-/// From an empty place to the next consumer, at least.
-const AWAY: Duration = Duration::from_millis(300);
+/// Number of messages that are acknowledged together. A smaller group is acknowledged when no message arrives
+/// for a moment.
+const ACK_GROUP_SIZE: usize = 20;
+const ACK_DELAY: Duration = Duration::from_millis(50);
+/// Minimum delay before a consumer that has left is replaced.
+const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 const CONSUMER: u64 = 1;
 
-/// A durable subscription, over the whole life of its topic.
+/// A durable subscription, tracked for the lifetime of its topic.
 pub(super) struct Subscription {
     pub(super) name: &'static str,
     kind: SubType,
-    /// At a time.
+    /// Number of concurrent consumers.
     pub(super) consumers: usize,
     deliveries: Mutex<Deliveries>,
-    /// Why the last consumer went that did not leave by itself.
-    trouble: Mutex<Option<String>>,
+    /// The error that most recently disconnected a consumer.
+    last_error: Mutex<Option<String>>,
 }
 
 impl Subscription {
@@ -45,11 +46,11 @@ impl Subscription {
             SubType::KeyShared => ("key-shared", 3, Order::Key { keys: KEYS }),
         };
         let deliveries = Mutex::new(Deliveries::new(order));
-        Self { name, kind, consumers, deliveries, trouble: Mutex::default() }
+        Self { name, kind, consumers, deliveries, last_error: Mutex::default() }
     }
 
-    pub(super) fn trouble(&self) -> Option<String> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn last_error(&self) -> Option<String> {
+        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(super) fn deliveries(&self) -> MutexGuard<'_, Deliveries> {
@@ -75,34 +76,34 @@ impl Subscription {
         };
         count(&world.counts.delivered);
         match fit {
-            (_, Fit::New) => {}
-            (_, Fit::Repeated) => count(&world.counts.repeated),
-            (number, Fit::Instead { of }) => {
+            (_, Arrival::New) => {}
+            (_, Arrival::Repeated) => count(&world.counts.repeated),
+            (number, Arrival::Instead { of }) => {
                 world.problem(format!("{} {}: {number} came before {of}", stream.topic, self.name));
             }
         }
     }
 
-    /// Makes the subscription, so that it holds what is published from now on.
+    /// Creates the subscription, so that it retains all messages published afterwards.
     pub(super) async fn create(&self, world: &World, stream: &Stream) {
-        let end = world.clock.now() + STUCK_MAX;
+        let end = world.clock.now() + STALL_TIMEOUT;
         while let Err(error) = subscribe(world, stream, self.command(stream)).await {
             if world.clock.now() > end {
                 return world.problem(format!("{} {}: {error:#}", stream.topic, self.name));
             }
-            world.clock.sleep(AWAY).await;
+            world.clock.sleep(RECONNECT_DELAY).await;
         }
     }
 
-    /// One consumer after the other, each for about `session`; for ever.
+    /// Runs consumers one after another forever, each for about `session`.
     pub(super) async fn consume(&self, world: &World, stream: &Stream, session: Duration) {
         loop {
-            // A broker that goes ends the session.
+            // A broker restart ends the session with an error, which is expected.
             if let Err(error) = self.session(world, stream, session).await {
-                let trouble = format!("{error:#}");
-                *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = Some(trouble);
+                let last_error = format!("{error:#}");
+                *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(last_error);
             }
-            world.clock.sleep(world.about(AWAY)).await;
+            world.clock.sleep(world.about(RECONNECT_DELAY)).await;
         }
     }
 
@@ -111,7 +112,7 @@ impl Subscription {
         count(&world.counts.sessions);
         flow(&mut connection, PERMITS).await?;
         let leave = world.clock.now() + world.about(session);
-        let (mut acks, mut taken) = (Vec::new(), 0);
+        let (mut acks, mut received) = (Vec::new(), 0);
         while world.clock.now() < leave {
             tokio::select! {
                 biased;
@@ -121,18 +122,18 @@ impl Subscription {
                     let payload = frame.payload.context("MESSAGE without payload")?;
                     self.take(world, stream, &entry::split(&payload)?.payload);
                     acks.push(message.message_id);
-                    taken += 1;
-                    if acks.len() >= ACKS {
+                    received += 1;
+                    if acks.len() >= ACK_GROUP_SIZE {
                         self.acknowledge(&mut connection, &mut acks).await?;
                     }
-                    if taken == PERMITS / 2 {
-                        flow(&mut connection, std::mem::take(&mut taken)).await?;
+                    if received == PERMITS / 2 {
+                        flow(&mut connection, std::mem::take(&mut received)).await?;
                     }
                 }
-                () = world.clock.sleep(SILENCE) => self.acknowledge(&mut connection, &mut acks).await?,
+                () = world.clock.sleep(ACK_DELAY) => self.acknowledge(&mut connection, &mut acks).await?,
             }
         }
-        // Half of them leave in order; the others are cut off, with what they had not acknowledged.
+        // Half of the consumers close gracefully. The others disconnect with unacknowledged messages.
         if world.random.below(2) == 0 {
             self.acknowledge(&mut connection, &mut acks).await?;
             let close = CommandCloseConsumer { consumer_id: CONSUMER, request_id: 2, ..Default::default() };
@@ -163,7 +164,7 @@ impl Subscription {
     }
 }
 
-/// One reader after the other, each from the first message that is still there; for ever.
+/// Runs readers one after another forever, each starting at the earliest retained message.
 pub(super) async fn read(world: &World, stream: &Stream, session: Duration) {
     loop {
         let _ = read_session(world, stream, session).await;
@@ -188,8 +189,8 @@ async fn read_session(world: &World, stream: &Stream, session: Duration) -> Resu
     count(&world.counts.sessions);
     flow(&mut connection, PERMITS).await?;
     let leave = world.clock.now() + world.about(session);
-    // The last ledger, and the next number.
-    let (mut place, mut taken) = (None, 0);
+    // `place` holds the ledger of the previous message and the next expected number.
+    let (mut place, mut received) = (None, 0);
     while world.clock.now() < leave {
         let frame = connection.receive().await?;
         let Some(message) = message(&mut connection, frame.command).await? else { continue };
@@ -198,7 +199,8 @@ async fn read_session(world: &World, stream: &Stream, session: Duration) -> Resu
         let number =
             number.inspect_err(|error| world.problem(format!("{} reader: {error}", stream.topic)))?;
         let ledger = message.message_id.ledger_id;
-        // A consumed ledger may be deleted before a reader comes to it; single entries may not.
+        // A reader may miss a whole consumed ledger that was deleted, but never single entries within a
+        // ledger.
         if let Some((last, next)) = place
             && last == ledger
             && number > next
@@ -208,9 +210,9 @@ async fn read_session(world: &World, stream: &Stream, session: Duration) -> Resu
         let next = place.map_or(0, |(_, next)| next).max(number + 1);
         place = Some((ledger, next));
         count(&world.counts.delivered);
-        taken += 1;
-        if taken == PERMITS / 2 {
-            flow(&mut connection, std::mem::take(&mut taken)).await?;
+        received += 1;
+        if received == PERMITS / 2 {
+            flow(&mut connection, std::mem::take(&mut received)).await?;
         }
     }
     Ok(())
@@ -233,7 +235,7 @@ async fn flow(connection: &mut Connection, message_permits: u32) -> Result<()> {
     connection.send(CommandFlow { consumer_id: CONSUMER, message_permits }).await
 }
 
-/// The message in a frame; what else a broker says is answered.
+/// Returns the message if `command` is one. Responds to PING and fails on CLOSE_CONSUMER.
 async fn message(connection: &mut Connection, command: Command) -> Result<Option<CommandMessage>> {
     match command {
         Command::Message(message) => return Ok(Some(message)),

@@ -1,42 +1,46 @@
-//! What one subscription got of messages numbered from 0, held against what it must get.
+//! Checks the messages that one subscription receives against the expected sequence, which is numbered from
+//! 0.
 //!
-//! Called by: the soak's consumers. Must never know: how messages come.
+//! The soak's consumers use this module. It must not depend on how messages are transported.
 //!
-//! A producer sends again, in order, what has no receipt. So every number is stored at last, and each is stored for the first
-//! time after all those before it: what a subscription gets for the first time has no gap, over the whole topic or for a key.
+//! A producer resends messages without a receipt in order. Every number is therefore stored eventually, and
+//! its first copy follows the first copies of all lower numbers. The first deliveries to a subscription thus
+//! have no gaps, either in the whole topic or per key.
 
 use std::collections::BTreeSet;
 
-/// In which order messages must come for the first time.
+/// The required order of first deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
-    /// That of the topic.
+    /// Messages must arrive in topic order.
     Topic,
-    /// That of each key; number n has key n % keys.
+    /// Messages must arrive in order per key. Message n has key n % `keys`.
     Key { keys: u64 },
-    /// Any.
+    /// Messages may arrive in any order.
     None,
 }
 
-/// See the module. Small, however many messages come.
+/// A record of the message numbers that a subscription has received. Its size does not grow with the number
+/// of messages.
 #[derive(Debug)]
 pub(super) struct Deliveries {
-    /// For each key the next number that has not come; a single one where keys do not matter.
+    /// The lowest number not yet received, for each key. Has one element if keys do not matter.
     next: Vec<u64>,
-    /// Came already, though the next one has not. Without an order only.
+    /// Numbers above `next` that were already received. Used only with [`Order::None`].
     ahead: BTreeSet<u64>,
     is_ordered: bool,
-    /// Numbers that came.
+    /// Number of distinct messages received.
     seen: u64,
 }
 
-/// How a message fits in.
+/// The classification of a received message.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Fit {
+pub(super) enum Arrival {
     New,
-    /// It came before: allowed whenever a receipt or an acknowledgement was lost.
+    /// The message is a duplicate, which is allowed because a receipt or an acknowledgement may have been
+    /// lost.
     Repeated,
-    /// The one that should have come is lost or late.
+    /// The message arrived in place of message `of`, which is lost or out of order.
     Instead {
         of: u64,
     },
@@ -48,34 +52,35 @@ impl Deliveries {
         Self { next: (0..keys).collect(), ahead: BTreeSet::new(), is_ordered: order != Order::None, seen: 0 }
     }
 
-    /// Takes the next message. After a wrong one it goes on from there, so that one loss is told once.
-    pub(super) fn take(&mut self, number: u64) -> Fit {
+    /// Records a received message. After a gap, checking continues from this message, so that each loss is
+    /// reported once.
+    pub(super) fn take(&mut self, number: u64) -> Arrival {
         let keys = self.next.len() as u64;
         let next = &mut self.next[(number % keys) as usize];
         if number < *next || self.ahead.contains(&number) {
-            return Fit::Repeated;
+            return Arrival::Repeated;
         }
         self.seen += 1;
         if number > *next {
             if self.is_ordered {
-                return Fit::Instead { of: std::mem::replace(next, number + keys) };
+                return Arrival::Instead { of: std::mem::replace(next, number + keys) };
             }
             self.ahead.insert(number);
-            return Fit::New;
+            return Arrival::New;
         }
         *next += keys;
         while self.ahead.remove(next) {
             *next += 1;
         }
-        Fit::New
+        Arrival::New
     }
 
-    /// How many different ones came.
+    /// Returns the number of distinct messages received.
     pub(super) fn seen(&self) -> u64 {
         self.seen
     }
 
-    /// The first number that has not come yet.
+    /// Returns the lowest number that has not been received.
     pub(super) fn missing(&self) -> u64 {
         self.next.iter().copied().min().unwrap_or(0)
     }
@@ -85,14 +90,14 @@ impl Deliveries {
 mod tests {
     use super::*;
 
-    fn fits(order: Order, numbers: &[u64]) -> Vec<Fit> {
+    fn fits(order: Order, numbers: &[u64]) -> Vec<Arrival> {
         let mut deliveries = Deliveries::new(order);
         numbers.iter().map(|number| deliveries.take(*number)).collect()
     }
 
     #[test]
-    fn a_gap_is_told_once_where_there_is_an_order() {
-        use Fit::{Instead, New, Repeated};
+    fn a_gap_in_an_ordered_subscription_is_reported_once() {
+        use Arrival::{Instead, New, Repeated};
         let numbers = [0, 1, 1, 3, 2, 4];
         let of_topic = [New, New, Repeated, Instead { of: 2 }, Repeated, New];
         assert_eq!(fits(Order::Topic, &numbers), of_topic);

@@ -1,34 +1,34 @@
-//! A day's shape in short time, against a cluster of processes: what is acknowledged must come, and nothing may grow that is
-//! not stored.
+//! Runs a soak test that compresses a day of typical load against a cluster of processes. Acknowledged
+//! messages must be delivered, and resource usage must not grow beyond the stored data.
 //!
-//! Called by: `bench soak`, and for a moment by the test suite. Must never know: how a server does its work.
+//! `bench soak` runs it, and the test suite runs it briefly. It must not depend on the internals of a server.
 //!
-//! **The day.** Some topics have traffic all day, in tides; others are made, used and deleted; others are used for a moment
-//! and left alone until they have left memory; messages expire; namespaces are made and deleted ([`lives`]). Clients stay for
-//! seconds, half of them leave without a word. Ledgers are short, so that they are rolled over and trimmed all the time.
-//! Meanwhile a broker and two bookies are restarted, in order or by SIGKILL, and etcd is compacted and defragmented
-//! ([`troubles`]).
+//! **Workload** ([`workloads`]). Some topics have constant traffic at a varying rate. Others are created,
+//! used and deleted, or used briefly and then left idle until they are unloaded. Messages expire, and
+//! namespaces are created and deleted. Clients stay for seconds, and half of them disconnect without closing.
+//! Ledgers are short, so rollover and trimming happen all the time. Meanwhile one broker and two bookies are
+//! restarted, gracefully or with SIGKILL, and etcd is compacted and defragmented ([`faults`]).
 //!
-//! **What must hold.** Every subscription gets every acknowledged message, nothing that was not sent to its topic, and in the
-//! order of the topic or of a key, whatever its type promises ([`deliveries`]). No process ends by itself. Nothing grows:
-//! memory, open files, threads, disk beyond what topics store, etcd's database, and the 99th percentile of publishing are
-//! judged for each process as [`slope`] tells. Memory only of those that were not restarted. A run under
-//! [`SLOPES_FROM`] is held to ceilings only.
+//! **Checks.** Every subscription receives every acknowledged message and nothing that was not sent to its
+//! topic, in the topic order or key order that its type guarantees ([`deliveries`]). No process exits
+//! unexpectedly. For each process, [`slope`] checks for growth in memory, open files, threads, disk usage
+//! beyond the stored messages, etcd's database size and p99 publish latency. Memory is checked only for
+//! processes that were not restarted. A run shorter than [`SLOPES_FROM`] checks only absolute ceilings.
 
 mod consumer;
 mod deliveries;
-mod lives;
+mod etcd_maintenance;
+mod faults;
 mod processes;
 mod producer;
 mod report;
 mod slope;
-mod troubles;
-mod upkeep;
+mod workloads;
 mod world;
 
-use self::lives::Day;
 use self::processes::{Process, Samples};
 use self::report::Report;
+use self::workloads::WorkloadConfig;
 use self::world::World;
 use crate::cluster::{Cluster, Layout};
 use crate::site::Site;
@@ -39,16 +39,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Shorter spans have too few samples for a slope.
+/// Minimum duration of a run that checks for growth. Shorter runs have too few samples.
 const SLOPES_FROM: Duration = Duration::from_secs(8 * 60);
-const SAMPLE_EVERY: Duration = Duration::from_secs(5);
-const REPORT_EVERY: Duration = Duration::from_secs(60);
-/// All data of the cluster. More ends the run.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum disk usage of the whole cluster. Exceeding it ends the run.
 const DISK_MB_MAX: f64 = 9_000.0;
 const BOOKIES: usize = 4;
-const COPIES: f64 = 3.0;
+const REPLICAS: f64 = 3.0;
 
-/// Small, so that within minutes journals are cut, ledgers collected, and caches full.
+/// Small bookie limits, so that journals are truncated, ledgers are collected and caches fill up within
+/// minutes.
 const BOOKIE_FLAGS: &[&str] = &[
     "--journal-segment",
     "4MiB",
@@ -61,30 +62,32 @@ const BOOKIE_FLAGS: &[&str] = &[
     "--read-cache",
     "4MiB",
 ];
-/// Short ledgers, and topics that leave memory soon. A binary without such a setting takes no notice.
+/// Broker settings for short ledgers and early unloading of idle topics. A binary that does not know a
+/// variable ignores it.
 const BROKER_SETTINGS: &[&str] = &[
     "MAGNETAR_BROKER_LEDGER_ENTRIES_MAX=2000",
     "MAGNETAR_BROKER_LEDGER_AGE_MAX=60s",
     "MAGNETAR_BROKER_IDLE_TOPICS=20s",
 ];
-const IDLE: Duration = Duration::from_secs(20);
-/// It keeps its newest log in memory up to here.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Limits the number of recent Raft log entries that etcd keeps in memory.
 const ETCD_FLAGS: &[&str] = &["--snapshot-count", "5000"];
 
-/// How long and how much.
+/// The duration and size of a soak run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The day; checking the end of it comes on top.
+    /// Duration of the load. The final checks take additional time.
     pub span: Duration,
-    /// Messages a second over the topics with traffic all day.
+    /// Total messages per second on the long-lived topics.
     pub rate: u32,
-    /// Brokers; the last one is restarted now and then.
+    /// Number of brokers. The last one is restarted periodically.
     pub brokers: usize,
-    /// Where whole logs of the processes are kept.
+    /// Directory in which the full logs of the processes are saved.
     pub logs: Option<PathBuf>,
 }
 
-/// Runs a soak with this etcd, prints what it sees, and fails with everything that did not hold.
+/// Runs a soak test with the given etcd binary and prints its progress. The error lists every check that
+/// failed.
 pub fn run(etcd: PathBuf, plan: &Plan) -> Result<()> {
     let layout = Layout {
         brokers: vec![Site::local_with(BROKER_SETTINGS); plan.brokers],
@@ -99,32 +102,32 @@ pub fn run(etcd: PathBuf, plan: &Plan) -> Result<()> {
     let world = Arc::new(World::new(cluster.addresses(), https));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let interrupted = runtime.spawn(interrupted());
-    let day = Day { rate: plan.rate.into(), idle: IDLE };
-    let lives = runtime.spawn(lives::live(world.clone(), day));
+    let config = WorkloadConfig { rate: plan.rate.into(), idle: IDLE_TIMEOUT };
+    let workloads = runtime.spawn(workloads::run_all(world.clone(), config));
 
     let mut samples = Samples::new();
     std::thread::scope(|scope| {
-        let troubles = scope.spawn(|| troubles::cause(&mut cluster, &processes, &world, plan));
+        let faults = scope.spawn(|| faults::inject(&mut cluster, &processes, &world, plan));
         let mut report = Report::default();
-        let mut due = REPORT_EVERY;
-        while world.clock.now() < plan.span && !lives.is_finished() && !interrupted.is_finished() {
-            wait::pause(SAMPLE_EVERY.min(plan.span.saturating_sub(world.clock.now())));
+        let mut due = REPORT_INTERVAL;
+        while world.clock.now() < plan.span && !workloads.is_finished() && !interrupted.is_finished() {
+            wait::pause(SAMPLE_INTERVAL.min(plan.span.saturating_sub(world.clock.now())));
             processes::sample(&world, &processes, &mut samples);
             if world.clock.now() >= due.min(plan.span) {
-                due += REPORT_EVERY;
-                let stored_mb = processes::ask(&world, &processes, &mut samples, COPIES);
+                due += REPORT_INTERVAL;
+                let stored_mb = processes::sample_metrics(&world, &processes, &mut samples, REPLICAS);
                 report.print(&world, &processes, &samples, stored_mb);
                 if processes::disk_mb(&processes) > DISK_MB_MAX {
-                    world.problem(format!("more than {DISK_MB_MAX} MB of disk"));
+                    world.problem(format!("the cluster uses more than {DISK_MB_MAX} MB of disk"));
                     break;
                 }
             }
         }
-        world.evening.give();
-        match troubles.join() {
-            Ok(Ok(outcome)) => report::print_troubles(&outcome),
+        world.stop.give();
+        match faults.join() {
+            Ok(Ok(outcome)) => report::print_faults(&outcome),
             Ok(Err(error)) => world.problem(format!("{error:#}")),
-            Err(_) => world.problem("a restart failed, as told above".into()),
+            Err(_) => world.problem("a restart failed; see the panic above".into()),
         }
     });
     if interrupted.is_finished() {
@@ -132,30 +135,30 @@ pub fn run(etcd: PathBuf, plan: &Plan) -> Result<()> {
         bail!("interrupted");
     }
     let span = Duration::ZERO..world.clock.now();
-    println!("\nthe evening: everything acknowledged has to come");
-    match runtime.block_on(lives) {
+    println!("\nstopping the load and waiting for all acknowledged messages");
+    match runtime.block_on(workloads) {
         Ok(Ok(())) => {}
         Ok(Err(error)) => world.problem(format!("{error:#}")),
-        Err(error) => world.problem(format!("the clients: {error}")),
+        Err(error) => world.problem(format!("the client workloads failed: {error}")),
     }
-    let mut wrong = world.problems();
+    let mut failures = world.problems();
     let roles = cluster.brokers.iter().map(|broker| &broker.role).chain(&cluster.bookies);
     for (process, role) in processes.iter().zip(roles) {
         process.keep_log(&role.log(), plan.logs.as_deref())?;
-        wrong.extend(report::complaints(process));
+        failures.extend(report::log_errors(process));
     }
-    wrong.extend(report::above_ceilings(&processes, &samples));
+    failures.extend(report::above_ceilings(&processes, &samples));
     if span.end >= SLOPES_FROM {
-        wrong.extend(report::judge(&processes, &samples, &span));
+        failures.extend(report::judge(&processes, &samples, &span));
     }
-    if !wrong.is_empty() {
-        bail!("{} things do not hold:\n{}", wrong.len(), wrong.join("\n"));
+    if !failures.is_empty() {
+        bail!("{} checks failed:\n{}", failures.len(), failures.join("\n"));
     }
-    println!("\nnothing was lost, and nothing grows");
+    println!("\nno message was lost, and no resource usage is growing");
     Ok(())
 }
 
-/// Resolves when a user or a service manager wants the end: the folder with the data goes then, too.
+/// Resolves on SIGINT or SIGTERM, so that an interrupted run still removes its data directory.
 async fn interrupted() {
     use tokio::signal::unix::{SignalKind, signal};
     let Ok(mut terminated) = signal(SignalKind::terminate()) else { return std::future::pending().await };

@@ -1,6 +1,6 @@
-//! The processes of the cluster and what each costs, over time.
+//! Samples the resource usage of the cluster's processes over time.
 //!
-//! Called by: the soak's start and its report. Must never know: what the clients do.
+//! The soak's main loop and its report use this module. It must not depend on what the clients do.
 
 use super::slope::Allowance;
 use super::world::World;
@@ -15,19 +15,19 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// What is measured of a process, in the order of the report's columns.
+/// A measured quantity of a process. The variants are in the order of the report's columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Figure {
     MemoryMb,
     Files,
     Threads,
-    /// Without what topics store.
+    /// Disk usage, excluding the messages that topics store.
     DiskMb,
-    /// Of etcd's database, after the last compaction.
+    /// Used size of etcd's database after the last compaction.
     InUseMb,
-    /// In etcd, of topics and ledgers that are there and of whatever was forgotten.
+    /// Number of keys in etcd: those of existing topics and ledgers, plus any leaked ones.
     Keys,
-    /// The 99th percentile of publishing through a broker, and of adding an entry to a bookie.
+    /// The p99 latency of a publish (broker) or of an add (bookie).
     P99Ms,
 }
 
@@ -47,26 +47,27 @@ impl Figure {
         }
     }
 
-    /// What is no slope yet.
+    /// Returns the increase that is tolerated before it counts as growth.
     pub(super) fn allowance(self) -> Allowance {
         let (share, amount) = match self {
-            // An allocator takes its memory in steps of that size.
+            // The allocator acquires memory in steps of this size.
             Self::MemoryMb => (0.05, 8.0),
-            // Connections come and go.
+            // The number of open connections fluctuates.
             Self::Files => (0.1, 16.0),
             Self::Threads => (0.1, 4.0),
-            // A journal, and an entry log that is not yet worth rewriting.
+            // This covers one journal and one entry log that is not yet due for compaction.
             Self::DiskMb => (0.1, 64.0),
             Self::InUseMb => (0.1, 0.3),
-            // Topics and ledgers that are there for a moment.
+            // Short-lived topics and ledgers add keys temporarily.
             Self::Keys => (0.05, 30.0),
-            // Others use the machine as well.
+            // Other jobs on the machine affect latency.
             Self::P99Ms => (2.0, 50.0),
         };
         Allowance { share, amount }
     }
 
-    /// What no process comes near in any span: told also by a run too short for slopes.
+    /// Returns an absolute limit far above normal usage. It also applies to runs that are too short to check
+    /// for growth.
     pub(super) fn ceiling(self) -> f64 {
         match self {
             Self::MemoryMb => 1_500.0,
@@ -79,23 +80,23 @@ impl Figure {
     }
 }
 
-/// A process over all its restarts.
+/// A server process, tracked across its restarts.
 pub(super) struct Process {
     pub(super) name: String,
-    /// 0 while it is meant to be away.
+    /// The process id, or 0 while the process is stopped on purpose.
     pid: AtomicU32,
-    /// Its memory began anew then.
+    /// Whether the process was restarted, which resets its memory usage.
     was_restarted: AtomicBool,
-    /// Lines of its log that a person should see.
-    complaints: Mutex<Vec<String>>,
+    /// The error and panic lines of the process's log.
+    log_errors: Mutex<Vec<String>>,
     folder: Option<PathBuf>,
-    /// `http://host:port` of its metrics.
+    /// The `http://host:port` that serves the process's metrics.
     http: String,
-    /// `host:port` where a broker's clients publish.
+    /// The `host:port` of the binary protocol, if the process is a broker.
     address: Option<String>,
 }
 
-/// What was measured: for each process and figure, when and how much.
+/// The time series of each process and measured quantity.
 pub(super) type Samples = HashMap<(usize, Figure), Vec<(Duration, f64)>>;
 
 impl Process {
@@ -106,7 +107,7 @@ impl Process {
                 name: format!("broker {number}"),
                 pid: broker.role.pid().into(),
                 was_restarted: false.into(),
-                complaints: Mutex::default(),
+                log_errors: Mutex::default(),
                 folder: None,
                 http: broker.http.clone(),
                 address: Some(broker.address.clone()),
@@ -117,7 +118,7 @@ impl Process {
                 name: format!("bookie {number}"),
                 pid: bookie.pid().into(),
                 was_restarted: false.into(),
-                complaints: Mutex::default(),
+                log_errors: Mutex::default(),
                 folder: Some(cluster.bookie_dir(number)),
                 http: bookie.told("http").context("a bookie's HTTP port")?.to_owned(),
                 address: None,
@@ -128,7 +129,7 @@ impl Process {
             name: "etcd".into(),
             pid: pid.into(),
             was_restarted: false.into(),
-            complaints: Mutex::default(),
+            log_errors: Mutex::default(),
             folder: Some(folder.to_owned()),
             http: format!("http://{}", cluster.etcd.address()),
             address: None,
@@ -136,13 +137,13 @@ impl Process {
         Ok(all)
     }
 
-    /// From now on it is meant to be away.
-    pub(super) fn leaves(&self) {
+    /// Marks the process as stopped on purpose.
+    pub(super) fn mark_stopped(&self) {
         self.pid.store(0, Ordering::Release);
         self.was_restarted.store(true, Ordering::Release);
     }
 
-    pub(super) fn is_back(&self, pid: u32) {
+    pub(super) fn mark_started(&self, pid: u32) {
         self.pid.store(pid, Ordering::Release);
     }
 
@@ -150,11 +151,12 @@ impl Process {
         self.was_restarted.load(Ordering::Acquire)
     }
 
-    /// Keeps what a person should see of the log of one life, and all of it in `folder`.
+    /// Records the error and panic lines of one run of the process, and appends its whole log to a file in
+    /// `folder`.
     pub(super) fn keep_log(&self, log: &[String], folder: Option<&Path>) -> Result<()> {
-        let is_complaint = |line: &&String| line.contains(" ERROR ") || line.contains("panicked at");
-        let mut complaints = self.complaints.lock().unwrap_or_else(PoisonError::into_inner);
-        complaints.extend(log.iter().filter(is_complaint).cloned());
+        let is_error = |line: &&String| line.contains(" ERROR ") || line.contains("panicked at");
+        let mut log_errors = self.log_errors.lock().unwrap_or_else(PoisonError::into_inner);
+        log_errors.extend(log.iter().filter(is_error).cloned());
         if let Some(folder) = folder {
             let file = folder.join(format!("{}.log", self.name.replace(' ', "-")));
             let mut file = std::fs::OpenOptions::new().create(true).append(true).open(file)?;
@@ -163,11 +165,11 @@ impl Process {
         Ok(())
     }
 
-    pub(super) fn complaints(&self) -> Vec<String> {
-        self.complaints.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn log_errors(&self) -> Vec<String> {
+        self.log_errors.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the kernel counts; nothing while it is away.
+    /// Returns the usage that the kernel reports, or nothing while the process is stopped.
     fn kernel_figures(&self) -> Result<Vec<(Figure, f64)>> {
         let pid = self.pid.load(Ordering::Acquire);
         let figures = || {
@@ -185,7 +187,8 @@ impl Process {
         }
     }
 
-    /// The sum of a metric's lines that begin so; nothing if it does not answer.
+    /// Returns the sum of the metric lines that start with `begin`, or `None` if the process does not
+    /// respond.
     fn metric(&self, begin: &str) -> Option<f64> {
         let path = if self.address.is_some() { "metrics/" } else { "metrics" };
         let text = http::get(&format!("{}/{path}", self.http)).ok()?.body;
@@ -195,7 +198,7 @@ impl Process {
     }
 }
 
-/// Notes what the kernel counts.
+/// Samples the memory, open files and threads of every process.
 pub(super) fn sample(world: &World, processes: &[Process], samples: &mut Samples) {
     let now = world.clock.now();
     for (place, process) in processes.iter().enumerate() {
@@ -206,15 +209,21 @@ pub(super) fn sample(world: &World, processes: &[Process], samples: &mut Samples
                 }
             }
             Err(error) => {
-                process.leaves();
-                world.problem(format!("{} ended by itself: {error:#}", process.name));
+                process.mark_stopped();
+                world.problem(format!("{} exited unexpectedly: {error:#}", process.name));
             }
         }
     }
 }
 
-/// Notes what the processes tell, and their disks. Gives the 10^6 bytes that topics store, one copy.
-pub(super) fn ask(world: &World, processes: &[Process], samples: &mut Samples, copies: f64) -> f64 {
+/// Samples the metrics and disk usage of every process. Returns the MB that topics store, not counting
+/// replicas.
+pub(super) fn sample_metrics(
+    world: &World,
+    processes: &[Process],
+    samples: &mut Samples,
+    copies: f64,
+) -> f64 {
     let (now, mut p99s) = (world.clock.now(), world.take_p99s());
     let is_broker = |process: &&Process| process.address.is_some();
     let stored = processes.iter().filter(is_broker).filter_map(|broker| broker.metric("pulsar_storage_size"));
@@ -243,7 +252,7 @@ pub(super) fn ask(world: &World, processes: &[Process], samples: &mut Samples, c
     stored
 }
 
-/// Of all processes.
+/// Returns the total disk usage of all processes.
 pub(super) fn disk_mb(processes: &[Process]) -> f64 {
     processes.iter().filter_map(|process| process.folder.as_deref()).map(usage::folder_mb).sum()
 }

@@ -1,8 +1,8 @@
-//! Producers that come and go, and what they know of their topic.
+//! Runs short-lived producers and tracks which messages they have sent and had acknowledged.
 //!
-//! Called by: the lives of topics. Must never know: who consumes.
+//! The topic workloads use this module. It must not depend on the consumers.
 
-use super::world::{STUCK_MAX, World, count};
+use super::world::{STALL_TIMEOUT, World, count};
 use crate::publisher::Connection;
 use anyhow::{Result, bail, ensure};
 use bytes::{BufMut, BytesMut};
@@ -13,31 +13,32 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Keys of a topic's messages: number n has key n % `KEYS`.
+/// Number of distinct message keys. Message n has key n % `KEYS`.
 pub(super) const KEYS: u64 = 16;
-/// Messages without a receipt; then the producer waits.
+/// Maximum number of messages without a receipt. The producer waits when it is reached.
 const WINDOW: usize = 500;
-/// After trouble, doubling.
+/// Initial backoff after an error. It doubles with each further error.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
-/// What was not sent in time is made up for, as far as that.
+/// Maximum delay behind the send schedule that a producer catches up on.
 const BEHIND_MAX: Duration = Duration::from_secs(2);
-/// A receipt that takes longer is asked for again, on another connection.
-const RECEIPT_MAX: Duration = Duration::from_secs(30);
-/// How often a producer with nothing to send looks around.
-const LOOK: Duration = Duration::from_millis(100);
+/// Timeout for a receipt. After it, the producer resends the message on a new connection.
+const RECEIPT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval at which a producer that cannot send checks its state again.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PRODUCER: u64 = 1;
 
-/// One life of a topic, from its making to its deletion.
+/// The messages of one topic, from the topic's creation to its deletion.
 pub(super) struct Stream {
     pub(super) topic: String,
-    /// In each payload: a message of another topic, or of another life of this one, is known by it.
+    /// A random id in every payload. It exposes messages from another topic or from a deleted topic of the
+    /// same name.
     id: u64,
-    /// Numbers below were sent at least once.
+    /// Number of messages sent. All lower message numbers were sent at least once.
     sent: AtomicU64,
-    /// Numbers below have a receipt.
+    /// Number of messages acknowledged. All lower message numbers have a receipt.
     acknowledged: AtomicU64,
-    /// Producers so far.
+    /// Number of producers created so far.
     epoch: AtomicU64,
 }
 
@@ -55,13 +56,14 @@ impl Stream {
         let mut payload = BytesMut::new();
         payload.put_u64(self.id);
         payload.put_u64(number);
-        // From a few bytes to a page.
+        // Payload sizes range from 16 bytes to 4 KiB.
         let size = 16 << (number % 9);
         payload.resize(size.max(16), b'.');
         payload
     }
 
-    /// The number in a payload that was sent to this topic.
+    /// Returns the message number in `payload`. Fails if the payload is damaged or was not sent to this
+    /// topic.
     pub(super) fn number(&self, payload: &[u8]) -> Result<u64> {
         let words = payload.first_chunk::<8>().zip(payload.get(8..).and_then(|rest| rest.first_chunk::<8>()));
         let Some((id, number)) = words else { bail!("a message of {} bytes", payload.len()) };
@@ -73,31 +75,32 @@ impl Stream {
     }
 }
 
-/// How fast and how long.
+/// The rate and amount that a producer publishes.
 pub(super) struct Pace {
-    /// Messages a second, from the time since the start of the soak.
+    /// Returns the messages per second for a given time since the start of the soak.
     pub(super) rate: Box<dyn Fn(Duration) -> f64 + Send + Sync>,
-    /// Messages in all; without it, until the evening.
+    /// Total number of messages. With `None`, the producer publishes until the stop signal.
     pub(super) total: Option<u64>,
-    /// After about this time another producer follows.
+    /// Approximate time after which the producer is replaced by a new one.
     pub(super) session: Duration,
 }
 
-/// Publishes until everything that was to be sent has a receipt, or nothing has one any more.
+/// Publishes until all messages have a receipt. Reports a problem and returns if no receipt arrives for
+/// `STALL_TIMEOUT`.
 pub(super) async fn produce(world: &World, stream: &Stream, pace: &Pace) {
-    let mut unanswered = VecDeque::new();
-    let (mut backoff, mut well) = (BACKOFF_MIN, world.clock.now());
+    let mut pending = VecDeque::new();
+    let (mut backoff, mut last_success) = (BACKOFF_MIN, world.clock.now());
     loop {
         let before = stream.acknowledged();
-        let session = Session { world, stream, pace, unanswered: &mut unanswered };
+        let session = Session { world, stream, pace, pending: &mut pending };
         match session.run().await {
             Ok(true) => return,
-            Ok(false) => well = world.clock.now(),
+            Ok(false) => last_success = world.clock.now(),
             Err(error) => {
                 if stream.acknowledged() > before {
-                    (backoff, well) = (BACKOFF_MIN, world.clock.now());
+                    (backoff, last_success) = (BACKOFF_MIN, world.clock.now());
                 }
-                if world.clock.now() > well + STUCK_MAX {
+                if world.clock.now() > last_success + STALL_TIMEOUT {
                     return world.problem(format!("{}: nothing can be published: {error:#}", stream.topic));
                 }
                 world.clock.sleep(backoff).await;
@@ -111,12 +114,12 @@ struct Session<'a> {
     world: &'a World,
     stream: &'a Stream,
     pace: &'a Pace,
-    /// With the time of the last sending. Outlives the session.
-    unanswered: &'a mut VecDeque<(u64, Duration)>,
+    /// Messages without a receipt, each with the time it was last sent. The queue outlives the session.
+    pending: &'a mut VecDeque<(u64, Duration)>,
 }
 
 impl Session<'_> {
-    /// One producer, from its coming to its leaving. Gives whether nothing is left to do.
+    /// Runs one producer from connect to disconnect. Returns whether all messages have been published.
     async fn run(mut self) -> Result<bool> {
         let (clock, stream) = (&self.world.clock, self.stream);
         let (mut connection, broker) = self.world.connect_to_owner(&stream.topic).await?;
@@ -131,9 +134,9 @@ impl Session<'_> {
             })
             .await?;
         count(&self.world.counts.sessions);
-        for place in 0..self.unanswered.len() {
-            self.unanswered[place].1 = clock.now();
-            self.send(&mut connection, self.unanswered[place].0).await?;
+        for place in 0..self.pending.len() {
+            self.pending[place].1 = clock.now();
+            self.send(&mut connection, self.pending[place].0).await?;
         }
         let leave = clock.now() + self.world.about(self.pace.session);
         let mut due = clock.now();
@@ -141,17 +144,17 @@ impl Session<'_> {
             let next = stream.sent.load(Ordering::Acquire);
             let is_done = match self.pace.total {
                 Some(total) => next >= total,
-                None => self.world.evening.is_given(),
+                None => self.world.stop.is_given(),
             };
             let is_leaving = is_done || clock.now() > leave;
-            if is_leaving && self.unanswered.is_empty() {
+            if is_leaving && self.pending.is_empty() {
                 return Ok(is_done);
             }
-            if self.unanswered.front().is_some_and(|(_, at)| clock.now() > *at + RECEIPT_MAX) {
-                bail!("no receipt within {RECEIPT_MAX:?}");
+            if self.pending.front().is_some_and(|(_, at)| clock.now() > *at + RECEIPT_TIMEOUT) {
+                bail!("no receipt within {RECEIPT_TIMEOUT:?}");
             }
-            let may_send = !is_leaving && self.unanswered.len() < WINDOW;
-            let wait = if may_send { due.saturating_sub(clock.now()) } else { LOOK };
+            let may_send = !is_leaving && self.pending.len() < WINDOW;
+            let wait = if may_send { due.saturating_sub(clock.now()) } else { POLL_INTERVAL };
             tokio::select! {
                 biased;
                 frame = connection.receive() => self.on_frame(&mut connection, &broker, frame?.command).await?,
@@ -159,7 +162,7 @@ impl Session<'_> {
                     let rate = (self.pace.rate)(clock.now()).max(0.1);
                     due = (due + Duration::from_secs_f64(1.0 / rate)).max(clock.now().saturating_sub(BEHIND_MAX));
                     stream.sent.store(next + 1, Ordering::Release);
-                    self.unanswered.push_back((next, clock.now()));
+                    self.pending.push_back((next, clock.now()));
                     self.send(&mut connection, next).await?;
                 },
             }
@@ -179,16 +182,17 @@ impl Session<'_> {
 
     async fn on_frame(&mut self, connection: &mut Connection, broker: &str, command: Command) -> Result<()> {
         match command {
-            Command::SendReceipt(receipt) => match self.unanswered.front() {
+            Command::SendReceipt(receipt) => match self.pending.front() {
                 Some((first, at)) if *first == receipt.sequence_id => {
-                    self.world.note_latency(broker, self.world.clock.now().saturating_sub(*at));
+                    self.world.record_latency(broker, self.world.clock.now().saturating_sub(*at));
                     self.stream.acknowledged.store(first + 1, Ordering::Release);
-                    self.unanswered.pop_front();
+                    self.pending.pop_front();
                     count(&self.world.counts.acknowledged);
                 }
                 first => {
                     let (topic, number) = (&self.stream.topic, receipt.sequence_id);
-                    self.world.problem(format!("{topic}: a receipt for {number} where {first:?} is next"));
+                    self.world
+                        .problem(format!("{topic}: received a receipt for {number}, but expected {first:?}"));
                     bail!("a wrong receipt");
                 }
             },

@@ -1,17 +1,17 @@
-//! What a soak prints: a block each minute, and the slopes at the end.
+//! Prints the soak's report: a block every minute, and the growth of each quantity at the end.
 //!
-//! Called by: the soak's start. Must never know: how a figure is measured.
+//! The soak's main loop uses this module. It must not depend on how a quantity is measured.
 
+use super::faults::Outcome;
 use super::processes::{Figure, Process, Samples};
 use super::slope::Slope;
-use super::troubles::Outcome;
 use super::world::World;
 use magnetar_common::clock::Clock;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The counters at the last report.
+/// The counters at the time of the previous report.
 #[derive(Default)]
 pub(super) struct Report {
     at: Duration,
@@ -20,15 +20,15 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// One block.
+    /// Prints the throughput since the previous report and the latest sample of each process.
     pub(super) fn print(&mut self, world: &World, processes: &[Process], samples: &Samples, stored_mb: f64) {
         let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (now, counts) = (world.clock.now(), &world.counts);
         let (acknowledged, delivered) = (of(&counts.acknowledged), of(&counts.delivered));
         let seconds = (now - self.at).as_secs_f64().max(0.001);
         println!(
-            "\n{:.1} min: {:.0} msg/s published, {:.0} delivered ({} again so far); {:.1} MB stored; {} clients came, \
-             {} topics and {} namespaces deleted",
+            "\n{:.1} min: {:.0} msg/s published, {:.0} delivered ({} duplicates so far); {:.1} MB stored; \
+             {} client sessions, {} topics and {} namespaces deleted",
             now.as_secs_f64() / 60.0,
             (acknowledged - self.acknowledged) as f64 / seconds,
             (delivered - self.delivered) as f64 / seconds,
@@ -51,17 +51,17 @@ impl Report {
     }
 }
 
-/// Prints what was done to the processes, and which keys etcd has more of.
-pub(super) fn print_troubles(outcome: &Outcome) {
-    println!("\n{} restarts and rounds of etcd's upkeep", outcome.number);
+/// Prints the number of injected faults, and the kinds of etcd keys whose count has grown.
+pub(super) fn print_faults(outcome: &Outcome) {
+    println!("\n{} restarts and etcd compactions", outcome.number);
     for (key, more) in &outcome.more_keys {
         println!("{more:>8} more keys {key}");
     }
 }
 
-/// Prints how each figure went over the span, and gives what exceeds its bound.
+/// Prints how each quantity changed during the run, and returns a message for each one that grew too much.
 pub(super) fn judge(processes: &[Process], samples: &Samples, span: &Range<Duration>) -> Vec<String> {
-    println!("\nfrom the second to the last quarter (median, lowest):");
+    println!("\nmedian of the second quarter → minimum of the last quarter:");
     let names = Figure::ALL.map(|figure| format!("{:>18}", figure.name()));
     println!("{:<10}{}", "", names.concat());
     let mut violations = Vec::new();
@@ -85,7 +85,7 @@ pub(super) fn judge(processes: &[Process], samples: &Samples, span: &Range<Durat
     violations
 }
 
-/// What is above what no process comes near.
+/// Returns a message for each quantity that exceeded its absolute ceiling.
 pub(super) fn above_ceilings(processes: &[Process], samples: &Samples) -> Vec<String> {
     let mut violations = Vec::new();
     for (place, process) in processes.iter().enumerate() {
@@ -101,12 +101,12 @@ pub(super) fn above_ceilings(processes: &[Process], samples: &Samples) -> Vec<St
     violations
 }
 
-/// Prints what a person should see of a process's log, and gives what must never be there.
-pub(super) fn complaints(process: &Process) -> Option<String> {
-    let complaints = process.complaints();
-    if let Some(last) = complaints.last() {
-        println!("{}: {} errors in its log, the last: {last}", process.name, complaints.len());
+/// Prints a summary of the errors in a process's log, and returns the first panic, if any.
+pub(super) fn log_errors(process: &Process) -> Option<String> {
+    let log_errors = process.log_errors();
+    if let Some(last) = log_errors.last() {
+        println!("{}: {} errors in its log, the last: {last}", process.name, log_errors.len());
     }
-    let panic = complaints.iter().find(|line| line.contains("panicked at"));
+    let panic = log_errors.iter().find(|line| line.contains("panicked at"));
     panic.map(|line| format!("{}: {line}", process.name))
 }

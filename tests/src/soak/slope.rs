@@ -1,33 +1,34 @@
-//! Whether something grows over weeks, judged from minutes.
+//! Detects long-term growth from a few minutes of samples.
 //!
-//! Called by: the soak's report. Must never know: what is measured.
+//! The soak's report uses this module. It must not depend on what is measured.
 //!
-//! The span is cut into quarters. The first is warm-up: caches fill, connections are made. The *lowest* value of the last
-//! quarter is held against the *median* of the second one. What only swings (a collector, a journal that is cut, a busy
-//! machine) comes back to its lows and passes; what leaks has no lows, and one and a half quarters of it remain. An allowance
-//! is left for steps that are made once.
+//! The run is divided into quarters. The first is warm-up, during which caches fill and connections open. The
+//! *minimum* of the last quarter is compared with the *median* of the second. A value that only fluctuates
+//! (garbage collection, journal truncation, a busy machine) returns to its low points and passes. A leak does
+//! not, and shows one and a half quarters' worth of growth. An allowance covers one-time increases.
 
 use std::ops::Range;
 use std::time::Duration;
 
-/// How much more is still no slope: the larger of a share of what was there and an amount.
+/// The tolerated increase: the larger of `share` times the earlier value and the fixed `amount`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
     pub(super) share: f64,
     pub(super) amount: f64,
 }
 
-/// What became of a figure.
+/// The change of a measured quantity during a run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Slope {
     /// The median of the second quarter.
     pub(super) before: f64,
-    /// The lowest of the last quarter.
+    /// The minimum of the last quarter.
     pub(super) after: f64,
 }
 
 impl Slope {
-    /// Of samples over `span`; `None` if they do not reach over its last three quarters.
+    /// Computes the change in `samples` over `span`. Returns `None` if they do not cover the last three
+    /// quarters.
     pub(super) fn of(samples: &[(Duration, f64)], span: &Range<Duration>) -> Option<Self> {
         let quarter = (span.end - span.start) / 4;
         let within = |number: u32| {
@@ -37,7 +38,7 @@ impl Slope {
             values.sort_by(f64::total_cmp);
             values
         };
-        // A life that began within the second quarter has its warm-up there.
+        // A process that started in the second quarter is still warming up there, so it cannot be judged.
         let first = samples.first()?.0;
         if first > span.start + quarter {
             return None;
@@ -64,13 +65,16 @@ mod tests {
     }
 
     #[test]
-    fn a_leak_is_told_from_warm_up_and_from_what_swings() {
+    fn a_leak_is_distinguished_from_warm_up_and_fluctuation() {
         let exceeds = |value: fn(u64) -> f64| slope(value).expect("a slope").exceeds(TENTH);
         assert!(exceeds(|at| 100.0 + at as f64 / 10.0));
         assert!(exceeds(|at| 100.0 + at as f64 / 10.0 + (at % 7) as f64));
         assert!(!exceeds(|at| 100.0 + at.min(90) as f64), "warm-up");
-        assert!(!exceeds(|at| 100.0 + (at % 50) as f64), "a saw");
-        assert!(!exceeds(|at| if at > 300 && at % 10 > 0 { 900.0 } else { 100.0 }), "a busy machine");
+        assert!(!exceeds(|at| 100.0 + (at % 50) as f64), "a sawtooth is not a leak");
+        assert!(
+            !exceeds(|at| if at > 300 && at % 10 > 0 { 900.0 } else { 100.0 }),
+            "latency spikes are not a leak"
+        );
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! What all clients of a soak share: where the brokers are, what went wrong, what was counted, and the admin REST.
+//! Holds the state that all clients of a soak share: broker addresses, problems, counters and admin REST
+//! access.
 //!
-//! Called by: the clients and the report. Must never know: which topics there are.
+//! The clients and the report use this module. It must not depend on which topics exist.
 
-use crate::http::{self, Answer};
+use crate::http::{self, HttpResponse};
 use crate::publisher::Connection;
 use anyhow::{Context, Result, bail};
 use hdrhistogram::Histogram;
@@ -16,32 +17,33 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Told in full; there may be thousands behind one cause.
+/// Maximum number of problems that are reported, because one cause can produce thousands.
 const PROBLEMS_MAX: usize = 20;
-/// For an admin request, over all its tries: a broker may be starting again.
-const ADMIN_MAX: Duration = Duration::from_secs(60);
-const TRY_AGAIN: Duration = Duration::from_millis(500);
+/// Timeout for an admin request including its retries, long enough for a broker to restart.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 const REDIRECTS_MAX: usize = 20;
-/// Without any success for so long, a client tells why it cannot go on: whatever is restarted is back long before.
-pub(super) const STUCK_MAX: Duration = Duration::from_secs(120);
+/// Time without any success after which a client reports a problem and gives up. Restarts take much less.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// See the module.
+/// The state that all clients of a soak share.
 pub(super) struct World {
     pub(super) clock: Arc<SystemClock>,
     pub(super) random: SharedRandom,
-    /// Given at the end of the day: nothing new begins, and what is there is finished and checked.
-    pub(super) evening: Signal,
-    /// `host:port` of every broker, also of one that is away.
+    /// The signal that ends the load. After it no new work starts, and running workloads finish and are
+    /// checked.
+    pub(super) stop: Signal,
+    /// The `host:port` of every broker, including a stopped one.
     addresses: Vec<String>,
-    /// `http://host:port` of every broker.
+    /// The `http://host:port` of every broker.
     https: Vec<String>,
     problems: Mutex<Vec<String>>,
-    /// Of publishing since the last look, in µs, by the broker's address.
+    /// Publish latencies in µs since the last report, by broker address.
     latencies: Mutex<HashMap<String, Histogram<u64>>>,
     pub(super) counts: Counts,
 }
 
-/// What happened since the start.
+/// Event counters since the start of the run.
 #[derive(Default)]
 pub(super) struct Counts {
     pub(super) acknowledged: AtomicU64,
@@ -52,7 +54,7 @@ pub(super) struct Counts {
     pub(super) namespaces_deleted: AtomicU64,
 }
 
-/// Counts one.
+/// Increments `counter`.
 pub(super) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
@@ -62,7 +64,7 @@ impl World {
         Self {
             clock: Arc::default(),
             random: Arc::new(OsRandom),
-            evening: Signal::new(),
+            stop: Signal::new(),
             addresses,
             https,
             problems: Mutex::default(),
@@ -71,7 +73,7 @@ impl World {
         }
     }
 
-    /// Something that must not be. The soak goes on, to tell what else there is, and fails at its end.
+    /// Records a failed check. The soak continues in order to find further problems, and fails at its end.
     pub(super) fn problem(&self, what: String) {
         let mut problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner);
         if problems.len() < PROBLEMS_MAX {
@@ -84,31 +86,31 @@ impl World {
         self.problems.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(super) fn note_latency(&self, broker: &str, latency: Duration) {
+    pub(super) fn record_latency(&self, broker: &str, latency: Duration) {
         let mut latencies = self.latencies.lock().unwrap_or_else(PoisonError::into_inner);
         if !latencies.contains_key(broker) {
             let histogram = Histogram::new(2).expect("two digits are allowed");
             latencies.insert(broker.to_owned(), histogram);
         }
         if let Some(histogram) = latencies.get_mut(broker) {
-            // Its range grows with what comes.
+            // The histogram resizes itself, so recording does not fail.
             let _ = histogram.record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX));
         }
     }
 
-    /// The 99th percentile of publishing by each broker since the last call, in ms.
+    /// Returns each broker's p99 publish latency in ms since the last call.
     pub(super) fn take_p99s(&self) -> HashMap<String, f64> {
         let latencies = std::mem::take(&mut *self.latencies.lock().unwrap_or_else(PoisonError::into_inner));
         let p99 = |histogram: Histogram<u64>| histogram.value_at_quantile(0.99) as f64 / 1e3;
         latencies.into_iter().map(|(broker, histogram)| (broker, p99(histogram))).collect()
     }
 
-    /// From `min` to twice that.
+    /// Returns a random duration between `min` and twice `min`.
     pub(super) fn about(&self, min: Duration) -> Duration {
         min + Duration::from_millis(self.random.below(u64::try_from(min.as_millis()).unwrap_or(u64::MAX)))
     }
 
-    /// A connection to the broker that serves the topic, and its address.
+    /// Looks up the topic's owner, and returns a connection to it and its address.
     pub(super) async fn connect_to_owner(&self, topic: &str) -> Result<(Connection, String)> {
         let any = self.random.below(self.addresses.len() as u64) as usize;
         let (mut address, mut authoritative) = (self.addresses[any].clone(), false);
@@ -121,31 +123,34 @@ impl World {
             }
             (address, authoritative) = (owner, decided);
         }
-        bail!("redirected in circles")
+        bail!("too many lookup redirects")
     }
 
-    /// Asks the admin REST, whichever broker answers, until it gives success or one of the `fine` codes.
-    pub(super) async fn admin(&self, verb: Verb, path: &str, fine: &[u16]) -> Result<Answer> {
-        let end = self.clock.now() + ADMIN_MAX;
+    /// Sends an admin request, retrying on each broker in turn, until the status is a success or one of the
+    /// codes in `fine`.
+    pub(super) async fn admin(&self, verb: Verb, path: &str, fine: &[u16]) -> Result<HttpResponse> {
+        let end = self.clock.now() + ADMIN_TIMEOUT;
         let mut number = 0;
         loop {
             let url = format!("{}/admin/v2/{path}", self.https[number % self.https.len()]);
             number += 1;
             let verb = verb.clone();
-            let answer = tokio::task::spawn_blocking(move || verb.call(url)).await?;
-            match answer {
-                Ok(answer) if answer.status < 300 || fine.contains(&answer.status) => return Ok(answer),
-                other if self.clock.now() > end => {
-                    let answer = other.context(path.to_owned())?;
-                    bail!("{path}: {} {}", answer.status, answer.body);
+            let response = tokio::task::spawn_blocking(move || verb.call(url)).await?;
+            match response {
+                Ok(response) if response.status < 300 || fine.contains(&response.status) => {
+                    return Ok(response);
                 }
-                _ => self.clock.sleep(TRY_AGAIN).await,
+                other if self.clock.now() > end => {
+                    let response = other.context(path.to_owned())?;
+                    bail!("{path}: {} {}", response.status, response.body);
+                }
+                _ => self.clock.sleep(RETRY_DELAY).await,
             }
         }
     }
 }
 
-/// What is asked of the admin REST.
+/// The method and body of an admin request.
 #[derive(Clone)]
 pub(super) enum Verb {
     Get,
@@ -155,19 +160,19 @@ pub(super) enum Verb {
 }
 
 impl Verb {
-    fn call(self, mut url: String) -> Result<Answer> {
+    fn call(self, mut url: String) -> Result<HttpResponse> {
         for _ in 0..REDIRECTS_MAX {
-            let answer = match &self {
+            let response = match &self {
                 Self::Get => http::get(&url),
                 Self::Put(body) => http::put(&url, body.as_ref()),
                 Self::Post(body) => http::post(&url, Some(body)),
                 Self::Delete => http::delete(&url),
             }?;
-            match answer.location {
-                Some(location) if (300..400).contains(&answer.status) => url = location,
-                _ => return Ok(answer),
+            match response.location {
+                Some(location) if (300..400).contains(&response.status) => url = location,
+                _ => return Ok(response),
             }
         }
-        bail!("redirected in circles")
+        bail!("too many HTTP redirects")
     }
 }

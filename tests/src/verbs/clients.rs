@@ -1,4 +1,5 @@
-//! The Python program that looks for effects as an application would, several at a time.
+//! Drives the Python program that checks, as an application would, whether admin commands took effect.
+//! Several checks run at a time.
 
 use super::Brokers;
 use anyhow::{Context, Result, ensure};
@@ -7,19 +8,19 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-/// The running program. Killed when dropped.
+/// The running Python program. Dropping it kills the process.
 pub(super) struct Clients {
     child: Child,
     questions: ChildStdin,
     answers: BufReader<ChildStdout>,
     asked: usize,
-    /// Answers that came while another one was waited for.
+    /// Results that arrived while the caller was waiting for another one.
     answered: HashMap<usize, String>,
 }
 
-/// An effect that is being looked for.
+/// The id of an effect check in progress.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Question(usize);
+pub(super) struct CheckId(usize);
 
 impl Clients {
     pub(super) fn start(python: &OsStr, brokers: &Brokers) -> Result<Self> {
@@ -37,15 +38,15 @@ impl Clients {
         Ok(Self { child, questions, answers, asked: 0, answered: HashMap::new() })
     }
 
-    /// Starts to look for an effect on a topic.
-    pub(super) fn ask(&mut self, topic: &str, effect: &str) -> Result<Question> {
+    /// Starts checking for `effect` on `topic`.
+    pub(super) fn ask(&mut self, topic: &str, effect: &str) -> Result<CheckId> {
         self.asked += 1;
         writeln!(self.questions, "{} {topic} {effect}", self.asked)?;
-        Ok(Question(self.asked))
+        Ok(CheckId(self.asked))
     }
 
-    /// Waits for the outcome: why it was not to be seen, or nothing.
-    pub(super) fn answer(&mut self, question: Question) -> Result<Option<String>> {
+    /// Waits for the result of a check. Returns the reason if the effect was not observed.
+    pub(super) fn answer(&mut self, question: CheckId) -> Result<Option<String>> {
         loop {
             if let Some(problem) = self.answered.remove(&question.0) {
                 return Ok(Some(problem).filter(|problem| !problem.is_empty()));

@@ -1,30 +1,32 @@
-//! The rows of effects: all policies first, each in a namespace of its own, and then clients look at all of them at once.
+//! Runs the rows of the `effects` group. Each policy is set in its own namespace, and clients then check all
+//! effects concurrently.
 
-use super::clients::Question;
+use super::clients::CheckId;
 use super::run::Problem;
 use super::{Expected, Row, Run};
 use anyhow::Result;
 
-/// An effect that a test of the Python client is about is only named.
+/// Prefix of an effect that names a test of the Python suite. Such an effect is covered there and not checked
+/// here.
 const TESTED: &str = "test_";
 
 impl Run {
-    /// Runs the rows of effects.
+    /// Runs the rows of the `effects` group, and returns the result of each.
     pub(super) fn effects(&mut self, rows: &[&Row]) -> Result<Vec<Problem>> {
-        let mut looking = Vec::new();
+        let mut checks = Vec::new();
         for row in rows {
-            looking.push(match &row.expected {
+            checks.push(match &row.expected {
                 Expected::Seen(effect) if !effect.starts_with(TESTED) => self.begin(row, effect)?,
                 _ => Err(None),
             });
         }
-        looking
+        checks
             .into_iter()
             .map(|begun| begun.map_or_else(Ok, |question| self.clients.answer(question)))
             .collect()
     }
 
-    fn begin(&mut self, row: &Row, effect: &str) -> Result<Result<Question, Problem>> {
+    fn begin(&mut self, row: &Row, effect: &str) -> Result<Result<CheckId, Problem>> {
         let names = self.names.clone();
         self.namespaces += 1;
         let namespace = format!("{}/e{}", names.get("tenant"), self.namespaces);

@@ -1,7 +1,9 @@
-//! Every command of Apache's pulsar-admin, as `interop/pulsar_admin/verbs.txt` lists them, against running brokers.
+//! Runs every command of Apache's pulsar-admin against running brokers, as listed in
+//! `interop/pulsar_admin/verbs.txt`.
 //!
-//! Called by the test beside that table, which runs a sample, and by the `pulsar_admin` program, which runs all. It must never
-//! know what a command means: that stands in the table, and what a client should see of it in `interop/python/effects.py`.
+//! The test next to that table runs a sample, and the `pulsar_admin` program runs all rows. This module must
+//! not know what a command means. The table defines that, and `interop/python/effects.py` defines the effects
+//! that a client must observe.
 
 mod clients;
 mod effects;
@@ -14,25 +16,25 @@ mod tool;
 pub use run::{Outcome, Run};
 pub use table::{Expected, Group, Row, Table};
 
-/// Where the brokers are, and whose they are.
+/// The brokers that the commands run against.
 #[derive(Clone, Debug)]
 pub struct Brokers {
-    /// `pulsar://host:port`.
+    /// The service URL, `pulsar://host:port`.
     pub service_url: String,
-    /// `http://host:port` of the admin REST.
+    /// The URL of the admin REST API, `http://host:port`.
     pub http_url: String,
-    /// Whether one of them may be shut down at the end.
+    /// Whether the run owns the brokers and may shut one down at the end.
     pub are_ours: bool,
 }
 
-/// Which rows run. Those that set up and clean up always do.
+/// The rows to run. Set-up and clean-up rows always run.
 #[derive(Clone, Debug)]
 pub enum Selection {
-    /// All of them.
+    /// All rows.
     All,
-    /// Those that the table marks.
+    /// The rows that the table marks with `*`.
     Sample,
-    /// Those in which this stands, and those of groups in whose names it stands.
+    /// The rows whose text or group name contains this string.
     Containing(String),
 }
 

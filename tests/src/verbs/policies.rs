@@ -1,20 +1,20 @@
-//! The rows of policies: unset, set, and unset again.
+//! Runs the policy rows. Each row checks that a policy is unset, sets it, and removes it again.
 
 use super::run::Problem;
 use super::{Expected, Row, Run};
 use anyhow::{Context, Result};
 
-/// The calls that a row stands for.
+/// The get, set and remove commands that a policy row expands to.
 pub(super) struct Calls {
     get: String,
     set: String,
-    /// Some policies are only replaced.
+    /// The remove command, or `None` for a policy that can only be replaced.
     remove: Option<String>,
 }
 
 impl Calls {
     pub(super) fn of(row: &Row) -> Result<Self> {
-        let set = row.commands.last().context("a command")?.clone();
+        let set = row.commands.last().context("the row has no command")?.clone();
         let words: Vec<_> = set.splitn(4, ' ').collect();
         let [group, verb, target] = words[..3] else { unreachable!("a slice of three") };
         let call = |verb: &str| match verb.split_once(' ') {
@@ -39,7 +39,7 @@ impl Calls {
 }
 
 impl Run {
-    /// Runs a row of a policy up to the first step that is not as expected.
+    /// Runs a policy row and stops at the first step that fails.
     pub(super) fn policy(&mut self, row: &Row) -> Result<Problem> {
         let Calls { get, set, remove } = Calls::of(row)?;
         let succeeds = Expected::Printed(String::new());
@@ -58,7 +58,7 @@ impl Run {
         for (command, expected) in steps {
             if problem.is_none() {
                 let found = if command == &get {
-                    self.check_soon(command, expected)
+                    self.check_with_retries(command, expected)
                 } else {
                     self.check(command, expected)
                 };

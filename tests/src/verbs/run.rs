@@ -14,35 +14,35 @@ use tempfile::TempDir;
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop/pulsar_admin/files");
 
-/// A policy may take a moment to reach every broker.
-const SOON: Duration = Duration::from_secs(10);
+/// Timeout for a policy change to reach every broker.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What came of a row.
+/// The result of one row.
 #[derive(Debug)]
 pub struct Outcome {
     /// The group's name.
     pub group: String,
-    /// The row as it stands in the table.
+    /// The row's text in the table.
     pub row: String,
-    /// What was not as expected.
+    /// A description of the failure, or `None` if the row passed.
     pub problem: Option<String>,
 }
 
-/// The tool, the clients, and what the rows have told each other so far.
+/// The state of a run: pulsar-admin, the Python client and the variables that rows have captured so far.
 pub struct Run {
     tool: Tool,
     pub(super) clients: Clients,
     pub(super) names: Names,
     are_ours: bool,
-    /// How many namespaces were made for effects.
+    /// Number of namespaces created for effect checks.
     pub(super) namespaces: usize,
     _scratch: TempDir,
 }
 
-/// Nothing, or what was not as expected.
+/// A description of a failure, or `None` on success.
 pub(super) type Problem = Option<String>;
 
-/// A jar large enough that a refusal of its upload comes before its end.
+/// Returns the path of a jar so large that the broker rejects its upload before the upload is complete.
 fn some_jar(java: &Path) -> Result<String> {
     let is_broker = |name: &str| name.starts_with("pulsar-broker-4") && name.ends_with(".jar");
     let files = std::fs::read_dir(java.join("lib"))?.filter_map(Result::ok);
@@ -53,7 +53,7 @@ fn some_jar(java: &Path) -> Result<String> {
 }
 
 impl Run {
-    /// Starts pulsar-admin from the Java programs built there, and the client in this Python.
+    /// Starts pulsar-admin from the build directory `java`, and the client with the interpreter `python`.
     pub fn start(java: &Path, python: &OsStr, brokers: &Brokers) -> Result<Self> {
         let scratch = tempfile::tempdir()?;
         let tenant = format!("verbs-{}", std::process::id());
@@ -75,18 +75,19 @@ impl Run {
         })
     }
 
-    /// The tool's commands that no row calls.
+    /// Returns the pulsar-admin commands that no row covers.
     pub fn missing(&mut self, table: &Table) -> Result<Vec<String>> {
         let named = table.commands()?;
         Ok(self.tool.commands()?.into_iter().filter(|command| !named.contains(command)).collect())
     }
 
-    /// Runs the selected rows in their order. Each outcome is told as soon as it is known, those of one group together.
+    /// Runs the selected rows in order, and passes the outcomes of each group to `report` when the group is
+    /// complete.
     pub fn table(
         &mut self,
         table: &Table,
         selection: &Selection,
-        mut tell: impl FnMut(&[Outcome]),
+        mut report: impl FnMut(&[Outcome]),
     ) -> Result<()> {
         for group in &table.groups {
             let always = match group.name.as_str() {
@@ -96,9 +97,9 @@ impl Run {
             };
             let rows: Vec<_> = group.rows.iter().filter(|row| always || selection.has(group, row)).collect();
             let outcomes = self.group(group, &rows)?;
-            tell(&outcomes);
+            report(&outcomes);
             if group.name == "set-up" && outcomes.iter().any(|outcome| outcome.problem.is_some()) {
-                bail!("nothing else can run");
+                bail!("the set-up rows failed, so no other row can run");
             }
         }
         Ok(())
@@ -108,7 +109,7 @@ impl Run {
         let problems = if group.name == "effects" {
             self.effects(rows)?
         } else {
-            let run = |row: &&Row| if group.is_of_policies() { self.policy(row) } else { self.row(row) };
+            let run = |row: &&Row| if group.is_policy_group() { self.policy(row) } else { self.row(row) };
             rows.iter().map(run).collect::<Result<_>>()?
         };
         let outcome = |(row, problem): (&&Row, Problem)| Outcome {
@@ -131,7 +132,8 @@ impl Run {
         self.clients.answer(question)
     }
 
-    /// Runs the commands that must succeed: all but the last one, and that one too if clients are to see its effect.
+    /// Runs the commands of a row that must succeed: all but the last, and also the last if the row expects a
+    /// client to observe an effect.
     pub(super) fn prepare(&mut self, row: &Row) -> Result<Problem> {
         let count = row.commands.len() - usize::from(!matches!(row.expected, Expected::Seen(_)));
         for command in &row.commands[..count] {
@@ -142,10 +144,10 @@ impl Run {
         Ok(None)
     }
 
-    /// Asks again until it is as expected.
-    pub(super) fn check_soon(&mut self, command: &str, expected: &Expected) -> Result<Problem> {
+    /// Retries `command` until its result is as expected or the timeout expires.
+    pub(super) fn check_with_retries(&mut self, command: &str, expected: &Expected) -> Result<Problem> {
         let mut last = Ok(None);
-        wait::holds_within(SOON, || {
+        wait::holds_within(PROPAGATION_TIMEOUT, || {
             last = self.check(command, expected);
             matches!(last, Ok(None) | Err(_))
         });
@@ -155,11 +157,13 @@ impl Run {
     pub(super) fn check(&mut self, command: &str, expected: &Expected) -> Result<Problem> {
         let answer = self.tool.call(&self.names.fill(command))?;
         let output: String = answer.output.split_whitespace().collect();
-        let said = || format!("{}\n{}", answer.output, answer.errors).trim().to_owned();
+        let full_output = || format!("{}\n{}", answer.output, answer.errors).trim().to_owned();
         let (wanted, text) = match expected {
-            Expected::Refused(_) if answer.succeeded => return Ok(Some(format!("not refused: {}", said()))),
-            Expected::Refused(wanted) => (wanted, said()),
-            _ if !answer.succeeded => return Ok(Some(said())),
+            Expected::Refused(_) if answer.succeeded => {
+                return Ok(Some(format!("not refused: {}", full_output())));
+            }
+            Expected::Refused(wanted) => (wanted, full_output()),
+            _ if !answer.succeeded => return Ok(Some(full_output())),
             Expected::Printed(wanted) | Expected::NotPrinted(wanted) | Expected::Seen(wanted) => {
                 (wanted, output)
             }
@@ -170,6 +174,6 @@ impl Run {
             self.names.learn(&expression, found);
         }
         let is_wanted = !matches!(expected, Expected::NotPrinted(_));
-        Ok((found.is_some() != is_wanted).then(|| format!("it says: {}", said())))
+        Ok((found.is_some() != is_wanted).then(|| format!("unexpected output: {}", full_output())))
     }
 }

@@ -1,50 +1,51 @@
-//! The table's form, which its own head explains.
+//! Parses `verbs.txt`. The header of that file documents its format.
 
 use super::policies::Calls;
 use anyhow::{Context, Result};
 use std::collections::BTreeSet;
 
-/// The groups in their order.
+/// The parsed table of pulsar-admin commands.
 #[derive(Debug)]
 pub struct Table {
-    /// None of them is empty.
+    /// The groups in file order. No group is empty.
     pub groups: Vec<Group>,
 }
 
-/// Rows below one `[name]`.
+/// The rows below one `[name]` heading.
 #[derive(Debug)]
 pub struct Group {
-    /// What stands between the brackets.
+    /// The name between the brackets.
     pub name: String,
-    /// In their order: one may need what another did.
+    /// The rows in file order. A row may depend on earlier ones.
     pub rows: Vec<Row>,
 }
 
-/// One line.
+/// One line of the table.
 #[derive(Debug)]
 pub struct Row {
-    /// All of it but the mark of the sample.
+    /// The text of the line, without the `*` that marks the sample.
     pub text: String,
-    /// At least one.
+    /// The commands to run. There is at least one.
     pub commands: Vec<String>,
-    /// What is expected of the last command.
+    /// The expected result of the last command.
     pub expected: Expected,
-    /// What stands behind bars: other ways to call what belongs to a policy.
+    /// The parts after `|`, which override a policy's default get and remove commands.
     pub others: Vec<String>,
-    /// Whether the sample has it.
+    /// Whether the row belongs to the sample.
     pub is_in_sample: bool,
 }
 
-/// What must come of a command. Each but the last is a regular expression that may have names in it.
+/// The expected result of a command. Except in `Seen`, the string is a regular expression that may contain
+/// `$name` variables.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expected {
-    /// Success, with this on standard output.
+    /// The command succeeds, and its stdout matches.
     Printed(String),
-    /// Success, without this on standard output.
+    /// The command succeeds, and its stdout does not match.
     NotPrinted(String),
-    /// A refusal that says this.
+    /// The command fails, and its output matches.
     Refused(String),
-    /// Success, and a client sees this effect.
+    /// The command succeeds, and a client observes this effect.
     Seen(String),
 }
 
@@ -61,18 +62,18 @@ impl Expected {
 }
 
 impl Table {
-    /// The project's own.
+    /// Loads the project's `verbs.txt`.
     pub fn load() -> Result<Self> {
         Self::parse(include_str!("../../interop/pulsar_admin/verbs.txt"))
     }
 
-    /// The names of all commands that the rows call, such as `topics stats`.
+    /// Returns the names of all commands that the rows call, such as `topics stats`.
     pub fn commands(&self) -> Result<BTreeSet<String>> {
         let mut called = Vec::new();
         for group in &self.groups {
             for row in &group.rows {
                 called.extend(row.commands.iter().cloned());
-                if group.is_of_policies() {
+                if group.is_policy_group() {
                     called.extend(Calls::of(row)?.into_all());
                 }
             }
@@ -86,11 +87,11 @@ impl Table {
         let mut usual = Expected::Printed(String::new());
         for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
             if let Some(head) = line.strip_prefix('[') {
-                let (name, rest) = head.split_once(']').with_context(|| format!("no end of {line}"))?;
+                let (name, rest) = head.split_once(']').with_context(|| format!("missing `]` in {line}"))?;
                 usual = Expected::parse(rest.trim_start().trim_start_matches("=> "));
                 groups.push(Group { name: name.to_owned(), rows: Vec::new() });
             } else {
-                let group = groups.last_mut().with_context(|| format!("in no group: {line}"))?;
+                let group = groups.last_mut().with_context(|| format!("row outside any group: {line}"))?;
                 group.rows.push(Row::parse(line, &usual));
             }
         }
@@ -100,7 +101,7 @@ impl Table {
 }
 
 impl Group {
-    pub(super) fn is_of_policies(&self) -> bool {
+    pub(super) fn is_policy_group(&self) -> bool {
         self.name.starts_with("policies")
     }
 }
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_what_the_head_of_the_table_says() -> Result<()> {
+    fn rows_are_parsed_as_the_table_header_documents() -> Result<()> {
         let table = Table::parse(
             "# words\n[a] => ! no\nx y\n* x ; z => - it\n[b]\np set-q => 5|6 | get-r | -\np => ~ it is so\n",
         )?;

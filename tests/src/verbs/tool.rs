@@ -1,4 +1,4 @@
-//! Apache's pulsar-admin in a virtual machine that stays: a call takes milliseconds then, and not a second.
+//! Runs Apache's pulsar-admin in a long-lived JVM, so that a call takes milliseconds instead of a second.
 
 use crate::java;
 use anyhow::{Context, Result, ensure};
@@ -6,19 +6,19 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
-/// A call that hangs fails after this many seconds.
+/// Arguments that make a hanging call fail after 30 seconds.
 const TIMEOUT: [&str; 2] = ["--request-timeout", "30"];
 
-/// The running tool. Killed when dropped.
+/// The running pulsar-admin process. Dropping it kills the process.
 pub(super) struct Tool {
     child: Child,
     calls: ChildStdin,
     answers: BufReader<ChildStdout>,
 }
 
-/// What a call came to.
+/// The result of one pulsar-admin call.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct CallOutput {
     /// Whether the exit status would be 0.
     pub(super) succeeded: bool,
     /// Standard output.
@@ -28,7 +28,7 @@ pub(super) struct Answer {
 }
 
 impl Tool {
-    /// Starts it from the Java programs that were built there.
+    /// Starts pulsar-admin from the build directory of the Java programs.
     pub(super) fn start(built: &Path, service_url: &str, http_url: &str) -> Result<Self> {
         let mut command = java::command(built, "-Xmx256m");
         command.args(["magnetar.pulsar.AdminTool", service_url, http_url]);
@@ -39,25 +39,25 @@ impl Tool {
         Ok(Self { child, calls, answers })
     }
 
-    /// Calls it with the words of this command; `''` is an empty one.
-    pub(super) fn call(&mut self, command: &str) -> Result<Answer> {
+    /// Runs `command`, which is split at whitespace. `''` stands for an empty argument.
+    pub(super) fn call(&mut self, command: &str) -> Result<CallOutput> {
         let words = command.split_whitespace().map(|word| if word == "''" { "" } else { word });
         let words: Vec<_> = TIMEOUT.into_iter().chain(words).collect();
         self.ask(&words.join("\u{1f}"))
     }
 
-    /// The names of all its commands, such as `topics stats`.
+    /// Returns the names of all pulsar-admin commands, such as `topics stats`.
     pub(super) fn commands(&mut self) -> Result<Vec<String>> {
         Ok(self.ask("")?.output.lines().map(str::to_owned).collect())
     }
 
-    fn ask(&mut self, line: &str) -> Result<Answer> {
+    fn ask(&mut self, line: &str) -> Result<CallOutput> {
         writeln!(self.calls, "{line}")?;
         let head = self.lines(1)?;
         let numbers: Vec<usize> = head.split(' ').map(str::parse).collect::<Result<_, _>>().context(head)?;
         ensure!(numbers.len() == 3, "{numbers:?}");
         let (output, errors) = (self.lines(numbers[1])?, self.lines(numbers[2])?);
-        Ok(Answer { succeeded: numbers[0] == 0, output, errors })
+        Ok(CallOutput { succeeded: numbers[0] == 0, output, errors })
     }
 
     fn lines(&mut self, count: usize) -> Result<String> {

@@ -1,35 +1,35 @@
-//! What operators do to etcd every few hours, and a look at what it holds afterwards.
+//! Compacts and defragments etcd, as operators do periodically, and counts its keys.
 //!
-//! Called by: the soak's troubles. Must never know: what a key means.
+//! The soak's fault injection uses this module. It must not depend on the meaning of a key.
 
 use anyhow::{Context, Result};
 use etcd_client::{Client, CompactionOptions, GetOptions};
 use std::collections::BTreeMap;
 
-/// How many keys there are of each shape: every number in a key is a `#`.
+/// The number of keys for each key pattern. A pattern is a key with every number replaced by `#`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Census(BTreeMap<String, i64>);
+pub(super) struct KeyCounts(BTreeMap<String, i64>);
 
-impl Census {
-    /// The shapes of which there are more than in an earlier one.
+impl KeyCounts {
+    /// Returns the patterns that have more keys than in `earlier`, with the increase.
     pub(super) fn more_than(&self, earlier: &Self) -> Vec<(String, i64)> {
         let more = |(key, count): (&String, &i64)| (key.clone(), count - earlier.0.get(key).unwrap_or(&0));
         self.0.iter().map(more).filter(|(_, more)| *more > 0).collect()
     }
 }
 
-/// Compacts and defragments.
-pub(super) async fn tidy(address: &str) -> Result<Census> {
+/// Compacts and defragments etcd, and returns its key counts.
+pub(super) async fn compact(address: &str) -> Result<KeyCounts> {
     let mut client = Client::connect([address], None).await?;
     let all = client.get("", Some(GetOptions::new().with_all_keys().with_keys_only())).await?;
     let revision = all.header().context("a header")?.revision();
     client.compact(revision, Some(CompactionOptions::new().with_physical())).await?;
     client.defragment().await?;
-    let mut census = Census::default();
+    let mut key_counts = KeyCounts::default();
     for key in all.kvs() {
-        *census.0.entry(shape(key.key_str()?)).or_default() += 1;
+        *key_counts.0.entry(shape(key.key_str()?)).or_default() += 1;
     }
-    Ok(census)
+    Ok(key_counts)
 }
 
 fn shape(key: &str) -> String {
@@ -50,13 +50,13 @@ mod tests {
 
     #[test]
     fn keys_that_differ_in_numbers_only_are_counted_together() {
-        let census = |keys: &[&str]| {
-            let mut census = Census::default();
-            keys.iter().for_each(|key| *census.0.entry(shape(key)).or_default() += 1);
-            census
+        let key_counts = |keys: &[&str]| {
+            let mut key_counts = KeyCounts::default();
+            keys.iter().for_each(|key| *key_counts.0.entry(shape(key)).or_default() += 1);
+            key_counts
         };
         let (earlier, later) =
-            (census(&["/l/00/L0001", "/t"]), census(&["/l/00/L0001", "/l/00/L0002", "/t"]));
+            (key_counts(&["/l/00/L0001", "/t"]), key_counts(&["/l/00/L0001", "/l/00/L0002", "/t"]));
         assert_eq!(later.more_than(&earlier), [("/l/#/L#".to_owned(), 1)]);
     }
 }

@@ -1,4 +1,5 @@
-//! A `magnetar standalone` in surroundings of the test's choosing: limits, variables, and where its output goes.
+//! Runs `magnetar standalone` with resource limits, environment variables and output streams that the test
+//! chooses.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -11,10 +12,11 @@ use magnetar_tests::raw::Connection;
 use magnetar_tests::{http, wait};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// For a stop in order, on a busy machine.
-const STOP_MAX: Duration = Duration::from_secs(60);
+/// Timeout for a graceful shutdown on a busy machine.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A command with one bookie on free ports; the shell does `prelude` first and then becomes it.
+/// Returns the command for a standalone with one bookie on free ports. A shell runs `prelude` first, and then
+/// replaces itself with the standalone.
 pub(crate) fn standalone(prelude: &str, data_dir: &Path) -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", &format!("{prelude}\nexec \"$0\" \"$@\"")]).arg(binary());
@@ -23,24 +25,25 @@ pub(crate) fn standalone(prelude: &str, data_dir: &Path) -> Command {
     command
 }
 
-/// One that serves. Killed when dropped.
-pub(crate) struct Surrounded {
+/// A running standalone that was started from a custom command. Dropping it kills the process.
+pub(crate) struct CustomStandalone {
     child: Child,
     broker: String,
     http: String,
 }
 
-impl Surrounded {
+impl CustomStandalone {
     /// Starts the command and waits for its ready line.
     pub(crate) fn start(mut command: Command) -> Result<Self> {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
         let mut line = String::new();
         BufReader::new(child.stdout.take().context("its output")?).read_line(&mut line)?;
-        let told = |name: &str| {
+        let ready_field = |name: &str| {
             let value = line.split_whitespace().find_map(|word| word.strip_prefix(name));
             value.map(str::to_owned).with_context(|| format!("no {name} in the ready line: {line:?}"))
         };
-        let addresses = told("broker=pulsar://").and_then(|broker| Ok((broker, told("http=")?)));
+        let addresses =
+            ready_field("broker=pulsar://").and_then(|broker| Ok((broker, ready_field("http=")?)));
         match addresses {
             Ok((broker, http)) => Ok(Self { child, broker, http }),
             Err(error) => {
@@ -51,26 +54,26 @@ impl Surrounded {
         }
     }
 
-    /// `host:port` of the binary protocol.
+    /// Returns the `host:port` of the binary protocol.
     pub(crate) fn broker(&self) -> &str {
         &self.broker
     }
 
-    /// `http://host:port` of the admin REST.
+    /// Returns the URL of the admin REST API, `http://host:port`.
     pub(crate) fn http(&self) -> &str {
         &self.http
     }
 
-    /// What the process writes to standard error, if that is a pipe of ours.
+    /// Takes the process's stderr. Fails unless the command piped it.
     pub(crate) fn stderr(&mut self) -> Result<impl BufRead + Send + use<>> {
         Ok(BufReader::new(self.child.stderr.take().context("a pipe for standard error")?))
     }
 
-    /// Fails unless health is good and a message is stored.
-    pub(crate) fn serves(&self) -> Result<()> {
+    /// Checks that a message can be published and that the health check passes.
+    pub(crate) fn check_serving(&self) -> Result<()> {
         let mut client = Connection::connect(&self.broker)?;
         client.create_producer(1, "persistent://public/default/served")?;
-        stores_a_message(&mut client)?;
+        publish_one(&mut client)?;
         let health = http::get(&format!("{}/admin/v2/brokers/health", self.http))?;
         ensure!(health.status == 200, "health: {health:?}");
         Ok(())
@@ -80,13 +83,13 @@ impl Surrounded {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit and returns its status.
     pub(crate) fn ended(&mut self) -> ExitStatus {
-        wait::until("the end of the process", STOP_MAX, || self.child.try_wait().ok().flatten())
+        wait::until("the process exits", STOP_TIMEOUT, || self.child.try_wait().ok().flatten())
     }
 }
 
-impl Drop for Surrounded {
+impl Drop for CustomStandalone {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -94,7 +97,7 @@ impl Drop for Surrounded {
 }
 
 /// Publishes one message as producer 1, and waits for its receipt.
-pub(crate) fn stores_a_message(client: &mut Connection) -> Result<()> {
+pub(crate) fn publish_one(client: &mut Connection) -> Result<()> {
     use magnetar_proto::pulsar::Command;
     client.publish(1, 0, b"stored")?;
     client.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))
