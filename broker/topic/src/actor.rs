@@ -1,4 +1,5 @@
-//! The topic's task: the rooms of its state, and the loop that hands each event to the room that it is for.
+//! Runs the topic's task: an event loop that owns the topic's state and routes each event to the responsible
+//! module.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,39 +22,41 @@ use super::subscription::{Context, Stored, Subscriptions};
 use super::timer::Timer;
 use super::upkeep::{Rooms, Upkeep};
 
-/// They are loaded anew on demand.
+/// Rate-limited log of topics that closed because of a failure. Such a topic is reloaded on demand.
 pub(super) static ENDED: Trouble = Trouble::new("keep topics open");
 
-/// State of a topic. Only its task touches it.
+/// State of a topic. Only the topic's task accesses it.
 pub(crate) struct Topic {
     pub(super) base: Base,
     pub(super) publishing: Publishing,
     pub(super) subscriptions: Subscriptions,
-    /// `None`: it never was, and no policy asks for it.
+    /// Compaction state. `None` if the topic was never compacted and no policy requires compaction.
     pub(super) compaction: Option<Box<Compaction>>,
-    /// Locked while its messages are counted for the index.
+    /// Lock that is held while the stored messages are counted to build the index.
     pub(super) counting: Arc<tokio::sync::Mutex<()>>,
     pub(super) upkeep: Upkeep,
     pub(super) meter: Meter,
     pub(super) loaded_ms: u64,
 }
 
-/// The task's end is the mailbox's: requests still in it are answered `NotReady` by being dropped.
+/// Runs the topic's event loop until the topic closes. Requests left in the mailbox are then dropped, and
+/// their callers get `NotReady`.
 pub(super) async fn run(
     mut topic: Topic,
     mut mailbox: Mailbox,
     mut reported: mpsc::UnboundedReceiver<Event>,
 ) {
     let mut timer = Timer::new(topic.base.env.environment.clock.clone());
-    // Of its own: the other one would be set anew for it after each write of a cursor.
+    // The gauges have their own timer. A shared timer would have to be re-armed for them after every cursor
+    // write.
     let mut gauges_due = Timer::new(topic.base.env.environment.clock.clone());
-    // Grows with what waits: most topics never have more than a few requests at once.
+    // The batch grows on demand, because most topics never have more than a few queued requests.
     let mut batch = Vec::new();
     let mut is_flooded = false;
     Box::pin(topic.clean_at_load()).await;
     let closing = loop {
         if std::mem::take(&mut is_flooded) {
-            // The topic's connections need the thread as well, and other topics do.
+            // Yield, because the topic's connections and other topics need this thread too.
             tokio::task::yield_now().await;
         }
         timer.set(topic.deadline());
@@ -68,7 +71,8 @@ pub(super) async fn run(
             () = timer.expired() => topic.on_timer(),
             () = gauges_due.expired() => {
                 topic.write_gauges(None);
-                // This timer expires a few seconds after any publish, so it also ends what a burst has left in memory.
+                // This timer expires a few seconds after any publish, so it also frees the memory that a
+                // burst has left allocated.
                 topic.base.cache.tidy(topic.base.now());
                 topic.publishing.shrink();
                 mailbox.shrink();
@@ -129,8 +133,8 @@ impl Topic {
                 self.base.due.release = true;
             }
             Message::Writable(connection) => self.subscriptions.on_writable(connection),
-            // The caller may be gone by now. What waits is boxed: in this task it would take room for
-            // the largest of these requests as long as the topic is in memory.
+            // The caller may have gone by the time of the reply. The futures are boxed, because the task
+            // would otherwise reserve memory for the largest of them for as long as the topic is loaded.
             Message::AddProducer(request, origin, asked) => {
                 self.upkeep.note_use();
                 asked.answer(Box::pin(self.add_producer(*request, origin)).await)
@@ -187,7 +191,8 @@ impl Topic {
         self.publishing.retry_deferred(&mut self.base);
     }
 
-    /// Everything up to `up_to` is durable: receipts go out, and consumers may have it.
+    /// Handles the confirmation that all entries up to `up_to` are durable: sends their receipts and
+    /// schedules dispatch.
     fn on_confirmed(&mut self, up_to: Position) {
         self.publishing.on_confirmed(up_to, &mut self.base);
         let retained = self.base.policies.retention_limits().and_then(|limits| limits.time);
@@ -198,7 +203,7 @@ impl Topic {
         self.subscriptions.on_entries();
     }
 
-    /// Lets what was taken become durable and receipted.
+    /// Waits until all accepted messages are durable and their receipts are sent, or until the topic fails.
     pub(super) async fn store_all(&mut self) {
         while !self.publishing.is_settled() && self.base.failed.is_none() {
             let event = self.base.log.next().await;
@@ -241,7 +246,8 @@ impl Topic {
         [subscriptions, self.publishing.deadline(), compaction, upkeep].into_iter().flatten().min()
     }
 
-    /// After each batch of events: consumers get what is there for them, cursors are written, ledgers let go.
+    /// Does the work that follows each batch of events: dispatches entries, starts due cursor writes and
+    /// trims ledgers.
     async fn settle(&mut self) {
         Box::pin(self.publishing.admit_waiting(&mut self.base)).await;
         self.deliver();
@@ -297,17 +303,17 @@ impl Topic {
         self.subscriptions.reset_cursor(name, target, &mut self.base, compacted.as_ref()).await
     }
 
-    /// What readers may get in place of the log.
+    /// Returns the compacted ledger, which readers may read instead of the log.
     pub(super) fn compacted(&self) -> Option<Compacted> {
         self.compaction.as_ref().and_then(|compaction| compaction.compacted()).cloned()
     }
 
-    /// The subscriptions, and what they borrow while they work.
+    /// Splits the topic into its subscriptions and the context that they borrow.
     pub(super) fn parts(&mut self) -> (&mut Subscriptions, Context<'_>) {
         (&mut self.subscriptions, self.base.context(self.compaction.as_deref()))
     }
 
-    /// Upkeep, and what it takes care of.
+    /// Splits the topic into its upkeep state and the parts that upkeep maintains.
     pub(super) fn rooms(&mut self) -> (&mut Upkeep, Rooms<'_>) {
         let rooms = Rooms {
             base: &mut self.base,

@@ -1,5 +1,5 @@
-//! What else a topic is asked for, by operators and by consumers: each request is written down once, and runs in the topic's
-//! task.
+//! Implements the admin and consumer requests that have no mailbox message of their own. Each runs as a
+//! closure in the topic's task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,9 +21,10 @@ use super::subscription::check_subscription_name;
 use super::upkeep::{AtRest, measure};
 use super::why::Why;
 
-/// Of a topic as a whole.
+/// Requests that apply to the whole topic.
 impl Handle {
-    /// `None` while something is under way or due that the topic does by itself: expiry, retention, quotas, writes of cursors.
+    /// Returns the topic's idle state, or `None` while background work (expiry, retention, quota checks,
+    /// cursor writes) is in progress or due.
     pub async fn at_rest(&self) -> Result<Option<AtRest>, TopicError> {
         self.look(|topic| {
             let (upkeep, rooms) = topic.rooms();
@@ -32,18 +33,19 @@ impl Handle {
         .await
     }
 
-    /// No entry that waits for compaction was stored before this time, in ms since 1970.
+    /// Returns a lower bound on the storage time of the entries that are not compacted yet, in ms since 1970.
     pub async fn dirty_since_ms(&self) -> Result<Option<u64>, TopicError> {
         self.look(|topic| Ok(topic.dirty_since_ms())).await
     }
 
-    /// From memory alone: the bytes of backlogs are estimates, and their age is left out.
+    /// Returns the topic's stats without reading from bookies. Backlog sizes are estimates, and backlog ages
+    /// are omitted.
     pub async fn stats(&self) -> Result<TopicStats, TopicError> {
         self.look(|topic| Ok(topic.stats())).await
     }
 
-    /// With exact bytes and the age of every backlog, for which two entries a subscription are read from bookies. The topic goes
-    /// on meanwhile.
+    /// Returns the topic's stats with the exact size and age of every backlog. This reads two entries per
+    /// subscription from bookies, without blocking the topic.
     #[magnetar_common::boxed]
     pub async fn measured_stats(&self) -> Result<TopicStats, TopicError> {
         let looked = self.look(|topic| {
@@ -67,7 +69,8 @@ impl Handle {
         self.look(|topic| Ok(topic.base.readable_up_to().filter(|_| topic.base.log.is_stored()))).await
     }
 
-    /// Why nothing is delivered to a subscription, or (`None`) nothing published.
+    /// Explains why a subscription receives no messages or, if `subscription` is `None`, why nothing is
+    /// published.
     pub async fn why(&self, subscription: Option<&str>) -> Result<Why, TopicError> {
         let subscription = subscription.map(str::to_owned);
         self.look(move |topic| {
@@ -82,29 +85,30 @@ impl Handle {
         .await
     }
 
-    /// Has a ledger opened for appends, which the first producer would wait for.
+    /// Opens a ledger for writing in advance, so that the first producer does not have to wait for one.
     pub async fn prepare(&self) -> Result<(), TopicError> {
         self.run(|topic| topic.base.log.make_writable().boxed()).await
     }
 
-    /// What is stored now, or what of it a subscription has not acknowledged.
+    /// Returns a snapshot for browsing the stored entries, or only the backlog of `subscription` if one is
+    /// given.
     pub async fn history(&self, subscription: Option<&str>) -> Result<History, TopicError> {
         let name = subscription.map(str::to_owned);
         self.look(move |topic| topic.subscriptions.history(name.as_deref(), &topic.base)).await
     }
 
-    /// Returns the converter of this topic's entries.
+    /// Returns the converter for this topic's entries.
     pub async fn converter(&self) -> Result<Converter, TopicError> {
         self.look(|topic| Ok(topic.base.converter().clone())).await
     }
 
-    /// The entry at a position; `None` if there is none.
+    /// Returns the entry at `position`, or `None` if there is no readable entry there.
     #[magnetar_common::boxed]
     pub async fn read(&self, position: Position) -> Result<Option<PeekedEntry>, TopicError> {
         Ok(self.read_as(position, Form::Pulsar).await?.map(peeked))
     }
 
-    /// Like [`Self::read`], in the given form.
+    /// Returns the entry at `position` like [`Self::read`], converted to the given form.
     pub async fn read_as(&self, position: Position, form: Form) -> Result<Option<Entry>, TopicError> {
         let found = self.run(move |topic| {
             async move {
@@ -125,14 +129,15 @@ impl Handle {
         }
     }
 
-    /// The first entry published at or after `unix_ms`; `None` if there is none.
+    /// Returns the position of the first entry published at or after `unix_ms`, or `None` if there is none.
     #[magnetar_common::boxed]
     pub async fn find_by_time(&self, unix_ms: u64) -> Result<Option<Position>, TopicError> {
         self.run(move |topic| async move { Finder::of(&topic.base)?.find_by_time(unix_ms).await }.boxed())
             .await
     }
 
-    /// No more entries; answers the last one. Durable before it returns.
+    /// Terminates the topic, so that it accepts no more messages, and returns the position of its last entry.
+    /// The change is durable on return.
     #[magnetar_common::boxed]
     pub async fn terminate(&self) -> Result<Option<Position>, TopicError> {
         self.run(|topic| {
@@ -146,14 +151,14 @@ impl Handle {
         .await
     }
 
-    /// Acknowledges everything for every subscription, durably, and lets go of all that is stored, whatever retention
-    /// says. Space comes back as soon as the bookies have collected it.
+    /// Durably acknowledges all entries for every subscription, and deletes all stored entries regardless of
+    /// retention. Disk space is freed when the bookies have run garbage collection.
     #[magnetar_common::boxed]
     pub async fn truncate(&self) -> Result<(), TopicError> {
         self.run(|topic| topic.truncate().boxed()).await
     }
 
-    /// Lets go of the ledgers that are not needed, now instead of in its time.
+    /// Triggers the deletion of unneeded ledgers now, instead of at the next scheduled trim.
     pub async fn trim(&self) -> Result<(), TopicError> {
         self.look(|topic| {
             topic.base.due.trim = true;
@@ -162,19 +167,19 @@ impl Handle {
         .await
     }
 
-    /// Begins a compaction of everything that is durable by now, and returns; see [`Self::compaction_status`]. `Exists`
-    /// while one is under way.
+    /// Starts a compaction of all durable entries and returns without waiting; see
+    /// [`Self::compaction_status`]. Returns `Exists` if a compaction is in progress.
     #[magnetar_common::boxed]
     pub async fn compact(&self) -> Result<(), TopicError> {
         self.run(|topic| topic.compact().boxed()).await
     }
 
-    /// What became of the last compaction since the topic was loaded.
+    /// Returns the status of the latest compaction since the topic was loaded.
     pub async fn compaction_status(&self) -> Result<CompactionStatus, TopicError> {
         self.look(|topic| topic.base.log.stored().map(|_| topic.compaction_status())).await
     }
 
-    /// The topic's properties as operators set them. What the broker keeps for itself beside them is not shown.
+    /// Returns the topic's user-defined properties. The broker's internal properties are omitted.
     pub async fn properties(&self) -> Result<BTreeMap<String, String>, TopicError> {
         self.look(|topic| {
             let Ok(ml) = topic.base.log.stored() else { return Ok(BTreeMap::new()) };
@@ -184,11 +189,12 @@ impl Handle {
         .await
     }
 
-    /// Sets properties, or removes those that are given as `None`. Durable before it returns.
+    /// Sets topic properties, and removes those whose value is `None`. The change is durable on return.
     pub async fn change_properties(&self, changes: Vec<(String, Option<String>)>) -> Result<(), TopicError> {
         if let Some((key, _)) = changes.iter().find(|(key, _)| is_reserved(key)) {
             return Err(TopicError::Invalid(format!(
-                "property {key} belongs to the broker; choose another name"
+                "property {key} is reserved for the broker; choose a name that does not start with \
+                 'pulsar.' or 'magnetar.'"
             )));
         }
         self.run(move |topic| {
@@ -202,14 +208,15 @@ impl Handle {
     }
 }
 
-/// Of one subscription.
+/// Requests that apply to one subscription.
 impl Handle {
-    /// Names of all subscriptions, sorted.
+    /// Returns the names of all subscriptions, sorted.
     pub async fn subscriptions(&self) -> Result<Vec<String>, TopicError> {
         self.look(|topic| Ok(topic.subscriptions.names().iter().map(|name| name.to_string()).collect())).await
     }
 
-    /// Creates a durable subscription; `Exists` if it is there. Durable before it returns.
+    /// Creates a durable subscription, or returns `Exists` if there is one with this name. The subscription
+    /// is durable on return.
     #[magnetar_common::boxed]
     pub async fn create_subscription(
         &self,
@@ -231,7 +238,8 @@ impl Handle {
         .await
     }
 
-    /// Creates a subscription that another partition or segment of the same topic has. Its name is not checked.
+    /// Creates a subscription that already exists on another partition or segment of the same topic. The name
+    /// is not validated.
     pub async fn copy_subscription(
         &self,
         name: &str,
@@ -246,14 +254,15 @@ impl Handle {
         .await
     }
 
-    /// Deletes a subscription; `InUse` with consumers connected unless forced.
+    /// Deletes a subscription. Returns `InUse` if consumers are connected and `force` is false.
     #[magnetar_common::boxed]
     pub async fn delete_subscription(&self, name: &str, force: bool) -> Result<(), TopicError> {
         let name = name.to_owned();
         self.run(move |topic| topic.delete_subscription(name, force).boxed()).await
     }
 
-    /// Deletes the consumer's subscription. With other consumers connected: `ConsumerBusy` unless forced.
+    /// Deletes the consumer's subscription. Returns `ConsumerBusy` if other consumers are connected and
+    /// `force` is false.
     pub async fn unsubscribe(&self, key: ConsumerKey, force: bool) -> Result<(), TopicError> {
         self.run(move |topic| topic.subscriptions.unsubscribe(key, force, &mut topic.base).boxed()).await
     }
@@ -286,15 +295,16 @@ impl Handle {
         .await
     }
 
-    /// Acknowledges these entries, wherever they are: delayed, at a consumer, or still to be read. Durable before it
-    /// returns; an entry that is acknowledged already is fine. `Invalid`, and nothing is changed, if one does not exist.
+    /// Acknowledges the given entries, whether they are delayed, pending at a consumer or not read yet. The
+    /// change is durable on return. Entries that are already acknowledged are ignored. If an entry does not
+    /// exist, returns `Invalid` and changes nothing.
     #[magnetar_common::boxed]
     pub async fn skip_ids(&self, subscription: &str, ids: Vec<Position>) -> Result<(), TopicError> {
         let whole = |position| Acked { position, remaining: Vec::new(), batch_size: None };
         self.skip_messages(subscription, ids.into_iter().map(whole).collect()).await
     }
 
-    /// The same, also for parts of batches.
+    /// Acknowledges the given messages like [`Self::skip_ids`], and also accepts single messages of a batch.
     #[magnetar_common::boxed]
     pub async fn skip_messages(&self, subscription: &str, ids: Vec<Acked>) -> Result<(), TopicError> {
         let name = subscription.to_owned();
@@ -304,8 +314,8 @@ impl Handle {
         .await
     }
 
-    /// Moves the consumer's subscription. Every consumer of it is sent away before this returns, and the new position is
-    /// durable.
+    /// Moves the cursor of the consumer's subscription. On return, all consumers of the subscription are
+    /// disconnected and the new position is durable.
     #[magnetar_common::boxed]
     pub async fn seek(&self, key: ConsumerKey, target: SeekTarget) -> Result<(), TopicError> {
         self.run(move |topic| {
@@ -319,7 +329,7 @@ impl Handle {
         .await
     }
 
-    /// The same, for a subscription by its name.
+    /// Moves the cursor of the named subscription, like [`Self::seek`].
     #[magnetar_common::boxed]
     pub async fn reset_cursor(&self, subscription: &str, target: SeekTarget) -> Result<(), TopicError> {
         let name = subscription.to_owned();
@@ -336,7 +346,7 @@ impl Handle {
         .await
     }
 
-    /// Acknowledges entries up to this one, and it too if `included`.
+    /// Acknowledges all entries before `last`, and `last` itself if `included` is true.
     #[magnetar_common::boxed]
     pub async fn expire_up_to(
         &self,
@@ -357,13 +367,13 @@ impl Handle {
         .await
     }
 
-    /// The n-th entry (from 1) of the backlog; `None` beyond its end.
+    /// Returns the n-th entry of the backlog, counting from 1, or `None` if the backlog is shorter.
     #[magnetar_common::boxed]
     pub async fn peek(&self, subscription: &str, n: u64) -> Result<Option<PeekedEntry>, TopicError> {
         Ok(self.peek_as(subscription, n, Form::Pulsar).await?.map(peeked))
     }
 
-    /// Like [`Self::peek`], in the given form.
+    /// Returns the n-th entry of the backlog like [`Self::peek`], converted to the given form.
     pub async fn peek_as(&self, subscription: &str, n: u64, form: Form) -> Result<Option<Entry>, TopicError> {
         let name = subscription.to_owned();
         let found = self.run(move |topic| {
@@ -372,13 +382,14 @@ impl Handle {
         self.converted(found.await?, form).await
     }
 
-    /// The backlog as it is now, to be read beside the topic.
+    /// Returns a snapshot of the subscription's backlog, which can be read outside the topic's task.
     pub async fn backlog(&self, subscription: &str) -> Result<Box<Backlog>, TopicError> {
         let name = subscription.to_owned();
         self.look(move |topic| topic.subscriptions.backlog(&name, &topic.base)).await
     }
 
-    /// The properties of a subscription, after they were replaced by those given. Durable before it returns.
+    /// Returns the subscription's properties, after replacing them with `new` if that is given. A change is
+    /// durable on return.
     pub async fn subscription_properties(
         &self,
         subscription: &str,
@@ -391,13 +402,13 @@ impl Handle {
         .await
     }
 
-    /// The last message that the consumer can read.
+    /// Returns the id of the last message that the consumer can read.
     #[magnetar_common::boxed]
     pub async fn last_message_id(&self, key: ConsumerKey) -> Result<LastMessageId, TopicError> {
         self.run(move |topic| topic.last_message_id(key).boxed()).await
     }
 
-    /// Those of one consumer.
+    /// Returns the stats of one consumer.
     pub async fn consumer_stats(&self, key: ConsumerKey) -> Result<ConsumerStats, TopicError> {
         self.look(move |topic| topic.subscriptions.consumer_stats(key, &topic.base)).await
     }
@@ -430,7 +441,7 @@ impl Topic {
         Ok(())
     }
 
-    /// Its producers are not told.
+    /// Terminates the topic without notifying its producers, and returns the position of its last entry.
     pub(super) async fn terminate(&mut self) -> Result<Option<Position>, TopicError> {
         self.base.log.stored()?;
         self.finish_appends().await;
@@ -445,8 +456,9 @@ impl Topic {
         Ok(last)
     }
 
-    /// Markers and messages that were cut off are passed over, and what compaction has taken out for those who read what it
-    /// has left: a reader that waited for one would wait for ever.
+    /// Returns the id of the last message that the consumer can receive. Skips markers, incomplete chunked
+    /// messages at the end of a terminated topic and, with `read_compacted`, messages that compaction has
+    /// removed. A reader that waited for one of these would wait forever.
     async fn last_message_id(&mut self, key: ConsumerKey) -> Result<LastMessageId, TopicError> {
         let finder = Finder::of(&self.base)?;
         let name = self.subscriptions.of(key).ok_or(TopicError::ConsumerNotFound)?;

@@ -1,4 +1,4 @@
-//! What all rooms of a topic stand on.
+//! Holds the state that all modules of a topic share.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -25,39 +25,43 @@ pub(super) struct Base {
     pub(super) partition: Option<i32>,
     pub(super) env: TopicEnv,
     pub(super) policies: TopicPolicies,
-    /// The broker's, where no policy names others.
+    /// The broker's default quorums, used if no policy overrides them.
     pub(super) quorums: Quorums,
     pub(super) log: Log,
-    /// `None`: no client has read or written by index yet.
+    /// The message index. `None` until a client has read or written by index (Kafka offset).
     pub(super) index: Option<Box<Index>>,
-    /// The newest entries.
+    /// Cache of the newest entries.
     pub(super) cache: TailCache,
-    /// Created on first use; see [`Self::converter`].
+    /// The converter for this topic's entries, created on first use; see [`Self::converter`].
     pub(super) converter: OnceLock<Converter>,
-    /// When entries were stored.
+    /// Samples of the times at which entries were stored.
     pub(super) ages: Ages,
-    /// For the tasks beside this one.
+    /// The channel on which background tasks report to the topic's task.
     pub(super) events: Events,
     pub(super) due: Due,
-    /// Nothing can be published any more.
+    /// Whether the topic is terminated and accepts no more messages.
     pub(super) terminated: bool,
-    /// From here to its end a terminated topic has only chunks of messages whose last chunk never came.
+    /// Position from which a terminated topic contains only chunks of incomplete messages, whose last chunk
+    /// never arrived.
     pub(super) cut_off: Option<Position>,
-    /// Why the topic must end itself; its producers and consumers come back to a fresh one.
+    /// The failure that forces the topic to close. Its producers and consumers then reconnect to a reloaded
+    /// topic.
     pub(super) failed: Option<String>,
     /// Lets a test keep [`Self::readable_up_to`] behind the end of the log.
     #[cfg(test)]
     pub(super) readable_max: Option<Position>,
 }
 
-/// What one room leaves for another to do once the current event is over.
+/// Work that one module requests from another. The actor does it after the current event.
 #[derive(Default)]
 pub(super) struct Due {
-    /// A durable mark-delete moved, or a cursor went: ledgers may have become free.
+    /// Whether ledgers may have become deletable, because a durable mark-delete position moved or a cursor
+    /// was deleted.
     pub(super) trim: bool,
-    /// Entries were acknowledged or added: the cache may let go of some.
+    /// Whether the tail cache may be able to drop entries, because entries were acknowledged or added.
     pub(super) release: bool,
-    /// A subscription was made, or moved back: what it has to come may be old.
+    /// Whether the backlog age must be checked, because a subscription was created or moved back and may have
+    /// old entries.
     pub(super) look: bool,
 }
 
@@ -74,7 +78,7 @@ impl Base {
         self.converter.get_or_init(|| self.env.read_budget.converters().for_topic(&self.name))
     }
 
-    /// Clients that read by index.
+    /// Returns the number of clients that read by index (Kafka consumers).
     pub(super) fn index_readers(&self) -> usize {
         self.index.as_ref().map_or(0, |index| index.readers())
     }
@@ -93,12 +97,13 @@ impl Base {
         Some(position) <= self.readable_up_to()
     }
 
-    /// Ends the topic after the current event.
+    /// Marks the topic as failed, which closes it after the current event.
     pub(super) fn fail(&mut self, reason: &str) {
         self.failed.get_or_insert_with(|| reason.to_owned());
     }
 
-    /// Makes sure that no other broker has taken the topic over, and ends it if one has.
+    /// Checks that no other broker has taken over the topic. If one has, marks the topic as failed and
+    /// returns `NotReady`.
     pub(super) async fn check_owner(&mut self) -> Result<(), TopicError> {
         match self.log.stored_mut()?.check_owner().await {
             Ok(()) => Ok(()),
@@ -110,7 +115,7 @@ impl Base {
         }
     }
 
-    /// The broker's limits, with what the policies say in front.
+    /// Returns the broker's dispatch limits, overridden by the topic's policies where those set a value.
     pub(super) fn dispatch_limits(&self) -> Limits {
         let (limits, policies) = (self.env.limits.dispatch, &self.policies);
         Limits {
@@ -122,7 +127,7 @@ impl Base {
         }
     }
 
-    /// What subscriptions borrow while they work.
+    /// Returns the topic state that subscriptions borrow while they handle an event.
     pub(super) fn context(&self, compaction: Option<&Compaction>) -> Context<'_> {
         let source = |reader, up_to| Source {
             reader,

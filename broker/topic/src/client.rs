@@ -1,7 +1,8 @@
-//! What a topic says to whom is attached to it, in values of the domain.
+//! Defines the protocol-independent interface through which a topic notifies its producers and consumers.
 //!
-//! Each front of the broker implements [`Client`] for its connections, and [`super::in_process`] for the broker itself. A
-//! topic must never know what becomes of a call: a frame, a line of a stream, or a value in a channel.
+//! Each protocol handler implements [`Client`] for its connections, and [`super::in_process`] implements it
+//! for the broker itself. A topic must never depend on whether a call becomes a frame, a line of a stream or
+//! a value in a channel.
 
 use std::any::{Any, TypeId};
 use std::fmt;
@@ -15,7 +16,7 @@ use magnetar_proto::ids::Position;
 use super::error::TopicError;
 use super::request::ProducerReady;
 
-/// Unique within the process, never used again.
+/// The id of a connection. Ids are unique within the process and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnectionId(pub u64);
 
@@ -25,87 +26,96 @@ impl fmt::Display for ConnectionId {
     }
 }
 
-/// A producer or a consumer, by the number that its connection gave it.
+/// A producer or a consumer, identified by the id that it has within its connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Attached {
     Producer(u64),
     Consumer(u64),
 }
 
-/// One connection. No call waits, and the client hears of them in their order.
+/// A client connection as seen by a topic. No method blocks, and the client receives the notifications in
+/// call order.
 pub trait Client: Send + Sync + 'static {
     fn connection(&self) -> ConnectionId;
 
-    /// Its remote address, for stats.
+    /// Returns the connection's remote address, for stats.
     fn address(&self) -> &str;
 
-    /// Name and version of the client library, for stats.
+    /// Returns the name and version of the client library, for stats.
     fn version(&self) -> &str;
 
-    /// A message is stored.
+    /// Sends the receipt for a stored message.
     fn receipt(&self, receipt: Receipt);
 
-    /// A message is not stored, and will not be. What the producer sent after it is not affected.
+    /// Reports that a message was rejected and will not be stored. The producer's later messages are not
+    /// affected.
     fn refuse(&self, producer_id: u64, sequence_id: u64, error: &TopicError);
 
-    /// The end of a producer's wait for exclusive access; `request_id` is that of its [`super::AddProducer`].
+    /// Reports the outcome of a producer's wait for exclusive access. `request_id` is the one from its
+    /// [`super::AddProducer`].
     fn admit(&self, request_id: u64, outcome: Result<ProducerReady, TopicError>);
 
-    /// What became of an acknowledgement whose client waits for the answer.
+    /// Reports the outcome of an acknowledgement for which the client requested a response.
     fn acknowledged(&self, consumer_id: u64, request_id: u64, outcome: Result<(), AckError>);
 
-    /// Whether more may be delivered. After a 'no' the connection calls [`super::Handle::writable`] as soon as there is room.
+    /// Returns whether the connection can accept more deliveries. After returning false, the connection calls
+    /// [`super::Handle::writable`] as soon as it has capacity again.
     fn takes_more(&self) -> bool;
 
     fn deliver(&self, delivery: Delivery);
 
-    /// The way for many entries at once, where the client has one.
+    /// Returns the interface for delivering many consecutive entries at once, if the client supports that.
     fn runs(&self) -> Option<&dyn TakesRuns> {
         None
     }
 
-    /// A consumer became the one that receives, or is it no more.
+    /// Notifies a consumer that it has become, or has stopped being, the active consumer.
     fn set_active(&self, consumer_id: u64, is_active: bool);
 
-    /// The topic was terminated, and the consumer's subscription has acknowledged everything.
+    /// Notifies a consumer that the topic is terminated and that its subscription has acknowledged every
+    /// entry.
     fn reached_end(&self, consumer_id: u64);
 
-    /// The topic has let go of a producer or consumer, which comes back: to the broker `next` (`pulsar://host:port`), or by
-    /// looking the topic up.
+    /// Notifies a producer or consumer that the topic has disconnected it. The client reconnects to the
+    /// broker `next` (`pulsar://host:port`) if one is given, and otherwise looks up the topic again.
     fn detach(&self, attached: Attached, next: Option<&str>);
 }
 
-/// A message of a producer is stored.
+/// Confirmation to a producer that its message is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Receipt {
     pub producer_id: u64,
     pub sequence_id: u64,
     pub highest_sequence_id: Option<u64>,
-    /// `None`: it was there before, and nothing was appended.
+    /// Position of the stored entry. `None` if the message was a duplicate and nothing was appended.
     pub position: Option<Position>,
-    /// Of its first message, in an indexed topic; of a repeated batch of Kafka's, that of then.
+    /// Index of the entry's first message, if the topic is indexed. A duplicate Kafka batch gets the index of
+    /// the original.
     pub index: Option<u64>,
 }
 
-/// An entry for one consumer.
+/// An entry that is delivered to one consumer.
 #[derive(Debug)]
 pub struct Delivery {
     pub consumer_id: u64,
     pub position: Position,
-    /// From 0x0e01 on.
+    /// The entry's headers and payload, starting at the checksum magic 0x0e01.
     pub bytes: Bytes,
     pub partition: Option<i32>,
     pub redelivery_count: u32,
-    /// Batch indexes to be delivered; empty: all.
+    /// Bit set of the batch indexes to deliver. An empty set means all.
     pub ack_set: Vec<u64>,
-    /// The latest epoch that the client told, where one consumer at a time receives.
+    /// The latest consumer epoch that the client sent. Only Exclusive and Failover subscriptions set it.
     pub epoch: Option<u64>,
 }
 
-/// Why an acknowledgement is not known to be durable.
+/// The reason why an acknowledgement could not be confirmed as durable.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AckError {
-    #[error("the consumer or its topic went before this was durable; acknowledge it again")]
+    #[error(
+        "the consumer or its topic closed before the acknowledgement was durable; acknowledge the message \
+         again"
+    )]
     Gone,
     #[error("{0}")]
     NotDurable(String),
@@ -113,31 +123,33 @@ pub enum AckError {
     NotAllowed(String),
 }
 
-/// Whom neighbouring entries are encoded for, where none of them was sent before.
+/// The recipient for which a run of consecutive entries is encoded. The entries of a run are never
+/// redeliveries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Addressee {
-    /// Clients of one form take what is encoded for each other.
+    /// The type of the encoding. Clients with the same form can share encoded runs.
     pub form: TypeId,
     pub consumer_id: u64,
     pub epoch: Option<u64>,
     pub partition: Option<i32>,
 }
 
-/// Neighbouring entries in a client's form, made once for all consumers that are addressed alike. Only clients look into it.
+/// Consecutive entries in a client's wire format, encoded once for all consumers with the same [`Addressee`].
+/// The content is opaque to the topic.
 #[derive(Clone, Debug)]
 pub struct Encoded {
     pub form: Arc<dyn Any + Send + Sync>,
-    /// What it takes of memory.
+    /// Memory used by the encoded entries, in bytes.
     pub bytes: usize,
 }
 
-/// Takes many entries at once.
+/// A client that can encode and deliver a run of consecutive entries at once.
 pub trait TakesRuns {
-    /// The type behind [`Encoded::form`].
+    /// Returns the concrete type of [`Encoded::form`].
     fn form(&self) -> TypeId;
 
     fn encode(&self, entries: &[&Entry], to: &Addressee) -> Encoded;
 
-    /// Delivers those of the encoded entries, which were encoded by a client of the same form.
+    /// Delivers the given range of the encoded entries. A client of the same form must have encoded them.
     fn deliver_run(&self, encoded: &Encoded, entries: Range<usize>);
 }

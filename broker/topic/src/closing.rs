@@ -1,4 +1,4 @@
-//! The end of a topic's task.
+//! Closes, hands over or deletes a topic when its task ends.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -18,28 +18,30 @@ use super::log::Log;
 use super::mailbox::Reply;
 use super::request::CloseReason;
 
-/// How long appends under way may take to become durable before producers are sent away. A healthy ledger needs
-/// milliseconds; with a sick one clients send again elsewhere. Shutdown must end in seconds.
+/// Timeout for in-flight appends to become durable before the producers are disconnected. A healthy ledger
+/// needs milliseconds. After the timeout, clients resend to the next owner. The limit is short because
+/// shutdown must finish within seconds.
 const FINISH: Duration = Duration::from_secs(2);
 
-/// How long cursors and the ledger may take to close. What is not written by then is recovered at the next load.
+/// Timeout for closing the cursors and the ledger. The next load recovers anything that was not written by
+/// then.
 const CLOSE: Duration = Duration::from_secs(2);
 
-/// Each writes its last state, a few KiB or less.
+/// Maximum number of cursors that are closed concurrently. Each writes its final state, a few KiB or less.
 const CURSORS_AT_A_TIME: usize = 16;
 
-/// Who asked for the end, and hears when it has come.
+/// A granted request to close the topic, with the channel on which its completion is reported.
 pub(crate) enum Ending {
-    /// Clients are told at once.
+    /// The topic closes and then disconnects its clients itself.
     Closed(Reply<()>),
     /// The topic is deleted, after its deletion mark is written if one is given.
     Deleted(Option<Box<Op>>, Reply<()>),
-    /// The caller tells the clients where to go.
+    /// The topic closes, and the caller redirects its clients to the next owner.
     HandedOver(Reply<Departed>),
 }
 
-/// The next load recovers what is missing.
-static UNCLOSED: Trouble = Trouble::new("close topics as they should be");
+/// Rate-limited log of topics that did not close cleanly. The next load recovers the missing state.
+static UNCLOSED: Trouble = Trouble::new("close topics cleanly");
 
 fn tell(clock: &SharedClock, topic: &str, what: &str, closed: Result<(), impl Display>) {
     match closed {
@@ -49,7 +51,8 @@ fn tell(clock: &SharedClock, topic: &str, what: &str, closed: Result<(), impl Di
 }
 
 impl Topic {
-    /// Gives the request back if it can be granted; answers it otherwise.
+    /// Returns the close request if the topic may close. Otherwise replies with the reason and returns
+    /// `None`.
     pub(super) fn may_close(
         &mut self,
         reason: CloseReason,
@@ -60,10 +63,11 @@ impl Topic {
         let is_used = rooms.is_used();
         let refusal = match reason {
             CloseReason::Unused | CloseReason::Delete { force: false } if is_used => Err(TopicError::InUse(
-                "topic has producers or consumers connected; `stats` shows them: close them, or use --force"
+                "topic has producers or consumers connected (`stats` lists them); close them, or use --force"
                     .into(),
             )),
-            // The compaction would start again at the next load, and a long one would never end.
+            // Unloading would restart the compaction at the next load, so a long compaction would never
+            // finish.
             CloseReason::Unused if rooms.compaction.is_some_and(Compaction::is_running) => {
                 Err(TopicError::InUse("the topic is being compacted".into()))
             }
@@ -76,14 +80,14 @@ impl Topic {
                 CloseReason::Unload | CloseReason::Unused | CloseReason::Shutdown => Ending::Closed(reply),
             }),
             Err(refused) => {
-                // The caller may be gone.
+                // The send fails if the caller has stopped waiting, which is harmless.
                 let _ = reply.send(Err(refused));
                 None
             }
         }
     }
 
-    /// `None`: the topic failed, or no handle is left.
+    /// Closes the topic. `ending` is `None` if the topic failed or its last handle was dropped.
     pub(super) async fn close(mut self, ending: Option<Ending>) {
         if self.base.failed.is_none() {
             self.finish_appends().await;
@@ -96,7 +100,8 @@ impl Topic {
             ml.note_unused(unused);
         }
         let departed = self.take_clients();
-        // The caller may be gone by now: then clients look the topic up.
+        // If the caller has stopped waiting for the reply, the clients are disconnected and look up the topic
+        // again.
         match ending {
             Some(Ending::HandedOver(reply)) => {
                 self.close_storage().await;
@@ -113,8 +118,9 @@ impl Topic {
                 }
                 let _ = reply.send(self.delete_all().await);
             }
-            // Who comes back earlier would only wait for the end. And some clients do not listen yet to what follows a
-            // SUBSCRIBE's answer within the same moment.
+            // Clients are disconnected only after the storage is closed, because a client that reconnected
+            // earlier would have to wait anyway. Some clients also miss a command that immediately follows
+            // the response to SUBSCRIBE.
             Some(Ending::Closed(reply)) => {
                 self.close_storage().await;
                 drop(departed);
@@ -127,7 +133,7 @@ impl Topic {
         }
     }
 
-    /// Lets go of all clients; they are yet to be told.
+    /// Removes all producers and consumers from the topic and returns them, without notifying them yet.
     fn take_clients(&mut self) -> Departed {
         let mut clients = self.publishing.take_clients(&TopicError::closed());
         let (subscriptions, cx) = self.parts();
@@ -135,10 +141,10 @@ impl Topic {
         Departed::new(clients)
     }
 
-    /// Lets what was appended become durable and receipted, within reason.
+    /// Waits up to [`FINISH`] for the accepted messages to become durable and get their receipts.
     pub(super) async fn finish_appends(&mut self) {
         let limit = self.base.env.environment.clock.sleep(FINISH);
-        // What was taken is stored now, whatever its rate.
+        // Lift the publish rate limit, so that throttled messages are stored now.
         self.publishing.set_rate(Default::default(), Vec::new());
         self.publishing.retry_deferred(&mut self.base);
         let is_done = tokio::select! {
@@ -147,18 +153,19 @@ impl Topic {
             () = limit => false,
         };
         if !is_done {
-            let error = "appends did not become durable in time; producers send them again";
+            let error =
+                "in-flight messages did not become durable before the timeout; producers will resend them";
             UNCLOSED.failed(self.base.now(), &self.base.name, &error);
         }
         self.set_rates();
     }
 
-    /// What cannot be written is logged only: the next load recovers the ledger, and acknowledgements that were not
-    /// confirmed are made again.
+    /// Closes the cursors and the ledger. Failures are only logged: the next load recovers the ledger, and
+    /// clients repeat unconfirmed acknowledgements.
     async fn close_storage(mut self) {
         let (upkeep, rooms) = self.rooms();
         let read_by_all = rooms.slowest_durable().filter(|_| upkeep.is_read_by_all(&rooms));
-        // Closing deletes the ledger in use only if no other is left.
+        // Closing deletes the current ledger only if it is the topic's only ledger.
         let read_by_all = read_by_all.filter(|slowest| {
             let ml = self.base.log.stored().ok().filter(|ml| ml.ledgers().len() == 1);
             let last =
@@ -188,12 +195,13 @@ impl Topic {
             tell(&clock, &name, "compaction", compaction);
             tell(&clock, &name, "the ledgers", ledgers);
         };
-        // A cursor's state and the ledgers' end are written by themselves: a crash in between leaves the same.
+        // The cursors and the ledger are closed concurrently. Their writes are independent, and a crash
+        // between them is safe.
         tokio::select! {
             biased;
             _ = join(cursors, rest) => {}
             () = clock.sleep(CLOSE) => {
-                UNCLOSED.failed(clock.now(), &name, &"its ledgers did not close in time; the next load recovers them");
+                UNCLOSED.failed(clock.now(), &name, &"the cursors and ledgers did not close before the timeout; the next load recovers them");
             }
         }
     }
@@ -217,7 +225,8 @@ impl Topic {
     async fn delete_all(mut self) -> Result<(), TopicError> {
         let failed = |error: CursorError| TopicError::Persistence(error.to_string());
         let Ok(ml) = self.base.log.stored() else { return Ok(()) };
-        // Listed first: who takes the topic over after the check makes cursors of its own, or changes these.
+        // List the cursors before the ownership check. A broker that takes over after the check creates its
+        // own cursors or changes the listed ones, so its cursors are not deleted here.
         let cursors = CursorStore::list(&self.base.env.managed_ledgers, ml.name()).await.map_err(failed)?;
         self.base.check_owner().await?;
         let of = self.compacted_options();
@@ -231,7 +240,8 @@ impl Topic {
         }
         subscriptions.delete_all().await?;
         let Log::Stored(ml) = base.log else { return Ok(()) };
-        // Those whose making was not answered are not known here. They would come back with the topic's name.
+        // Also delete cursors whose creation got no response and that this topic therefore does not track. A
+        // new topic with the same name would otherwise inherit them.
         for left in cursors {
             CursorStore::remove(env, config, ml.name(), left).await.map_err(failed)?;
         }

@@ -1,4 +1,4 @@
-//! Items that release ec3e3f6 made public and that the product does not use under these names.
+//! Keeps items that release ec3e3f6 made public and that the product does not use under these names.
 //!
 //! Only code written against that release uses them. No other module may depend on this one.
 

@@ -1,5 +1,7 @@
-//! Messages in chunks that the end of a topic has cut off. No client ever acknowledges their chunks, so no subscription would
-//! reach the end. Their producers have had no receipt for them.
+//! Finds chunked messages that were left incomplete when the topic was terminated.
+//!
+//! No client ever acknowledges their chunks, so without this no subscription would reach the end of the
+//! topic. Their producers never got a receipt for these messages.
 
 use magnetar_proto::ids::Position;
 
@@ -7,7 +9,8 @@ use super::base::Base;
 use super::delivery::Finder;
 use super::error::TopicError;
 
-/// So many entries are looked at, from the end: gigabytes at the usual size of a chunk.
+/// Maximum number of entries to examine, counted back from the end of the topic. At the usual chunk size this
+/// covers gigabytes.
 const CHUNKS_MAX: usize = 1_000;
 
 impl Base {
@@ -21,7 +24,8 @@ impl Base {
             Err(error) => tracing::warn!(
                 topic = &*self.name,
                 %error,
-                "cannot read the end of a terminated topic; if a subscription does not reach it, unload the topic"
+                "could not read the last entries of a terminated topic; if a subscription does not reach \
+                 the end of the topic, unload the topic to retry"
             ),
         }
     }

@@ -1,24 +1,26 @@
-//! The clients of a topic that has closed: who is to hear of it, and what.
+//! Holds the clients of a closed topic until they are notified to reconnect.
 
 use std::sync::Arc;
 
 use super::client::{Attached, Client};
 
-/// One producer or consumer that its topic has let go of, and that does not know yet.
+/// A producer or consumer that was removed from its topic and has not been notified yet.
 pub(crate) struct Leaving {
     pub attached: Attached,
     pub client: Arc<dyn Client>,
 }
 
 impl Leaving {
-    /// Makes it come back: to the broker `next`, or by looking the topic up.
+    /// Notifies the client that it must reconnect, to the broker `next` if one is given, and otherwise after
+    /// a new lookup.
     pub(crate) fn send_away(&self, next: Option<&str>) {
         self.client.detach(self.attached, next);
     }
 }
 
-/// The clients of a topic that was closed to be served elsewhere. They have not been told yet: what they send meanwhile is
-/// dropped, and sent again once they are there. Dropping this tells them to look the topic up.
+/// The clients of a topic that was closed to move to another broker. They have not been notified yet.
+/// Anything that they send meanwhile is dropped, and they resend it after reconnecting. Dropping this value
+/// makes them look up the topic again.
 #[derive(Default)]
 pub struct Departed(Vec<Leaving>);
 
@@ -27,12 +29,12 @@ impl Departed {
         Self(clients)
     }
 
-    /// Whether it had producers: the next owner will need a ledger to write to.
+    /// Returns whether the topic had producers, in which case the next owner needs a writable ledger.
     pub fn has_producers(&self) -> bool {
         self.0.iter().any(|client| matches!(client.attached, Attached::Producer(_)))
     }
 
-    /// Sends the clients to the broker that serves the topic now.
+    /// Redirects the clients to the topic's new broker.
     pub fn send_to(mut self, broker_url: &str) {
         for client in std::mem::take(&mut self.0) {
             client.send_away(Some(broker_url));

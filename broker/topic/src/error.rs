@@ -1,61 +1,65 @@
-//! Why a topic refused a request.
+//! Defines the errors with which a topic rejects a request.
 
 use super::client::ConnectionId;
 use super::index::SequenceError;
 
-/// The connection that stands in the way of a newcomer. Its peer may have died unnoticed: the newcomer's front probes it, and
-/// repeats the request if that connection is gone.
+/// The connection whose producer or consumer blocks a new one. Its peer may have died unnoticed, so the new
+/// client's protocol handler probes the connection, and repeats the request if it is dead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Holder(pub ConnectionId);
 
-/// A variant exists where a client reacts differently; see `pulsar_codes` for Pulsar's wire codes.
+/// The error of a topic request. There is one variant for each way in which a client can react;
+/// `pulsar_codes` maps them to Pulsar's error codes.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TopicError {
-    /// The name is taken, or an exclusive producer is connected.
+    /// The producer name is in use, an exclusive producer is connected, or the producer limit is reached.
     #[error("{message}")]
     ProducerBusy { message: String, holder: Option<Holder> },
-    /// Exclusive access was lost or is refused for good.
+    /// The producer has lost exclusive access, or is permanently denied it.
     #[error("{0}")]
     ProducerFenced(String),
-    /// An exclusive subscription is taken, or the subscription has consumers of another type.
+    /// An Exclusive subscription already has a consumer, the subscription has consumers of another type, or a
+    /// consumer limit is reached.
     #[error("{message}")]
     ConsumerBusy { message: String, holder: Option<Holder> },
-    /// Key_Shared ranges or modes do not go together.
+    /// The consumer's Key_Shared mode or hash ranges are invalid or conflict with those of other consumers.
     #[error("{0}")]
     ConsumerAssign(String),
-    /// Closing, closed, or a seek is under way: look up again and retry.
+    /// The topic is temporarily unavailable, for example during a close or a seek. The client should look up
+    /// the topic again and retry.
     #[error("{0}")]
     NotReady(String),
-    /// The topic was terminated: nothing can be published any more.
-    #[error("topic is terminated: it takes no message ever again; use another topic")]
+    /// The topic is terminated and accepts no more messages.
+    #[error("topic is terminated and accepts no more messages; use another topic")]
     Terminated,
     #[error("topic not found")]
     NotFound,
     #[error("subscription '{0}' not found")]
     SubscriptionNotFound(String),
-    /// Creating something that is there already.
+    /// The object to be created already exists.
     #[error("{0} exists already; use it, or choose another name")]
     Exists(String),
     #[error("consumer not found")]
     ConsumerNotFound,
-    /// The backlog is larger or older than it may be. `hold`: the producer waits and tries again by itself.
+    /// The backlog exceeds its size or age quota. If `hold` is true, the producer waits and retries
+    /// automatically.
     #[error("{message}")]
     BacklogFull { message: String, hold: bool },
-    /// This can never work on this topic or subscription.
+    /// The operation is not permitted on this topic or subscription, and a retry will not help.
     #[error("{0}")]
     NotAllowed(String),
-    /// The request itself makes no sense.
+    /// The request is malformed or has invalid arguments.
     #[error("{0}")]
     Invalid(String),
     #[error(transparent)]
     Sequence(SequenceError),
-    /// Has producers, consumers or subscriptions which the operation must not take away.
+    /// The operation would remove producers, consumers or subscriptions that are in use.
     #[error("{0}")]
     InUse(String),
     /// Ledgers could not be read or written.
     #[error("storage: {0}")]
     Persistence(String),
-    /// The metadata store failed.
+    /// A metadata store operation failed.
     #[error("metadata: {0}")]
     Metadata(String),
 }

@@ -1,7 +1,7 @@
-//! What the tasks beside a topic's own report to it.
+//! Defines the events that background tasks report to a topic's task.
 //!
-//! One channel for all of them, and small values in it: a channel takes room for a block of these as soon as it is made, and
-//! a broker has a topic's for each that is in memory.
+//! All events share one channel and are kept small, because a channel allocates a block of them on creation
+//! and a broker has one channel for every loaded topic.
 
 use tokio::sync::mpsc;
 
@@ -11,8 +11,9 @@ use super::request::Name;
 use super::subscription::{DeadLetter, Stored};
 use super::upkeep::{Looked, Reviewed};
 
-/// Bounded by what may be under way: two reads, one preparation and one cursor write per subscription, one look at the oldest entry, one review, two steps
-/// of a compaction, a hundred dead letters per subscription.
+/// A result reported by a background task. The number of queued events is bounded by the work that may be in
+/// progress: one backlog age check, one retention review and two compaction steps per topic, and two reads,
+/// one preparation job, one cursor write and 100 dead letters per subscription.
 pub(super) enum Event {
     Read(Box<ReadDone>),
     Stored(Stored),
@@ -26,7 +27,7 @@ pub(super) enum Event {
 
 const _: () = assert!(size_of::<Event>() <= 24);
 
-/// The sending end.
+/// The sender of the topic's event channel.
 #[derive(Clone)]
 pub(super) struct Events(mpsc::UnboundedSender<Event>);
 
@@ -36,7 +37,7 @@ impl Events {
         (Events(sender), receiver)
     }
 
-    /// False: the topic is gone.
+    /// Sends an event to the topic's task. Returns false if the topic has closed.
     pub(super) fn tell(&self, event: impl Into<Event>) -> bool {
         self.0.send(event.into()).is_ok()
     }

@@ -1,7 +1,9 @@
-//! The few figures of a topic that can be read without waking its task: a list of 100,000 topics must not ask each.
+//! Publishes a few topic metrics that can be read without waking the topic's task, so that listing 100,000
+//! topics does not query each one.
 //!
-//! A topic writes them when they change after a quiet time, and then not again for [`PERIOD`]. Meanwhile they are marked as
-//! stale, and a reader asks the topic. So a list wakes the active topics only.
+//! A topic writes its gauges when they change after an idle time, and then not again for [`PERIOD`].
+//! Meanwhile they are marked as stale, and a reader queries the topic instead. A listing therefore wakes only
+//! the active topics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,45 +14,46 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::actor::Topic;
 
-/// Also the time over which rates are averaged.
+/// Interval for which the gauges stay stale after a write. Rates are averaged over the same time.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Small: there is a copy for each topic of a broker.
+/// Summary metrics of a topic. The struct is kept small, because a broker has one for every topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Gauges {
     pub storage_bytes: u64,
-    /// Entries not acknowledged, over all subscriptions.
+    /// Number of unacknowledged entries, summed over all subscriptions.
     pub backlog: u64,
-    /// About when the oldest of them was stored, in ms since 1970; 0 without one.
+    /// Approximate storage time of the oldest unacknowledged entry, in ms since 1970, or 0 if there is no
+    /// backlog.
     pub oldest_ms: u64,
-    /// Messages a second.
+    /// Publish rate, in messages per second.
     pub rate_in: f32,
     pub rate_out: f32,
     pub producers: u32,
     pub consumers: u32,
     pub subscriptions: u32,
-    /// Something waits for a rate of the policies.
+    /// Whether a rate limit is currently delaying publishing or dispatch.
     pub is_throttled: bool,
-    /// A backlog quota keeps producers out.
+    /// Whether an exceeded backlog quota is blocking producers.
     pub is_over_quota: bool,
-    /// The subscription that is furthest behind has a consumer.
+    /// Whether the subscription that is furthest behind has a consumer.
     pub is_oldest_consumed: bool,
 }
 
-/// What the rooms of a topic tell. Rates and age follow from two of these.
+/// The topic's counters at one moment. Rates and the backlog age are derived from two consecutive samples.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct Sample {
     pub(super) gauges: Gauges,
     pub(super) messages_in: u64,
     pub(super) messages_out: u64,
-    /// The first entry that a subscription has not acknowledged.
+    /// Position of the oldest entry that some subscription has not acknowledged.
     pub(super) oldest: Option<Position>,
 }
 
-/// What a topic shares with its handles.
+/// State that a topic shares with its handles.
 pub(super) struct Label {
     pub(super) name: Arc<str>,
-    /// Set before the termination is answered.
+    /// Whether the topic is terminated. The topic sets this before it replies to the terminate request.
     pub(super) is_terminated: AtomicBool,
     written: Mutex<Written>,
 }
@@ -67,7 +70,7 @@ impl Label {
         Arc::new(Label { name, is_terminated: AtomicBool::new(false), written: Mutex::default() })
     }
 
-    /// The gauges, and whether they are stale.
+    /// Returns the gauges, and whether they are stale.
     pub(super) fn read(&self, now: Duration) -> (Gauges, bool) {
         let Written { gauges, at, is_stale } = *self.written();
         let left = fading(now.saturating_sub(at));
@@ -79,16 +82,16 @@ impl Label {
     }
 }
 
-/// What is left of a rate after a time without messages.
+/// Returns the factor by which a rate decays during `time` without messages.
 fn fading(time: Duration) -> f32 {
     (-time.div_duration_f32(PERIOD)).exp()
 }
 
-/// The topic's side.
+/// The writer of a topic's gauges, owned by the topic's task.
 pub(super) struct Meter {
     label: Arc<Label>,
     last: Sample,
-    /// Set while the gauges are stale: when to write them again.
+    /// Time of the next write of the gauges. It is set only while they are stale.
     due: Option<Duration>,
 }
 
@@ -114,7 +117,8 @@ impl Meter {
     ) -> Gauges {
         let mut written = self.label.written();
         let elapsed = now.saturating_sub(written.at);
-        // After a quiet time the new messages have come just now; otherwise over all of that time.
+        // After an idle time, the new messages have only just arrived. Otherwise they are spread over the
+        // elapsed time.
         let spread = if self.due.is_some() { elapsed } else { Duration::ZERO }.max(Duration::from_millis(1));
         let rate = |before: f32, more: u64| {
             before * fading(elapsed) + more as f32 * (1.0 - fading(spread)) / spread.as_secs_f32()
@@ -139,14 +143,15 @@ impl Meter {
 }
 
 impl Topic {
-    /// After each event. While the gauges are stale anyway it costs one comparison.
+    /// Writes the gauges if they have changed. Runs after each event, and costs one comparison while the
+    /// gauges are already stale.
     pub(super) fn watch_gauges(&mut self) {
         if self.meter.due.is_none() && self.sample() != self.meter.last {
             self.write_gauges(Some(self.base.now() + PERIOD));
         }
     }
 
-    /// They are stale from now until `due`, if there is one.
+    /// Writes the gauges and returns them. If `due` is given, they are marked as stale until that time.
     pub(super) fn write_gauges(&mut self, due: Option<Duration>) -> Gauges {
         let (sample, base) = (self.sample(), &self.base);
         let time_of = |position| {

@@ -1,4 +1,4 @@
-//! The way to a topic's task.
+//! Defines [`Handle`], through which other tasks send requests to a topic's task.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -23,13 +23,16 @@ use super::request::{
 use super::subscription::AckWaiter;
 use crate::policies::TopicPolicies;
 
-/// Cheap to clone. Requests of one caller are handled in the order of the calls,
-/// but for `flow`, `ack` and `redeliver`, which overtake whatever else still waits. A request to a topic that closed is
-/// answered [`TopicError::NotReady`]; a caller that keeps handles drops a closed one and loads the topic anew.
+/// A handle to a loaded topic. It is cheap to clone.
 ///
-/// The topic is the truth about who is connected to it: after it has let go of a producer or consumer a
-/// key is free at once, whatever a connection still remembers. So a connection passes every request to join on,
-/// also for ids it knows; for a key that lives here the answer is success again.
+/// One caller's requests are handled in call order, except that `flow`, `ack` and `redeliver` overtake other
+/// queued requests. A request to a closed topic fails with [`TopicError::NotReady`]; a caller that caches
+/// handles then drops the handle and loads the topic again.
+///
+/// The topic is the source of truth for its producers and consumers. Once it has removed one, the key is
+/// free, whatever state the connection still has. A connection therefore forwards every producer and
+/// subscribe request, even for ids that it knows. A request for a key that is still registered succeeds
+/// again.
 #[derive(Clone)]
 pub struct Handle {
     label: Arc<Label>,
@@ -48,12 +51,13 @@ impl Handle {
         (Handle::new(Label::new(name.into()), sender), mailbox)
     }
 
-    /// Full name of the topic.
+    /// Returns the topic's full name.
     pub fn name(&self) -> &str {
         &self.label.name
     }
 
-    /// As the topic wrote them last, and whether [`Self::gauges`] may tell newer ones. Does not wake it.
+    /// Returns the gauges as last written, and whether [`Self::gauges`] may have newer values. Does not wake
+    /// the topic's task.
     pub fn last_gauges(&self, now: Duration) -> (Gauges, bool) {
         self.label.read(now)
     }
@@ -62,12 +66,13 @@ impl Handle {
         self.look(|topic| Ok(topic.write_gauges(topic.meter.deadline()))).await
     }
 
-    /// It takes no more messages. Does not wake it.
+    /// Returns whether the topic is terminated. Does not wake the topic's task.
     pub fn is_terminated(&self) -> bool {
         self.label.is_terminated.load(Ordering::SeqCst)
     }
 
-    /// The topic's task has ended, or is about to: load the topic anew.
+    /// Returns whether the topic's task has ended or is about to end. If so, the caller must load the topic
+    /// again.
     pub fn is_closed(&self) -> bool {
         self.mailbox.is_closed()
     }
@@ -77,28 +82,29 @@ impl Handle {
         self.mailbox.closed().await;
     }
 
-    /// What is published may have to wait for a rate.
+    /// Returns whether a publish rate limit applies to the topic.
     pub fn is_limited(&self) -> bool {
         self.mailbox.is_limited()
     }
 
-    /// Two handles lead to the same task.
+    /// Returns whether both handles refer to the same topic task.
     pub fn same_topic(&self, other: &Handle) -> bool {
         self.mailbox.is_same(&other.mailbox)
     }
 
-    /// Waits until there is room for publishes and requests. A connection awaits it before it reads on from its socket: that
-    /// is what bounds the queue. Cancel-safe.
+    /// Waits until the topic's mailbox has capacity for publishes and requests. A connection awaits this
+    /// before it reads more from its socket, which bounds the queue. Cancel-safe.
     pub async fn ready(&self) {
         self.mailbox.ready(false).await;
     }
 
-    /// The same, for what consumers send without waiting for an answer. It does not wait behind publishes.
+    /// Waits until the topic's mailbox has capacity for flow, acknowledgement and redelivery commands. Queued
+    /// publishes do not delay this.
     pub async fn ready_for_consumers(&self) {
         self.mailbox.ready(true).await;
     }
 
-    /// Queues a message that has no answer.
+    /// Queues a message that has no reply.
     pub(super) fn send(&self, message: Message) {
         self.mailbox.send(message);
     }
@@ -109,19 +115,19 @@ impl Handle {
         answer.await.unwrap_or_else(|_| Err(TopicError::closed()))
     }
 
-    /// Runs a request in the topic's task, in its turn.
+    /// Queues a closure that runs in the topic's task, and returns its result.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         request: impl for<'a> FnOnce(&'a mut Topic) -> BoxFuture<'a, Result<T, TopicError>> + Send + 'static,
     ) -> Result<T, TopicError> {
         let request = |reply: Reply<T>| -> Request {
-            // The caller may be gone by the end.
+            // The send fails if the caller has stopped waiting, which is harmless.
             Box::new(move |topic| async move { drop(reply.send(request(topic).await)) }.boxed())
         };
         self.ask(|reply| Message::Request(request(reply))).await
     }
 
-    /// The same for a request that waits for nothing.
+    /// Runs a synchronous closure in the topic's task, like [`Self::run`].
     pub(super) async fn look<T: Send + 'static>(
         &self,
         request: impl FnOnce(&mut Topic) -> Result<T, TopicError> + Send + 'static,
@@ -134,7 +140,7 @@ impl Handle {
         self.add_producer_of(Origin::User, request).await
     }
 
-    /// Does the same as [`Self::add_producer`] for a producer of any origin.
+    /// Registers a producer like [`Self::add_producer`], with the given origin.
     pub async fn add_producer_of(
         &self,
         origin: Origin,
@@ -144,17 +150,20 @@ impl Handle {
         self.ask(|reply| Message::AddProducer(Box::new(request), origin, LetIn { welcome, reply })).await
     }
 
-    /// Appends an entry. The receipt goes to the producer's client once the entry is durable, in order of the calls.
-    /// After a failure no receipt comes: the topic lets go of the producer instead. Entries of a producer that is not here are dropped: it was told so before.
+    /// Appends an entry. The producer's client gets the receipt once the entry is durable, in call order.
+    /// After a failure the topic sends no receipt and disconnects the producer instead. Entries of an
+    /// unregistered producer are dropped, because that producer has already been notified of its removal.
     pub fn publish(&self, publish: Publish) {
-        // It would lie there with its share of the publish budget until the topic has closed, and be dropped.
+        // A queued entry would hold its share of the publish budget until the topic has closed, and then be
+        // dropped anyway.
         if self.mailbox.is_closed() {
             return;
         }
         self.mailbox.send(Message::Publish(publish));
     }
 
-    /// Returns when everything the producer sent before is durable and receipted. An unknown key is fine.
+    /// Closes a producer. Returns when all its earlier messages are durable and their receipts are sent. An
+    /// unknown key is ignored.
     pub async fn close_producer(&self, key: ProducerKey) -> Result<(), TopicError> {
         self.ask(|reply| Message::CloseProducer(key, reply)).await
     }
@@ -165,55 +174,59 @@ impl Handle {
         self.ask(|reply| Message::Subscribe(Box::new(request), LetIn { welcome, reply })).await
     }
 
-    /// Grants permits, counted in messages.
+    /// Grants a consumer more permits, counted in messages.
     pub fn flow(&self, key: ConsumerKey, permits: u32) {
         self.mailbox.send(Message::Flow(key, permits));
     }
 
-    /// Acknowledges. The one who waits is answered once the cursor is durable, or with an error.
+    /// Acknowledges messages. The waiter, if any, is notified when the cursor is durable or when that fails.
     pub fn ack(&self, key: ConsumerKey, acks: Acks, waiter: Option<AckWaiter>) {
         self.mailbox.send(Message::Ack(key, acks, waiter.map(Box::new)));
     }
 
-    /// Asks for entries again: those given, or all when `ids` is empty.
+    /// Requests redelivery of the given entries, or of all the consumer's unacknowledged entries if `ids` is
+    /// empty.
     pub fn redeliver(&self, key: ConsumerKey, ids: Vec<Position>, epoch: Option<u64>) {
         self.mailbox.send(Message::Redeliver(key, ids, epoch));
     }
 
-    /// Takes a consumer away; what it held goes to the others. An unknown key is fine.
+    /// Removes a consumer. Its unacknowledged messages are redelivered to the other consumers. An unknown key
+    /// is ignored.
     pub async fn close_consumer(&self, key: ConsumerKey) -> Result<(), TopicError> {
         self.ask(|reply| Message::CloseConsumer(key, reply)).await
     }
 
-    /// Takes away all producers and consumers of a connection that ended.
+    /// Removes all producers and consumers of a closed connection.
     pub fn connection_closed(&self, connection: ConnectionId) {
         self.mailbox.send(Message::ConnectionClosed(connection));
     }
 
-    /// The connection has room again, after it took no more: dispatch to it goes on.
+    /// Reports that a full connection has capacity again, so that dispatch to it resumes.
     pub fn writable(&self, connection: ConnectionId) {
         self.mailbox.send(Message::Writable(connection));
     }
 
-    /// These policies hold from now on.
+    /// Replaces the topic's policies.
     pub fn set_policies(&self, policies: TopicPolicies) {
         self.mailbox.send(Message::Policies(Box::new(policies)));
     }
 
-    /// Like [`Self::close`] with `Unload`, but the clients are not told: that is up to the caller, who knows where the topic
-    /// is served next. A topic closed before has no clients left.
+    /// Closes the topic like [`Self::close`] with `Unload`, but returns the clients without notifying them,
+    /// so that the caller can redirect them to the next owner. Returns no clients if the topic was already
+    /// closed.
     pub async fn hand_over(&self) -> Departed {
         self.ask(Message::HandOver).await.unwrap_or_default()
     }
 
-    /// Tells producers and consumers to go, makes cursors durable, closes the ledger (or deletes all of it), and ends
-    /// the task. A topic closed before is fine, unless it was to be deleted.
+    /// Disconnects producers and consumers, persists the cursors, closes the ledger (or deletes all data) and
+    /// ends the task. Closing a closed topic succeeds, unless `reason` is a deletion.
     pub async fn close(&self, reason: CloseReason) -> Result<(), TopicError> {
         self.close_marking(reason, None).await
     }
 
-    /// Does the same as [`Self::close`]. A deletion writes `mark` after the topic has agreed to it and has stopped serving,
-    /// and before anything is deleted. The write fails if another broker has taken the topic over.
+    /// Closes the topic like [`Self::close`]. A deletion writes `mark` after the topic has agreed to it and
+    /// has stopped serving, and before anything is deleted. The write fails if another broker has taken the
+    /// topic over.
     pub async fn close_marking(&self, reason: CloseReason, mark: Option<Op>) -> Result<(), TopicError> {
         match self.ask(|reply| Message::Close(reason, mark.map(Box::new), reply)).await {
             Err(TopicError::NotReady(_))

@@ -1,4 +1,4 @@
-//! The broker as a client of its own topics: it hears through a channel.
+//! Lets the broker act as a client of its own topics, and receive their events through a channel.
 
 use std::any::TypeId;
 use std::ops::Range;
@@ -17,10 +17,10 @@ use super::error::TopicError;
 use super::handle::Handle;
 use super::request::ProducerReady;
 
-/// Bytes delivered and not yet taken at which no more are.
+/// Maximum bytes of delivered entries that may be queued for the receiver before delivery pauses.
 pub(super) const QUEUED_BYTES_MAX: usize = 1 << 20;
 
-/// What a topic said.
+/// An event that a topic sends to an in-process client. Each variant corresponds to a method of [`Client`].
 #[derive(Debug)]
 pub enum Told {
     Receipt(Receipt),
@@ -33,7 +33,8 @@ pub enum Told {
     Detached { attached: Attached, next: Option<String> },
 }
 
-/// A connection of the broker to one of its topics. Leaves the topic when dropped.
+/// An in-process connection from the broker to one of its topics. Dropping it removes its producers and
+/// consumers from the topic.
 pub struct InProcess {
     topic: Handle,
     client: Arc<Sender>,
@@ -42,18 +43,18 @@ pub struct InProcess {
 
 struct Sender {
     connection: ConnectionId,
-    /// Address and version, for stats.
+    /// The address and client version that stats show.
     names: [String; 2],
     on_told: Box<dyn Fn(Told) + Send + Sync>,
     queued_bytes: AtomicUsize,
-    /// The topic was refused, and waits for room.
+    /// Whether the topic found the queue full and is waiting for a `writable` notification.
     is_awaited: AtomicBool,
 }
 
 impl InProcess {
     pub fn new(topic: Handle, connection: ConnectionId) -> Self {
         let (sender, told) = mpsc::unbounded_channel();
-        // Sending fails once the receiver has left the topic, which does not know that yet.
+        // The send fails if the receiver was dropped and the topic has not handled the disconnect yet.
         let client =
             Sender::new(connection, ["broker".into(), String::new()], move |told| drop(sender.send(told)));
         InProcess { topic, client, told }
@@ -67,19 +68,20 @@ impl InProcess {
         self.client.clone()
     }
 
-    /// Delivered and not taken yet.
+    /// Returns the bytes of the entries that were delivered and not yet received.
     pub fn queued_bytes(&self) -> usize {
         self.client.queued_bytes.load(Ordering::SeqCst)
     }
 
-    /// What the topic says next. Cancel-safe.
+    /// Waits for the topic's next event. Cancel-safe.
     pub async fn next(&mut self) -> Told {
-        let told = self.told.recv().await.expect("a sender is kept beside it");
+        let told =
+            self.told.recv().await.expect("the channel stays open because the connection owns a sender");
         self.took(&told);
         told
     }
 
-    /// The same, if it was said already.
+    /// Returns the topic's next event if one is already queued.
     pub fn try_next(&mut self) -> Option<Told> {
         let told = self.told.try_recv().ok()?;
         self.took(&told);
@@ -102,7 +104,8 @@ impl Drop for InProcess {
     }
 }
 
-/// Returns a client for producers only. The topic's task calls `on_told`, which must not block. The caller leaves the topic itself.
+/// Returns a client, for producers only, that passes each event to a callback. The topic's task calls the
+/// callback, which must not block. The caller must remove its producers from the topic itself.
 pub fn client_with_callback(
     connection: ConnectionId,
     address: String,
@@ -162,7 +165,7 @@ impl Client for Sender {
             return true;
         }
         self.is_awaited.store(true, Ordering::SeqCst);
-        // Everything may have been taken meanwhile, unseen.
+        // Check again, because the receiver may have drained the queue before it could see the flag.
         self.queued_bytes.load(Ordering::SeqCst) < QUEUED_BYTES_MAX / 2
     }
 
@@ -188,7 +191,7 @@ impl Client for Sender {
     }
 }
 
-/// Entries as they are, and whom they are for.
+/// A run of unencoded entries and their recipient.
 struct Run {
     to: Addressee,
     entries: Vec<(Position, Bytes)>,
@@ -206,7 +209,10 @@ impl TakesRuns for Sender {
     }
 
     fn deliver_run(&self, encoded: &Encoded, entries: Range<usize>) {
-        let run = encoded.form.downcast_ref::<Run>().expect("topics keep the forms apart");
+        let run = encoded
+            .form
+            .downcast_ref::<Run>()
+            .expect("a topic delivers a run only to a client of the form that encoded it");
         for (position, bytes) in &run.entries[entries] {
             self.deliver(Delivery {
                 consumer_id: run.to.consumer_id,

@@ -1,12 +1,14 @@
-//! One topic: its producers, its subscriptions and the log below them, owned by one task.
+//! Implements a topic: its producers, its subscriptions and its log, all owned by one task (the actor).
 //!
-//! Connections, the topic registry and the admin API call it through [`Handle`]. It must never know of sockets, HTTP,
-//! namespaces or how frames look: it answers through [`Client`], and what it may do arrives as values.
+//! Connections, the topic registry and the admin API call a topic through [`Handle`]. This crate must never
+//! depend on sockets, HTTP, namespaces or frame formats. It replies through [`Client`], and receives its
+//! policies as plain values.
 //!
-//! `publishing`, `subscription`, `delivery`, `index`, `upkeep` and `compaction` each keep their own state, and the actor
-//! passes each its events. `base` holds what they share.
+//! The modules `publishing`, `subscription`, `delivery`, `index`, `upkeep` and `compaction` each keep their
+//! own state, and the actor routes events to them. `base` holds their shared state.
 //!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released paths.
+//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
+//! paths.
 
 mod actor;
 mod admin;
@@ -84,10 +86,10 @@ pub use timer::Timer;
 pub use upkeep::{AtRest, READERS_BACK};
 pub use why::Why;
 
-/// The cursor that holds what is known of producers' sequence ids.
+/// Name of the cursor that stores the producers' sequence ids for deduplication.
 pub const DEDUPLICATION_CURSOR: &str = publishing::DEDUPLICATION_CURSOR;
 
-/// Returns whether the entry filter would keep an entry from a subscription with these properties.
+/// Returns whether the entry filter would reject the entry for a subscription with these properties.
 pub async fn is_filtered(
     converter: &Converter,
     properties: &std::sync::Arc<std::collections::BTreeMap<String, String>>,
@@ -103,7 +105,8 @@ pub async fn is_filtered(
     converter.run(entry.headers_and_payload.clone(), rejects).await
 }
 
-/// Whether a cursor of this name is the broker's own, and no subscription.
+/// Returns whether the name belongs to an internal cursor (compaction or deduplication) and not to a
+/// subscription.
 pub fn is_internal_cursor(name: &str) -> bool {
     [compaction::CURSOR, publishing::DEDUPLICATION_CURSOR].contains(&name)
 }

@@ -1,4 +1,5 @@
-//! Where a topic's entries go: into ledgers, or nowhere.
+//! Abstracts over the log of a persistent topic (a managed ledger) and that of a non-persistent topic, which
+//! stores nothing.
 
 use std::future::pending;
 
@@ -8,17 +9,19 @@ use magnetar_proto::ids::{EntryId, LedgerId, Position};
 
 use super::error::TopicError;
 
-/// Everything is the same with either, but for what needs storage: that asks for [`Self::stored`], and is refused by it.
+/// A topic's log. Most code treats both variants alike. Operations that need storage call [`Self::stored`],
+/// which fails for a non-persistent topic.
 pub(super) enum Log {
     Stored(Box<ManagedLedger>),
     Nothing(Passing),
 }
 
-/// Of a non-persistent topic. An entry has a place, in a ledger that is none, for as long as it is being delivered.
+/// The log of a non-persistent topic. It gives each entry a position in a dummy ledger, which is valid only
+/// during delivery.
 pub(super) struct Passing {
     list: LedgerList,
     next: EntryId,
-    /// The last entry that was appended, until it is reported.
+    /// Position of the last appended entry, until its confirmation has been reported.
     unreported: Option<Position>,
 }
 
@@ -33,7 +36,7 @@ impl Log {
         matches!(self, Log::Stored(_))
     }
 
-    /// `NotAllowed` for a topic that stores nothing.
+    /// Returns the managed ledger, or `NotAllowed` for a non-persistent topic.
     pub(super) fn stored(&self) -> Result<&ManagedLedger, TopicError> {
         match self {
             Log::Stored(ml) => Ok(ml),
@@ -72,7 +75,7 @@ impl Log {
         }
     }
 
-    /// The next event. Cancel-safe.
+    /// Waits for the log's next event. Cancel-safe.
     pub(super) async fn next(&mut self) -> MlEvent {
         match self {
             Log::Stored(ml) => ml.next().await,
@@ -84,14 +87,16 @@ impl Log {
         }
     }
 
-    /// Waits until it takes entries.
+    /// Waits until the log has a ledger that accepts entries.
     pub(super) async fn make_writable(&mut self) -> Result<(), TopicError> {
         let Log::Stored(ml) = self else { return Ok(()) };
         let ready = ml.make_writable().await;
-        ready.map_err(|error| TopicError::NotReady(format!("open a ledger to write to: {error}")))
+        ready.map_err(|error| TopicError::NotReady(format!("could not open a ledger for writing: {error}")))
     }
 }
 
 fn nothing_stored() -> TopicError {
-    TopicError::NotAllowed("a non-persistent topic stores nothing; use a persistent:// topic for this".into())
+    TopicError::NotAllowed(
+        "a non-persistent topic stores nothing; use a persistent:// topic for this operation".into(),
+    )
 }

@@ -1,4 +1,4 @@
-//! What travels from a [`Handle`](super::Handle) to the topic's task, and how.
+//! Carries messages from a [`Handle`](super::Handle) to the topic's task, with backpressure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,7 +21,8 @@ use crate::policies::TopicPolicies;
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, TopicError>>;
 
-/// The answer to a request that lets a client in. Success is told to the client at once, before the caller goes on.
+/// The reply to a request that adds a producer or consumer. On success the client is notified first, before
+/// the caller resumes.
 pub(crate) struct LetIn<T> {
     pub(crate) welcome: Welcome<T>,
     pub(crate) reply: Reply<T>,
@@ -32,7 +33,7 @@ impl<T> LetIn<T> {
         if let Ok(ready) = &outcome {
             self.welcome.say(ready);
         }
-        // The caller may be gone by now.
+        // The send fails if the caller has stopped waiting, which is harmless.
         drop(self.reply.send(outcome));
     }
 }
@@ -52,23 +53,25 @@ pub(crate) enum Message {
     Policies(Box<TopicPolicies>),
     /// Ends the task. A deletion first writes the given mark; see `Handle::close_marking`.
     Close(CloseReason, Option<Box<Op>>, Reply<()>),
-    /// Like `Close`; the caller tells the clients.
+    /// Ends the task like `Close`, but returns the clients so that the caller can redirect them.
     HandOver(Reply<Departed>),
 }
 
-/// Anything else that is asked of a topic: it runs in the topic's task, and answers by itself.
+/// A request without a message variant of its own. The closure runs in the topic's task and sends its own
+/// reply.
 pub(crate) type Request = Box<dyn for<'a> FnOnce(&'a mut Topic) -> BoxFuture<'a, ()> + Send>;
 
-/// Messages which may queue in a lane before connections are asked to pause: the actor clears this in milliseconds, and
-/// with the publish budget bounding the bytes it keeps the queue's memory in the low megabytes.
+/// Maximum number of messages queued in a lane before connections pause. The actor handles this many within
+/// milliseconds. The publish budget bounds the payloads, so the queue itself takes only a few megabytes.
 const QUEUED_MAX: usize = 10_000;
 
-/// Messages of a lane taken at a time, before receipts, dispatch and timers get their turn again: some hundred
-/// microseconds.
+/// Maximum number of messages taken from a lane before receipts, dispatch and timers run again. Handling them
+/// takes a few hundred microseconds.
 const BATCH: usize = 256;
 
-/// Two lanes: what consumers send without waiting for an answer overtakes everything else, and is never overtaken. Behind a
-/// flood of publishes a consumer's permits would come so late that it could not keep up with it.
+/// Creates a mailbox with two lanes. Consumer commands without a reply (flow, acknowledge, redeliver)
+/// overtake all other messages and are never overtaken. Otherwise a flood of publishes would delay a
+/// consumer's permits so much that it could not keep up.
 pub(crate) fn mailbox() -> (Sender, Mailbox) {
     let (consumers, from_consumers) = mpsc::unbounded_channel();
     let (others, from_others) = mpsc::unbounded_channel();
@@ -90,16 +93,17 @@ pub(crate) struct Sender {
     shared: Arc<Shared>,
 }
 
-/// Keeps connections from reading what the topic would only have to keep.
+/// Lets the topic pause publishing connections, so that they do not read messages that the topic could only
+/// buffer.
 pub(crate) struct Gate(Arc<Shared>);
 
 impl Gate {
-    /// Whether a rate holds for publishing.
+    /// Records whether a publish rate limit applies.
     pub(crate) fn set_limited(&self, is_limited: bool) {
         self.0.is_limited.store(is_limited, Ordering::Relaxed);
     }
 
-    /// Whether connections with something to publish wait.
+    /// Pauses publishing connections if `held` is true, and resumes them otherwise.
     pub(crate) fn hold(&self, held: bool) {
         if self.0.others.held.swap(held, Ordering::AcqRel) && !held {
             self.0.others.drained.notify_waiters();
@@ -107,14 +111,15 @@ impl Gate {
     }
 }
 
-/// The topic's end.
+/// The receiving end of the mailbox, owned by the topic's task.
 pub(crate) struct Mailbox {
     consumers: mpsc::UnboundedReceiver<Message>,
     others: mpsc::UnboundedReceiver<Message>,
-    /// Taken from `others`, and not handed out yet. Grows with what waits: most topics never have more than a few requests at
-    /// once.
+    /// Messages taken from `others` and not yet passed to the actor. The buffer grows on demand, because most
+    /// topics never have more than a few queued requests.
     batch: Vec<Message>,
-    /// So many messages of consumers come before `batch`: they were there when it was taken.
+    /// Number of consumer messages that must be handled before `batch`, because they were already queued when
+    /// it was taken.
     owed: usize,
     shared: Arc<Shared>,
 }
@@ -127,18 +132,19 @@ struct Shared {
     is_limited: AtomicBool,
 }
 
-/// How full a lane is.
+/// The backpressure state of one lane.
 #[derive(Default)]
 struct Queued {
-    /// Messages sent and not yet taken by the actor.
+    /// Number of messages sent and not yet taken by the actor.
     messages: AtomicUsize,
-    /// See [`Gate`].
+    /// Whether the [`Gate`] has paused this lane.
     held: AtomicBool,
     drained: Notify,
 }
 
 impl Sender {
-    /// A topic that is gone has told its producers and consumers; what they still send is void.
+    /// Queues a message. If the topic has closed, the message is dropped; the topic has already notified its
+    /// producers and consumers.
     pub(crate) fn send(&self, message: Message) {
         let (lane, queued) = match message.is_of_consumer() {
             true => (&self.consumers, &self.shared.consumers),
@@ -148,7 +154,8 @@ impl Sender {
         let _ = lane.send(message);
     }
 
-    /// Waits until there is room for what consumers send (`for_consumer`), or for all else. Cancel-safe.
+    /// Waits until a lane has capacity: the consumer lane if `for_consumer` is true, and otherwise the other
+    /// lane. Cancel-safe.
     pub(crate) async fn ready(&self, for_consumer: bool) {
         let queued = if for_consumer { &self.shared.consumers } else { &self.shared.others };
         while queued.is_full() && !self.is_closed() {
@@ -165,7 +172,7 @@ impl Sender {
         }
     }
 
-    /// The topic's task has ended, or is about to.
+    /// Returns whether the topic's task has ended or is about to end.
     pub(crate) fn is_closed(&self) -> bool {
         self.shared.closed.load(Ordering::Acquire) || self.others.is_closed()
     }
@@ -190,10 +197,10 @@ impl Mailbox {
         self.batch.shrink_to_fit();
     }
 
-    /// Waits for messages, and takes some of what consumers sent, and then of the rest. `None`: no handle is left to send.
-    /// Cancel-safe.
+    /// Waits for messages and appends a batch to `into`, consumer messages first. Returns `None` if all
+    /// handles were dropped. Cancel-safe.
     ///
-    /// Nothing is taken before what its sender sent earlier, but for what consumers send, which may be.
+    /// Each sender's messages keep their order, except that consumer messages may overtake the others.
     pub(crate) async fn take(&mut self, into: &mut Vec<Message>) -> Option<Taken> {
         if self.batch.is_empty() {
             tokio::select! {
@@ -204,7 +211,7 @@ impl Mailbox {
                     }
                     self.owed = self.consumers.len();
                 }
-                // Ends only together with the other one, which is asked first.
+                // Both lanes close together, and the branch above detects that first.
                 consumers = self.consumers.recv_many(into, BATCH) => {
                     self.shared.consumers.took(consumers);
                     return Some(Taken { is_flooded: consumers == BATCH });
@@ -229,15 +236,15 @@ impl Mailbox {
         Gate(Arc::clone(&self.shared))
     }
 
-    /// Callers see the topic as closed from now on; what waits is not lost by that.
+    /// Makes callers see the topic as closed. Messages that are already queued stay in the mailbox.
     pub(crate) fn close(&self) {
         self.shared.closed.store(true, Ordering::Release);
     }
 }
 
-/// What was in the mailbox.
+/// The result of taking a batch from the mailbox.
 pub(crate) struct Taken {
-    /// There may well be more.
+    /// Whether the batch was full, so that more messages are probably queued.
     pub(crate) is_flooded: bool,
 }
 
@@ -246,7 +253,7 @@ impl Queued {
         self.messages.load(Ordering::Acquire) >= QUEUED_MAX || self.held.load(Ordering::Acquire)
     }
 
-    /// The actor took `n` messages.
+    /// Records that the actor took `n` messages, and wakes paused senders if the lane has capacity again.
     fn took(&self, n: usize) {
         let before = self.messages.fetch_sub(n, Ordering::AcqRel);
         if before >= QUEUED_MAX && before - n < QUEUED_MAX {
@@ -283,7 +290,7 @@ mod tests {
             match message {
                 Message::Flow(_, n) if others.is_empty() => flows.push(n),
                 Message::ConnectionClosed(ConnectionId(n)) => others.push(n),
-                _ => panic!("another message, or out of order"),
+                _ => panic!("unexpected message, or messages out of order"),
             }
         }
         (flows, others)
@@ -298,7 +305,7 @@ mod tests {
         }
         assert_eq!(take(&mut mailbox).await, ((0..256).collect(), vec![]));
         assert_eq!(take(&mut mailbox).await, ((256..512).collect(), vec![]));
-        // What comes later does not hold up the others any longer.
+        // A consumer message that arrives later does not delay the batch that was already taken.
         sender.send(flow(1_000));
         assert_eq!(take(&mut mailbox).await, ((512..768).collect(), vec![]));
         assert_eq!(take(&mut mailbox).await, ((768..1_001).collect(), (0..256).collect()));
@@ -334,7 +341,7 @@ mod tests {
         tokio::pin!(room);
         tokio::select! {
             biased;
-            () = &mut room => panic!("there is no room"),
+            () = &mut room => panic!("the full lane must not be ready"),
             () = std::future::ready(()) => {}
         }
         mailbox.take(&mut Vec::new()).await.unwrap();

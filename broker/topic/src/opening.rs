@@ -1,4 +1,4 @@
-//! Opening a topic: what it needs, and taking over what earlier owners left.
+//! Opens a topic: defines its dependencies, and takes over the ledgers and cursors of earlier owners.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use super::upkeep::{Ages, Upkeep};
 use crate::dispatch::Limits;
 use crate::policies::{PolicySource, TopicPolicies};
 
-/// What topics of a broker share. Cheap to clone.
+/// Dependencies and settings that all topics of a broker share. Cheap to clone.
 #[derive(Clone)]
 pub struct TopicEnv {
     pub managed_ledgers: MlEnv,
@@ -40,25 +40,25 @@ pub struct TopicEnv {
     /// This broker's name in stats (`ownerBroker`).
     pub broker: Arc<str>,
     pub policies: Arc<dyn PolicySource>,
-    /// Of the newest entries of all topics.
+    /// Memory budget for the tail caches of all topics.
     pub tail_budget: Arc<TailBudget>,
-    /// The same for what subscriptions read from bookies.
+    /// Memory budget for the entries that all subscriptions read from bookies.
     pub read_budget: Arc<TailBudget>,
-    /// A permit for each topic that may be compacted at the same time.
+    /// Semaphore that limits how many topics are compacted at the same time.
     pub compactions: Arc<Semaphore>,
-    /// For what leaves a topic for another one.
+    /// The writer that stores dead letters in other topics.
     pub elsewhere: Arc<dyn StoreElsewhere>,
     pub groups: Arc<ResourceGroups>,
-    /// Told of topics that are unused and may be deleted.
+    /// Channel that receives the names of inactive topics that may be deleted.
     pub unused: mpsc::UnboundedSender<Name>,
 }
 
-/// Bounds of one topic's memory.
+/// Memory limits of one topic.
 #[derive(Clone, Copy, Debug)]
 pub struct TopicLimits {
-    /// Bytes of the newest entries kept for consumers that keep up.
+    /// Maximum size of the tail cache, which holds the newest entries for consumers that keep up.
     pub tail_cache_bytes: usize,
-    /// Bytes read from bookies ahead of what a subscription's consumers have taken.
+    /// Maximum bytes that a subscription reads from bookies ahead of its consumers.
     pub read_ahead_bytes: usize,
     pub dispatch: Limits,
 }
@@ -73,25 +73,27 @@ impl Default for TopicLimits {
     }
 }
 
-/// What a topic is loaded for. Any topic serves all of it.
+/// The reason for loading a topic. It only tunes the load; every loaded topic serves all requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Read,
-    /// It has a ledger for its first producer already, if one can be had.
+    /// A producer is about to connect, so the load also opens a ledger for writing if it can.
     Publish,
-    /// Something is due, and no client has come for long: readers that were here are not waited for.
+    /// Maintenance is due on a topic that has had no client for a long time, so trimming does not wait for
+    /// readers to reconnect.
     Tidy,
 }
 
-/// Opens the topic's managed ledger and cursors (creating the ledger if there is none), and starts its task. A non-persistent
-/// topic has neither.
+/// Opens the topic's managed ledger and cursors (creating the ledger if there is none), and starts its task.
+/// A non-persistent topic has neither.
 ///
-/// An earlier owner of the ledger, wherever it is, gets nothing acknowledged any more.
+/// Opening fences any earlier owner of the ledger, so none of its further writes are acknowledged.
 pub async fn open(env: TopicEnv, name: TopicName, purpose: Purpose) -> Result<Handle, TopicError> {
     open_if(env, name, purpose, Conditions::NONE).await
 }
 
-/// Does the same as [`open`], but fails with [`TopicError::NotFound`] if one of the conditions does not hold.
+/// Opens a topic like [`open`], but fails with [`TopicError::NotFound`] if one of the conditions does not
+/// hold.
 #[magnetar_common::boxed]
 pub async fn open_if(
     mut env: TopicEnv,
@@ -99,26 +101,28 @@ pub async fn open_if(
     purpose: Purpose,
     conditions: Conditions,
 ) -> Result<Handle, TopicError> {
-    let not_ready = |what: &str, error: &dyn Display| TopicError::NotReady(format!("{what}: {error}"));
+    let not_ready =
+        |what: &str, error: &dyn Display| TopicError::NotReady(format!("could not {what}: {error}"));
     let (log, policies, cursors) = if name.domain() == Domain::NonPersistent {
         check_non_persistent(&env, conditions).await?;
         let policies = env.policies.of(&name).await;
-        let policies = policies.map_err(|error| not_ready("read the policies", &error))?;
+        let policies = policies.map_err(|error| not_ready("read the topic's policies", &error))?;
         (Log::nothing(), policies, Vec::new())
     } else {
         let ml_name = name.managed_ledger_name();
-        // What is read before anything is taken over. The next ledger's id comes with it.
+        // These reads precede the takeover and run concurrently. They also reserve the next ledger's id if
+        // the topic is loaded for publishing.
         let (policies, found, cursors) = join3(
             env.policies.of(&name),
             ManagedLedger::look(&env.managed_ledgers, &ml_name, purpose == Purpose::Publish),
             CursorStore::list(&env.managed_ledgers, &ml_name),
         )
         .await;
-        let policies = policies.map_err(|error| not_ready("read the policies", &error))?;
+        let policies = policies.map_err(|error| not_ready("read the topic's policies", &error))?;
         let cursors = cursors.map_err(|error| not_ready("list the cursors", &error))?;
         let unopened = |error| not_ready("open the managed ledger", &error);
         let found = found.map_err(unopened)?;
-        // The cursors' ledgers lie where the topic's do.
+        // Cursor ledgers use the same bookie isolation groups as the topic's ledgers.
         env.config.isolation = policies.isolation.clone();
         let quorums = env.config.quorums;
         let mut config = env.config.clone();
@@ -144,7 +148,7 @@ pub async fn open_if(
         converter: std::sync::OnceLock::new(),
         ages: Ages::default(),
         events,
-        // An owner before may have come to no end.
+        // The previous owner may have stopped before it finished trimming.
         due: Due { trim: true, ..Due::default() },
         failed: None,
         #[cfg(test)]
@@ -175,7 +179,8 @@ pub async fn open_if(
     Ok(handle)
 }
 
-/// A non-persistent topic writes no record, so its conditions are checked in a transaction of their own.
+/// Checks the conditions for opening a non-persistent topic. Such a topic writes no metadata record, so the
+/// check needs its own transaction.
 async fn check_non_persistent(env: &TopicEnv, conditions: Conditions) -> Result<(), TopicError> {
     let checks = [conditions.to_open, conditions.to_create.unwrap_or_default()].concat();
     if checks.is_empty() {
@@ -185,13 +190,13 @@ async fn check_non_persistent(env: &TopicEnv, conditions: Conditions) -> Result<
         Ok(_) => Ok(()),
         Err(MetadataError::Conflict { .. }) => Err(TopicError::NotFound),
         Err(error) => {
-            Err(TopicError::NotReady(format!("check that the topic is not being deleted: {error}")))
+            Err(TopicError::NotReady(format!("could not check whether the topic is being deleted: {error}")))
         }
     }
 }
 
 impl Topic {
-    /// Takes up what the cursors of earlier owners say.
+    /// Restores subscriptions, deduplication and compaction from the cursors of earlier owners.
     async fn recover(&mut self, cursors: Vec<TakenOver>) -> Result<(), TopicError> {
         for taken in cursors {
             let name = Name::from(taken.name());

@@ -1,4 +1,4 @@
-//! Policies take effect, when a topic is opened and whenever they change.
+//! Applies a topic's policies when the topic is opened and whenever they change.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::log::Log;
 use crate::policies::{DeadLetterPolicies, Rate, TopicPolicies};
 
 impl Topic {
-    /// Acts on these policies from now on.
+    /// Applies new policies to all parts of the topic.
     pub(super) fn set_policies(&mut self, policies: TopicPolicies) {
         let base = &mut self.base;
         let policies =
@@ -23,7 +23,8 @@ impl Topic {
             ml.set_isolation(policies.isolation.clone());
             ml.set_quorums(quorums);
         }
-        // Of cursors that are made from now on; the others go on as they began until the topic is loaded again.
+        // These settings apply to cursors created from now on. Existing cursors keep their settings until the
+        // topic is reloaded.
         base.env.config.quorums = quorums;
         base.env.config.isolation = policies.isolation.clone();
         let other_dead_letters = base.policies.dead_letters != policies.dead_letters;
@@ -39,21 +40,23 @@ impl Topic {
         self.publishing.retry_deferred(&mut self.base);
     }
 
-    /// Holds publishing and delivery to the policies' rates.
+    /// Applies the publish and dispatch rate limits of the policies and resource groups.
     pub(super) fn set_rates(&mut self) {
         let policies = &self.base.policies;
         let groups: Vec<_> =
             policies.resource_groups.iter().map(|group| self.base.env.groups.join(group)).collect();
         self.publishing
             .set_rate(policies.publish_rate, groups.iter().map(|group| group.publishing.clone()).collect());
-        // What is held back where nothing is stored would be lost.
+        // A non-persistent topic is exempt from the groups' dispatch rates, because it would lose throttled
+        // messages.
         let delivering =
             groups.into_iter().filter(|_| self.base.log.is_stored()).map(|group| group.delivering);
         self.subscriptions.set_rate(policies.dispatch_rate, delivering.collect());
     }
 }
 
-/// Deduplication holds entries until its next snapshot, which must not keep them beyond a short retention.
+/// Shortens the deduplication snapshot interval if retention is short or compaction is enabled. Deduplication
+/// keeps entries until its next snapshot, and must not keep them beyond their retention.
 fn with_timely_snapshots(mut policies: TopicPolicies) -> TopicPolicies {
     const HELD_MAX: Duration = Duration::from_secs(20);
     const DEFAULT_INTERVAL: Duration = Duration::from_secs(120);
@@ -66,7 +69,7 @@ fn with_timely_snapshots(mut policies: TopicPolicies) -> TopicPolicies {
     policies
 }
 
-/// Those that mean something for a topic that stores nothing.
+/// Disables the policies that do not apply to a non-persistent topic.
 fn of_passing(policies: TopicPolicies) -> TopicPolicies {
     TopicPolicies {
         retention: Retention::NONE,

@@ -1,7 +1,8 @@
-//! Pulsar's wire codes for this crate's errors and modes.
+//! Maps this crate's errors and modes to and from Pulsar's wire codes.
 //!
-//! These belong to Pulsar's crate, but they were released as an inherent method and as `From` implementations, and Rust allows
-//! those only in the crate that defines the type. Other protocols map errors in their own crates.
+//! The mappings belong in the Pulsar crate, but they were released as an inherent method and as `From`
+//! implementations, and Rust allows those only in the crate that defines the type. Other protocols map errors
+//! in their own crates.
 
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
 use magnetar_proto::pulsar::api::{self, ServerError};
@@ -19,13 +20,14 @@ impl TopicError {
             TopicError::Terminated => ServerError::TopicTerminatedError,
             TopicError::NotFound => ServerError::TopicNotFound,
             TopicError::SubscriptionNotFound(_) => ServerError::SubscriptionNotFound,
-            // As upstream: clients know no code of its own for it.
+            // Apache Pulsar sends the same code, because clients have no specific code for a missing
+            // consumer.
             TopicError::ConsumerNotFound => ServerError::MetadataError,
             TopicError::NotAllowed(_) | TopicError::Exists(_) | TopicError::Sequence(_) => {
                 ServerError::NotAllowedError
             }
             TopicError::Invalid(_) | TopicError::Metadata(_) => ServerError::MetadataError,
-            // An unsubscribe while others are connected.
+            // Pulsar clients get this error when they unsubscribe while other consumers are connected.
             TopicError::InUse(_) => ServerError::ConsumerBusy,
             TopicError::BacklogFull { hold: true, .. } => ServerError::ProducerBlockedQuotaExceededError,
             TopicError::BacklogFull { hold: false, .. } => ServerError::ProducerBlockedQuotaExceededException,

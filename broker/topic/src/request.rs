@@ -1,4 +1,5 @@
-//! What a topic is asked for: parsed once, sentinels of the wire resolved.
+//! Defines the requests that a topic accepts. Protocol handlers parse them once and replace wire sentinels
+//! such as -1 with types.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,21 +13,21 @@ use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use super::client::{Client, ConnectionId};
 use crate::dispatch::Routing;
 
-/// A producer: its id is unique within its connection only.
+/// Identifies a producer. A producer id is unique only within its connection.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ProducerKey {
     pub connection: ConnectionId,
     pub producer_id: u64,
 }
 
-/// A consumer: its id is unique within its connection only.
+/// Identifies a consumer. A consumer id is unique only within its connection.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ConsumerKey {
     pub connection: ConnectionId,
     pub consumer_id: u64,
 }
 
-/// Who else may publish (PIP-68).
+/// A producer's access mode, which decides whether other producers may publish at the same time (PIP-68).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum AccessMode {
     #[default]
@@ -47,8 +48,9 @@ impl AccessMode {
     }
 }
 
-/// Answers the client whose request succeeded. The topic calls it before it sends that client anything that rests on the
-/// answer: some clients do not know their consumer before SUCCESS, ignore its CLOSE_CONSUMER, and wait for ever.
+/// A callback that sends the success response to a new producer or consumer. The topic calls it before it
+/// sends anything else to that client. Some clients register a consumer only on SUCCESS, so they would ignore
+/// an earlier CLOSE_CONSUMER and wait forever.
 pub struct Welcome<T>(Option<Box<Say<T>>>);
 
 type Say<T> = dyn FnOnce(&T) + Send + Sync;
@@ -65,7 +67,7 @@ impl<T> Welcome<T> {
     }
 }
 
-/// Only the caller is answered.
+/// The default has no callback, so only the caller gets the result.
 impl<T> Default for Welcome<T> {
     fn default() -> Self {
         Welcome(None)
@@ -81,32 +83,33 @@ pub enum Origin {
     Broker,
 }
 
-/// A producer that wants to publish.
+/// A request to add a producer to a topic.
 pub struct AddProducer {
     pub key: ProducerKey,
-    /// The front's own number, which comes back with the answer to a producer that waited for exclusive access.
+    /// The protocol handler's request id. It is returned with the outcome if the producer had to wait for
+    /// exclusive access.
     pub request_id: u64,
-    /// `None` or empty: the topic makes one up.
+    /// The producer's name. If it is `None` or empty, the topic generates one.
     pub name: Option<String>,
-    /// Rises by one at each reconnect of the client.
+    /// The producer's epoch, which the client increments on each reconnect.
     pub epoch: u64,
     pub access_mode: AccessMode,
-    /// Epoch this producer had before it reconnected.
+    /// The topic epoch that this producer had before it reconnected.
     pub topic_epoch: Option<u64>,
     pub user_provided_name: bool,
-    /// It will encrypt what it sends.
+    /// Whether the producer declares that it encrypts its messages.
     pub encrypted: bool,
     pub metadata: BTreeMap<String, String>,
-    /// Schema version to answer with; empty without schema.
+    /// The schema version to return to the producer. Empty if there is no schema.
     pub schema_version: Bytes,
-    /// Durable subscription to create at the earliest position first.
+    /// Name of a durable subscription to create at the earliest position before the producer is added.
     pub initial_subscription: Option<String>,
     pub client: Arc<dyn Client>,
     pub welcome: Welcome<ProducerReady>,
 }
 
 impl AddProducer {
-    /// One among others, without a name or a schema.
+    /// Returns a request for a producer with `Shared` access, no name and no schema.
     pub fn shared(key: ProducerKey, client: Arc<dyn Client>) -> Self {
         AddProducer {
             key,
@@ -126,28 +129,30 @@ impl AddProducer {
     }
 }
 
-/// What a producer that was let in is told.
+/// The response to a producer that was accepted.
 #[derive(Clone, Debug)]
 pub struct ProducerReady {
     pub name: String,
-    /// −1: deduplication is off, the client numbers from 0.
+    /// The producer's highest stored sequence id. It is -1 if deduplication is off or has none, and the
+    /// client then starts at 0.
     pub last_sequence_id: i64,
     pub topic_epoch: Option<u64>,
     pub schema_version: Bytes,
-    /// False: waits for exclusive access; see [`AddProducer::request_id`].
+    /// Whether the producer may publish now. If false, it waits for exclusive access; see
+    /// [`AddProducer::request_id`].
     pub ready: bool,
 }
 
-/// A message, or a batch of them, whose checksum was verified.
+/// A request to publish a message or a batch whose checksum has been verified.
 pub struct Publish {
     pub key: ProducerKey,
     pub sequence_id: u64,
     pub highest_sequence_id: Option<u64>,
     pub is_chunk: bool,
     pub format: Format,
-    /// From 0x0e01 to the end of the frame: stored and delivered unchanged.
+    /// The frame's bytes from the checksum magic 0x0e01 to the end. They are stored and delivered unchanged.
     pub headers_and_payload: Bytes,
-    /// The bytes' share of the publish budget; given back once the entry is durable or refused.
+    /// The entry's share of the publish budget, released once the entry is durable or rejected.
     pub ticket: Ticket,
 }
 
@@ -160,7 +165,7 @@ pub enum SubscriptionType {
 }
 
 impl SubscriptionType {
-    /// As the REST API spells it.
+    /// Returns the type's name as the REST API spells it.
     pub fn name(self) -> &'static str {
         match self {
             SubscriptionType::Exclusive => "Exclusive",
@@ -170,7 +175,7 @@ impl SubscriptionType {
         }
     }
 
-    /// One consumer at a time receives.
+    /// Returns whether only one consumer at a time receives messages (Exclusive and Failover).
     pub(crate) fn is_single(self) -> bool {
         matches!(self, SubscriptionType::Exclusive | SubscriptionType::Failover)
     }
@@ -183,21 +188,22 @@ pub enum InitialPosition {
     Earliest,
 }
 
-/// A message id as a place to start from: that entry is the first to be sent.
+/// The position at which a subscription or reader starts. The entry at that position is the first one
+/// delivered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StartPosition {
     Earliest,
     Latest,
     At {
         position: Position,
-        /// Batch indexes to deliver of that entry (bit set = deliver); empty: all.
+        /// Bit set of the batch indexes to deliver from that entry. An empty set means all.
         ack_set: Vec<u64>,
     },
 }
 
 impl StartPosition {
-    /// Of a message id as clients and tools write it: ledger −1 is the earliest. 'Latest' is decided by the ledger alone: some
-    /// clients cannot send the full entry id.
+    /// Converts a message id as clients and tools write it. Ledger -1 means earliest. Only the ledger id
+    /// decides whether the id means latest, because some clients cannot send the maximum entry id.
     pub fn of_id(ledger_id: i64, entry_id: i64, ack_set: Vec<u64>) -> StartPosition {
         if ledger_id == i64::MAX {
             return StartPosition::Latest;
@@ -213,7 +219,8 @@ impl StartPosition {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeySharedPolicy {
     pub routing: Routing,
-    /// Inclusive. With STICKY, what this consumer gets; of an Exclusive subscription it is all that is wanted.
+    /// Inclusive key hash ranges. With STICKY routing they select this consumer's keys. On an Exclusive
+    /// subscription they select the only keys that are delivered.
     pub ranges: Vec<(u32, u32)>,
     pub out_of_order: bool,
 }
@@ -224,109 +231,116 @@ impl Default for KeySharedPolicy {
     }
 }
 
-/// A consumer that wants to join a subscription.
+/// A request to add a consumer to a subscription.
 pub struct Subscribe {
     pub key: ConsumerKey,
     pub subscription: String,
     pub kind: SubscriptionType,
-    /// `None` or empty: the topic makes one up.
+    /// The consumer's name. If it is `None` or empty, the topic generates one.
     pub consumer_name: Option<String>,
     pub priority: i32,
-    /// False: a reader; its cursor lives in memory until its last consumer leaves.
+    /// Whether the subscription is durable. A non-durable one (a reader) keeps its cursor in memory until its
+    /// last consumer leaves.
     pub durable: bool,
-    /// First entry to send; non-durable only.
+    /// The first entry to deliver. It applies only to non-durable subscriptions.
     pub start: Option<StartPosition>,
-    /// Start that long ago; first creation only.
+    /// How far back in time the subscription starts. It applies only when the subscription is created.
     pub rollback: Option<Duration>,
     pub initial_position: InitialPosition,
     pub read_compacted: bool,
     pub key_shared: KeySharedPolicy,
     pub metadata: BTreeMap<String, String>,
-    /// Stored when the subscription is created.
+    /// Subscription properties, stored when the subscription is created.
     pub properties: BTreeMap<String, String>,
     pub consumer_epoch: Option<u64>,
-    /// A missing durable subscription may be created; otherwise `SubscriptionNotFound`.
+    /// Whether a missing durable subscription is created. If false, the request fails with
+    /// `SubscriptionNotFound`.
     pub create_missing: bool,
     pub client: Arc<dyn Client>,
     pub welcome: Welcome<()>,
 }
 
-/// An acknowledged entry, or some messages of it.
+/// An acknowledgement of a whole entry, or of some messages in its batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acked {
     pub position: Position,
-    /// Indexes of the batch that remain; empty: the whole entry is acknowledged.
+    /// Bit set of the batch indexes that remain unacknowledged. An empty set acknowledges the whole entry.
     pub remaining: Vec<u64>,
     pub batch_size: Option<u32>,
 }
 
-/// What a consumer acknowledges.
+/// The content of one acknowledgement command from a consumer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acks {
-    /// Everything before the first of them as well; the others do not count.
+    /// Whether the acknowledgement is cumulative. If so, it covers everything up to the first item of
+    /// `entries`, and further items are ignored.
     pub cumulative: bool,
     pub entries: Vec<Acked>,
 }
 
-/// Where a subscription is moved to.
+/// The position to which a seek moves a subscription.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SeekTarget {
     Id(StartPosition),
-    /// First entry published at or after it, in ms since 1970.
+    /// The first entry published at or after this time, in ms since 1970.
     PublishTime(u64),
 }
 
 impl SeekTarget {
-    /// Clients count in signed numbers, and what lies before 1970 lies before every message.
+    /// Returns the target for a publish time. Clients send signed times, so a time before 1970 is clamped to
+    /// 0 and precedes every message.
     pub fn published_since(unix_ms: u64) -> Self {
         SeekTarget::PublishTime(u64::try_from(unix_ms.cast_signed()).unwrap_or(0))
     }
 }
 
-/// The last message that can be read.
+/// The id of the last message that a consumer can read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LastMessageId {
-    /// `None`: nothing readable; (−1, −1) on the wire.
+    /// Position of the last entry. `None` if nothing is readable, which is (-1, -1) on the wire.
     pub position: Option<Position>,
-    /// Last index of a batch, −1 for a single message or nothing.
+    /// Index of the last message in the batch, or -1 if the entry is not a batch or there is no entry.
     pub batch_index: i32,
     pub partition: i32,
-    /// Mark-delete position of the consumer's subscription; entry `None` = before the ledger's first.
+    /// Mark-delete position of the consumer's subscription. An entry of `None` means before the ledger's
+    /// first entry.
     pub mark_delete: (LedgerId, Option<EntryId>),
 }
 
-/// An entry looked at by the admin API.
+/// An entry read by the admin API, without being delivered.
 #[derive(Clone, Debug)]
 pub struct PeekedEntry {
     pub position: Position,
-    /// From 0x0e01 on.
+    /// The entry's headers and payload, starting at the checksum magic 0x0e01.
     pub headers_and_payload: Bytes,
 }
 
-/// Why a topic is closed.
+/// The reason for closing a topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CloseReason {
-    /// Moves elsewhere or leaves memory: clients reconnect.
+    /// The topic moves to another broker or is unloaded. Its clients reconnect.
     Unload,
-    /// Leaves memory, unless a client is connected: then it is refused (`InUse`).
+    /// The topic is unloaded because it is idle. The close fails with `InUse` if a client is connected.
     Unused,
-    /// Data and cursors are deleted too. Refused (`InUse`) with producers or consumers connected unless forced.
+    /// The topic is deleted with its data and cursors. The close fails with `InUse` if producers or consumers
+    /// are connected and `force` is false.
     Delete { force: bool },
-    /// Data and cursors are deleted too, if the policies have a topic deleted that is unused for long: otherwise it is
-    /// refused (`InUse`). `before`: how long it had been unused when it was loaded.
+    /// The topic is deleted with its data and cursors if its inactive-topic policy allows that. Otherwise the
+    /// close fails with `InUse`. `before` is how long the topic had been unused when it was loaded.
     Inactive { before: Duration },
-    /// The process ends.
+    /// The broker is shutting down.
     Shutdown,
 }
 
-/// Names are shared between tables, stats and outgoing commands.
+/// A reference-counted name, which tables, stats and outgoing commands share.
 pub(crate) type Name = Arc<str>;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A reader that sought to "-1m" as a time went to the end, and got nothing.
+    /// Regression test: a reader that sought to the time "-1m" was moved to the end of the topic and received
+    /// nothing.
     #[test]
     fn a_time_before_1970_is_the_beginning() {
         assert_eq!(SeekTarget::published_since((-60_i64).cast_unsigned()), SeekTarget::PublishTime(0));

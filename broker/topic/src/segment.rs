@@ -1,4 +1,4 @@
-//! What the controller of a scalable topic asks of a topic that is one of its segments.
+//! Implements the requests that the controller of a scalable topic sends to its segments.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,15 +9,17 @@ use super::error::TopicError;
 use super::handle::Handle;
 use crate::policies::{AutoScale, Traffic};
 
-/// The first messages after a load are spread over at least this time: they are no rate yet.
+/// Minimum time over which a newly loaded segment's traffic is averaged, so that its first few messages do
+/// not look like a high rate.
 const RATE_MS_MIN: f64 = 10_000.0;
 
-/// For how long the producers of a sealed segment are left to close by themselves.
+/// Time that the producers of a sealed segment get to close by themselves before they are disconnected.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Handle {
-    /// Terminates the topic, but lets its producers hear of that from the new layout. Java's client can drop a send without an
-    /// answer, and wait for it for ever, when it closes a producer that has just been sent away or refused.
+    /// Terminates the segment but delays disconnecting its producers, so that they learn of the change from
+    /// the new layout. If the Java client closes a producer that has just been disconnected or rejected, it
+    /// can drop a pending send without completing it, and the application waits forever.
     #[magnetar_common::boxed]
     pub async fn seal(&self) -> Result<(), TopicError> {
         let handle = self.clone();
@@ -27,7 +29,7 @@ impl Handle {
                 let clock = Arc::clone(&topic.base.env.environment.clock);
                 tokio::spawn(async move {
                     clock.sleep(CLOSE_PATIENCE).await;
-                    // A topic that has closed has sent them away.
+                    // An error means that the topic has closed, which has already disconnected its producers.
                     let _ = handle.terminate().await;
                 });
                 Ok(())
@@ -37,7 +39,7 @@ impl Handle {
         .await
     }
 
-    /// With the policy that says how much is too much, if one is set.
+    /// Returns the segment's current traffic, and its auto-scale policy if one is set.
     pub async fn traffic(&self) -> Result<(Traffic, Option<Arc<AutoScale>>), TopicError> {
         self.look(|topic| {
             let stats = topic.stats();
@@ -54,8 +56,9 @@ impl Handle {
         .await
     }
 
-    /// Whether the topic is terminated and the subscription has acknowledged all of it. That is durable before it is said: after a
-    /// crash nothing may come again behind the messages of the segment's children.
+    /// Returns whether the segment is terminated and the subscription has acknowledged all of it. The cursor
+    /// is persisted before true is returned, so that a crash cannot redeliver messages after those of the
+    /// segment's children.
     pub async fn is_drained(&self, subscription: &str) -> Result<bool, TopicError> {
         let name = subscription.to_owned();
         self.run(move |topic| {
@@ -71,13 +74,15 @@ impl Handle {
         .await
     }
 
-    /// For how long the subscription's only consumer has had entries without acknowledging any since it came.
+    /// Returns the time since the last delivery to the subscription's only consumer, if that consumer has
+    /// acknowledged nothing since it connected.
     pub async fn silent_for(&self, subscription: &str) -> Result<Option<Duration>, TopicError> {
         let name = subscription.to_owned();
         self.look(move |topic| Ok(topic.subscriptions.silent_for(&name, &topic.base))).await
     }
 
-    /// Whether it is terminated, and no subscription or reader needs anything of it. What was compacted is needed for ever.
+    /// Returns whether the segment is terminated and no subscription or reader needs any of its entries. A
+    /// compacted segment is always needed.
     pub async fn is_spent(&self) -> Result<bool, TopicError> {
         self.look(|topic| {
             let (base, is_read) = (&topic.base, topic.subscriptions.are_all_at_end(&topic.base));

@@ -1,4 +1,4 @@
-//! A topic's state as the admin API shows it.
+//! Builds a topic's stats and internal stats for the admin API.
 
 use magnetar_broker_log::managed_ledger::{LedgerList, LedgerState};
 
@@ -85,7 +85,8 @@ impl Topic {
     }
 }
 
-/// Compaction's own cursor, as Pulsar shows it: it names the compacted ledger, and holds the log.
+/// Returns the internal stats of the compaction cursor, in Pulsar's format. That cursor records the compacted
+/// ledger and keeps the uncompacted log from being trimmed.
 fn of_compaction(compaction: &Compaction, list: &LedgerList) -> CursorInternalStats {
     CursorInternalStats {
         mark_delete_position: compaction.mark_delete().to_string(),

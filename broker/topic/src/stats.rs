@@ -1,10 +1,12 @@
-//! What the admin API and the metrics show of a topic, with the names Pulsar's REST API uses.
+//! Defines the topic stats that the admin API and the metrics show, with the field names of Pulsar's REST
+//! API.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// `GET …/stats`. Rates are per second over the last minute or so; counters since the topic was loaded.
+/// The response to `GET …/stats`. Rates are per second over roughly the last minute. Counters start when the
+/// topic is loaded.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TopicStats {
@@ -27,12 +29,12 @@ pub struct TopicStats {
     pub last_offload_success_time_stamp: u64,
     pub last_offload_failure_time_stamp: u64,
     pub publish_rate_limited_times: u64,
-    /// What waits for a rate now, and for whose.
+    /// Descriptions of the operations that are currently throttled, each with the rate limit that causes it.
     #[serde(skip)]
     pub throttled: Vec<String>,
-    /// The lowest one of the subscriptions; 0 without a backlog.
+    /// The earliest publish time in any subscription's backlog, or 0 if there is no backlog.
     pub earliest_msg_publish_time_in_backlogs: u64,
-    /// -1 without a backlog, or when it was not measured.
+    /// Age of the oldest message in any backlog, or -1 if there is no backlog or the age was not measured.
     pub oldest_backlog_message_age_seconds: i64,
     pub oldest_backlog_message_subscription_name: String,
     pub ongoing_txn_count: u64,
@@ -51,15 +53,15 @@ pub struct TopicStats {
     pub last_publish_time_stamp: u64,
     pub publishers: Vec<PublisherStats>,
     pub subscriptions: BTreeMap<String, SubscriptionStats>,
-    /// Geo-replication, by cluster; none yet.
+    /// Geo-replication stats by cluster. The map is always empty, because geo-replication is not implemented.
     pub replication: BTreeMap<String, serde_json::Value>,
     pub compaction: CompactionStats,
-    /// Only of a topic that Kafka's clients have used.
+    /// Kafka offsets and consumers. Present only if Kafka clients have used the topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kafka: Option<IndexStats>,
 }
 
-/// Offsets, and the connections that read by them.
+/// The Kafka offset range of a topic, and the number of connections that read by offset.
 #[derive(Clone, Copy, Debug, Default, Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct IndexStats {
@@ -104,13 +106,15 @@ pub struct SubscriptionStats {
     pub msg_rate_redeliver: f64,
     pub message_ack_rate: f64,
     pub chunked_message_rate: f64,
-    /// Messages per second that no consumer could take; non-persistent topics only.
+    /// Messages per second that were dropped because no consumer could accept them. Only non-persistent
+    /// topics drop messages.
     pub msg_drop_rate: f64,
-    /// Entries, not messages.
+    /// Size of the backlog, counted in entries and not in messages.
     pub msg_backlog: u64,
-    /// Bytes stored after the mark-delete position, what is acknowledged there one by one included.
+    /// Bytes stored after the mark-delete position, including individually acknowledged entries.
     pub backlog_size: i64,
-    /// When the oldest entry not acknowledged was published, by its producer's clock, ms since 1970; 0 without a backlog.
+    /// Publish time of the oldest unacknowledged entry by its producer's clock, in ms since 1970, or 0 if
+    /// there is no backlog.
     pub earliest_msg_publish_time_in_backlog: u64,
     pub msg_backlog_no_delayed: u64,
     pub blocked_subscription_on_unacked_msgs: bool,
@@ -168,15 +172,17 @@ pub struct ConsumerStats {
     pub last_consumed_timestamp: u64,
     pub last_consumed_flow_timestamp: u64,
     pub metadata: BTreeMap<String, String>,
-    /// Of the subscription; for CONSUMER_STATS, not part of the JSON.
+    /// Type of the consumer's subscription. It is sent in the CONSUMER_STATS response and omitted from the
+    /// JSON.
     #[serde(skip)]
     pub subscription_type: String,
-    /// Of the subscription; for CONSUMER_STATS, not part of the JSON.
+    /// Backlog of the consumer's subscription. It is sent in the CONSUMER_STATS response and omitted from the
+    /// JSON.
     #[serde(skip)]
     pub msg_backlog: u64,
 }
 
-/// `GET …/internalStats`.
+/// The response to `GET …/internalStats`.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InternalStats {
@@ -188,7 +194,7 @@ pub struct InternalStats {
     pub last_ledger_created_timestamp: String,
     pub waiting_cursors_count: u64,
     pub pending_add_entries_count: u64,
-    /// `ledger:entry`.
+    /// Position of the last durable entry, formatted as `ledger:entry`.
     pub last_confirmed_entry: String,
     pub state: String,
     pub ledgers: Vec<LedgerInternalStats>,

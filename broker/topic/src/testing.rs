@@ -1,4 +1,4 @@
-//! A cluster in the process, and peers that stand for connections.
+//! Provides an in-process test cluster, and peers that simulate client connections.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use magnetar_test_bookies::Bookies;
 use crate::policies::{Fixed, TopicPolicies};
 use crate::*;
 
-/// Longest wait for something that must come; a test that runs into it has failed.
+/// Timeout for an event that a test expects. The test fails if it expires.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 pub const TOPIC: &str = "persistent://public/default/t";
 
-/// There is no other topic.
+/// A dead-letter writer that always fails, for tests that have no other topic.
 struct Nowhere;
 
 impl StoreElsewhere for Nowhere {
@@ -44,7 +44,8 @@ pub struct World {
 }
 
 impl World {
-    /// Time of the topics stands still until the test moves it; bookies and ledgers live in real time.
+    /// Starts three bookies. The topics' clock advances only when the test moves it; bookies and ledgers use
+    /// real time.
     pub async fn start() -> World {
         let bookies = Bookies::start(3).await;
         let metadata = bookies.metadata.clone();
@@ -78,13 +79,13 @@ impl World {
         open(self.env.clone(), name.parse().unwrap(), Purpose::Read).await.unwrap()
     }
 
-    /// Lets no bookie take entries, or all of them; returns when all have announced it.
+    /// Makes all bookies read-only or writable, and waits until all have registered that state.
     pub async fn set_read_only(&self, read_only: bool) {
         self.bookies.running().for_each(|bookie| bookie.set_read_only(read_only));
         let metadata = &self.env.managed_ledgers.metadata;
         let announced = async || metadata.children(layout::BOOKIES_READ_ONLY).await.unwrap().len();
         let expected = if read_only { self.bookies.count() } else { 0 };
-        until("the bookies announce it", async || announced().await == expected).await;
+        until("the bookies register their read-only state", async || announced().await == expected).await;
     }
 
     /// Closes the topic and loads it again.
@@ -95,22 +96,23 @@ impl World {
     }
 }
 
-/// Waits until the topic is as wanted, looking again whenever its task and its timers had their turn.
+/// Polls a condition until it is true, yielding to the topic's task and timers in between. Panics after a
+/// timeout.
 pub async fn until<F: Future<Output = bool>>(what: &str, mut wanted: impl FnMut() -> F) {
     let waiting = async {
         while !wanted().await {
             tokio::task::yield_now().await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, waiting).await.is_ok(), "never: {what}");
+    assert!(tokio::time::timeout(PATIENCE, waiting).await.is_ok(), "timed out waiting until {what}");
 }
 
-/// One connection to one topic.
+/// A simulated client connection to one topic.
 pub struct Peer {
     connection: InProcess,
     pub topic: Handle,
     pub id: ConnectionId,
-    /// Passed over by those who waited for something else.
+    /// Events that were set aside while the peer waited for a different event.
     heard: VecDeque<Told>,
     sent: u64,
 }
@@ -160,7 +162,7 @@ impl Peer {
         }
     }
 
-    /// With producer 0.
+    /// Returns a new peer with producer 0 connected.
     pub async fn producing(topic: &Handle) -> Peer {
         let peer = Peer::new(topic);
         topic.add_producer(peer.add_producer(0)).await.unwrap();
@@ -189,7 +191,7 @@ impl Peer {
         }
     }
 
-    /// With consumer 0 on subscription `s` and a thousand permits.
+    /// Returns a new peer with consumer 0 on subscription `s`, and grants that consumer 1,000 permits.
     pub async fn consuming(topic: &Handle, kind: SubscriptionType) -> Peer {
         let peer = Peer::new(topic);
         peer.join(0, "s", kind, 1_000).await;
@@ -201,7 +203,7 @@ impl Peer {
         self.topic.flow(self.consumer(id), permits);
     }
 
-    /// Publishes by producer 0 without waiting; numbers count up from 0.
+    /// Publishes a message with producer 0 without waiting for the receipt. Sequence ids count up from 0.
     pub fn send(&mut self, text: &str) {
         self.send_with(text, api::MessageMetadata::default());
     }
@@ -225,7 +227,7 @@ impl Peer {
         self.sent += 1;
     }
 
-    /// Publishes and waits for all receipts; answers the positions.
+    /// Publishes the texts, waits for all receipts and returns the positions.
     pub async fn send_all<T: AsRef<str>>(&mut self, texts: impl IntoIterator<Item = T>) -> Vec<Position> {
         let texts: Vec<T> = texts.into_iter().collect();
         texts.iter().for_each(|text| self.send(text.as_ref()));
@@ -235,7 +237,7 @@ impl Peer {
     pub async fn receipts(&mut self, n: usize) -> Vec<Position> {
         let mut positions = Vec::new();
         while positions.len() < n {
-            positions.push(self.receipt().await.position.expect("it is new"));
+            positions.push(self.receipt().await.position.expect("the message should not be a duplicate"));
         }
         positions
     }
@@ -243,7 +245,7 @@ impl Peer {
     pub async fn receipt(&mut self) -> Receipt {
         match self.next().await {
             Told::Receipt(receipt) => receipt,
-            other => panic!("a receipt, not {other:?}"),
+            other => panic!("expected a receipt, got {other:?}"),
         }
     }
 
@@ -252,16 +254,16 @@ impl Peer {
             return heard;
         }
         let told = tokio::time::timeout(PATIENCE, self.connection.next()).await;
-        told.expect("the topic should have said something")
+        told.expect("the topic should send an event before the timeout")
     }
 
-    /// The next message, whoever receives.
+    /// Waits for the next message delivered to any of this peer's consumers.
     pub async fn message(&mut self) -> Received {
         loop {
             match self.next().await {
                 Told::Delivered(delivery) => return received(delivery),
                 Told::Active { .. } => {}
-                other => panic!("a message, not {other:?}"),
+                other => panic!("expected a message, got {other:?}"),
             }
         }
     }
@@ -278,7 +280,8 @@ impl Peer {
         self.messages(n).await.into_iter().map(|m| m.text).collect()
     }
 
-    /// Everything the topic said up to now: a request to the actor passes through the mailbox first.
+    /// Returns all events so far, after a round trip to the actor has ensured that earlier requests are
+    /// handled.
     pub async fn pending(&mut self) -> Vec<Told> {
         self.topic.subscriptions().await.unwrap();
         self.pending_now()
@@ -289,7 +292,7 @@ impl Peer {
         heard.into_iter().chain(std::iter::from_fn(|| self.connection.try_next())).collect()
     }
 
-    /// Acknowledges and waits until that is durable.
+    /// Acknowledges the entries and waits until the acknowledgement is durable.
     pub async fn ack(&mut self, consumer: u64, positions: &[Position]) {
         self.ack_with(consumer, Acks { cumulative: false, entries: whole(positions) }).await.unwrap();
     }
@@ -310,7 +313,7 @@ impl Peer {
         }
     }
 
-    /// Delivered and not taken yet.
+    /// Returns the bytes of the entries that were delivered and not yet received.
     pub fn queued_bytes(&self) -> usize {
         self.connection.queued_bytes()
     }
@@ -334,7 +337,7 @@ fn received(delivery: Delivery) -> Received {
     }
 }
 
-/// Acknowledges the whole of each.
+/// Returns an acknowledgement of the whole entry for each position.
 pub fn whole(positions: &[Position]) -> Vec<Acked> {
     let acked = |position: &Position| Acked { position: *position, remaining: Vec::new(), batch_size: None };
     positions.iter().map(acked).collect()

@@ -1,4 +1,5 @@
-//! A topic as a line of entries, from the oldest that is stored to the newest, with each subscription's place on it.
+//! Builds a topic's timeline: its stored entries from oldest to newest, with each subscription's position
+//! among them.
 
 use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
@@ -12,17 +13,17 @@ use super::timestamp::iso8601;
 const LANES_MAX: usize = 50;
 const RANGES_MAX: usize = 200;
 
-/// `GET …/timeline`. Places are counts of entries from the oldest.
+/// The response to `GET …/timeline`. Positions are entry counts from the oldest stored entry.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Timeline {
     pub entries: u64,
-    /// When the oldest, the middle and the newest entry were published; none without entries.
+    /// Publish times of the oldest, the middle and the newest entry. Empty if the topic has no entries.
     pub times: Vec<String>,
-    /// For how long, and up to which size, acknowledged entries stay. `None`: without a limit.
+    /// Retention time for acknowledged entries; `retention_bytes` is the size limit. `None` means unlimited.
     pub retention_seconds: Option<u64>,
     pub retention_bytes: Option<u64>,
-    /// Of the subscriptions with the largest backlogs.
+    /// One lane for each of the subscriptions with the largest backlogs.
     pub lanes: Vec<Lane>,
 }
 
@@ -30,13 +31,13 @@ pub struct Timeline {
 #[serde(rename_all = "camelCase")]
 pub struct Lane {
     pub subscription: String,
-    /// Everything before it is acknowledged.
+    /// The mark-delete position, as an entry count. All entries before it are acknowledged.
     pub cursor: u64,
-    /// Everything before it was delivered, or is held back.
+    /// The read position, as an entry count. All entries before it were delivered or are held back.
     pub read: u64,
-    /// The first of the acknowledged ranges behind the cursor, each without its end.
+    /// The first few individually acknowledged ranges after the cursor. The end of each range is exclusive.
     pub acknowledged: Vec<(u64, u64)>,
-    /// One before each such range.
+    /// Number of acknowledgement holes. One hole precedes each individually acknowledged range.
     pub holes: u64,
     pub delayed: u64,
     pub next_due: String,
@@ -62,7 +63,7 @@ impl Lane {
 }
 
 impl Handle {
-    /// Reads three entries, beside the topic's task.
+    /// Returns the topic's timeline. Reads three entries, outside the topic's task.
     #[magnetar_common::boxed]
     pub async fn timeline(&self) -> Result<Timeline, TopicError> {
         let looked = self.look(|topic| {

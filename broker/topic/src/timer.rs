@@ -1,11 +1,11 @@
-//! A timer of a task that has deadlines.
+//! Provides a resettable timer for a task's next deadline.
 
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use magnetar_common::clock::SharedClock;
 
-/// None runs while nothing is pending.
+/// A timer for one optional deadline. No sleep is registered while there is no deadline.
 pub struct Timer {
     clock: SharedClock,
     armed: Option<(Duration, BoxFuture<'static, ()>)>,

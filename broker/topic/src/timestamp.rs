@@ -1,11 +1,13 @@
-//! Times as the REST API prints them.
+//! Formats timestamps for the REST API.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-/// The end of the year 9999: producers may claim any time.
+/// The latest time that is printed: the end of the year 9999. Producers can send any timestamp, so later ones
+/// are clamped.
 const LATEST_MS: u64 = 253_402_300_799_999;
 
-/// `2026-01-31T08:15:00.123Z` for milliseconds since 1970. Empty for 0, which stands for 'never'.
+/// Formats milliseconds since 1970 as `2026-01-31T08:15:00.123Z`. Returns an empty string for 0, which means
+/// "never".
 pub fn iso8601(unix_ms: u64) -> String {
     if unix_ms == 0 {
         return String::new();

@@ -1,21 +1,21 @@
-//! Why nothing is delivered, or published: one sentence, and the evidence for it.
+//! Defines the diagnosis of why a topic delivers or stores no messages: one sentence and the evidence for it.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// `GET …/why`.
+/// The response to `GET …/why`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Why {
-    /// Nothing stands in the way at this moment.
+    /// Whether nothing currently blocks delivery or publishing.
     pub flowing: bool,
-    /// The one reason that counts: ending it makes a difference.
+    /// The main reason, chosen so that removing it would make a difference.
     pub because: String,
-    /// The numbers behind it.
+    /// The figures that support the reason.
     pub evidence: Value,
 }
 
-/// The sentence, and whether it tells that all is well.
+/// A one-sentence diagnosis, and whether it means that messages are flowing.
 pub(super) struct Reason {
     pub(super) flowing: bool,
     pub(super) because: String,
@@ -29,7 +29,7 @@ pub(super) fn stands(because: impl Into<String>) -> Reason {
     Reason { flowing: false, because: because.into() }
 }
 
-/// Reasons that yield to those of other partitions.
+/// Reasons that have the lowest priority when the diagnoses of several partitions are merged.
 impl Why {
     pub const NO_PRODUCER: &str = "no producer is connected";
     pub const LATE: &str = "a new subscription starts at the newest message";

@@ -1,4 +1,4 @@
-//! Reading what a compaction has left.
+//! Reads a compacted ledger.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,13 +16,15 @@ use super::entry::{self, Stored};
 use super::summary::Summary;
 use crate::error::TopicError;
 
-/// Where the latest reads ended: a reader that goes on from there needs no search. As many as there are readers, usually.
+/// Maximum number of read end positions that are cached, usually one per reader. A reader that continues from
+/// one needs no binary search.
 const ENDS_MAX: usize = 64;
 
-/// A batch that claims more messages and lists compacted ones has that list from its producer. Its bit set could take 256 MiB.
+/// Maximum batch size for which a bit set of the remaining messages is built. A larger batch can only have
+/// got its `compacted_batch_indexes` from its producer, and the bit set could take 256 MiB.
 const THINNED_MESSAGES_MAX: usize = 1 << 24;
 
-/// What stands for everything in the topic up to its horizon. Cheap to clone.
+/// A compacted ledger, which replaces the topic's entries up to its horizon. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Compacted(Arc<Inner>);
 
@@ -32,28 +34,30 @@ struct Inner {
     ledger: LedgerId,
     horizon: Position,
     summary: Summary,
-    /// The entries up to here have expired, and are not read any more.
+    /// Position of the last expired entry. Reads skip all entries up to it.
     expired: Mutex<Option<Position>>,
-    /// `None`: not opened yet, or to be opened anew after a failure.
+    /// The ledger reader. `None` before the first read, and after a failed read so that the ledger is
+    /// reopened.
     reader: Mutex<Option<Reader>>,
-    /// The position after a read, and the entry that comes there; the latest at the back.
+    /// The end positions of recent reads, each with the id of the next entry in the compacted ledger. The
+    /// newest is at the back.
     ends: Mutex<VecDeque<(Position, u64)>>,
 }
 
-/// The last message that is left.
+/// The last message in a compacted ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Last {
     pub position: Position,
-    /// −1 for a single message.
+    /// Index of the message in its batch, or -1 if the entry is not a batch.
     pub batch_index: i32,
 }
 
-/// The part of a compacted ledger that retention has ended for.
+/// The prefix of a compacted ledger that has exceeded its retention.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CompactedExpiry {
-    /// Its last entry, and the index that follows that entry if it has one.
+    /// Position of the last expired entry, and the message index that follows that entry if it has one.
     pub(crate) last: Option<(Position, Option<u64>)>,
-    /// When the first remaining entry was stored, in ms since 1970.
+    /// Storage time of the first unexpired entry, in ms since 1970.
     pub(crate) next_ms: Option<u64>,
     pub(crate) expired_bytes: u64,
     /// The size of the whole ledger.
@@ -84,7 +88,7 @@ impl Compacted {
         self.0.ledger
     }
 
-    /// The last position that it stands for. What follows is in the topic.
+    /// Returns the last topic position that this ledger replaces. Later entries are read from the log.
     pub(crate) fn horizon(&self) -> Position {
         self.0.horizon
     }
@@ -101,7 +105,8 @@ impl Compacted {
         *lock(&self.0.expired) = Some(last);
     }
 
-    /// Finds the entries that were stored before `before_ms`, or that at least `bytes_kept` follow.
+    /// Finds the expired entries: those stored before `before_ms`, and those followed by at least
+    /// `bytes_kept` bytes.
     pub(crate) async fn expiry(
         &self,
         before_ms: Option<u64>,
@@ -147,8 +152,9 @@ impl Compacted {
         find.await.map_err(|error| TopicError::Persistence(error.to_string()))
     }
 
-    /// Messages in order from the first one at or after `from`, with the positions they have in the topic. Stops after
-    /// `max_entries` or once `max_bytes` are exceeded; empty when none follows. Cancel-safe.
+    /// Reads entries in order, from the first at or after `from`, and returns them with their original topic
+    /// positions. Stops after `max_entries` or once `max_bytes` is exceeded. Returns no entries at the end of
+    /// the ledger. Cancel-safe.
     pub(crate) async fn read(
         &self,
         from: Position,
@@ -163,7 +169,8 @@ impl Compacted {
         self.read_entries(first, max_entries, max_bytes).await
     }
 
-    /// The same from an index on. What was stored before the topic was indexed has none, and is left out.
+    /// Reads entries like [`Self::read`], from a message index on. Entries stored before the topic was
+    /// indexed have no index and are skipped.
     pub(crate) async fn read_from_index(
         &self,
         from: u64,
@@ -175,7 +182,7 @@ impl Compacted {
         self.read_entries(first.await?, max_entries, max_bytes).await
     }
 
-    /// The same from the `first`th entry on.
+    /// Reads entries with their original topic positions, from entry id `first` of the compacted ledger on.
     async fn read_entries(
         &self,
         first: u64,
@@ -186,7 +193,7 @@ impl Compacted {
         Ok(read.into_iter().map(|stored| (stored.position, stored.bytes)).collect())
     }
 
-    /// Reads entries with all that is stored of them, the expired ones included.
+    /// Reads and decodes entries with all their stored fields, including expired entries.
     pub(super) async fn read_stored(
         &self,
         first: u64,
@@ -206,7 +213,7 @@ impl Compacted {
         Ok(messages)
     }
 
-    /// The first message published at or after `unix_ms`.
+    /// Returns the position of the first message published at or after `unix_ms`.
     pub(crate) async fn find_by_time(&self, unix_ms: u64) -> Result<Option<Position>, TopicError> {
         let expired = self.expired();
         let is_before = |position: Position, bytes: Bytes| {
@@ -220,7 +227,7 @@ impl Compacted {
         Ok(found.first().map(|(position, _)| *position))
     }
 
-    /// `None`: every message is gone.
+    /// Returns the last message, or `None` if all messages were compacted away or have expired.
     pub(crate) async fn last(&self) -> Result<Option<Last>, TopicError> {
         let unreadable = |error: LedgerError| TopicError::Persistence(error.to_string());
         let reader = self.reader().await.map_err(unreadable)?;
@@ -230,16 +237,17 @@ impl Compacted {
         Ok(last.map(|(position, bytes)| Last { position: *position, batch_index: last_index(bytes) }))
     }
 
-    /// Number of the first entry at or after a position.
+    /// Returns the compacted ledger's entry id of the first entry at or after a topic position.
     async fn first_at_or_after(&self, from: Position) -> Result<u64, LedgerError> {
         self.partition_point(|position, _| position < from).await
     }
 
-    /// Number of the first entry for which `is_before` does not hold, if it holds for none after that.
+    /// Returns the id of the first entry for which `is_before` is false, by binary search. The predicate must
+    /// be false for all later entries too.
     async fn partition_point(&self, is_before: impl Fn(Position, Bytes) -> bool) -> Result<u64, LedgerError> {
         let reader = self.reader().await?;
         let (mut low, mut high) = (0, reader.last_entry().map_or(0, |last| last.0 + 1));
-        // Invariant: it holds for those below `low`, and not from `high` on.
+        // Invariant: `is_before` is true for the entries below `low`, and false from `high` on.
         while low < high {
             let middle = low + (high - low) / 2;
             let read =
@@ -259,7 +267,7 @@ impl Compacted {
         entry::decode(stored).map_err(|reason| LedgerError::Unreadable {
             ledger: self.0.ledger,
             entry: id,
-            reason: format!("no entry of a compacted ledger: {reason}"),
+            reason: format!("not a valid entry of a compacted ledger: {reason}"),
         })
     }
 
@@ -272,7 +280,8 @@ impl Compacted {
         Ok(reader)
     }
 
-    /// Its record may be out of date: re-replication moves entries to other bookies.
+    /// Drops the reader, so that the next read reloads the ledger's metadata. Re-replication may have moved
+    /// entries to other bookies.
     fn forget(&self) {
         *lock(&self.0.reader) = None;
     }
@@ -301,15 +310,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock()
 }
 
-/// Index of the last message of a batch that compaction has left.
+/// Returns the index of the last message of a batch that survived compaction, or -1 if the entry is not a
+/// batch.
 fn last_index(headers_and_payload: &Bytes) -> i32 {
     let Some(metadata) = batch(headers_and_payload) else { return -1 };
     let left = metadata.compacted_batch_indexes.iter().copied().max();
     left.unwrap_or(metadata.num_messages_in_batch() - 1)
 }
 
-/// Which messages of a batch compaction has left, a bit each; `None` for one that it has left as it was. The C++ client and
-/// those built on it take what is gone for empty messages, unless the bits tell them to pass it over.
+/// Returns a bit set of the messages of a batch that survived compaction, or `None` if compaction left the
+/// batch unchanged. Without this ack set, the C++ client and the clients built on it deliver removed messages
+/// as empty ones.
 pub(crate) fn left_of(headers_and_payload: &Bytes) -> Option<Vec<u64>> {
     let metadata = batch(headers_and_payload).filter(|found| !found.compacted_batch_indexes.is_empty())?;
     let count = usize::try_from(metadata.num_messages_in_batch())
@@ -323,7 +334,8 @@ pub(crate) fn left_of(headers_and_payload: &Bytes) -> Option<Vec<u64>> {
     Some(left)
 }
 
-/// The two fields of `MessageMetadata` that describe a thinned batch. Decoding the others could take fifty times their size.
+/// The two fields of `MessageMetadata` that describe a partly compacted batch. Decoding the other fields
+/// could take fifty times their size in memory.
 #[derive(Message)]
 struct BatchMetadata {
     #[prost(int32, optional, tag = "11")]

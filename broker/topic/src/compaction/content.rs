@@ -1,4 +1,4 @@
-//! What compaction sees of an entry.
+//! Parses an entry into the keys and tombstones that compaction needs.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_message::Expansion;
@@ -8,26 +8,26 @@ use magnetar_broker_message::conversion;
 use magnetar_proto::pulsar::api::{CompressionType, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto::pulsar::{batch, entry};
 
-/// An entry, looked into.
+/// The parsed content of an entry.
 pub(super) enum Content {
-    /// Written by a broker for brokers: no client ever sees it.
+    /// A marker that brokers write for each other. It is never delivered to clients.
     Marker,
     Single(Single),
     Batch(Batch),
-    /// It cannot be looked into: a batch that is encrypted, damaged or too large.
+    /// An entry that cannot be parsed: a batch that is encrypted, corrupt or too large.
     Opaque,
 }
 
 pub(super) struct Single {
     pub(super) key: Option<String>,
-    /// It deletes its key.
+    /// Whether the message is a tombstone, which deletes its key.
     pub(super) is_tombstone: bool,
     pub(super) chunk: Option<Chunk>,
 }
 
-/// A part of a larger message.
+/// One chunk of a chunked message.
 pub(super) struct Chunk {
-    /// Of the whole message: unique among all producers.
+    /// The id of the whole chunked message (producer name and uuid), unique across producers.
     pub(super) whole: Box<[u8]>,
     pub(super) is_last: bool,
 }
@@ -35,19 +35,20 @@ pub(super) struct Chunk {
 pub(super) struct Batch {
     metadata: MessageMetadata,
     pub(super) messages: Vec<InBatch>,
-    /// The entry's own bytes, if it is Kafka's. The fields above are converted from them, which loses details.
+    /// The original bytes if the entry is a Kafka batch. The fields above are converted from them, which
+    /// loses details.
     kafka: Option<Bytes>,
 }
 
 pub(super) struct InBatch {
     metadata: SingleMessageMetadata,
     payload: Bytes,
-    /// A binary key of Kafka's, in a form that no key of text has.
+    /// A binary Kafka key, encoded so that it cannot collide with a text key.
     binary_key: Option<String>,
 }
 
 impl InBatch {
-    /// An earlier compaction has taken it out.
+    /// Returns whether an earlier compaction removed this message.
     pub(super) fn is_gone(&self) -> bool {
         self.metadata.compacted_out()
     }
@@ -61,7 +62,7 @@ impl InBatch {
     }
 }
 
-/// Looks at what follows the broker's metadata in an entry.
+/// Parses an entry's headers and payload, which follow the broker's entry metadata.
 pub(super) fn look(headers_and_payload: &Bytes, expansion: &mut Expansion) -> Content {
     let Ok((metadata, payload)) = open_within(headers_and_payload, expansion) else { return Content::Opaque };
     if metadata.marker_type.is_some() {
@@ -71,7 +72,7 @@ pub(super) fn look(headers_and_payload: &Bytes, expansion: &mut Expansion) -> Co
         && metadata.producer_name == conversion::PRODUCER
         && metadata.partition_key.is_none()
     {
-        // A batch of Kafka's that cannot be converted.
+        // The entry is a Kafka batch that cannot be converted.
         return Content::Opaque;
     }
     if metadata.num_messages_in_batch.is_none() {
@@ -95,7 +96,7 @@ impl Content {
 }
 
 fn single(metadata: &MessageMetadata, payload: &Bytes) -> Single {
-    // What is compressed or encrypted has bytes even if it is nothing.
+    // An empty payload still has bytes after compression or encryption.
     let is_packed = metadata.compression() != CompressionType::None || !metadata.encryption_keys.is_empty();
     let is_nothing = payload.is_empty() || (is_packed && metadata.uncompressed_size == Some(0));
     let chunk = match (&metadata.uuid, metadata.chunk_id, metadata.num_chunks_from_msg) {
@@ -112,7 +113,7 @@ fn single(metadata: &MessageMetadata, payload: &Bytes) -> Single {
     }
 }
 
-/// `None` for a batch that cannot be looked into.
+/// Splits a batch into its messages. Returns `None` if the batch cannot be parsed.
 fn opened(
     metadata: MessageMetadata,
     payload: &Bytes,
@@ -125,7 +126,7 @@ fn opened(
         let binary =
             metadata.partition_key.as_ref().filter(|_| is_kafka && metadata.partition_key_b64_encoded());
         let binary_key = binary.map(|key| format!("\0{key}"));
-        // Only for Kafka is an empty value a value.
+        // Only Kafka treats an empty payload as a value. For Pulsar it is a tombstone.
         metadata.null_value = metadata.null_value.filter(|is_null| *is_null || is_kafka);
         InBatch { metadata, payload, binary_key }
     };
@@ -134,7 +135,8 @@ fn opened(
 }
 
 impl Batch {
-    /// The entry with the messages at these indexes only: the others keep their places, without content.
+    /// Rebuilds the entry with only the messages at the `kept` indexes. The other messages keep their slots
+    /// but lose their content.
     pub(super) fn with_only(mut self, kept: &[u32]) -> Option<Bytes> {
         if let Some(batch) = &self.kafka {
             return conversion::retain(batch, self.metadata.publish_time, kept);

@@ -1,4 +1,5 @@
-//! An entry of a compacted ledger: Pulsar's `RawMessage`, a message with the id that it has in the topic.
+//! Encodes and decodes the entries of a compacted ledger. The format is Pulsar's `RawMessage`: a message with
+//! its original id in the topic.
 //!
 //! ```text
 //! idSize u32 | MessageIdData | size u32 | headers and payload | compactedMs u64, optional
@@ -13,13 +14,13 @@ use prost::Message;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stored {
     pub(super) position: Position,
-    /// The headers and the payload, behind our stamp if there is one.
+    /// The headers and the payload, preceded by the broker's stamp if the entry has one.
     pub(super) bytes: Bytes,
-    /// When the entry was first compacted, in ms since 1970.
+    /// Time of the entry's first compaction, in ms since 1970.
     pub(super) compacted_ms: Option<u64>,
 }
 
-/// Copies what it is given.
+/// Encodes an entry of a compacted ledger into a new buffer.
 pub(super) fn encode(stored: &Stored, partition: Option<i32>) -> Bytes {
     let (id, headers_and_payload) = (id(stored.position, partition), &stored.bytes);
     let id_len = id.encoded_len();
@@ -28,21 +29,23 @@ pub(super) fn encode(stored: &Stored, partition: Option<i32>) -> Bytes {
     out.put_u32(id_len as u32);
     id.encode_raw(&mut out);
     out.put_u32(
-        u32::try_from(headers_and_payload.len()).expect("bounded by the frame limit, far below 4 GiB"),
+        u32::try_from(headers_and_payload.len())
+            .expect("an entry is limited by the frame size, which is far below 4 GiB"),
     );
     out.put_slice(headers_and_payload);
     stored.compacted_ms.into_iter().for_each(|time| out.put_u64(time));
     out.freeze()
 }
 
-/// What stands in front of a stored entry's headers.
+/// Returns the broker's stamp, which precedes the headers of a stored entry. The result is empty if there is
+/// no stamp.
 pub(super) fn stamp_of(stored: &Bytes) -> &[u8] {
     let rest =
         magnetar_proto::pulsar::entry::headers_and_payload(stored).map_or(stored.len(), |rest| rest.len());
     &stored[..stored.len() - rest]
 }
 
-/// The id as Pulsar writes it.
+/// Returns the message id of a position in Pulsar's format.
 pub(super) fn id(position: Position, partition: Option<i32>) -> MessageIdData {
     MessageIdData {
         ledger_id: position.ledger_id.0,
@@ -52,7 +55,7 @@ pub(super) fn id(position: Position, partition: Option<i32>) -> MessageIdData {
     }
 }
 
-/// Headers and payload are a slice of the entry.
+/// Decodes an entry of a compacted ledger without copying its headers and payload.
 pub(super) fn decode(mut entry: Bytes) -> Result<Stored, String> {
     let id = take(&mut entry, "id")?;
     let id = MessageIdData::decode(id).map_err(|error| format!("a message's id: {error}"))?;
@@ -80,7 +83,7 @@ mod tests {
         let position = Position::new(LedgerId(300), EntryId(7));
         let stored = Stored { position, bytes: Bytes::from_static(b"\x0e\x01abc"), compacted_ms: None };
         let encoded = encode(&stored, None);
-        // ledgerId (field 1) 300, entryId (field 2) 7.
+        // The id encodes ledgerId (field 1) as 300 and entryId (field 2) as 7.
         assert_eq!(&encoded[..], b"\x00\x00\x00\x05\x08\xac\x02\x10\x07\x00\x00\x00\x05\x0e\x01abc");
         assert_eq!(decode(encoded), Ok(stored.clone()));
         let tombstone = Stored { compacted_ms: Some(5), ..stored };

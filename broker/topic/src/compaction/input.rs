@@ -1,4 +1,4 @@
-//! The entries that a compaction reads: those of the former compacted ledger, then the log up to the new horizon.
+//! Reads the input of a compaction: the previous compacted ledger, and then the log up to the new horizon.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +14,7 @@ use super::job::{Job, JobError};
 use crate::delivery::after;
 use crate::index::Located;
 
-/// Entries read at a time, and their bytes.
+/// Maximum number of entries per read. `READ_BYTES` limits their size.
 const READ_ENTRIES: usize = 1_000;
 const READ_BYTES: usize = 4 << 20;
 
@@ -23,7 +23,7 @@ pub(super) struct Input<'a> {
     former: Option<(&'a Compacted, u64)>,
     from: Position,
     last: Option<Position>,
-    /// The last entry of the log that was read, in an indexed topic.
+    /// Position and end index of the last entry read from the log, if the topic is indexed.
     pub(super) located: Option<Located>,
 }
 
@@ -33,7 +33,7 @@ impl<'a> Input<'a> {
         Input { job, former, from: job.from, last: None, located: None }
     }
 
-    /// Returns the next entries that have not expired, with our stamps, or `None` at the end.
+    /// Returns the next unexpired entries, including the broker's stamps, or `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Stored>>, JobError> {
         if self.job.stop.load(Ordering::Relaxed) {
             return Err(JobError::Closed);
@@ -52,7 +52,7 @@ impl<'a> Input<'a> {
         }
         let read = self.job.topic.read(self.from, READ_ENTRIES, READ_BYTES, self.job.to).await?;
         let Some((end, _)) = read.last() else {
-            // Acting on a part of the topic would lose the rest.
+            // Fail, because compacting only a part of the range would lose the remaining entries.
             return Err(JobError::Short(self.last, self.job.to));
         };
         (self.last, self.from) = (Some(*end), after(*end));
@@ -66,7 +66,8 @@ impl<'a> Input<'a> {
         Ok(Some(entries))
     }
 
-    /// An entry that was only counted gets a stamp here, or it would lose its index with its ledger.
+    /// Returns the entry's bytes with a stamp if the topic is indexed. An entry stored before indexing gets
+    /// its stamp here, or its index would be lost when its ledger is deleted.
     async fn stamped(&mut self, position: Position, stored: Bytes) -> Result<Bytes, JobError> {
         let plain = headers_and_payload(&stored).map_err(|error| JobError::Entry(position, error))?;
         if let Some(index) = Stamp::of(&stored).and_then(|stamp| stamp.time_max_ms.and(stamp.index)) {

@@ -1,4 +1,5 @@
-//! One compaction: reads the topic twice and writes what stays. Runs beside the topic's task and tells it how far it is.
+//! Runs one compaction as a background task. The job reads the topic twice, writes the surviving messages and
+//! reports its progress to the topic's task.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,20 +29,22 @@ use crate::event::Events;
 use crate::index::Locator;
 use crate::upkeep::Ages;
 
-/// Bytes written and not acknowledged: enough to keep the bookies busy.
+/// Maximum bytes of unconfirmed writes to the new ledger. This is enough to keep the bookies busy.
 const WRITE_AHEAD_BYTES: usize = 4 << 20;
 
-/// Bytes that the keys of one topic may take: about two million short ones. A broker compacts few topics at a time.
+/// Memory limit for the keys of one compaction, which fits about two million short keys. A broker compacts
+/// only a few topics at a time.
 pub(super) const KEYS_BYTES_MAX: usize = 256 << 20;
 
-/// Told to the topic's task. `serial` is the job's.
+/// A progress report from a compaction job to the topic's task. `serial` identifies the job.
 pub(crate) struct Event {
     pub(super) serial: u64,
     pub(super) what: What,
 }
 
 pub(super) enum What {
-    /// A ledger is to be made, and then: was made. The job goes on once the task has recorded that it may have to be deleted.
+    /// Asks the topic to record the new ledger as a leftover, so that it is deleted after a crash. The job
+    /// sends this before and after it creates the ledger, and each time waits for `go`.
     Began {
         ledger: LedgerId,
         go: oneshot::Sender<()>,
@@ -49,7 +52,7 @@ pub(super) enum What {
     Ended(Result<Box<Finished>, String>),
 }
 
-/// What was done.
+/// The result of a successful compaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Finished {
     pub(super) ledger: LedgerId,
@@ -59,24 +62,24 @@ pub(super) struct Finished {
     pub(super) took: Duration,
 }
 
-/// Why a compaction did not come to its end. Whatever it is, the topic is as it was.
+/// The reason why a compaction failed. A failed compaction leaves the topic unchanged.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum JobError {
-    #[error("read the topic: {0}")]
+    #[error("could not read the topic: {0}")]
     Topic(#[from] MlError),
     #[error("{0}")]
     Ledger(#[from] LedgerError),
     #[error("{0}")]
     Keys(#[from] TooManyKeys),
-    #[error("find the index of an entry: {0}")]
+    #[error("could not find the index of an entry: {0}")]
     Index(#[from] TopicError),
-    #[error("decompress entries: {0}")]
+    #[error("could not decompress entries: {0}")]
     Worker(TopicError),
-    #[error("an entry at {0} is damaged: {1}")]
+    #[error("the entry at {0} is corrupt: {1}")]
     Entry(Position, EntryError),
-    #[error("the topic ends at {0:?}, before {1}")]
+    #[error("the topic's readable entries end at {0:?}, before the compaction horizon {1}")]
     Short(Option<Position>, Position),
-    #[error("ledger {0} exists, and is somebody else's")]
+    #[error("could not create compacted ledger {0}: another ledger already has that id")]
     IdTaken(LedgerId),
     #[error("the topic was closed")]
     Closed,
@@ -87,34 +90,34 @@ pub(super) struct Job {
     pub(super) client: Client,
     pub(super) clock: SharedClock,
     pub(super) topic: MlReader,
-    /// Decompresses the entries, in the turn of the topic's tenant.
+    /// The converter that decompresses the entries, scheduled fairly among tenants.
     pub(super) converter: Converter,
     pub(super) former: Option<Compacted>,
-    /// The first position after what `former` stands for.
+    /// The first position after the horizon of the previous compacted ledger, `former`.
     pub(super) from: Position,
-    /// The new horizon, confirmed. If it lies before `from`, only `former` is rewritten.
+    /// The new horizon, which is a durable position. If it is before `from`, the job only rewrites `former`.
     pub(super) to: Position,
-    /// The entries up to here have expired, and are left out.
+    /// Position of the last expired entry. The job omits all entries up to it.
     pub(super) expired: Option<Position>,
-    /// How long a tombstone stays after its first compaction.
+    /// How long a tombstone is kept after its first compaction.
     pub(super) tombstones_ms: u64,
-    /// See [`Summary::replaces_log_at_ms`].
+    /// The value for [`Summary::replaces_log_at_ms`] of the new ledger.
     pub(super) replaces_log_at_ms: Option<u64>,
-    /// `None`: the topic is not indexed.
+    /// Finds the message index of an entry. `None` if the topic is not indexed.
     pub(super) locator: Option<Locator>,
     pub(super) ages: Ages,
-    /// When the job was made, in ms since 1970.
+    /// Creation time of the job, in ms since 1970.
     pub(super) now_ms: u64,
     pub(super) partition: Option<i32>,
-    /// They tell whose ledger it is.
+    /// Options of the new ledger. Their custom metadata identifies the topic that owns the ledger.
     pub(super) options: LedgerOptions,
-    /// Ledgers that are not needed any more.
+    /// Obsolete compacted ledgers, which the job deletes first.
     pub(super) leftovers: Vec<LedgerId>,
-    /// How many compactions a broker does at a time.
+    /// Semaphore that limits the broker's concurrent compactions.
     pub(super) slots: Arc<Semaphore>,
     pub(super) keys_bytes_max: usize,
     pub(super) events: Events,
-    /// Set when the outcome is not wanted any more.
+    /// Flag that the topic sets to cancel the job.
     pub(super) stop: Arc<AtomicBool>,
 }
 
@@ -133,10 +136,12 @@ impl Job {
         told.then_some(()).ok_or(JobError::Closed)
     }
 
-    /// Deletes what will not be read. If that fails now, the ledger is named as a leftover.
+    /// Deletes the ledger of an abandoned compaction. If that fails, the cursor still lists the ledger as a
+    /// leftover.
     async fn discard(&self, ledger: LedgerId) {
         if let Err(error) = delete(&self.client, ledger, &self.options).await {
-            tracing::warn!(%ledger, %error, "delete the ledger of a compaction that was given up");
+            tracing::warn!(%ledger, %error, "could not delete the ledger of an abandoned compaction; the next compaction or topic load \
+                 retries");
         }
     }
 
@@ -160,8 +165,9 @@ impl Job {
         }
     }
 
-    /// The ledger is recorded before it is made, so that no crash leaves one that is listed nowhere; and again after, so that an
-    /// owner that was replaced in between learns of it while the ledger can still be given up.
+    /// Creates and writes the new ledger. The ledger is recorded in the cursor before it is created, so that
+    /// a crash cannot leak it. It is recorded again afterwards, so that an owner that was fenced in between
+    /// notices while it can still delete the ledger.
     async fn fill(&self, ledger: LedgerId, newest: &Arc<Newest>) -> Result<(u64, Summary), JobError> {
         self.record(ledger).await?;
         let created = self.client.create_as(ledger, self.options.clone()).await?;
@@ -203,10 +209,12 @@ impl Job {
         self.tombstones_ms > 0 && compacted_ms.saturating_add(self.tombstones_ms) > self.now_ms
     }
 
-    /// Returns how many messages were left out, and the summary of what was written.
+    /// Writes the surviving messages. Returns the number of removed messages and the summary of the new
+    /// ledger.
     async fn write(&self, newest: &Arc<Newest>, writer: &mut Writer) -> Result<(u64, Summary), JobError> {
         let (mut removed, mut time_max_ms, mut tombstone_ms) = (0, 0, None);
-        // Readers get the ledger only when it is written, which is where the time of its new tombstones begins.
+        // The retention of new tombstones starts now, because readers see the ledger only after it is
+        // written.
         let written_ms = self.clock.unix_ms();
         let mut input = Input::new(self);
         let rule = Thinning {
@@ -247,8 +255,8 @@ impl Job {
     }
 }
 
-/// Deletes a ledger whose own record says that it is of this topic's compactions, as `options` do. A missing one is fine;
-/// one of another topic stays.
+/// Deletes a compacted ledger if its metadata names the same topic as `options`. A missing ledger is ignored,
+/// and another topic's ledger is left alone.
 pub(super) async fn delete(
     client: &Client,
     ledger: LedgerId,
@@ -259,7 +267,8 @@ pub(super) async fn delete(
         found => found?,
     };
     if !is_of_same_topic(&metadata.custom, &options.custom) {
-        tracing::warn!(%ledger, "a compaction named a ledger that is not its topic's; it stays");
+        tracing::warn!(%ledger, "the compaction cursor lists a ledger that is not a compacted ledger of this topic; the ledger \
+             is not deleted");
         return Ok(());
     }
     match client.delete(ledger).await {

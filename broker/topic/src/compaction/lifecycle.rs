@@ -1,4 +1,5 @@
-//! Compaction in the topic's task: when it begins, what its steps make durable, and its end.
+//! Drives compaction from the topic's task: starts jobs, persists their progress in the compaction cursor and
+//! publishes their results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,21 +24,23 @@ use crate::request::Name;
 use crate::stats::CompactionStats;
 use crate::subscription::{Durability, take_up_cursor};
 
-/// A property of the topic: the position of the last compacted entry that has expired.
+/// The topic property that stores the position of the last expired entry of the compacted ledger.
 const EXPIRED_PROPERTY: &str = "magnetar.compacted-expired";
 
 impl Compaction {
-    /// What must not be trimmed.
+    /// Returns the durable mark-delete position of the compaction cursor. Entries after it must not be
+    /// trimmed.
     pub(crate) fn durable_mark_delete(&self) -> MarkDelete {
         self.durability.durable_mark_delete()
     }
 
-    /// Up to there everything was compacted.
+    /// Returns the position up to which the topic has been compacted.
     pub(crate) fn mark_delete(&self) -> MarkDelete {
         self.cursor.mark_delete()
     }
 
-    /// What the cursor names.
+    /// Returns the properties of the compaction cursor, which identify the compacted ledger and any leftover
+    /// ledgers.
     pub(crate) fn properties(&self) -> BTreeMap<String, i64> {
         self.cursor.properties().iter().cloned().collect()
     }
@@ -58,7 +61,7 @@ impl Compaction {
         &self.counts
     }
 
-    /// Gives up what is under way.
+    /// Cancels the running compaction, if there is one.
     fn stop(&mut self) {
         let Some(running) = self.running.take() else { return };
         running.stop.store(true, Ordering::Relaxed);
@@ -67,13 +70,15 @@ impl Compaction {
         }
     }
 
-    /// Makes the cursor durable for the last time, and so publishes what was ready to be.
+    /// Persists the cursor for the last time. This also publishes a compaction that was only waiting for the
+    /// cursor write.
     pub(crate) async fn close(mut self) -> Result<(), TopicError> {
         self.stop();
         self.durability.close(&self.cursor).await
     }
 
-    /// Deletes what was compacted, and the cursor. After an error some of it may be there still, and this be tried again.
+    /// Deletes the compacted ledgers and the cursor. After an error some of them may remain, and the call can
+    /// be retried.
     pub(crate) async fn delete(&mut self, client: &Client, of: &LedgerOptions) -> Result<(), TopicError> {
         self.stop();
         for ledger in self.leftovers.iter().copied().chain(self.compacted.as_ref().map(Compacted::ledger)) {
@@ -85,7 +90,8 @@ impl Compaction {
 }
 
 impl Topic {
-    /// Takes over the cursor that an earlier owner left, with what it names.
+    /// Restores the compaction state from an earlier owner's cursor, and deletes the leftover ledgers that it
+    /// lists.
     pub(crate) fn recover_compaction(&mut self, store: CursorStore, cursor: Cursor) {
         let (ledger, leftovers) = Compaction::named(&cursor);
         let (mark, summary) = (cursor.mark_delete(), Summary::of(&cursor));
@@ -106,7 +112,8 @@ impl Topic {
         compacted
     }
 
-    /// Hides the compacted entries up to this one, also in the ledger that is about to replace the present one.
+    /// Hides the compacted entries up to `last`, also in a new compacted ledger that is about to be
+    /// published.
     pub(crate) fn expire_compacted(&mut self, last: Position) {
         let (Some(compaction), Ok(ml)) = (self.compaction.as_deref(), self.base.log.stored_mut()) else {
             return;
@@ -118,24 +125,27 @@ impl Topic {
         }
     }
 
-    /// What the records of this topic's compacted ledgers say, but for how far they go.
+    /// Returns the options of this topic's compacted ledgers with a dummy horizon, for checking which topic
+    /// owns a ledger.
     pub(crate) fn compacted_options(&self) -> LedgerOptions {
         let anywhere = Position { ledger_id: LedgerId(0), entry_id: EntryId::ZERO };
         options(&self.base.env.config, &self.base.name, anywhere, self.base.partition)
     }
 
-    /// Deletes a ledger without waiting. If that fails, it is still named as a leftover.
+    /// Deletes a compacted ledger in the background. If that fails, the cursor still lists the ledger as a
+    /// leftover.
     fn delete_beside(&self, ledger: LedgerId) {
         let (client, topic) = (self.base.env.managed_ledgers.ledgers.clone(), self.base.name.clone());
         let of = self.compacted_options();
         tokio::spawn(async move {
             if let Err(error) = job::delete(&client, ledger, &of).await {
-                tracing::warn!(%topic, %ledger, %error, "delete a compacted ledger; it is tried again later");
+                tracing::warn!(%topic, %ledger, %error, "could not delete an obsolete compacted ledger; the next compaction or topic load \
+                     retries");
             }
         });
     }
 
-    /// Has a cursor from here on, so that nothing is trimmed before it was compacted.
+    /// Creates the compaction cursor if it is missing, so that no entry is trimmed before it is compacted.
     async fn ensure_compaction(&mut self) -> Result<(), TopicError> {
         if self.compaction.is_none() {
             let failed = |error: CursorError| TopicError::Metadata(error.to_string());
@@ -158,7 +168,7 @@ impl Topic {
         Ok(())
     }
 
-    /// Begins a compaction of everything that is durable now and older than the minimum lag.
+    /// Starts a compaction of all durable entries that are older than the minimum compaction lag.
     pub(crate) async fn compact(&mut self) -> Result<(), TopicError> {
         let log = self.base.by_age()?;
         let lag_ms = self.base.policies.cleanup().compaction.map_or(0, |rules| rules.lag_ms_min);
@@ -169,7 +179,7 @@ impl Topic {
         let horizon = self.compacted().map(|compacted| compacted.horizon());
         let Some(compaction) = self.compaction.as_deref_mut() else { return Ok(()) };
         if compaction.running.is_some() {
-            return Err(TopicError::Exists("a compaction of the topic".into()));
+            return Err(TopicError::Exists("a running compaction of the topic".into()));
         }
         if to <= horizon {
             compaction.last = CompactionStatus::succeeded();
@@ -178,17 +188,19 @@ impl Topic {
         self.compact_up_to(to).await
     }
 
-    /// Begins a compaction of the log up to `to`, or with `None` a rewrite of the compacted ledger alone. None may be running.
+    /// Starts a compaction of the log up to `to`. With `None` it only rewrites the compacted ledger. No other
+    /// compaction may be running.
     pub(crate) async fn compact_up_to(&mut self, to: Option<Position>) -> Result<(), TopicError> {
         let to = to.min(self.base.readable_up_to());
         let (cleanup, now_ms) = (self.base.policies.cleanup(), self.base.now_ms());
         if cleanup.compaction.is_some() {
-            // A message that is compacted without an index can never get one.
+            // Index the topic first, because a message that is compacted without an index can never get one.
             self.index_now().await?;
         }
         self.ensure_compaction().await?;
         if let (None, Some(index)) = (self.compacted(), &mut self.base.index) {
-            // A compacted ledger reaches back to index 0, and the start must not move back there.
+            // Pin the current start index. A compacted ledger reaches back to index 0, and the start must not
+            // move back.
             index.move_start(self.base.log.stored_mut()?, None, Some(index.start()));
         }
         let (ml, former) = (self.base.log.stored()?, self.compacted());
@@ -199,7 +211,8 @@ impl Topic {
         let replaced_ms = former.as_ref().and_then(|former| former.summary().replaces_log_at_ms);
         let (tombstones_ms, replaces_log_at_ms) = match cleanup.compaction {
             Some(rules) => {
-                // A compaction by Pulsar's rules has dropped tombstones that only the log still has.
+                // An earlier compaction by Pulsar's rules dropped tombstones, so the log must stay readable
+                // for their retention time.
                 let lacks_tombstones = list.first_position().is_some_and(|first| Some(first) <= horizon);
                 let at_ms = if lacks_tombstones { now_ms.saturating_add(rules.tombstones_ms) } else { 0 };
                 (rules.tombstones_ms, replaced_ms.or(Some(at_ms)))
@@ -209,7 +222,7 @@ impl Topic {
         };
         let env = self.base.env.clone();
         let Some(compaction) = self.compaction.as_deref_mut() else { return Err(TopicError::closed()) };
-        assert!(compaction.running.is_none(), "a topic has one compaction at a time");
+        assert!(compaction.running.is_none(), "a topic must run at most one compaction at a time");
         compaction.next_serial += 1;
         let job = Job {
             serial: compaction.next_serial,
@@ -255,7 +268,7 @@ impl Topic {
             }
             What::Ended(Ok(done)) => self.publish_compacted(*done, now),
             What::Ended(Err(error)) => {
-                tracing::warn!(topic = %self.base.name, error, "compaction failed; the topic is as it was");
+                tracing::warn!(topic = %self.base.name, error, "compaction failed; the topic's data is unchanged");
                 compaction.running = None;
                 self.upkeep.retry_compaction(&self.base);
                 compaction.counts.last_compaction_failed_timestamp = now_ms;
@@ -265,7 +278,7 @@ impl Topic {
         }
     }
 
-    /// Has the cursor name the new ledger, and the former one as a leftover.
+    /// Records the new compacted ledger in the cursor, and lists the previous one as a leftover.
     fn publish_compacted(&mut self, done: Finished, now: Duration) {
         let next = self.compacted_at(done.ledger, done.horizon, done.summary);
         let list = self.base.log.ledgers();
@@ -273,7 +286,7 @@ impl Topic {
         compaction.cursor.ack_cumulative(done.horizon, None, list);
         assert!(
             compaction.cursor.mark_delete().covers(done.horizon),
-            "the cursor has held the log up to {}",
+            "the compaction cursor must cover the new horizon {}",
             done.horizon
         );
         compaction.leftovers = compaction.compacted.iter().map(Compacted::ledger).collect();
@@ -283,7 +296,8 @@ impl Topic {
         compaction.at(Stage::Publishing { version, next });
     }
 
-    /// The cursor became more durable: a compaction goes on, or readers get what it has left.
+    /// Handles a completed write of the compaction cursor: lets the job continue, or switches readers to the
+    /// new compacted ledger.
     pub(crate) fn on_compaction_stored(&mut self) {
         let now_ms = self.base.now_ms();
         let Some(compaction) = self.compaction.as_deref_mut() else { return };
@@ -291,7 +305,7 @@ impl Topic {
         let Some(running) = &mut compaction.running else { return };
         match std::mem::replace(&mut running.stage, Stage::Writing) {
             Stage::Recording { version, go } if version <= durable => {
-                // A job that has gone away meanwhile needs no permission.
+                // The send fails if the job has already ended, which is harmless.
                 let _ = go.send(());
             }
             Stage::Publishing { version, next } if version <= durable => {
@@ -309,7 +323,8 @@ impl Topic {
         }
     }
 
-    /// After each batch of events: begins the cursor's write if one is due, and a compaction if the policies ask for it.
+    /// Starts a due write of the compaction cursor, and starts a compaction if the policies require one. Runs
+    /// after each batch of events.
     pub(crate) async fn keep_compaction(&mut self) {
         let now = self.base.now();
         if let Some(compaction) = self.compaction.as_deref_mut() {
@@ -329,12 +344,13 @@ impl Topic {
             Err(error) => Err(error),
         };
         if let Err(error) = begun {
-            tracing::warn!(topic = %self.base.name, %error, "begin a compaction; it is tried again later");
+            tracing::warn!(topic = %self.base.name, %error, "could not start a compaction; retrying later");
             self.upkeep.retry_compaction(&self.base);
         }
     }
 
-    /// A topic with Kafka's rules is not compacted from here: those rules include the threshold.
+    /// Returns whether the uncompacted log exceeds the compaction threshold. Always returns false for a topic
+    /// with Kafka's compaction rules, which check the threshold themselves.
     fn exceeds_threshold(&self) -> bool {
         let policies = &self.base.policies;
         let Some(threshold) =
@@ -352,11 +368,13 @@ impl Topic {
         self.compaction.as_ref().map(|compaction| compaction.status()).unwrap_or_default()
     }
 
-    /// Ends compaction, as deleting Pulsar's subscription of that name does: readers get the log as it is, and it is held no
-    /// longer. `NotAllowed` while a policy asks for compaction.
+    /// Disables compaction, as deleting the `__compaction` subscription does in Pulsar. Readers then read the
+    /// plain log, and the cursor stops holding back trimming. Returns `NotAllowed` while a policy requires
+    /// compaction.
     pub(crate) async fn end_compaction(&mut self) -> Result<(), TopicError> {
         if self.base.policies.compacts() {
-            let reason = "the compaction threshold or cleanup.policy asks for it; remove that policy first";
+            let reason = "cannot delete the compaction cursor while the compaction threshold or cleanup.policy \
+                 requires compaction; remove that policy first";
             return Err(TopicError::NotAllowed(reason.into()));
         }
         self.forget_compacted().await?;
@@ -371,7 +389,7 @@ impl Topic {
         Ok(())
     }
 
-    /// Lets go of what was compacted: everything up to now is to go.
+    /// Deletes the compacted ledger, and moves the compaction cursor to the end of the log.
     pub(crate) async fn forget_compacted(&mut self) -> Result<(), TopicError> {
         let list = self.base.log.ledgers();
         let (Some(compaction), Some(last)) = (self.compaction.as_deref_mut(), list.last_confirmed()) else {

@@ -1,18 +1,22 @@
-//! Compaction: of the messages of a key only the newest stays, in a ledger beside the log, for those who read it so.
+//! Compacts a topic: writes the newest message of each key to a separate ledger, which `read_compacted`
+//! consumers read.
 //!
-//! Called by the topic's task, which owns the state ([`Compaction`]) and starts a [`job`] that reads and writes beside
-//! it. It must never know of consumers: they get a [`Compacted`] to read from. The ledger's form, the name of the cursor
-//! and the property that names the ledger are Pulsar's, so either system goes on with what the other has compacted.
+//! The topic's task owns the state ([`Compaction`]) and starts a background [`job`] that reads and writes.
+//! This module must never depend on consumers; they read from a [`Compacted`]. The ledger format, the cursor
+//! name and the property that identifies the ledger are Pulsar's, so each system can continue from the
+//! other's compaction.
 //!
-//! With Kafka's `cleanup.policy=compact` the ledger also keeps tombstones for a time, and replaces the log for all readers.
+//! With Kafka's `cleanup.policy=compact` the ledger also keeps tombstones for a time, and replaces the log
+//! for all readers.
 //!
 //! ```text
-//! cursor `__compaction`: mark-delete = horizon, `CompactedTopicLedger` = what stands for everything up to there
+//! cursor `__compaction`: mark-delete = horizon, `CompactedTopicLedger` = the ledger that replaces the log up to there
 //!
 //! Reading ── the new ledger is recorded as a leftover ──> Writing ── closed ──> Publishing ── cursor durable ──> done
 //! ```
-//! A crash leaves the cursor as it was or as it is to be, and a ledger too many, which the cursor names: the next owner
-//! deletes it. (Between a ledger's creation and that record there is a moment in which an empty ledger is left behind.)
+//! A crash leaves the cursor in either its old or its new state, plus one unused ledger. The cursor lists
+//! that ledger, and the next owner deletes it. (A crash between a ledger's creation and that record can leave
+//! an empty ledger behind.)
 
 mod compacted;
 mod content;

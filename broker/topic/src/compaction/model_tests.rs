@@ -1,4 +1,4 @@
-//! Compaction over random logs, against a map of what a reader would end up with.
+//! Tests compaction of random logs against a model of the key-value table that a reader would build.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::newest::{Kept, Newest, TooManyKeys};
 
 type Log = Vec<(Position, Bytes)>;
 
-/// A message: its key, and its value (`None` deletes the key).
+/// A message with a key and a value. A value of `None` is a tombstone.
 #[derive(Clone, Debug)]
 struct Message {
     key: Option<u8>,
@@ -114,7 +114,7 @@ fn compact(log: &Log) -> Log {
     log.iter().filter_map(keep).collect()
 }
 
-/// What a client gets: position, index in a batch, key, payload.
+/// Returns the messages that a client would receive, as (position, batch index, key, payload).
 fn delivered(log: &Log) -> Vec<(Position, i32, Option<String>, Bytes)> {
     let mut messages = Vec::new();
     for (position, bytes) in log {
@@ -139,7 +139,8 @@ fn delivered(log: &Log) -> Vec<(Position, i32, Option<String>, Bytes)> {
     messages
 }
 
-/// What a table over the keys ends up with: where the newest message of each is, and what it says.
+/// Returns the table that a reader would build: the position, batch index and payload of each key's newest
+/// message.
 fn table(log: &Log) -> BTreeMap<String, (Position, i32, Bytes)> {
     let mut table = BTreeMap::new();
     for (position, index, key, payload) in delivered(log) {
@@ -159,7 +160,7 @@ proptest! {
         let compacted = compact(&log);
         prop_assert_eq!(table(&compacted), table(&log));
         let left = delivered(&compacted);
-        prop_assert_eq!(left.len(), table(&log).len(), "one message a key: {:?}", left);
+        prop_assert_eq!(left.len(), table(&log).len(), "expected one message per key: {:?}", left);
         prop_assert!(compacted.is_sorted_by(|a, b| a.0 < b.0));
         prop_assert_eq!(compact(&compacted), compacted);
     }
@@ -187,7 +188,8 @@ proptest! {
         let is_encrypted = |bytes: &Bytes| *bytes == encode(&Entry::Encrypted);
         prop_assert_eq!(compacted.iter().filter(|(_, bytes)| is_encrypted(bytes)).count(), 1);
         prop_assert_eq!(table(&compacted), table(&log));
-        // It may hold any key, so the last word on each key that was spoken behind it must be there.
+        // The encrypted batch may contain any key, so the last message of each key after it must survive,
+        // even a tombstone.
         let last_word = |log: &Log| -> BTreeMap<String, Bytes> {
             delivered(log).into_iter().filter_map(|(_, _, key, payload)| Some((key?, payload))).collect()
         };
@@ -230,7 +232,7 @@ fn a_message_in_chunks_stays_or_goes_as_a_whole() {
     assert_eq!(
         left,
         [3, 5, 6, 7],
-        "the newest of `a` with both its chunks, the unfinished one, the newest of key-1"
+        "expected both chunks of the newest `a`, the incomplete message and the newest key-1"
     );
 }
 
@@ -242,8 +244,9 @@ fn more_keys_than_fit_are_refused_with_their_number() {
         newest
             .see(Position::new(LedgerId(1), EntryId(u64::from(n))), &look(&bytes, &mut Expansion::largest()))
     };
-    let refused = (0..=255).find_map(|n| see(&mut newest, n).err()).expect("too many");
+    let refused =
+        (0..=255).find_map(|n| see(&mut newest, n).err()).expect("the keys should exceed the memory limit");
     assert_eq!(refused, TooManyKeys { keys: 9, bytes_max: 1_000 });
     let known = (0..9).all(|n| see(&mut newest, n).is_ok());
-    assert!(known, "keys that are there cost nothing more");
+    assert!(known, "a known key must need no more memory");
 }

@@ -1,4 +1,5 @@
-//! Which message of each key is the newest: what the first reading finds out and the second one goes by.
+//! Tracks the newest message of each key. The first pass of a compaction builds this table, and the second
+//! pass filters by it.
 
 use bytes::Bytes;
 use hashbrown::{HashMap, HashSet};
@@ -6,32 +7,32 @@ use magnetar_proto::ids::Position;
 
 use super::content::{Batch, Content, Single};
 
-/// What a key costs in the table beside its bytes.
+/// Memory overhead of a key in the table, in addition to its bytes.
 const KEY_OVERHEAD_BYTES: usize = 96;
 
-/// Where the newest message of a key is.
+/// The location of a key's newest message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Place {
     Entry(Position),
     InBatch(Position, u32),
-    /// In several entries; see `Chunk::whole`.
+    /// A chunked message that spans several entries, identified by `Chunk::whole`.
     Chunks(Box<[u8]>),
 }
 
-/// What stays of an entry.
+/// The part of an entry that survives compaction.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Kept {
     Nothing,
     Whole,
-    /// Some messages of a batch.
+    /// A rebuilt batch that contains only some of the messages.
     Part(Bytes),
 }
 
-/// There are more keys than fit into the memory that they may take.
+/// The error that a topic's keys exceed the memory limit of a compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the topic has more than {keys} keys, which take more than the {} MiB that compaction may use for them; spread \
-     them over (more) partitions",
+    "the topic has more than {keys} keys, which exceeds compaction's memory limit of {} MiB; spread the \
+     keys over more partitions",
     .bytes_max >> 20
 )]
 pub(super) struct TooManyKeys {
@@ -39,24 +40,25 @@ pub(super) struct TooManyKeys {
     pub(super) bytes_max: usize,
 }
 
-/// A message without a key is dropped, as Pulsar does since 3.2. What cannot be looked into is kept, and so is every
-/// tombstone behind it: the key that it deletes may be in there.
+/// The table of each key's newest message. Messages without a key are dropped, as in Pulsar 3.2 and later. An
+/// entry that cannot be parsed is kept. So is every later tombstone, because its key may be in that entry.
 pub(super) struct Newest {
     places: HashMap<Box<[u8]>, Place>,
-    /// Messages in chunks of which the last has not been seen.
+    /// Ids of the chunked messages whose last chunk has not been seen yet.
     unfinished: HashSet<Box<[u8]>>,
     bytes: usize,
     bytes_max: usize,
     opaque_seen: bool,
-    /// The tombstones of the entries that are seen next stay like values.
+    /// Whether tombstones in the next observed entries are kept like values.
     pub(super) keeps_tombstones: bool,
-    /// The last message stays whatever it is. Some of Kafka's clients never get past the end of a topic that ends in no record.
+    /// Whether the topic's last message is always kept. Some Kafka clients never reach the end of a topic
+    /// whose last offset has no record.
     pub(super) keeps_last: bool,
     last: Option<Place>,
 }
 
 impl Newest {
-    /// Keeps to `bytes_max` for keys.
+    /// Creates an empty table whose keys may use up to `bytes_max` of memory.
     pub(super) fn new(bytes_max: usize) -> Self {
         Newest {
             places: HashMap::new(),
@@ -70,7 +72,7 @@ impl Newest {
         }
     }
 
-    /// The first reading: every entry once, in order.
+    /// Records an entry during the first pass. The caller passes every entry once, in order.
     pub(super) fn see(&mut self, position: Position, content: &Content) -> Result<(), TooManyKeys> {
         match content {
             Content::Marker => {}
@@ -143,7 +145,7 @@ impl Newest {
         Ok(())
     }
 
-    /// The second reading: the same entries again. Also tells how many messages go.
+    /// Filters an entry during the second pass. Returns the part to keep and the number of removed messages.
     pub(super) fn keep(&self, position: Position, content: Content) -> (Kept, u64) {
         match content {
             Content::Marker => (Kept::Nothing, 0),

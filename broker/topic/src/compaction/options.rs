@@ -1,4 +1,4 @@
-//! What a compacted ledger's record says.
+//! Builds and checks the custom metadata of a compacted ledger.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,8 @@ use super::entry;
 const COMPONENT: &str = "component";
 const TOPIC: &str = "pulsar/compactedTopic";
 
-/// The facts are those that Pulsar writes (`LedgerMetadataUtils.buildMetadataForCompactedLedger`).
+/// Returns the options for a compacted ledger, with the custom metadata that Pulsar writes
+/// (`LedgerMetadataUtils.buildMetadataForCompactedLedger`).
 pub(super) fn options(config: &MlConfig, topic: &str, to: Position, partition: Option<i32>) -> LedgerOptions {
     LedgerOptions {
         custom: BTreeMap::from([
@@ -26,7 +27,7 @@ pub(super) fn options(config: &MlConfig, topic: &str, to: Position, partition: O
     }
 }
 
-/// Do both records say that they are of the same topic's compactions?
+/// Returns whether both sets of custom metadata describe compacted ledgers of the same topic.
 pub(super) fn is_of_same_topic(one: &BTreeMap<String, Bytes>, other: &BTreeMap<String, Bytes>) -> bool {
     [COMPONENT, TOPIC].into_iter().all(|name| one.contains_key(name) && one.get(name) == other.get(name))
 }

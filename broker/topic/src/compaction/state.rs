@@ -1,4 +1,4 @@
-//! What a topic knows of its compaction.
+//! Holds a topic's compaction state.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -12,30 +12,33 @@ use super::compacted::Compacted;
 use crate::stats::CompactionStats;
 use crate::subscription::Durability;
 
-/// Pulsar's name of the cursor (`Compactor.COMPACTION_SUBSCRIPTION`).
+/// Name of the compaction cursor, the same as in Pulsar (`Compactor.COMPACTION_SUBSCRIPTION`).
 pub const CURSOR: &str = "__compaction";
 
-/// Property of the cursor's position: the ledger that stands for everything up to it (Pulsar's).
+/// The cursor property that holds the id of the compacted ledger, which replaces the log up to the cursor's
+/// position. Pulsar uses the same name.
 const COMPACTED: &str = "CompactedTopicLedger";
 
-/// Properties of the cursor's position, with the ledger's number behind: a ledger that was begun, or that another one has
-/// replaced. The next owner of the topic deletes it. Pulsar passes it over.
+/// Prefix of the cursor properties that list leftover ledgers; the ledger id follows it. A leftover is an
+/// unfinished or replaced compacted ledger, which the topic's next owner deletes. Pulsar ignores these
+/// properties.
 const LEFTOVER: &str = "magnetar.LeftoverLedger.";
 
-/// Pulsar's `LongRunningProcessStatus`.
+/// The status of a topic's compaction, in the format of Pulsar's `LongRunningProcessStatus`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CompactionStatus {
     pub status: CompactionState,
-    /// Why the last one failed; empty if it did not.
+    /// The error of the last compaction, or an empty string if it did not fail.
     pub last_error: String,
 }
 
-/// In order of how much they are worth knowing.
+/// The state of a compaction. Variants are ordered by importance, so that the maximum summarises several
+/// partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum CompactionState {
-    /// Not since the topic was loaded.
+    /// No compaction has run since the topic was loaded.
     NotRun,
     Success,
     Error,
@@ -54,14 +57,14 @@ impl CompactionStatus {
     }
 }
 
-/// There from the first compaction on, or while a policy asks for them.
+/// A topic's compaction state. It exists from the first compaction on, or while a policy requires compaction.
 pub(crate) struct Compaction {
-    /// Nothing behind it may be trimmed.
+    /// The compaction cursor. Entries after its mark-delete position must not be trimmed.
     pub(super) cursor: Cursor,
     pub(super) durability: Durability,
-    /// What readers get. The durable cursor names it.
+    /// The compacted ledger that readers use. The durable cursor refers to it.
     pub(super) compacted: Option<Compacted>,
-    /// Ledgers that are not needed any more, and the one that is being written. At most three.
+    /// Obsolete compacted ledgers, and the one that is being written. There are at most three.
     pub(super) leftovers: Vec<LedgerId>,
     pub(super) running: Option<Running>,
     pub(super) next_serial: u64,
@@ -70,14 +73,15 @@ pub(crate) struct Compaction {
 }
 
 pub(super) struct Running {
-    /// Events of an earlier job are void.
+    /// The job's serial number. Events with another number come from an earlier job and are ignored.
     pub(super) serial: u64,
-    /// Tells it that its outcome is not wanted any more; it deletes what it has written.
+    /// Flag that cancels the job. A cancelled job deletes the ledger that it has written.
     pub(super) stop: Arc<AtomicBool>,
     pub(super) stage: Stage,
 }
 
-/// How far a compaction is. A version is that of the cursor which must be durable before it goes on.
+/// The stage of a running compaction. `version` is the cursor version that must be durable before the next
+/// stage starts.
 pub(super) enum Stage {
     Reading,
     Recording { version: u64, go: oneshot::Sender<()> },
@@ -110,7 +114,7 @@ impl Compaction {
         }
     }
 
-    /// What the cursor's properties name: the compacted ledger, and leftovers.
+    /// Returns the compacted ledger and the leftover ledgers that the cursor's properties list.
     pub(super) fn named(cursor: &Cursor) -> (Option<LedgerId>, Vec<LedgerId>) {
         let ids = |wanted: fn(&str) -> bool| {
             let named = cursor.properties().iter().filter(move |(key, _)| wanted(key));
@@ -119,7 +123,8 @@ impl Compaction {
         (ids(|key| key == COMPACTED).next(), ids(|key| key.starts_with(LEFTOVER)).collect())
     }
 
-    /// Has the cursor name these; answers the version that says so.
+    /// Writes the compacted ledger and the leftovers into the cursor's properties. Returns the cursor version
+    /// that contains the change.
     pub(super) fn name(&mut self, compacted: Option<Compacted>, now: std::time::Duration) -> u64 {
         let leftovers = self.leftovers.iter().map(|id| (format!("{LEFTOVER}{id}"), id.to_wire()));
         let summary = compacted.iter().flat_map(|compacted| compacted.summary().properties());

@@ -1,4 +1,5 @@
-//! Facts about a compacted ledger. The compaction cursor stores them, so that they are known without reading the ledger.
+//! Summarises a compacted ledger. The compaction cursor stores the summary, so that it is available without
+//! reading the ledger.
 
 use magnetar_broker_log::cursor::Cursor;
 
@@ -14,18 +15,20 @@ const PROPERTIES: [&str; 6] = [
     "magnetar.ReplacesLogAtMs",
 ];
 
-/// Times are in ms since 1970. Every field is `None` for a ledger that Pulsar or an earlier release has written.
+/// Size, times and end index of a compacted ledger. Times are in ms since 1970. Every field is `None` for a
+/// ledger that Pulsar or an earlier release has written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     pub(crate) written_ms: Option<u64>,
     pub bytes: Option<u64>,
-    /// The index that follows the horizon, in an indexed topic.
+    /// The message index that follows the horizon, if the topic is indexed.
     pub(crate) end_index: Option<u64>,
     /// The latest timestamp of any record that has an index.
     pub(crate) time_max_ms: Option<u64>,
-    /// The first compaction of the oldest tombstone that waits for its time to end.
+    /// Time of the first compaction of the oldest tombstone whose retention has not ended yet.
     pub(crate) tombstone_ms: Option<u64>,
-    /// From this time on the ledger has every tombstone that readers may need, and the log up to the horizon is not read.
+    /// The time from which this ledger replaces the log up to the horizon, because it then has every
+    /// tombstone that readers may need.
     pub replaces_log_at_ms: Option<u64>,
 }
 
@@ -55,7 +58,8 @@ impl Summary {
         self.replaces_log_at_ms.is_some_and(|at| at <= now_ms)
     }
 
-    /// When the log behind this ledger is to be compacted, given its bytes and the time of its first entry.
+    /// Returns when the log after this ledger is due for compaction, given its size and the storage time of
+    /// its first entry.
     pub fn log_due_ms(
         &self,
         rules: &CompactionRules,
@@ -66,7 +70,7 @@ impl Summary {
         rules.due_ms(Dirty { since_ms, bytes, clean_bytes: self.bytes.unwrap_or(0) }, threshold)
     }
 
-    /// When the oldest tombstone is to be removed.
+    /// Returns when the oldest tombstone is due for removal.
     pub fn tombstone_due_ms(&self, rules: &CompactionRules) -> Option<u64> {
         Some(self.tombstone_ms?.saturating_add(rules.tombstones_ms))
     }

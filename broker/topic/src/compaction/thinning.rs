@@ -1,4 +1,5 @@
-//! The work of a compaction's second pass on one entry. It has no side effects, and runs on the converter's threads.
+//! Filters one entry during a compaction's second pass. The work has no side effects, and runs on the
+//! converter's threads.
 
 use std::sync::Arc;
 
@@ -14,21 +15,21 @@ use super::newest::{Kept, Newest};
 #[derive(Clone)]
 pub(super) struct Thinning {
     pub(super) newest: Arc<Newest>,
-    /// Tombstones stay for a time, so the job needs [`Thinned::has_tombstone`].
+    /// Whether the job needs [`Thinned::has_tombstone`], because tombstones are retained for a time.
     pub(super) needs_tombstones: bool,
-    /// The topic is indexed, so the job needs [`Thinned::time_max_ms`].
+    /// Whether the job needs [`Thinned::time_max_ms`], because the topic is indexed.
     pub(super) needs_times: bool,
 }
 
-/// The part of an entry that stays.
+/// The part of an entry that survives compaction.
 #[derive(Default)]
 pub(super) struct Thinned {
-    /// `None` if nothing stays.
+    /// The surviving bytes, or `None` if the whole entry is removed.
     pub(super) bytes: Option<Bytes>,
-    /// The number of messages that are left out.
+    /// The number of removed messages.
     pub(super) removed: u64,
     pub(super) has_tombstone: bool,
-    /// The latest timestamp of its records, or 0.
+    /// The latest timestamp of the surviving records, or 0.
     pub(super) time_max_ms: i64,
 }
 
@@ -45,7 +46,8 @@ impl Thinning {
             Kept::Whole => stored.bytes.clone(),
             Kept::Part(part) => [entry::stamp_of(&stored.bytes), &part].concat().into(),
         };
-        // These steps expand about as far as the first one did. Sharing its limit would make their results depend on it.
+        // These steps decompress about as much as the first one did. They use their own limit, so that their
+        // results do not depend on how much the first step used.
         let has_tombstone = had_tombstone && look(&bytes, &mut Expansion::largest()).has_tombstone();
         let mut time_max_ms = 0;
         if self.needs_times {

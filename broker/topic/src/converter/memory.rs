@@ -1,10 +1,12 @@
-//! Charges converted entries to their tenant, and keeps recent ones for further readers.
+//! Charges converted entries to their tenant, and caches recent ones for other readers.
 //!
-//! A converted entry is charged once, for as long as the cache or any reader holds it. Its size is known only after the conversion.
-//! So a tenant may start a conversion while it holds less than its share, and may exceed the share by the jobs that are running.
+//! A converted entry is charged once, for as long as the cache or any reader holds it. Its size is known only
+//! after the conversion. A tenant may therefore start a conversion while it holds less than its share, and
+//! its running jobs may exceed the share.
 //!
-//! A pool is full when [`SHARES`] shares are in use. A tenant counts with one share at most, so fewer tenants cannot fill it.
-//! Large entries have their own pool, so that an unread large answer does not stop the conversion of ordinary entries.
+//! A pool is full when [`SHARES`] shares are in use. A tenant counts with one share at most, so fewer tenants
+//! cannot fill it. Large entries have their own pool, so that an unread large response does not stop the
+//! conversion of ordinary entries.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,16 +22,17 @@ use tokio::sync::futures::Notified;
 
 use super::workers::Size;
 
-/// The size of a pool, in tenants' shares.
+/// The size of a memory pool, as a multiple of one tenant's share.
 pub(super) const SHARES: usize = 4;
 
-/// A tenant that holds fewer bytes than this may convert ordinary entries even if the pool is full.
+/// Memory guaranteed to each tenant. A tenant that holds less may convert ordinary entries even if the pool
+/// is full.
 const GUARANTEED_BYTES: usize = 256 << 10;
 
-/// A larger converted entry is charged to the pool for large ones.
+/// Maximum size of an ordinary converted entry. A larger one is charged to the pool for large entries.
 const SMALL_BYTES_MAX: usize = 8 << 20;
 
-/// The memory of a cached entry beside its bytes: [`Held`], and its places in the map and the queue.
+/// Memory overhead of a cached entry: [`Held`], and its slots in the map and the queue.
 const HELD_BYTES: usize = 320;
 
 /// Identifies a converted entry within its topic.
@@ -37,7 +40,8 @@ const HELD_BYTES: usize = 320;
 pub(super) struct Key {
     position: Position,
     form: Form,
-    /// Compaction stores other bytes for the same position. In both formats these first bytes include the checksum.
+    /// The entry's first bytes, which include the checksum in both formats. They distinguish a compacted
+    /// entry from the original at the same position.
     head: [u8; 21],
 }
 
@@ -48,30 +52,31 @@ impl Key {
     }
 }
 
-/// The memory of all tenants.
+/// The conversion memory of all tenants.
 pub(super) struct Pools {
-    /// Indexed by [`Size`].
+    /// The pools for ordinary and for large entries, indexed by [`Size`].
     pools: [Pool; 2],
     accounts: Mutex<HashMap<String, Weak<Account>>>,
 }
 
 struct Pool {
     share: usize,
-    /// The sum of the tenants' bytes, each limited to `share`.
+    /// The sum of the bytes that the tenants hold, counting at most `share` for each tenant.
     used: AtomicUsize,
 }
 
-/// The memory of one tenant.
+/// The conversion memory of one tenant.
 pub(super) struct Account {
     pools: Arc<Pools>,
-    /// Indexed by [`Size`].
+    /// Bytes that the tenant holds in each pool, indexed by [`Size`].
     held: [Mutex<usize>; 2],
-    /// Indexed by [`Size`]. Entries are dropped only after this lock is released.
+    /// The tenant's cached entries in each pool, indexed by [`Size`]. Entries must be dropped only after this
+    /// lock is released.
     recent: [Mutex<Recent>; 2],
     changed: Notify,
 }
 
-/// The entries that are kept for further readers, oldest first.
+/// Recently converted entries that are cached for other readers, oldest first.
 #[derive(Default)]
 struct Recent {
     entries: VecDeque<Arc<Held>>,
@@ -86,7 +91,7 @@ pub(super) struct Cache {
 
 type Entries = Mutex<HashMap<Key, Weak<Held>>>;
 
-/// A converted entry. Dropping it ends its charge.
+/// A converted entry. Dropping it releases its memory charge.
 struct Held {
     bytes: Bytes,
     cost: usize,
@@ -96,7 +101,7 @@ struct Held {
     account: Arc<Account>,
 }
 
-/// Owns the bytes that a reader gets.
+/// A reader's reference to a converted entry, which keeps the entry charged to its tenant.
 struct Lease(Arc<Held>);
 
 impl AsRef<[u8]> for Lease {
@@ -111,7 +116,8 @@ impl Pools {
         Arc::new(Pools { pools: [pool(share), pool(share / 4)], accounts: Mutex::default() })
     }
 
-    /// Returns a tenant's account. It outlives the tenant's topics for as long as a reader holds one of their entries.
+    /// Returns a tenant's account. The account outlives the tenant's topics for as long as a reader holds one
+    /// of their entries.
     pub(super) fn account(self: &Arc<Self>, tenant: &str) -> Arc<Account> {
         let mut accounts = self.accounts.lock();
         if let Some(account) = accounts.get(tenant).and_then(Weak::upgrade) {
@@ -137,7 +143,7 @@ impl Pools {
         pool.used.load(Ordering::SeqCst) >= SHARES * pool.share
     }
 
-    /// Drops the recent entries of all tenants if the pool is full.
+    /// Evicts the cached entries of all tenants if the pool is full.
     fn relieve(&self, size: Size) {
         if self.is_full(size) {
             for account in self.accounts() {
@@ -154,9 +160,10 @@ impl Account {
         self.changed.notified()
     }
 
-    /// Drops recent entries until a job of this size may start. Returns false if readers hold too much for that.
+    /// Evicts cached entries until a job of this size may start. Returns false if readers hold too much
+    /// memory for that.
     pub(super) fn make_room(&self, size: Size) -> bool {
-        // The result of a large job may be small.
+        // A large job needs memory in both pools, because its result may be small.
         self.make_room_in(Size::Small) && (size == Size::Small || self.make_room_in(Size::Large))
     }
 
@@ -179,7 +186,7 @@ impl Account {
         self.pools.pools[size as usize].share
     }
 
-    /// Changes the bytes that the tenant holds, and wakes those who may go on because of it.
+    /// Updates the bytes that the tenant holds. Wakes all waiting tenants if the pool stops being full.
     fn change(&self, size: Size, change: impl FnOnce(usize) -> usize) {
         let pool = &self.pools.pools[size as usize];
         let has_pool_opened = {
@@ -200,13 +207,15 @@ impl Account {
         }
     }
 
-    /// Keeps the entry for further readers. Recent entries take half of the share at most, or are this one alone.
+    /// Caches the entry for other readers. The cache uses at most half of the tenant's share, unless this
+    /// entry alone is larger.
     fn keep(&self, held: Arc<Held>) {
         let size = held.size;
         self.pools.relieve(size);
         let mut dropped = Vec::new();
         let mut recent = self.recent[size as usize].lock();
-        // Tenants that wait for a full pool are woken only when an entry is dropped, so nothing may be kept in it.
+        // Tenants that wait for a full pool are woken only when an entry is dropped, so a full pool must not
+        // cache anything.
         if self.pools.is_full(size) {
             dropped.push(held);
         } else {

@@ -1,8 +1,9 @@
-//! Gives every reader its entries in its own form, and runs all other work that decompresses entries.
+//! Converts entries to the format that each reader needs, and runs all other work that decompresses entries.
 //!
-//! Dispatch, reads by index, compaction and the admin API call it. An entry is converted once for all readers, on a worker thread
-//! and in its tenant's turn. The converted bytes are charged to the tenant until the last reference to them is dropped, which
-//! is when they have been written or their connection has closed. The converter must never know who reads, or over what.
+//! Dispatch, reads by index, compaction and the admin API call this module. An entry is converted once for
+//! all readers, on a worker thread, and tenants take turns on the workers. The converted bytes are charged to
+//! the tenant until the last reference to them is dropped, which is when they have been written or their
+//! connection has closed. The converter must never depend on the reader or its transport.
 
 mod memory;
 #[cfg(test)]
@@ -26,13 +27,13 @@ use super::error::TopicError;
 use memory::{Account, Cache, Key, Pools};
 use workers::{Lanes, Size};
 
-/// A worker's turn ends when its entries have expanded to this many bytes.
+/// Decompressed bytes after which a job ends and frees its worker thread for the next tenant.
 const TURN_BYTES: usize = 4 << 20;
 
-/// How long a request of the admin API waits for its tenant's memory.
+/// Timeout for an admin API request that waits for its tenant's conversion memory.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The threads and the memory for the conversions of all tenants of a broker.
+/// The worker threads and the memory for the conversions of all tenants of a broker.
 pub(crate) struct Converters {
     lanes: Lanes,
     pools: Arc<Pools>,
@@ -51,12 +52,14 @@ pub struct Converter(Arc<OfTopic>);
 struct OfTopic {
     tenant: Arc<Tenant>,
     cache: Cache,
-    /// Held during a conversion, so that a second reader of the same entry finds it in the cache.
+    /// Lock that is held during a conversion, so that a second reader of the same entry waits and finds it in
+    /// the cache.
     converting: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Converters {
-    /// One tenant's converted entries of ordinary size may take `share_bytes`.
+    /// Creates the converters. `share_bytes` is the memory limit for one tenant's converted entries of
+    /// ordinary size.
     pub(crate) fn new(share_bytes: usize) -> Self {
         Converters { lanes: Lanes::of_broker(), pools: Pools::new(share_bytes), tenants: Mutex::default() }
     }
@@ -84,7 +87,8 @@ impl std::fmt::Debug for Converters {
 }
 
 impl Converter {
-    /// Returns the entry in this form if that needs no worker: it has the form, is very small, or has been converted before.
+    /// Returns the entry in the given form if that needs no worker thread: the entry already has the form, is
+    /// very small, or is cached.
     pub fn ready(&self, entry: &Entry, form: Form) -> Option<Entry> {
         form.inline(entry).map(std::borrow::Cow::into_owned).or_else(|| self.cached(entry, form))
     }
@@ -93,10 +97,12 @@ impl Converter {
         self.0.cache.get(&Key::of(entry, form)).map(|bytes| form.entry(entry, bytes))
     }
 
-    /// Returns the first few of the entries in this form, in order. Cancel-safe: a conversion that has begun ends in the cache.
+    /// Converts a prefix of the entries to the given form, in order. Cancel-safe: a conversion that has
+    /// started finishes and is cached.
     ///
-    /// While the tenant's memory for converted entries is in use, it waits until `timeout` resolves, and then returns no entry.
-    /// A caller that waits for long must not hold converted entries meanwhile, or it may wait for itself.
+    /// If the tenant's conversion memory is exhausted, the call waits. It returns no entries if `timeout`
+    /// resolves first. A caller that waits for long must not hold converted entries meanwhile, or it may wait
+    /// for its own memory.
     ///
     /// # Errors
     /// `NotReady` if the worker thread fails.
@@ -128,7 +134,7 @@ impl Converter {
                 continue;
             }
             let turn = lanes.turn(size).await;
-            // The conversions that were ahead in the queue may have used the room.
+            // Check again, because the conversions ahead in the queue may have used up the memory.
             if !account.make_room(size) {
                 continue;
             }
@@ -145,12 +151,16 @@ impl Converter {
             if !converted.is_empty() {
                 return Ok(converted);
             }
-            assert!(size == Size::Small, "every entry has a conversion within the highest limit");
+            assert!(
+                size == Size::Small,
+                "every entry must be convertible with the largest decompression limit"
+            );
             size = Size::Large;
         }
     }
 
-    /// Like [`Self::convert`] for a request of the admin API, which gets at least one entry or an error.
+    /// Converts entries like [`Self::convert`] for an admin API request. Returns at least one entry or an
+    /// error.
     ///
     /// # Errors
     /// `NotReady` if the tenant has no memory for converted entries within 30 seconds.
@@ -159,7 +169,7 @@ impl Converter {
         let converted = self.convert(entries, form, timeout).await?;
         if converted.is_empty() && !entries.is_empty() {
             let reason = "this tenant's memory for decompressed messages is held by clients that do not read their \
-                          answers; close them, or try again";
+                 responses; close those clients, or retry later";
             return Err(TopicError::NotReady(reason.into()));
         }
         Ok(converted)
@@ -185,11 +195,12 @@ impl Converter {
         })
     }
 
-    /// Runs `work` on the first few items, at least one, and takes them from the queue. It runs on a worker thread, in the
-    /// tenant's turn. The results are not charged to the tenant, so the caller must not keep them while it waits for a client.
+    /// Removes a prefix of the queue, at least one item, and runs `work` on each item on a worker thread, in
+    /// the tenant's turn. The results are not charged to the tenant, so the caller must not keep them while
+    /// it waits for a client.
     ///
-    /// `work` must have no side effects, because it runs again with a higher limit if it exceeds its expansion. The queue loses
-    /// its items if the call fails or is cancelled.
+    /// `work` must have no side effects, because it runs again with a higher limit if it exceeds its
+    /// decompression limit. The queue loses its items if the call fails or is cancelled.
     ///
     /// # Errors
     /// `NotReady` if the worker thread fails.
@@ -211,7 +222,8 @@ impl Converter {
         Ok(Vec::new())
     }
 
-    /// Like [`Self::run_some`] for one item. Work that expands very little is done at once, on the caller's thread.
+    /// Runs `work` on one item, like [`Self::run_some`]. Work that decompresses very little runs inline, on
+    /// the caller's thread.
     pub async fn run<I: Send + 'static, T: Send + 'static>(
         &self,
         item: I,
@@ -240,7 +252,8 @@ impl Converter {
     }
 }
 
-/// Does the work of one turn. It stops before an item that needs a higher limit.
+/// Processes items until the turn's byte limit is reached. Stops before an item that needs a higher
+/// decompression limit.
 fn work_through<I, T>(
     items: &mut VecDeque<I>,
     size: Size,

@@ -12,7 +12,7 @@ use super::*;
 
 const SHARE: usize = 1 << 20;
 
-/// Too large for the lane and the pool of ordinary entries.
+/// An entry size that is too large for the lane and the pool of ordinary entries.
 const LARGE: usize = 9 << 20;
 
 fn topic(converters: &Converters, tenant: &str) -> Converter {
@@ -29,7 +29,7 @@ fn compressed(entry_id: u64, size: usize) -> Entry {
     parse(Position::new(LedgerId(1), EntryId(entry_id)), entry::build(&metadata, &payload))
 }
 
-/// Returns `None` instead of waiting for memory.
+/// Converts one entry, and returns `None` instead of waiting for memory.
 async fn try_convert(converter: &Converter, entry_id: u64, size: usize) -> Option<Bytes> {
     let converted = converter.convert(&[compressed(entry_id, size)], Form::Kafka, ready(())).await;
     converted.unwrap().pop().map(|entry| entry.bytes)

@@ -1,7 +1,8 @@
-//! The threads on which entries are decompressed, and the order in which tenants get them.
+//! Schedules the threads that decompress entries fairly among tenants.
 //!
-//! Ordinary and very large entries have separate lanes, so that an ordinary entry never waits for a large one. A lane serves its
-//! queue in order, and a tenant has only a few places in that queue. Tenants therefore take turns, however many readers each has.
+//! Ordinary and very large entries have separate lanes, so that an ordinary entry never waits for a large
+//! one. A lane serves its queue in order, and a tenant has only a few slots in that queue. Tenants therefore
+//! take turns, however many readers each has.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::TopicError;
 
-/// Selects the lane of a job, and the pool of a converted entry.
+/// The size class that selects the lane of a job and the memory pool of a converted entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Size {
     Small,
@@ -28,33 +29,33 @@ impl Size {
     }
 }
 
-/// Both lanes, indexed by [`Size`].
+/// The worker lanes for ordinary and for large entries, indexed by [`Size`].
 pub(super) struct Lanes([Lane; 2]);
 
 struct Lane {
     threads: usize,
-    /// One permit for each thread. All tenants share it.
+    /// Semaphore with one permit per worker thread, shared by all tenants.
     running: Arc<Semaphore>,
-    /// One tenant's places in the queue of `running`, or on its threads.
+    /// Semaphore that limits how many of one tenant's jobs may be running or queued for `running`.
     queued: Arc<Semaphore>,
 }
 
-/// Permission to run one job.
+/// A permit to run one job on a worker thread.
 pub(super) struct Turn {
     size: Size,
     _permits: [OwnedSemaphorePermit; 2],
 }
 
 impl Lanes {
-    /// Small jobs get half of the cores. Large jobs get one thread for every 4 GiB, because each may take
-    /// [`Expansion::LARGEST_BYTES`].
+    /// Creates the broker's lanes. Small jobs get half of the cores. Large jobs get one thread per 4 GiB of
+    /// memory, because each may use [`Expansion::LARGEST_BYTES`].
     pub(super) fn of_broker() -> Self {
         let small = (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(2);
         let large = usize::try_from(memory::limit() >> 32).unwrap_or(small).clamp(1, small);
         Lanes([small, large].map(|threads| Lane::new(threads, Arc::new(Semaphore::new(threads)))))
     }
 
-    /// Returns the same lanes, with places in their queues for another tenant.
+    /// Returns lanes for another tenant, which share the threads but have their own queue slots.
     pub(super) fn for_tenant(&self) -> Self {
         Lanes(self.0.each_ref().map(|lane| Lane::new(lane.threads, Arc::clone(&lane.running))))
     }
@@ -62,21 +63,24 @@ impl Lanes {
     /// Waits for a free thread. Cancel-safe.
     pub(super) async fn turn(&self, size: Size) -> Turn {
         let lane = &self.0[size as usize];
-        let queued = Arc::clone(&lane.queued).acquire_owned().await.expect("lanes are never closed");
-        let running = Arc::clone(&lane.running).acquire_owned().await.expect("lanes are never closed");
+        let queued =
+            Arc::clone(&lane.queued).acquire_owned().await.expect("the lane semaphores are never closed");
+        let running =
+            Arc::clone(&lane.running).acquire_owned().await.expect("the lane semaphores are never closed");
         Turn { size, _permits: [running, queued] }
     }
 }
 
 impl Lane {
-    /// One tenant leaves a thread to the others, if there are several.
+    /// Creates one tenant's view of a lane. If the lane has several threads, the tenant may use all but one.
     fn new(threads: usize, running: Arc<Semaphore>) -> Lane {
         Lane { threads, running, queued: Arc::new(Semaphore::new((threads - 1).max(1))) }
     }
 }
 
 impl Turn {
-    /// Runs the job, a large one at a low priority. The turn lasts as long as the job, even if the caller is cancelled.
+    /// Runs the job on a worker thread, at low priority if it is large. The permit is held until the job
+    /// ends, even if the caller is cancelled.
     pub(super) async fn run<T: Send + 'static>(
         self,
         job: impl FnOnce() -> T + Send + 'static,
@@ -91,7 +95,9 @@ impl Turn {
             Size::Large => in_background(job).await,
         };
         result.ok_or_else(|| {
-            TopicError::NotReady("the thread that decompresses entries failed; try again".into())
+            TopicError::NotReady(
+                "the worker thread that decompresses entries failed; retry the request".into(),
+            )
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Reads a subscription's backlog beside the topic, as it was when it was asked for: the topic goes on meanwhile.
+//! Reads a snapshot of a subscription's backlog without blocking the topic's task.
 
 use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
@@ -11,11 +11,12 @@ use crate::converter::Converter;
 use crate::error::TopicError;
 use crate::request::PeekedEntry;
 
-/// Entries and bytes read at a time.
+/// Maximum number of entries per read. `READ_BYTES` limits their size.
 const READ_ENTRIES: usize = 200;
 const READ_BYTES: usize = 4 << 20;
 
-/// Entries acknowledged out of order that are passed over, at most: a second's work, so many at a time.
+/// Maximum number of individually acknowledged entries that a scan skips, which takes about a second. The
+/// scan yields after every `PASSED_AT_ONCE` entries.
 const PASSED_MAX: usize = 20_000_000;
 const PASSED_AT_ONCE: usize = 10_000;
 
@@ -52,18 +53,19 @@ impl Backlog {
         }
     }
 
-    /// Goes on at this entry, if it is not before.
+    /// Advances the scan to `first`. The scan never moves back.
     pub fn skip_to(&mut self, first: Position) {
         self.next = self.next.max(first);
         self.unconverted.retain(|entry| entry.position >= first);
     }
 
-    /// Whether it was left because too many entries are acknowledged in the midst of it.
+    /// Returns whether the scan stopped early because it had to skip too many acknowledged entries.
     pub fn was_left(&self) -> bool {
         self.passed >= PASSED_MAX
     }
 
-    /// Some of the next entries, in order; none at the end, or where it was left.
+    /// Returns the next unacknowledged entries in order. Returns none at the end of the backlog, or if the
+    /// scan stopped early.
     pub async fn next(&mut self) -> Result<Vec<PeekedEntry>, TopicError> {
         if self.unconverted.is_empty() {
             self.unconverted = self.read().await?;
@@ -99,7 +101,7 @@ impl Backlog {
     }
 }
 
-/// The entry must be in Pulsar's format.
+/// Converts an entry, which must be in Pulsar's format, to a [`PeekedEntry`].
 pub(crate) fn peeked(entry: Entry) -> PeekedEntry {
     PeekedEntry { position: entry.position, headers_and_payload: entry.bytes }
 }

@@ -1,4 +1,4 @@
-//! Finding single entries, in memory or in ledgers.
+//! Finds single entries by position or publish time, in the tail cache or in ledgers.
 
 use std::cmp::Ordering;
 
@@ -11,10 +11,10 @@ use super::tail_cache::TailCache;
 use crate::base::Base;
 use crate::error::TopicError;
 
-/// Looks at a topic without holding the whole of it.
+/// Looks up entries while borrowing only a topic's ledger list and tail cache.
 pub(crate) struct Finder<'a> {
     list: &'a LedgerList,
-    /// `None`: away from the topic's task, where the cache cannot be seen.
+    /// The tail cache. `None` outside the topic's task, where the cache is not accessible.
     cache: Option<&'a TailCache>,
     reader: MlReader,
 }
@@ -25,12 +25,13 @@ impl<'a> Finder<'a> {
         Ok(Finder { list: ml.ledgers(), cache: Some(&base.cache), reader: ml.reader() })
     }
 
-    /// Over a picture of the topic's ledgers.
+    /// Creates a finder over a snapshot of the ledger list, for use outside the topic's task.
     pub(crate) fn beside(list: &'a LedgerList, reader: MlReader) -> Self {
         Finder { list, cache: None, reader }
     }
 
-    /// One entry, from memory if it is there. `None`: there is none at or after `position` up to the last one.
+    /// Returns the first entry at or after `position`, from the cache if possible. Returns `None` if there is
+    /// no such durable entry.
     pub(crate) async fn read_at_or_after(&self, position: Position) -> Result<Option<Entry>, TopicError> {
         let Some(last) = self.list.last_confirmed().filter(|last| position <= *last) else {
             return Ok(None);
@@ -43,13 +44,13 @@ impl<'a> Finder<'a> {
         Ok(read.into_iter().next().map(|(position, bytes)| parse(position, bytes)))
     }
 
-    /// The first entry published at or after `unix_ms`. Publish times are the producers' clocks: they are taken as
-    /// ascending, as everywhere in Pulsar.
+    /// Returns the position of the first entry published at or after `unix_ms`. Publish times come from the
+    /// producers' clocks and are assumed to ascend, as in Pulsar.
     pub(crate) async fn find_by_time(&self, unix_ms: u64) -> Result<Option<Position>, TopicError> {
         self.find_by_time_in(LedgerId(0), unix_ms).await
     }
 
-    /// The same, in ledger `first` and those after it.
+    /// Searches like [`Self::find_by_time`], but only in ledger `first` and later ledgers.
     pub(crate) async fn find_by_time_in(
         &self,
         first: LedgerId,
@@ -76,7 +77,8 @@ impl<'a> Finder<'a> {
                     false => high = middle,
                 }
             }
-            // An expired entry reads as the first one that has not expired.
+            // Reading an expired position returns the first unexpired entry, so the result is clamped to that
+            // entry.
             return Ok(list.first_position().map(|first| first.max(at(high))));
         }
         Ok(None)

@@ -1,7 +1,8 @@
-//! The memory that an entry holds, and copies that hold less.
+//! Estimates the memory that an entry keeps alive, and copies entries to reduce it.
 //!
-//! An entry that came from a socket is a slice of a receive buffer, and keeps all of that buffer alive. The size of the buffer
-//! cannot be seen from the slice. So an entry is either copied, or kept together with the neighbours that fill most of its buffer.
+//! An entry that came from a socket is a slice of a receive buffer, and keeps that whole buffer alive. The
+//! slice does not reveal the buffer's size. An entry is therefore either copied, or kept together with the
+//! adjacent entries that fill most of its buffer.
 
 use std::sync::Arc;
 
@@ -13,18 +14,19 @@ use magnetar_proto::pulsar::message::Summary;
 /// The allocator's header and padding for one allocation.
 const ALLOCATION_BYTES: usize = 16;
 
-/// The allocation with which `Bytes` counts its references.
+/// Size of the allocation that holds the reference count of a `Bytes`.
 const COUNTER_BYTES: usize = 32 + ALLOCATION_BYTES;
 
-/// The memory of an entry beside its bytes: its place in a table, its summary with the reference counts, and the overhead of the
-/// bytes. In a receive buffer that overhead is the command in front of them.
+/// Memory overhead of an entry: its slot in a table, its summary with the reference counts, and the overhead
+/// of its bytes. In a receive buffer that overhead is the command that precedes them.
 pub(super) const ENTRY_BYTES: usize =
     size_of::<Entry>() + size_of::<Summary>() + 2 * size_of::<usize>() + 2 * ALLOCATION_BYTES + COUNTER_BYTES;
 
-/// The commands between two neighbours in a receive buffer are no longer than this.
+/// Maximum gap between two entries that count as adjacent in a receive buffer. The gap holds their protocol
+/// commands.
 const GAP_BYTES: usize = 256;
 
-/// The room that a connection to a bookie makes for each read from its socket.
+/// Buffer capacity that a bookie connection reserves for each read from its socket.
 const BOOKIE_BUFFER_BYTES: usize = 64 << 10;
 
 /// Returns the memory that an entry holds, without the rest of its receive buffer.
@@ -33,8 +35,9 @@ pub(super) fn cost(entry: &Entry) -> usize {
     ENTRY_BYTES + entry.bytes.len() + apart.sum::<usize>()
 }
 
-/// Returns the fields of the summary that are no slices of the entry's bytes. A key was decoded from base64, or the entry was
-/// copied to get a checksum and the fields are still in the receive buffer.
+/// Returns the summary's fields that are not slices of the entry's bytes. This happens if a key was decoded
+/// from base64, or if the entry was copied to add a checksum while the fields still point into the receive
+/// buffer.
 pub(super) fn fields_apart(entry: &Entry) -> impl Iterator<Item = &Bytes> {
     let Summary { producer_name, partition_key, ordering_key, chunk, .. } = &*entry.summary;
     let uuid = chunk.as_ref().map(|chunk| &chunk.uuid);
@@ -61,25 +64,27 @@ pub(super) fn detached(entry: &Entry) -> Entry {
     Entry { summary: Arc::new(summary), bytes, ..*entry }
 }
 
-/// Returns the address behind the entry's last byte.
+/// Returns the memory address just past the entry's last byte.
 pub(super) fn end_address(entry: &Entry) -> usize {
     entry.bytes.as_ptr_range().end as usize
 }
 
-/// Returns whether the entry lies directly behind this address, as the next one in a receive buffer does.
+/// Returns whether the entry starts shortly after this memory address, as the next entry in the same receive
+/// buffer would.
 pub(super) fn follows(entry: &Entry, address: usize) -> bool {
     (entry.bytes.as_ptr() as usize).checked_sub(address).is_some_and(|gap| gap <= GAP_BYTES)
 }
 
-/// The part of the bookies' receive buffers that some entries keep alive without filling it.
+/// The unused part of the bookie receive buffers that a group of entries keeps alive.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slack {
-    /// The last of those entries.
+    /// Position of the last entry that keeps these buffers alive.
     pub(super) until: Position,
     pub(super) bytes: usize,
 }
 
-/// Copies the entries of a read that fill less than half of their receive buffer, and returns the slack of the others.
+/// Copies the entries of a read that fill less than half of their receive buffer. Returns the unused buffer
+/// space that the other entries keep alive.
 pub(super) fn detach_sparse(entries: &mut [Entry]) -> Option<Slack> {
     let mut bytes = 0;
     for neighbours in entries.chunk_by_mut(|one, next| follows(next, end_address(one))) {

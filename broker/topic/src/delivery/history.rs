@@ -1,4 +1,5 @@
-//! What a topic has stored at one moment, read beside its task: no cursor moves, and no ledger is kept for it.
+//! Reads a snapshot of a topic's stored entries outside the topic's task. Reading moves no cursor and does
+//! not keep ledgers from being trimmed.
 
 use bytes::Bytes;
 use magnetar_broker_log::cursor::Cursor;
@@ -12,18 +13,20 @@ use super::Finder;
 use crate::converter::Converter;
 use crate::error::TopicError;
 
-/// Read at a time. Their checksums are verified on a thread that serves messages.
+/// Maximum bytes per read. The limit is low because checksums are verified on a thread that also serves
+/// messages.
 const READ_BYTES: usize = 512 << 10;
 const READ_ENTRIES: usize = 4_000;
 
-/// A search decompresses smaller entries itself. A larger one may span many pages, which then share its decompression.
+/// Minimum uncompressed size from which the converter decompresses and caches an entry. Such an entry may
+/// span many result pages, which then share one decompression. A search decompresses smaller entries itself.
 const SHARED_BYTES_MIN: u32 = 1 << 20;
 
 pub struct History {
     reader: MlReader,
     ledgers: LedgerList,
     readable_up_to: Option<Position>,
-    /// Of the subscription whose backlog alone is of interest.
+    /// A copy of a subscription's cursor, if only that subscription's backlog is browsed.
     cursor: Option<Cursor>,
     converter: Converter,
 }
@@ -43,23 +46,25 @@ impl History {
         &self.ledgers
     }
 
-    /// Nothing before it is of interest.
+    /// Returns the first position to browse: the start of the backlog, or the start of the topic if there is
+    /// no cursor.
     pub fn first(&self) -> Position {
         self.ledgers.next_after(self.cursor.as_ref().map_or(self.ledgers.earliest(), Cursor::mark_delete))
     }
 
-    /// Entries at or after a position.
+    /// Returns the number of entries at or after a position.
     pub fn left_from(&self, position: Position) -> u64 {
         self.ledgers
             .count_after(MarkDelete { ledger_id: position.ledger_id, entry: position.entry_id.prev() })
     }
 
-    /// Whether the subscription has acknowledged all of an entry.
+    /// Returns whether the subscription has acknowledged the whole entry.
     pub fn is_acked(&self, position: Position) -> bool {
         self.cursor.as_ref().is_some_and(|cursor| cursor.is_acked(position))
     }
 
-    /// Tells of each message of an entry, by its index, whether the subscription has acknowledged it.
+    /// Returns a function that maps a batch index of the entry to whether the subscription has acknowledged
+    /// that message.
     pub fn acknowledged(&self, position: Position) -> impl Fn(u32) -> bool + use<> {
         let unacked = self.cursor.as_ref().and_then(|cursor| match cursor.is_acked(position) {
             true => Some(Vec::new()),
@@ -72,7 +77,8 @@ impl History {
         }
     }
 
-    /// Returns some entries from a position on, or none at the end. A damaged one has the bytes that are stored. Cancel-safe.
+    /// Returns some entries from a position on, or none at the end. A corrupt entry is returned with its raw
+    /// stored bytes. Cancel-safe.
     pub async fn read(&self, from: Position, bytes_max: usize) -> Result<Vec<Entry>, TopicError> {
         let Some(last) = self.readable_up_to else { return Ok(Vec::new()) };
         let read = self.reader.read(from, READ_ENTRIES, bytes_max.min(READ_BYTES), last).await;
@@ -83,7 +89,7 @@ impl History {
         Ok(read.map_err(|error| TopicError::Persistence(error.to_string()))?.into_iter().map(entry).collect())
     }
 
-    /// Returns the first few of the entries in Pulsar's format, at least one.
+    /// Converts a prefix of the entries, at least one, to Pulsar's format.
     pub async fn convert(&self, entries: &[Entry]) -> Result<Vec<Entry>, TopicError> {
         let has_large = entries.iter().any(|entry| entry.summary.uncompressed_size >= SHARED_BYTES_MIN);
         self.converter
@@ -98,12 +104,13 @@ impl History {
         Ok(self.finder().read_at_or_after(position).await?.filter(|entry| entry.position == position))
     }
 
-    /// The first entry published at or after `unix_ms`, or else the place behind the last one.
+    /// Returns the position of the first entry published at or after `unix_ms`, or [`Self::end`] if there is
+    /// none.
     pub async fn since(&self, unix_ms: u64) -> Result<Position, TopicError> {
         Ok(self.finder().find_by_time(unix_ms).await?.unwrap_or(self.end()))
     }
 
-    /// Returns the position behind the last readable entry.
+    /// Returns the position after the last readable entry.
     pub fn end(&self) -> Position {
         self.readable_up_to.map_or_else(|| self.ledgers.earliest(), MarkDelete::after).next_position()
     }

@@ -1,4 +1,4 @@
-//! Entries on their way out: the newest ones in memory, the others read from bookies.
+//! Supplies entries for delivery: the newest from the tail cache, and older ones from bookies.
 
 mod backlog;
 mod finder;

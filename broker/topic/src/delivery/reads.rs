@@ -1,7 +1,7 @@
-//! Reads from bookies for one subscription, when the tail cache does not go back far enough.
+//! Reads entries from bookies for one subscription when they are older than the tail cache.
 //!
-//! They run as tasks of their own and report to the actor, which goes on meanwhile. At most two are under way per
-//! subscription: one ahead of the read position, one for entries to be replayed.
+//! Each read runs as its own task and reports to the actor, which continues meanwhile. A subscription has at
+//! most two reads in progress: one read-ahead, and one for entries to be replayed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,22 +20,24 @@ use crate::compaction::Compacted;
 use crate::event::Events;
 use crate::request::Name;
 
-/// Entries of one read: keeps a subscription with tiny messages from taking the reader for long.
+/// Maximum number of entries per read, so that a subscription with tiny messages does not occupy the reader
+/// for long.
 const ENTRIES_MAX: usize = 1_000;
 
-/// Bytes of one read while the broker's budget for reads is used up: every subscription goes on, in small steps.
+/// Maximum bytes per read while the broker's read budget is exhausted. Every subscription still makes
+/// progress, in small steps.
 const SCARCE_BYTES: usize = 32 * 1024;
 
-/// Pause after a failed read. The ledger client has tried every bookie by then.
+/// Delay before a failed read is retried. The ledger client has already tried every bookie when a read fails.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 static UNREAD: Trouble = Trouble::new("read entries for a subscription");
 
-/// What a read task reports.
+/// The result that a read task reports to the topic's task.
 pub(crate) struct ReadDone {
     pub subscription: Name,
     token: u64,
-    /// `None`: ahead of the read position. Otherwise the entries to be replayed which turned out not to exist.
+    /// The requested replay positions that turned out not to exist. `None` if this was a read-ahead.
     missing: Option<Vec<Position>>,
     from: Position,
     up_to: Position,
@@ -43,12 +45,12 @@ pub(crate) struct ReadDone {
     slack: Option<Slack>,
 }
 
-/// Where entries are read.
+/// The storage from which a subscription reads entries.
 #[derive(Clone)]
 pub(crate) enum Entries {
     Topic(MlReader),
     Compacted(Compacted),
-    /// What is not in memory is nowhere.
+    /// The topic is non-persistent, so an entry that is not in memory cannot be read.
     Nothing,
 }
 
@@ -72,25 +74,25 @@ impl Entries {
     }
 }
 
-/// How reads are made: the same for all subscriptions of a topic.
+/// The parameters of reads from bookies, which are the same for all subscriptions of a topic.
 pub(crate) struct Source {
     pub reader: Entries,
     pub done: Events,
-    /// The last readable entry, or the last one that was compacted.
+    /// The last position that may be read: the last readable entry, or the horizon of the compacted ledger.
     pub up_to: Position,
     pub bytes_max: usize,
 }
 
-/// The next entry at or after a position.
+/// The result of looking up the next entry at or after a position.
 pub(crate) enum Ahead {
     Entry(Entry),
-    /// Nothing there up to the given position.
+    /// There is no entry up to and including this position.
     NothingUpTo(Position),
-    /// A read is under way, or is to be tried again later.
+    /// A read is in progress or waits for a retry.
     Wait,
 }
 
-/// What a subscription has read or is reading, counted against the budget of all.
+/// The memory of one subscription's finished and pending reads, charged to the broker's read budget.
 struct Charge {
     budget: Arc<TailBudget>,
     bytes: usize,
@@ -104,7 +106,7 @@ impl Charge {
         }
     }
 
-    /// How much the next read may bring.
+    /// Returns the byte limit for the next read, which is reduced while the budget is exceeded.
     fn allowed(&self, wanted: usize) -> usize {
         if self.budget.is_exceeded() { wanted.min(SCARCE_BYTES) } else { wanted }
     }
@@ -116,18 +118,18 @@ impl Drop for Charge {
     }
 }
 
-/// Bounded by `bytes_max` ahead, and as much again for replays, plus one entry each.
+/// A subscription's read-ahead and replay buffers. Each holds at most `bytes_max` plus one entry.
 pub(crate) struct Reads {
     subscription: Name,
-    /// Results of reads begun under another token are void.
+    /// The generation of the reads. Results that carry another token are stale and ignored.
     token: u64,
     ahead: VecDeque<Entry>,
-    /// In order of position.
+    /// Unused receive buffer space that the entries in `ahead` keep alive, in order of position.
     ahead_slack: VecDeque<Slack>,
-    /// The cost of `ahead`, and its slack.
+    /// Memory used by `ahead`, including `ahead_slack`.
     ahead_bytes: usize,
     ahead_charge: Charge,
-    /// A read ahead found nothing from the first to the second position.
+    /// An inclusive range of positions in which a read-ahead found no entries.
     nothing: Option<(Position, Position)>,
     reading_ahead: bool,
     replay: BTreeMap<Position, Entry>,
@@ -137,7 +139,8 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    /// `serial` is unique among all subscriptions this topic ever had since it was loaded.
+    /// Creates empty read buffers. `serial` must be unique among all subscriptions that the topic has had
+    /// since it was loaded.
     pub(crate) fn new(subscription: Name, serial: u32, budget: &Arc<TailBudget>) -> Self {
         let charge = || Charge { budget: Arc::clone(budget), bytes: 0 };
         Reads {
@@ -156,7 +159,8 @@ impl Reads {
         }
     }
 
-    /// Forgets everything read and to be read: the read position moved back.
+    /// Discards all buffered entries and the results of pending reads. The caller uses this when the read
+    /// position moves back.
     pub(crate) fn clear(&mut self) {
         let serial = (self.token >> 32) as u32;
         let token = self.token + 1;
@@ -167,7 +171,7 @@ impl Reads {
         (self.reading_ahead, self.reading_replay)
     }
 
-    /// When a failed read is to be tried again.
+    /// Returns the time at which a failed read is retried.
     pub(crate) fn deadline(&self) -> Option<Duration> {
         self.retry_at
     }
@@ -178,7 +182,8 @@ impl Reads {
         }
     }
 
-    /// Lets go of what lies before the read position, also where the tail cache has served it, and tells the budget.
+    /// Drops the read-ahead entries before `position`, including those that the tail cache served instead,
+    /// and updates the budget.
     pub(crate) fn release(&mut self, position: Position) {
         self.pass(position);
         if !self.reading_ahead {
@@ -201,12 +206,13 @@ impl Reads {
         }
     }
 
-    /// Returns the memory that the entries ahead hold, with the spare capacity of their table.
+    /// Returns the memory that the read-ahead buffer uses, including its spare capacity.
     fn ahead_held(&self) -> usize {
         self.ahead_bytes + (self.ahead.capacity() - self.ahead.len()) * size_of::<Entry>()
     }
 
-    /// The entry at or after `position` (which only ever rises between two calls of `clear`), reading it if needed.
+    /// Returns the next entry at or after `position`, and starts a read if needed. `position` must not
+    /// decrease between two calls of `clear`.
     pub(crate) fn ahead(&mut self, position: Position, source: &Source) -> Ahead {
         self.pass(position);
         if let Some((from, up_to)) = self.nothing
@@ -239,7 +245,7 @@ impl Reads {
             let result = reader.read(from, entries_within(bytes_max), bytes_max, up_to).await;
             let mut result = result.map(parse_all);
             let slack = result.as_mut().ok().and_then(|entries| detach_sparse(entries));
-            // The topic may be gone by now.
+            // The result is dropped if the topic has closed meanwhile.
             done.tell(ReadDone { subscription, token, missing: None, from, up_to, result, slack });
         });
     }
@@ -253,7 +259,7 @@ impl Reads {
         replayed.take_while(move |_| is_replayed).chain(ahead)
     }
 
-    /// An entry read for replay.
+    /// Returns the entry at `position` if it has been read for replay.
     pub(crate) fn replayed(&mut self, position: Position) -> Option<&Entry> {
         self.replay.get(&position)
     }
@@ -262,7 +268,7 @@ impl Reads {
         self.replay.remove(&position);
     }
 
-    /// Reads entries for replay; `wanted` is sorted and not empty.
+    /// Starts reading entries for replay. `wanted` must be sorted and not empty.
     pub(crate) fn read_replay(&mut self, wanted: Vec<Position>, source: &Source) {
         if self.reading_replay || self.retry_at.is_some() {
             return;
@@ -284,7 +290,7 @@ impl Reads {
         });
     }
 
-    /// Takes a result. Returns entries for replay that do not exist any longer.
+    /// Stores the result of a read. Returns the requested replay positions whose entries do not exist.
     pub(crate) fn on_done(&mut self, done: ReadDone, now: Duration) -> Vec<Position> {
         if done.token != self.token {
             return Vec::new();
@@ -316,24 +322,26 @@ impl Reads {
             return Vec::new();
         };
         self.replay.extend(entries.into_iter().map(|e| (e.position, e)));
-        // The nodes of the map are half empty.
+        // Each entry's slot is counted twice, because the nodes of a B-tree map are about half empty.
         let held = self.replay.values().map(|entry| cost(entry) + size_of::<(Position, Entry)>());
         self.replay_charge.set(held.sum::<usize>() + slack_bytes);
         missing
     }
 }
 
-/// The next position within a ledger, whether it exists or not.
+/// Returns the next position in the same ledger, whether or not an entry exists there.
 pub(crate) fn after(position: Position) -> Position {
     Position { entry_id: position.entry_id.next(), ..position }
 }
 
-/// Returns how many entries one read may bring. The structures of tiny entries take many times their bytes.
+/// Returns the maximum number of entries for a read of `bytes_max`. The memory overhead of tiny entries is
+/// many times their size.
 fn entries_within(bytes_max: usize) -> usize {
     (bytes_max / ENTRY_BYTES).clamp(1, ENTRIES_MAX)
 }
 
-/// Reads each run of neighbours at once, until `bytes_max` is reached.
+/// Reads the wanted positions, one request per consecutive run, until `bytes_max` is reached. Returns the
+/// entries and the positions that do not exist.
 async fn read_scattered(
     reader: Entries,
     wanted: Vec<Position>,
@@ -356,7 +364,7 @@ async fn read_scattered(
             at += run;
             continue;
         }
-        // Entries before the first one returned are gone.
+        // Wanted positions before a returned entry have been deleted.
         for entry in read {
             while wanted[at] < entry.position {
                 missing.push(wanted[at]);

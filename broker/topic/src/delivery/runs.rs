@@ -1,9 +1,9 @@
-//! Neighbouring entries of the tail cache in the form in which clients take them, encoded once for all subscriptions.
+//! Encodes runs of consecutive tail cache entries in a client's wire format, once for all subscriptions.
 //!
-//! Where one consumer at a time receives everything in order, subscriptions send the same bytes to each of their consumers:
-//! only the consumer's number differs, and most connections begin to count at the same one. So a run is made for the first
-//! subscription that comes to its entries, and given to all the others. What it costs to have one subscription more is a
-//! look at the run and the copy that the kernel makes.
+//! Exclusive and Failover subscriptions send the same bytes to each of their consumers. Only the consumer id
+//! differs, and most connections number their consumers from the same value. A run is therefore encoded for
+//! the first subscription that reaches its entries, and reused for the others. Each further subscription
+//! costs only a lookup and the kernel's copy.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,61 +16,65 @@ use magnetar_proto::ids::{EntryId, Position};
 use super::tail_cache::{TailBudget, TailCache};
 use crate::client::{Addressee, Encoded, TakesRuns};
 
-/// Bytes of a run, unless its last entry is larger than what is left: one write, more or less.
+/// Target size of a run, which is roughly one socket write. The last entry may exceed it.
 pub(crate) const RUN_BYTES: usize = 128 * 1024;
 
-/// What a client puts in front of each entry, at most.
+/// Upper bound for the command header that a client puts in front of each entry.
 const HEADER_BYTES: usize = 64;
 
-/// Bytes that a topic keeps in runs for subscriptions which are behind others. What is further behind has its own made.
+/// Maximum bytes of runs that a topic caches for slower subscriptions. A subscription that is further behind
+/// encodes its own runs.
 const KEPT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Different addressees for which runs are kept. Others have their own made.
+/// Maximum number of distinct addressees whose runs are cached. Runs for other addressees are encoded on
+/// demand.
 const ADDRESSEES_MAX: usize = 8;
 
-/// What a subscription is ready to send.
+/// A subscription's request for a run that it is ready to send.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted {
     pub from: Position,
     pub to: Addressee,
-    /// Messages, of which the last entry may bring more.
+    /// Number of messages that may be sent. The last entry may exceed it.
     pub permits: u64,
-    /// An entry published before that, in ms since 1970, is too old to be sent unseen.
+    /// The TTL cutoff, in ms since 1970. An older entry may have expired and needs an individual check, so it
+    /// ends the run.
     pub expired_before_ms: u64,
 }
 
-/// Entries of one ledger without a gap, of which none is a marker. Never empty.
+/// Encoded consecutive entries of one ledger. A run is never empty and contains no marker.
 #[derive(Debug)]
 pub(crate) struct Run {
     first: Position,
     encoded: Encoded,
-    /// Up to and with each entry.
+    /// Cumulative message and byte counts up to and including each entry.
     sums: Vec<Sum>,
-    /// When the oldest of them was stored, in ms since 1970.
+    /// Storage time of the oldest entry in the run, in ms since 1970.
     pub oldest_ms: u64,
 }
 
-/// Messages, and bytes as they are stored.
+/// A count of messages and of their stored bytes.
 #[derive(Clone, Copy, Default, Debug)]
 struct Sum {
     messages: u64,
     bytes: usize,
 }
 
-/// Neighbours of a run that go out together.
+/// A slice of a run that is sent in one delivery.
 pub(crate) struct Piece {
     pub encoded: Encoded,
-    /// Of those that were encoded.
+    /// The range of entries to send, as indexes into `encoded`.
     pub entries: Range<usize>,
     pub messages: u64,
-    /// As they are stored.
+    /// Stored size of the entries, without protocol headers.
     pub bytes: usize,
     pub last: Position,
 }
 
 impl Run {
-    /// From the wanted entry on, up to the one that brings the messages to `messages_max`; `None` if it is not in the cache, too
-    /// old, or a marker. An entry that needs the converter ends the run too, because a kept run would keep it charged.
+    /// Encodes a run from the requested entry up to the entry that reaches `messages_max` messages. Returns
+    /// `None` if the first entry is not cached, is too old or is a marker. An entry that needs the converter
+    /// also ends the run, because a cached run would keep it charged to its tenant.
     fn make(wanted: &Wanted, messages_max: u64, cache: &TailCache, client: &dyn TakesRuns) -> Option<Run> {
         let (mut room, mut messages) = (RUN_BYTES, 0);
         let entries = cache.run_from(wanted.from).map_while(|entry| {
@@ -108,7 +112,8 @@ impl Run {
         (position.ledger_id == self.first.ledger_id && index < self.sums.len()).then_some(index)
     }
 
-    /// Entries from `first` on, which is one of the run, up to the one with which the permits are used up.
+    /// Returns the slice from `first` up to the entry that uses up the permits. Returns `None` if `first` is
+    /// not in this run.
     pub(crate) fn piece(&self, first: Position, permits: u64) -> Option<Piece> {
         let start = self.index(first)?;
         let before = start.checked_sub(1).map_or(Sum::default(), |last| self.sums[last]);
@@ -124,14 +129,14 @@ impl Run {
     }
 }
 
-/// The newest runs, for as long as some subscription has not come to them. Bounded by bytes, their own and those of all
-/// topics together.
+/// Cache of the newest runs, each kept until all subscriptions have passed it. A per-topic limit and the
+/// broker's budget bound its size.
 #[derive(Debug)]
 pub(crate) struct Runs {
-    /// For each addressee in order of position, without overlap.
+    /// The cached runs of each addressee, in order of position and without overlap.
     kept: Vec<(Addressee, VecDeque<Arc<Run>>)>,
     bytes: usize,
-    /// Includes `bytes`.
+    /// The broker-wide memory budget, to which `bytes` is charged.
     budget: Arc<TailBudget>,
 }
 
@@ -146,10 +151,11 @@ impl Runs {
         Runs { kept: Vec::new(), bytes: 0, budget }
     }
 
-    /// A run in which the wanted entry is; `None` if that is not in the cache, too old, or a marker.
+    /// Returns a run that contains the requested entry, or `None` if that entry is not cached, is too old or
+    /// is a marker.
     ///
-    /// A run for one subscription alone has no more entries than are sent from it: what is queued at a connection is
-    /// all that it takes of memory, and its making costs no more than sending it.
+    /// A run that cannot be cached contains only the entries that will be sent from it. It then uses no more
+    /// memory than the connection's queue does, and encoding it costs no more than sending it.
     pub(crate) fn at(
         &mut self,
         wanted: &Wanted,
@@ -177,8 +183,8 @@ impl Runs {
         Some(run)
     }
 
-    /// Lets go of what ends before `position`, where the last of the subscriptions is, or (`None`) of everything; and of the
-    /// oldest while there is too much.
+    /// Drops the runs that end before `position`, the read position of the slowest subscription, or all runs
+    /// if it is `None`. Also drops the oldest runs while a memory limit is exceeded.
     pub(crate) fn release(&mut self, position: Option<Position>) {
         let passed = |run: &Run| position.is_none_or(|position| run.last() < position);
         let mut freed = 0;
@@ -221,7 +227,7 @@ mod tests {
     use super::*;
     use crate::delivery::after;
 
-    /// Takes no more of an entry than its place.
+    /// A test client that encodes only the positions of entries.
     struct Places;
 
     impl TakesRuns for Places {
@@ -245,7 +251,8 @@ mod tests {
         Position { ledger_id: LedgerId(1), entry_id: EntryId(n) }
     }
 
-    /// Batches of two messages, published at their number; `marker` is none.
+    /// Returns a cache of two-message batches whose publish time is their number. The entry at index `marker`
+    /// is a marker instead.
     fn cache(sizes: &[usize], marker: Option<usize>) -> TailCache {
         let mut cache = TailCache::new(usize::MAX, budget());
         for (n, size) in sizes.iter().enumerate() {
@@ -320,7 +327,7 @@ mod tests {
             &second,
             &runs.at(&Wanted { from: second.first, ..wanted(0, to(3)) }, &cache, &Places).unwrap()
         ));
-        // What is made for one who is behind does not overlap with what is kept.
+        // A run for a lagging subscription is not cached, so that cached runs never overlap.
         let behind = runs.at(&wanted(5, to(3)), &cache, &Places).unwrap();
         assert!(!Arc::ptr_eq(&behind, &runs.at(&wanted(5, to(3)), &cache, &Places).unwrap()));
         runs.release(None);
@@ -351,14 +358,17 @@ mod tests {
         let mut runs = Runs::new(budget());
         let few = |from| Wanted { permits: 5, ..wanted(from, to(3)) };
         let kept = runs.at(&few(10), &cache, &Places).unwrap();
-        assert!(kept.sums.len() > 100, "others will come to it");
+        assert!(
+            kept.sums.len() > 100,
+            "a cached run must be full-size, because other subscriptions will use it"
+        );
         let behind = runs.at(&few(0), &cache, &Places).unwrap();
         assert_eq!((behind.last(), behind.piece(at(0), 5).map(|piece| piece.messages)), (at(2), Some(6)));
 
         let mut runs = Runs::new(Arc::new(TailBudget::new(0)));
         runs.budget.take(1);
         assert_eq!(runs.at(&few(10), &cache, &Places).map(|run| run.last()), Some(at(12)));
-        assert!(runs.kept.is_empty(), "it would be let go at once");
+        assert!(runs.kept.is_empty(), "a run must not be cached while the budget is exceeded");
         runs.budget.give_back(1);
     }
 

@@ -1,4 +1,4 @@
-//! The last entries of a topic, so that consumers which keep up never cause a read from bookies.
+//! Caches the newest entries of a topic, so that consumers that keep up never cause a read from bookies.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,28 +11,32 @@ use magnetar_proto::ids::Position;
 use super::footprint::{self, cost};
 use crate::converter::Converters;
 
-/// A small entry stays in its receive buffer only if so many neighbours before it, with so many bytes, are in the cache too.
+/// Minimum number of adjacent preceding entries for a small entry to stay in its receive buffer instead of
+/// being copied. They must also total `NEIGHBOURS_BYTES`.
 const NEIGHBOURS: u32 = 8;
 const NEIGHBOURS_BYTES: usize = 4 * 1024;
 
-/// An entry stays in its receive buffer for this long after [`TailCache::tidy`] has first seen it.
+/// Time after which an entry is copied out of its receive buffer, counted from when [`TailCache::tidy`] first
+/// sees it.
 const BORROWED_MAX: Duration = Duration::from_secs(5);
 
-/// An entry up to this size is cheap to copy, and could keep a much larger buffer alive.
+/// Maximum size of a small entry. Such an entry is cheap to copy, and could keep a much larger buffer alive.
 const SMALL_BYTES: usize = 2 * 1024;
 
-/// What was published before then, in ms since 1970, is older than `age`.
+/// Returns the cutoff time, in ms since 1970, before which an entry is older than `age` at `unix_ms`.
 pub(crate) fn expired_before_ms(age: Duration, unix_ms: u64) -> u64 {
     unix_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Bytes kept of entries which every subscription has acknowledged: a reader that starts a little back finds them.
+/// Maximum bytes of acknowledged entries that stay cached, for readers that start slightly before the end.
 const ACKNOWLEDGED_BYTES_MAX: usize = 256 * 1024;
 
-/// The bytes that a topic may keep until its next [`TailCache::tidy`], however many other topics there are.
+/// Cache size that is guaranteed to a topic until its next [`TailCache::tidy`], however many other topics
+/// there are.
 const SHARE_BYTES: usize = 64 * 1024;
 
-/// What the caches and runs of all topics of a broker, or their reads, may take together.
+/// A memory budget that all topics of a broker share, either for their tail caches and runs or for their
+/// reads from bookies.
 #[derive(Debug)]
 pub struct TailBudget {
     used: AtomicUsize,
@@ -41,7 +45,7 @@ pub struct TailBudget {
 }
 
 impl TailBudget {
-    /// Of `max` bytes.
+    /// Creates a budget of `max` bytes.
     pub fn new(max: usize) -> Self {
         TailBudget { used: AtomicUsize::new(0), max, converters: OnceLock::new() }
     }
@@ -56,7 +60,8 @@ impl TailBudget {
         self.used.load(Ordering::Relaxed) > self.max
     }
 
-    /// Returns whether only the last quarter is left. It is reserved for the topics' guaranteed shares.
+    /// Returns whether more than three quarters of the budget are used. The last quarter is reserved for the
+    /// topics' guaranteed shares.
     fn is_scarce(&self) -> bool {
         self.used.load(Ordering::Relaxed) > self.max - self.max / 4
     }
@@ -75,23 +80,23 @@ impl TailBudget {
     }
 }
 
-/// Entries in order of position, without gaps from the first to the last durable one. Bounded by bytes, its own and those
-/// of all caches together.
+/// A topic's newest durable entries, in order of position and without gaps. A per-topic limit and the
+/// broker's budget bound its size.
 #[derive(Debug)]
 pub(crate) struct TailCache {
     entries: VecDeque<Entry>,
     /// The positions of the entries that are still slices of a receive buffer, in order.
     borrowed: VecDeque<Position>,
-    /// When the borrowed entries up to this position are to be copied.
+    /// The time at which the borrowed entries up to this position are copied out of their receive buffers.
     next_tidying: Option<(Duration, Position)>,
-    /// The address at which the newest entry ended in its receive buffer.
+    /// The memory address at which the newest entry ended in its receive buffer.
     newest_end: usize,
-    /// The number and the bytes of the entries that lie directly before the newest one there.
+    /// Number and total size of the entries that directly precede the newest one in its receive buffer.
     neighbours: (u32, usize),
-    /// The cost of the entries.
+    /// Memory used by the cached entries.
     bytes: usize,
     bytes_max: usize,
-    /// `bytes` and the spare capacity of the tables, as counted in `budget`.
+    /// The amount charged to `budget`: `bytes` plus the spare capacity of the queues.
     charged: usize,
     budget: Arc<TailBudget>,
 }
@@ -117,11 +122,11 @@ impl TailCache {
         }
     }
 
-    /// Adds the next durable entry; the oldest ones make room.
+    /// Appends the next durable entry, and evicts the oldest entries if a memory limit is exceeded.
     pub(crate) fn push(&mut self, mut entry: Entry) {
         assert!(
             self.entries.back().is_none_or(|last| last.position < entry.position),
-            "entries become durable in order"
+            "entries must become durable in order of position"
         );
         if self.is_alone(&entry) {
             entry = footprint::detached(&entry);
@@ -136,7 +141,7 @@ impl TailCache {
         }
     }
 
-    /// Returns whether the entry would keep a receive buffer alive for a small part of it.
+    /// Returns whether the entry would keep a whole receive buffer alive while using only a small part of it.
     fn is_alone(&mut self, entry: &Entry) -> bool {
         let (count, bytes) = self.neighbours;
         self.neighbours = if footprint::follows(entry, self.newest_end) {
@@ -149,22 +154,27 @@ impl TailCache {
         entry.bytes.len() <= SMALL_BYTES && (!has_neighbours || footprint::has_name_apart(entry))
     }
 
-    /// Returns when [`Self::tidy`] is to be called again, if entries were too new at its last call.
+    /// Returns when [`Self::tidy`] must be called again, if some entries were too new to copy at its last
+    /// call.
     pub(crate) fn deadline(&self) -> Option<Duration> {
         self.next_tidying.map(|(at, _)| at)
     }
 
-    /// Makes the charge exact for entries that wait. The topic calls this a few seconds after a publish.
+    /// Frees memory that cached entries keep alive but are not charged for. The topic calls this a few
+    /// seconds after a publish.
     ///
-    /// Entries that have stayed for [`BORROWED_MAX`] leave their receive buffers, so those of a busy topic are never copied. The
-    /// tables lose their spare capacity, and the oldest entries go while the budget of all caches is exceeded.
+    /// Entries that have been cached for [`BORROWED_MAX`] are copied out of their receive buffers, so the
+    /// entries of a busy topic are never copied. The queues are shrunk, and the oldest entries are evicted
+    /// while the broker's budget is exceeded.
     pub(crate) fn tidy(&mut self, now: Duration) {
         while !self.entries.is_empty() && self.budget.is_exceeded() {
             self.pop();
         }
         let waited = self.next_tidying.take_if(|(at, _)| *at <= now).map(|(_, last)| last);
         while let Some(position) = self.borrowed.pop_front_if(|position| Some(*position) <= waited) {
-            let at = self.index_at_or_after(position).expect("`pop` removes the position with its entry");
+            let at = self
+                .index_at_or_after(position)
+                .expect("every borrowed position has a cached entry, because `pop` removes both");
             let copy = footprint::detached(&self.entries[at]);
             self.bytes = self.bytes + cost(&copy) - cost(&self.entries[at]);
             self.entries[at] = copy;
@@ -181,7 +191,7 @@ impl TailCache {
             self.bytes -= cost(&entry);
             self.borrowed.pop_front_if(|position| *position == entry.position);
         }
-        // A burst must not keep its table for ever.
+        // Shrink the queues, so that the capacity allocated for a burst is not kept forever.
         if self.entries.capacity() > 64 && self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to(self.entries.len() * 2);
             self.borrowed.shrink_to(self.entries.len() * 2);
@@ -199,7 +209,7 @@ impl TailCache {
         self.charged = charged;
     }
 
-    /// Lets go of entries up to `acknowledged`, but for the newest few.
+    /// Evicts the entries up to `acknowledged`, except for the newest few.
     pub(crate) fn release(&mut self, acknowledged: Position) {
         while self.bytes > ACKNOWLEDGED_BYTES_MAX
             && self.entries.front().is_some_and(|e| e.position <= acknowledged)
@@ -208,7 +218,7 @@ impl TailCache {
         }
     }
 
-    /// Drops the entries up to `last`, which must not be read any more.
+    /// Evicts the entries up to `last`, which have expired and must not be read again.
     pub(crate) fn expire(&mut self, last: Position) {
         while self.entries.front().is_some_and(|entry| entry.position <= last) {
             self.pop();
@@ -221,7 +231,8 @@ impl TailCache {
         }
     }
 
-    /// The entry with this index and those that follow; none if it is older than the cache.
+    /// Returns the entry that contains this message index and all later entries. Returns none if the index is
+    /// older than the cache.
     pub(crate) fn at_index(&self, index: u64) -> impl Iterator<Item = &Entry> {
         let first = self.entries.partition_point(|entry| entry.end_index() <= index);
         let is_there = self.entries.get(first).is_some_and(|entry| entry.index <= index);
@@ -232,7 +243,7 @@ impl TailCache {
         self.at_or_after(position).filter(|entry| entry.position == position)
     }
 
-    /// The entry at `position`, and those that follow without a gap in its ledger.
+    /// Returns the entry at `position` and the consecutive entries that follow it in the same ledger.
     pub(crate) fn run_from(&self, position: Position) -> impl Iterator<Item = &Entry> {
         let first = self.index_at_or_after(position).unwrap_or(self.entries.len());
         let expected = (0..).map(move |n| (position.ledger_id, position.entry_id.0 + n));
@@ -242,8 +253,8 @@ impl TailCache {
         })
     }
 
-    /// The next entry of the topic at `position` or after it; `None` when that is older than the cache, or does not
-    /// exist yet.
+    /// Returns the first entry at or after `position`, or `None` if that position is older than the cache or
+    /// the entry does not exist yet.
     pub(crate) fn at_or_after(&self, position: Position) -> Option<&Entry> {
         self.entries.get(self.index_at_or_after(position)?)
     }
@@ -253,7 +264,7 @@ impl TailCache {
         if position < first {
             return None;
         }
-        // Mostly one ledger: then the index is the distance to the first entry.
+        // The cache usually spans one ledger, and then the index is the distance from the first entry.
         if position.ledger_id == first.ledger_id {
             let guess = (position.entry_id.0 - first.entry_id.0) as usize;
             if self.entries.get(guess).is_some_and(|entry| entry.position == position) {
@@ -302,7 +313,7 @@ mod tests {
         assert_eq!(used(), 0);
     }
 
-    /// 1.2 million messages of 4 bytes took 730 MB, and counted as a tenth of that.
+    /// Regression test: 1.2 million messages of 4 bytes used 730 MB, but were charged only a tenth of that.
     #[test]
     fn small_entries_count_with_all_that_they_take() {
         let budget = Arc::new(TailBudget::new(4 * SHARE_BYTES));
