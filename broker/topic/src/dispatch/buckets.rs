@@ -1,18 +1,19 @@
-//! Key_Shared by buckets (PIP-486): producers batch by ranges of the key's hash, and each consumer gets whole ranges.
+//! Routes Key_Shared entries by bucket (PIP-486). Producers batch by ranges of the key hash, and each
+//! consumer gets whole ranges.
 
 use super::ConsumerId;
 use super::sticky::{RangeConflict, STICKY_RANGE};
 
 #[derive(Debug, Default)]
 pub(crate) struct Buckets {
-    /// As the first consumer named them: side by side, from 0 on.
+    /// The buckets' hash ranges as the first consumer declared them. They are contiguous and start at 0.
     ranges: Vec<(u32, u32)>,
-    /// In the order in which they came.
+    /// The consumers, in the order in which they joined.
     members: Vec<ConsumerId>,
 }
 
 impl Buckets {
-    /// Every consumer names all buckets, and the same ones.
+    /// Adds a consumer. Its ranges must cover all hashes, and must equal the ranges of the other consumers.
     pub(crate) fn add(&mut self, id: ConsumerId, ranges: &[(u32, u32)]) -> Result<(), RangeConflict> {
         let end = ranges.iter().try_fold(0, |next, &(start, end)| {
             (start == next && start <= end && end < STICKY_RANGE).then(|| end + 1)
@@ -29,7 +30,7 @@ impl Buckets {
         self.members.retain(|member| *member != id);
     }
 
-    /// The number of the bucket that a key's hash falls into.
+    /// Returns the index of the bucket that contains a key hash.
     pub(crate) fn slot(&self, hash: u32) -> u32 {
         self.ranges.partition_point(|(_, end)| *end < hash % STICKY_RANGE) as u32
     }

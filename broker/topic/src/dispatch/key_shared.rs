@@ -1,8 +1,10 @@
-//! Key_Shared: the messages of a key go to one consumer, in order, and are unacknowledged at one consumer only.
+//! Dispatches a Key_Shared subscription. The messages of a key go to one consumer in order, and only one
+//! consumer at a time has unacknowledged messages of a key.
 //!
-//! The rule of PIP-379 in one condition: an entry of hash slot `s` may go to the owner of `s` only if no other
-//! consumer holds an entry of `s`. After a membership change moved `s`, its new owner therefore waits until the old
-//! one has acknowledged or given back all it holds: the slot is *draining*. Only that slot waits, never a consumer.
+//! PIP-379 reduces to one condition: an entry of hash slot `s` may go to the owner of `s` only if no other
+//! consumer holds an entry of `s`. When a membership change moves `s`, the new owner therefore waits until
+//! the previous one has acknowledged or released all its entries of `s`. The slot is then *draining*. Only
+//! that slot waits, never a whole consumer.
 
 use std::time::Duration;
 
@@ -18,12 +20,12 @@ pub use super::sticky::STICKY_RANGE;
 use super::sticky::Sticky;
 use super::{Action, ConsumerId, ConsumerSpec, EntryInfo, JoinError, Limits, Offer, WaitsFor, Want};
 
-/// How hash slots are shared out.
+/// The strategy that assigns hash slots to consumers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Routing {
     AutoSplit,
     Sticky,
-    /// For stream consumers that share a segment of a scalable topic.
+    /// Fixed hash buckets, used by stream consumers that share a segment of a scalable topic.
     Buckets,
 }
 
@@ -39,9 +41,11 @@ enum Owners {
 pub struct KeyShared {
     pub(super) pool: Pool,
     owners: Owners,
-    /// Order of a key may be given up for throughput: neither draining nor held-back entries block others.
+    /// Whether per-key order is sacrificed for throughput. If so, neither draining slots nor held-back
+    /// entries block later entries.
     out_of_order: bool,
-    /// Who holds entries of a slot, and how many. All entries of a slot are at one consumer (unless out of order).
+    /// The consumer that holds unacknowledged entries of each slot, and their number. All such entries of a
+    /// slot are at one consumer, unless `out_of_order` is set.
     in_flight: HashMap<u32, (ConsumerId, u32)>,
 }
 
@@ -67,7 +71,7 @@ impl KeyShared {
         self.out_of_order
     }
 
-    /// Slots that wait for their former owner, and the entries it still holds of them.
+    /// Returns the number of draining slots, and the number of their entries that previous owners still hold.
     pub fn draining(&self) -> (usize, u64) {
         let moved = self.in_flight.iter().filter(|(slot, (holder, _))| self.owner(**slot) != Some(*holder));
         moved.fold((0, 0), |(slots, entries), (_, (_, n))| (slots + 1, entries + u64::from(*n)))
@@ -120,7 +124,7 @@ impl KeyShared {
         Vec::new()
     }
 
-    /// These entries are at no consumer any longer.
+    /// Removes entries that no consumer holds any more from the in-flight counts of their slots.
     fn landed(&mut self, released: &[Held]) {
         for slot in released.iter().filter_map(|held| held.tag) {
             if let Some((_, n)) = self.in_flight.get_mut(&slot) {
@@ -149,14 +153,14 @@ impl KeyShared {
         Vec::new()
     }
 
-    /// The consumer that may have an entry of this slot right now.
+    /// Returns the owner of the slot if it can receive an entry of that slot now.
     fn ready(&self, slot: u32) -> Option<ConsumerId> {
         let owner = self.owner(slot)?;
         let free = self.drained_by(slot, owner).is_none();
         (free && self.pool.members.available(owner)).then_some(owner)
     }
 
-    /// The former consumer of the slot that the owner has to wait for.
+    /// Returns the slot's previous owner if it still holds entries that the new owner must wait for.
     fn drained_by(&self, slot: u32, owner: ConsumerId) -> Option<ConsumerId> {
         let (holder, _) = self.in_flight.get(&slot)?;
         (!self.out_of_order && *holder != owner).then_some(*holder)
@@ -175,7 +179,8 @@ impl KeyShared {
         if !self.pool.open() {
             return Want::Nothing;
         }
-        // Many entries share few slots, and all entries of a slot fare alike within a pass.
+        // Readiness is cached per slot, because many entries share few slots and a slot's readiness does not
+        // change within one pass.
         let mut fate: HashMap<u32, bool> = HashMap::new();
         let candidates: Vec<Position> = self
             .pool

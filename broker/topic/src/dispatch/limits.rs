@@ -1,20 +1,23 @@
-//! The bounds of what a subscription with several consumers may have outstanding.
+//! Defines the limits on unacknowledged and held-back entries of Shared and Key_Shared subscriptions.
 
-/// Defaults are Pulsar's; a test lowers them.
+/// Dispatch limits of a subscription. The defaults are Pulsar's, and tests lower them.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Messages a consumer may hold unacknowledged before it gets no more (`maxUnackedMessagesPerConsumer`).
+    /// Maximum number of unacknowledged messages per consumer before dispatch to it pauses
+    /// (`maxUnackedMessagesPerConsumer`).
     pub unacked_per_consumer: u32,
-    /// The same over the whole subscription (`maxUnackedMessagesPerSubscription`).
+    /// Maximum number of unacknowledged messages per subscription before dispatch pauses
+    /// (`maxUnackedMessagesPerSubscription`).
     pub unacked_per_subscription: u32,
-    /// Entries held back (waiting in the replay set) per consumer before no new entry is read: look-ahead past a
-    /// stuck key costs memory and reads (`keySharedLookAheadMsgInReplayThresholdPerConsumer`).
+    /// Maximum number of entries in the replay set per consumer before no new entries are read. Reading ahead
+    /// past a blocked key costs memory and reads (`keySharedLookAheadMsgInReplayThresholdPerConsumer`).
     pub look_ahead_per_consumer: usize,
-    /// The same over the whole subscription.
+    /// Maximum number of entries in the replay set of the whole subscription before no new entries are read.
     pub look_ahead_per_subscription: usize,
-    /// Entries one consumer gets before the next one's turn (`dispatcherMaxRoundRobinBatchSize`).
+    /// Number of consecutive entries that one consumer gets before the next consumer's turn
+    /// (`dispatcherMaxRoundRobinBatchSize`).
     pub round_robin_entries: u32,
-    /// Positions handed out of the replay set at a time: keeps one pass short.
+    /// Maximum number of positions taken from the replay set at a time, which keeps one dispatch pass short.
     pub replay_batch: usize,
 }
 

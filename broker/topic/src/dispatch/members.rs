@@ -1,22 +1,24 @@
-//! The consumers of a subscription with their permits.
+//! Tracks the consumers of a subscription and their permits.
 
 use std::sync::Arc;
 
 use super::{ConsumerId, ConsumerSpec};
 
-/// One consumer as a dispatcher sees it.
+/// The dispatcher's state for one consumer.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub id: ConsumerId,
     pub name: Arc<str>,
     pub priority: i32,
-    /// Messages it may still be sent. Negative after a batch larger than what was left.
+    /// Number of messages that may still be sent to the consumer. It is negative after a batch that exceeded
+    /// the remaining permits.
     pub permits: i64,
-    /// Messages sent and not acknowledged; counted for Shared and Key_Shared only.
+    /// Number of messages sent and not acknowledged. Only Shared and Key_Shared subscriptions count them.
     pub unacked: u32,
-    /// Holds too many unacknowledged messages; ends when it is below half of the limit.
+    /// Whether the consumer has reached its limit of unacknowledged messages. It is unblocked below half of
+    /// the limit.
     pub blocked: bool,
-    /// Its connection takes more bytes.
+    /// Whether the consumer's connection can accept more data.
     pub writable: bool,
 }
 
@@ -26,7 +28,7 @@ impl Member {
     }
 }
 
-/// Sorted by priority, then by order of joining.
+/// The consumers of a subscription, sorted by priority and then by order of joining.
 #[derive(Debug, Default)]
 pub(crate) struct Members(Vec<Member>);
 

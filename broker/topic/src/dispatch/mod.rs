@@ -1,8 +1,9 @@
 //! Decides which consumer of a subscription gets which entry, for all four subscription types.
 //!
-//! Called by the topic actor: it feeds events (consumer joins, permits, acks, redeliveries) and offers entries one
-//! by one; the answer says who gets the entry. It must never know of sockets, ledgers, cursors or the clock: time is
-//! a parameter, entries are an [`EntryInfo`], so that a test runs every behaviour in microseconds.
+//! The topic actor reports events (consumer joins, permits, acks, redeliveries) and offers entries one by
+//! one, and the dispatcher returns the consumer for each. This module must never depend on sockets, ledgers,
+//! cursors or the clock. Time is a parameter and an entry is an [`EntryInfo`], so that a test runs every
+//! behaviour in microseconds.
 
 mod buckets;
 mod key_shared;
@@ -32,80 +33,84 @@ pub use single_active::{ActiveRule, SingleActive};
 pub use stall::{MemberState, WaitsFor};
 pub use sticky::RangeConflict;
 
-/// A consumer within one topic. Never used again after the consumer left, so that a late event of a departed
-/// consumer cannot hit its successor.
+/// Identifies a consumer within one topic. Ids are never reused, so that a late event for a removed consumer
+/// cannot affect its successor.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConsumerId(pub u64);
 
-/// What a dispatcher has to know of a joining consumer.
+/// The properties of a joining consumer that a dispatcher needs.
 #[derive(Clone, Debug)]
 pub struct ConsumerSpec {
     pub id: ConsumerId,
     pub name: Arc<str>,
-    /// Lower numbers are served first (Shared) or preferred as the active one (Failover).
+    /// The consumer's priority level. Lower numbers are served first (Shared) or preferred as the active
+    /// consumer (Failover).
     pub priority: i32,
-    /// Hash ranges (inclusive) a STICKY Key_Shared consumer asks for; empty otherwise.
+    /// The inclusive hash ranges that a STICKY Key_Shared consumer requests. Empty for other consumers.
     pub ranges: Vec<(u32, u32)>,
 }
 
-/// What a dispatcher has to know of an entry.
+/// The properties of an entry that a dispatcher needs.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryInfo {
     pub position: Position,
-    /// Messages still to be delivered: batch size less the batch indexes acknowledged already. At least 1.
+    /// Number of messages to deliver: the batch size minus the batch indexes that are already acknowledged.
+    /// At least 1.
     pub messages: u32,
-    /// Entries of the same tag belong together: the hash of the key for Key_Shared, of (producer, chunk uuid) for
-    /// Shared. `None`: any consumer will do.
+    /// Routing tag. Entries with the same tag must go to the same consumer. It is the hash of the key for
+    /// Key_Shared, and of the producer and chunk uuid for Shared. `None` means that any consumer may get the
+    /// entry.
     pub tag: Option<u32>,
-    /// This is the last chunk of its message: the tag is not needed any longer (Shared).
+    /// Whether this is the last chunk of its message, after which a Shared dispatcher can forget the tag.
     pub last_chunk: bool,
 }
 
-/// The answer to an offered entry.
+/// The dispatcher's decision about an offered entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Offer {
-    /// Send it to this consumer; permits and pending set are already charged.
+    /// The entry must be sent to this consumer. Its permits and pending set are already updated.
     Send { consumer: ConsumerId, redelivery_count: u32 },
-    /// No consumer may have it now; it waits in the replay set and the next entry may be offered.
+    /// No consumer may receive the entry now. It waits in the replay set, and the next entry may be offered.
     Held,
-    /// No consumer can take anything: the entry was not taken, offer it again later.
+    /// No consumer can receive anything now. The entry was not accepted and must be offered again later.
     Refused,
 }
 
-/// What the dispatcher would look at next.
+/// The entries that the dispatcher wants to be offered next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Want {
     Nothing,
-    /// These held or redelivered entries, in this order; stop at the first which is not in memory.
+    /// These held or redelivered entries, in this order. The caller must stop at the first one that is not in
+    /// memory.
     Replay(Vec<Position>),
-    /// Entries from the read position on.
+    /// New entries, from the read position on.
     New,
 }
 
-/// What the topic must do after a membership change.
+/// An action that the topic must perform after a membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// Send ACTIVE_CONSUMER_CHANGE (Failover only).
     Notify { consumer: ConsumerId, active: bool },
-    /// The read position goes back to the first entry not acknowledged.
+    /// Move the read position back to the first unacknowledged entry.
     Rewind,
 }
 
-/// Why a consumer was not let in.
+/// The reason why a dispatcher rejected a consumer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum JoinError {
-    /// An exclusive subscription has its consumer.
+    /// The Exclusive subscription already has a consumer.
     Busy { holder: ConsumerId },
     /// Sticky hash ranges overlap or are out of bounds.
     Ranges(RangeConflict),
 }
 
-/// Hash of a message key as Pulsar takes it: Murmur3, sign bit cleared.
+/// Returns the hash of a message key as Pulsar computes it: Murmur3 with the sign bit cleared.
 pub fn key_hash(key: &[u8]) -> u32 {
     murmur3_32(key) & 0x7fff_ffff
 }
 
-/// One dispatcher of whatever type the subscription has at present.
+/// The dispatcher for a subscription's current type.
 pub enum Dispatcher {
     SingleActive(SingleActive),
     Shared(Shared),
@@ -123,17 +128,18 @@ macro_rules! each {
 }
 
 impl Dispatcher {
-    /// Lets a consumer in with no permits.
+    /// Adds a consumer, which starts with no permits.
     pub fn add(&mut self, spec: ConsumerSpec, now: Duration) -> Result<Vec<Action>, JoinError> {
         each!(self, d => d.add(spec, now))
     }
 
-    /// Takes a consumer out; what it had pending becomes due for the others. Unknown ids change nothing.
+    /// Removes a consumer. Its unacknowledged entries are redelivered to the other consumers. An unknown id
+    /// is ignored.
     pub fn remove(&mut self, id: ConsumerId, now: Duration) -> Vec<Action> {
         each!(self, d => d.remove(id, now))
     }
 
-    /// Adds permits, counted in messages; saturates.
+    /// Grants a consumer more permits, counted in messages. The total saturates instead of overflowing.
     pub fn flow(&mut self, id: ConsumerId, permits: u32) -> Vec<Action> {
         match self {
             Dispatcher::SingleActive(d) => return d.flow(id, permits),
@@ -143,12 +149,12 @@ impl Dispatcher {
         Vec::new()
     }
 
-    /// Tells whether the consumer's connection takes more bytes.
+    /// Records whether the consumer's connection can accept more data.
     pub fn set_writable(&mut self, id: ConsumerId, writable: bool) {
         each!(self, d => d.members_mut().set_writable(id, writable));
     }
 
-    /// These limits hold from now on, also for what was sent before.
+    /// Replaces the limits. The new limits also count the messages that are already unacknowledged.
     pub fn set_limits(&mut self, limits: Limits) {
         match self {
             Dispatcher::SingleActive(_) => {}
@@ -157,18 +163,19 @@ impl Dispatcher {
         }
     }
 
-    /// What to look at next. Cheap when nothing can be done.
+    /// Returns which entries should be offered next. The call is cheap when no consumer can receive anything.
     pub fn want(&mut self) -> Want {
         each!(self, d => d.want())
     }
 
-    /// Offers an entry, new or from the replay set.
+    /// Offers an entry, either new or from the replay set, and returns the decision about it.
     pub fn offer(&mut self, entry: &EntryInfo) -> Offer {
         each!(self, d => d.offer(entry))
     }
 
-    /// Whether entries from `position` on need not be offered one by one: the active consumer may be sent them in order, up to
-    /// the one with which the permits are used up, and [`Self::streamed`] is to be told.
+    /// Returns the active consumer and its permits if the entries from `position` on need not be offered one
+    /// by one. The caller may then send them in order, up to the entry that uses up the permits, and must
+    /// call [`Self::streamed`] afterwards.
     pub fn stream_from(&self, position: Position) -> Option<(ConsumerId, u64)> {
         match self {
             Dispatcher::SingleActive(d) => d.stream_from(position),
@@ -176,7 +183,7 @@ impl Dispatcher {
         }
     }
 
-    /// Entries with so many messages were sent to the consumer that [`Self::stream_from`] named.
+    /// Deducts permits for the messages that were sent to the consumer that [`Self::stream_from`] returned.
     pub fn streamed(&mut self, messages: u64) {
         match self {
             Dispatcher::SingleActive(d) => d.streamed(messages),
@@ -184,7 +191,7 @@ impl Dispatcher {
         }
     }
 
-    /// The entry is acknowledged as a whole: forget everything about it.
+    /// Forgets an entry that was acknowledged completely.
     pub fn acked(&mut self, position: Position) {
         match self {
             Dispatcher::SingleActive(d) => d.acked(position),
@@ -193,7 +200,8 @@ impl Dispatcher {
         }
     }
 
-    /// `messages` more indexes of a batch are acknowledged, others remain.
+    /// Records that `messages` more messages of a batch were acknowledged, while others remain
+    /// unacknowledged.
     pub fn acked_partially(&mut self, position: Position, messages: u32) {
         match self {
             Dispatcher::SingleActive(_) => {}
@@ -202,7 +210,8 @@ impl Dispatcher {
         }
     }
 
-    /// Everything up to and including `position` is acknowledged (skip, expiry, cumulative).
+    /// Forgets all entries up to and including `position`, after a skip, an expiry or a cumulative
+    /// acknowledgement.
     pub fn acked_up_to(&mut self, position: Position) {
         match self {
             Dispatcher::SingleActive(_) => {}
@@ -211,8 +220,9 @@ impl Dispatcher {
         }
     }
 
-    /// The consumer wants entries again: those given, or all it holds. Raises their redelivery count. Where one consumer
-    /// receives at a time it gets everything again, but only those given count.
+    /// Schedules the given entries, or all that the consumer holds, for redelivery, and increments their
+    /// redelivery counts. Exclusive and Failover subscriptions redeliver all unacknowledged entries, but
+    /// increment only the counts of the given ones.
     pub fn redeliver(&mut self, id: ConsumerId, positions: Option<&[Position]>) -> Vec<Action> {
         match self {
             Dispatcher::SingleActive(d) => {
@@ -224,7 +234,7 @@ impl Dispatcher {
         }
     }
 
-    /// How often the entry was asked for again.
+    /// Returns how often redelivery of the entry was requested.
     pub fn redeliveries(&self, position: Position) -> u32 {
         match self {
             Dispatcher::SingleActive(d) => d.redeliveries(position),
@@ -233,14 +243,16 @@ impl Dispatcher {
         }
     }
 
-    /// Everything before `first` is acknowledged: its counts need not be kept where entries are not tracked.
+    /// Drops the redelivery counts of the entries before `first`, which are all acknowledged. This affects
+    /// only Exclusive and Failover subscriptions.
     pub fn acked_before(&mut self, first: Position) {
         if let Dispatcher::SingleActive(d) = self {
             d.acked_before(first);
         }
     }
 
-    /// Puts an entry that no consumer holds into the replay set (a delayed message fell due).
+    /// Adds an entry that no consumer holds to the replay set, for example a delayed message that has become
+    /// due.
     pub fn replay(&mut self, position: Position, tag: Option<u32>) {
         match self {
             Dispatcher::SingleActive(_) => {}
@@ -249,7 +261,7 @@ impl Dispatcher {
         }
     }
 
-    /// Until then no consumer receives, since the active one changed.
+    /// Returns the time until which dispatch is paused after a change of the active consumer.
     pub fn resumes_at(&self) -> Option<Duration> {
         match self {
             Dispatcher::SingleActive(d) => d.resumes_at(),
@@ -257,7 +269,7 @@ impl Dispatcher {
         }
     }
 
-    /// Next moment at which [`Dispatcher::on_timer`] has something to do.
+    /// Returns the next time at which [`Dispatcher::on_timer`] has work to do.
     pub fn deadline(&self) -> Option<Duration> {
         match self {
             Dispatcher::SingleActive(d) => d.deadline(),
@@ -265,7 +277,7 @@ impl Dispatcher {
         }
     }
 
-    /// Lets time pass.
+    /// Handles expired deadlines, and returns the resulting actions.
     pub fn on_timer(&mut self, now: Duration) -> Vec<Action> {
         match self {
             Dispatcher::SingleActive(d) => d.on_timer(now),
@@ -273,7 +285,7 @@ impl Dispatcher {
         }
     }
 
-    /// Who receives, when only one does.
+    /// Returns the active consumer of an Exclusive or Failover subscription.
     pub fn active(&self) -> Option<ConsumerId> {
         match self {
             Dispatcher::SingleActive(d) => d.active(),
@@ -281,22 +293,24 @@ impl Dispatcher {
         }
     }
 
-    /// Several consumers receive at a time, and entries are tracked one by one.
+    /// Returns whether the dispatcher tracks each unacknowledged entry, as it does for Shared and Key_Shared.
     pub fn tracks_entries(&self) -> bool {
         !matches!(self, Dispatcher::SingleActive(_))
     }
 
-    /// Permits left; negative by less than one batch.
+    /// Returns the consumer's remaining permits. The value can be negative by less than one batch.
     pub fn permits(&self, id: ConsumerId) -> i64 {
         each!(self, d => d.members().get(id).map_or(0, |m| m.permits))
     }
 
-    /// Messages sent to the consumer and not acknowledged (0 where they are not tracked), and whether that blocks it.
+    /// Returns the consumer's number of unacknowledged messages (0 if they are not tracked), and whether the
+    /// limit on them blocks the consumer.
     pub fn unacked(&self, id: ConsumerId) -> (u32, bool) {
         each!(self, d => d.members().get(id).map_or((0, false), |m| (m.unacked, m.blocked)))
     }
 
-    /// Messages sent and not acknowledged over all consumers, and whether the subscription is blocked by them.
+    /// Returns the number of unacknowledged messages of all consumers, and whether the limit on them blocks
+    /// the subscription.
     pub fn unacked_total(&self) -> (u32, bool) {
         match self {
             Dispatcher::SingleActive(_) => (0, false),
@@ -305,7 +319,8 @@ impl Dispatcher {
         }
     }
 
-    /// Messages of the entry that its consumer has not acknowledged; `None` if no consumer holds it, or they are not counted.
+    /// Returns the number of unacknowledged messages in a pending entry, or `None` if no consumer holds the
+    /// entry or entries are not tracked.
     pub fn held_messages(&self, position: Position) -> Option<u32> {
         match self {
             Dispatcher::SingleActive(_) => None,
@@ -314,7 +329,7 @@ impl Dispatcher {
         }
     }
 
-    /// Entries in the replay set.
+    /// Returns the number of entries in the replay set.
     pub fn replay_len(&self) -> usize {
         match self {
             Dispatcher::SingleActive(_) => 0,

@@ -1,4 +1,4 @@
-//! Entries sent to a consumer and not acknowledged (Shared and Key_Shared).
+//! Tracks the entries that were sent to a consumer and are not acknowledged yet (Shared and Key_Shared).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,16 +7,17 @@ use magnetar_proto::ids::Position;
 
 use super::ConsumerId;
 
-/// Who holds an entry.
+/// An unacknowledged entry and the consumer that holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Held {
     pub consumer: ConsumerId,
-    /// Messages of the entry not acknowledged yet.
+    /// Number of unacknowledged messages in the entry.
     pub messages: u32,
     pub tag: Option<u32>,
 }
 
-/// An entry is pending at no more than one consumer. Bounded by the limits on unacknowledged messages.
+/// The unacknowledged entries of a subscription. An entry is pending at no more than one consumer. The limits
+/// on unacknowledged messages bound the size.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     entries: BTreeMap<Position, Held>,
@@ -27,7 +28,7 @@ impl Pending {
     pub(crate) fn insert(&mut self, position: Position, held: Held) {
         self.of_consumer.entry(held.consumer).or_default().insert(position);
         let before = self.entries.insert(position, held);
-        debug_assert!(before.is_none(), "an entry was sent while another consumer held it");
+        debug_assert!(before.is_none(), "an entry must not be sent while a consumer holds it");
     }
 
     pub(crate) fn get(&self, position: Position) -> Option<&Held> {
@@ -49,12 +50,12 @@ impl Pending {
         Some(held)
     }
 
-    /// Positions the consumer holds, in order.
+    /// Returns the positions that the consumer holds, in order.
     pub(crate) fn of(&self, consumer: ConsumerId) -> Vec<Position> {
         self.of_consumer.get(&consumer).map(|s| s.iter().copied().collect()).unwrap_or_default()
     }
 
-    /// Positions up to and including `last`, in order.
+    /// Returns the pending positions up to and including `last`, in order.
     pub(crate) fn up_to(&self, last: Position) -> Vec<Position> {
         self.entries.range(..=last).map(|(p, _)| *p).collect()
     }

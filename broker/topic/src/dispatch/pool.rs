@@ -1,5 +1,5 @@
-//! What Shared and Key_Shared have in common: members, pending entries, the replay set, redelivery counts and the
-//! limits on unacknowledged messages.
+//! Holds the state that the Shared and Key_Shared dispatchers have in common: members, pending entries, the
+//! replay set, redelivery counts and the limits on unacknowledged messages.
 
 use hashbrown::HashMap;
 use magnetar_proto::ids::Position;
@@ -9,16 +9,20 @@ use super::pending::{Held, Pending};
 use super::replay::Replay;
 use super::{ConsumerId, EntryInfo, Limits, Offer};
 
-/// Invariants: an entry is pending or in replay, never both; `unacked` = sum of the members' = sum over pending.
+/// The common state of a Shared or Key_Shared dispatcher.
+///
+/// Invariants: an entry is never both pending and in the replay set, and `unacked` equals both the sum over
+/// the members and the sum over the pending entries.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     pub members: Members,
     pub pending: Pending,
     pub replay: Replay,
-    /// How often an entry was asked for again; kept until it is acknowledged.
+    /// Number of redelivery requests for each entry, kept until the entry is acknowledged.
     redeliveries: HashMap<Position, u32>,
     pub unacked: u32,
-    /// The subscription holds too many unacknowledged messages; ends below half of the limit.
+    /// Whether the subscription has reached its limit of unacknowledged messages. It is unblocked below half
+    /// of the limit.
     pub blocked: bool,
     pub limits: Limits,
 }
@@ -34,18 +38,18 @@ impl Pool {
         self.members.set_unacked_max(limits.unacked_per_consumer);
     }
 
-    /// A consumer can take something.
+    /// Returns whether any consumer can receive a message now.
     pub(crate) fn open(&self) -> bool {
         !self.blocked && self.members.any_available()
     }
 
-    /// New entries may be read although some are held back.
+    /// Returns whether the replay set is small enough for new entries to be read.
     pub(crate) fn may_look_ahead(&self) -> bool {
         let per_consumer = self.limits.look_ahead_per_consumer.saturating_mul(self.members.len().max(1));
         self.replay.len() < per_consumer.min(self.limits.look_ahead_per_subscription)
     }
 
-    /// Charges the consumer with the entry.
+    /// Marks the entry as pending at the consumer, and deducts the consumer's permits.
     pub(crate) fn assign(&mut self, consumer: ConsumerId, entry: &EntryInfo, tag: Option<u32>) -> Offer {
         self.replay.remove(entry.position);
         self.pending.insert(entry.position, Held { consumer, messages: entry.messages, tag });
@@ -67,7 +71,7 @@ impl Pool {
         self.redeliveries.get(&position).copied().unwrap_or(0)
     }
 
-    /// Keeps the entry back.
+    /// Holds the entry back in the replay set.
     pub(crate) fn hold(&mut self, position: Position, tag: Option<u32>) -> Offer {
         self.replay.add(position, tag);
         Offer::Held
@@ -86,14 +90,14 @@ impl Pool {
         }
     }
 
-    /// Takes an entry off its consumer, if one has it.
+    /// Removes an entry from the pending set if a consumer holds it, and lowers the unacknowledged counts.
     fn release(&mut self, position: Position) -> Option<Held> {
         let held = self.pending.remove(position)?;
         self.lower(held.consumer, held.messages);
         Some(held)
     }
 
-    /// Forgets an acknowledged entry; returns who held it.
+    /// Forgets an acknowledged entry. Returns its pending state if a consumer held it.
     pub(crate) fn acked(&mut self, position: Position) -> Option<Held> {
         self.redeliveries.remove(&position);
         self.replay.remove(position);
@@ -108,14 +112,15 @@ impl Pool {
         self.lower(consumer, fewer);
     }
 
-    /// Forgets everything up to `last`; returns what was held.
+    /// Forgets all entries up to `last`. Returns the pending state of each one that a consumer held.
     pub(crate) fn acked_up_to(&mut self, last: Position) -> Vec<Held> {
         self.replay.remove_up_to(last);
         self.redeliveries.retain(|p, _| *p > last);
         self.pending.up_to(last).into_iter().filter_map(|p| self.release(p)).collect()
     }
 
-    /// Moves what the consumer holds (all, or those given) into the replay set. `count`: raise redelivery counts.
+    /// Moves the given entries, or all that the consumer holds, to the replay set. Increments their
+    /// redelivery counts if `count` is true.
     pub(crate) fn take_back(
         &mut self,
         consumer: ConsumerId,

@@ -1,12 +1,13 @@
-//! Entries that were read and must be offered (again) before anything new.
+//! Tracks the entries that were already read and must be offered before any new entry.
 
 use std::collections::BTreeMap;
 
 use hashbrown::HashMap;
 use magnetar_proto::ids::Position;
 
-/// Ordered by position. Positions only: the bytes are in the tail cache or are read again. Bounded by the look-ahead
-/// limit plus what consumers may hold unacknowledged.
+/// The set of entries that wait for delivery or redelivery, ordered by position. It holds only positions; the
+/// bytes are in the tail cache or are read again. Its size is bounded by the look-ahead limit plus the limit
+/// on unacknowledged messages.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     entries: BTreeMap<Position, Option<u32>>,
@@ -54,7 +55,7 @@ impl Replay {
         self.entries.contains_key(&position)
     }
 
-    /// An entry of this tag waits here.
+    /// Returns whether the set contains an entry with this tag.
     pub(crate) fn has_tag(&self, tag: u32) -> bool {
         self.per_tag.contains_key(&tag)
     }

@@ -1,21 +1,22 @@
-//! Consistent hashing of key hashes, and of topics, to consumers.
+//! Assigns key hashes and topics to consumers by consistent hashing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{ConsumerId, key_hash};
 
-/// Points of a consumer on the ring (`subscriptionKeySharedConsistentHashingReplicaPoints`): enough that shares
-/// differ by some ten percent only.
+/// Number of points per consumer on the hash ring (`subscriptionKeySharedConsistentHashingReplicaPoints`).
+/// With this many, the consumers' shares differ by only about ten percent.
 pub(crate) const POINTS: u32 = 100;
 
-/// Slots 1…65 535; 0 means 'not set' upstream.
+/// Number of hash slots. They are numbered 1 to 65,535, because Apache Pulsar uses 0 for "not set".
 const RANGE: u32 = 65_535;
 
-/// Key_Shared AUTO_SPLIT. Deterministic in the set of names, whatever the order of joining.
+/// The hash ring of Key_Shared AUTO_SPLIT routing. The assignment depends only on the set of consumer names,
+/// not on the order of joining.
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
-    /// Claimants of a point sorted by (name, index); the first one owns it.
+    /// The consumers that claim each point, sorted by name and index. The first one owns the point.
     points: BTreeMap<u32, Vec<Claim>>,
     members: Vec<Claim>,
 }
@@ -23,13 +24,13 @@ pub(crate) struct Ring {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Claim {
     name: Arc<str>,
-    /// Tells consumers of the same name apart, so that each gets points of its own.
+    /// A number that distinguishes consumers with the same name, so that each gets its own points.
     index: u32,
     id: ConsumerId,
 }
 
 impl Ring {
-    /// The slot of a key hash.
+    /// Returns the slot of a key hash.
     pub(crate) fn slot(hash: u32) -> u32 {
         hash % RANGE + 1
     }
@@ -45,7 +46,7 @@ impl Ring {
     pub(crate) fn add(&mut self, id: ConsumerId, name: &Arc<str>) {
         let index = (0..)
             .find(|n| !self.members.iter().any(|m| m.name == *name && m.index == *n))
-            .expect("fewer members than numbers");
+            .expect("a free index exists, because there are fewer members than u32 values");
         let claim = Claim { name: name.clone(), index, id };
         for i in 0..POINTS {
             let claims = self.points.entry(Ring::point(&claim, i)).or_default();
@@ -64,14 +65,15 @@ impl Ring {
         });
     }
 
-    /// The owner of a slot: the first point at or after it, wrapping around.
+    /// Returns the owner of a slot, which is the owner of the first point at or after it, wrapping around.
     pub(crate) fn owner(&self, slot: u32) -> Option<ConsumerId> {
         let next = self.points.range(slot..).next().or_else(|| self.points.first_key_value());
         next.and_then(|(_, claims)| claims.first()).map(|c| c.id)
     }
 }
 
-/// Failover on a topic without partitions: which of `names` is responsible for the topic. `None` when empty.
+/// Chooses the active Failover consumer of a non-partitioned topic. Returns its index in `names`, or `None`
+/// if `names` is empty.
 pub(crate) fn choose_by_topic(names: &[&str], topic: &str) -> Option<usize> {
     let mut points = BTreeMap::new();
     for (at, name) in names.iter().enumerate() {

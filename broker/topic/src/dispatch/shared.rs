@@ -1,4 +1,4 @@
-//! Shared: round-robin over the consumers of the best priority that can take something.
+//! Dispatches a Shared subscription, round-robin over the available consumers with the highest priority.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,19 +10,20 @@ use super::members::Members;
 use super::pool::Pool;
 use super::{Action, ConsumerId, ConsumerSpec, EntryInfo, JoinError, Limits, Offer, Want};
 
-/// Chunked messages being dispatched at a time. A producer that never finishes its chunks must not grow the table, nor
-/// keep others out of it: beyond this the oldest choice is forgotten.
+/// Maximum number of chunked messages whose consumer is remembered. Beyond it the oldest is forgotten, so
+/// that a producer that never finishes its messages can neither grow the table nor crowd out others.
 pub(super) const CHUNKED_MAX: usize = 10_000;
 
 /// The dispatcher of a Shared subscription.
 #[derive(Debug)]
 pub struct Shared {
     pub(super) pool: Pool,
-    /// Whose turn it is, and how many entries are left in it.
+    /// The consumer whose round-robin turn it is, and the number of entries left in that turn.
     turn: Option<(ConsumerId, u32)>,
-    /// Chosen consumer of each chunked message, from its first chunk sent to its last.
+    /// The consumer chosen for each chunked message, kept from the first chunk sent until the last.
     chunks: HashMap<u32, ConsumerId>,
-    /// The tags in `chunks` by age, among others that have gone; at most twice [`CHUNKED_MAX`].
+    /// The tags of `chunks`, oldest first, mixed with stale tags. The queue holds at most twice
+    /// [`CHUNKED_MAX`].
     chosen_order: VecDeque<u32>,
 }
 
@@ -85,7 +86,7 @@ impl Shared {
         if self.pool.may_look_ahead() { Want::New } else { Want::Nothing }
     }
 
-    /// The consumer which must have the next chunk of this message.
+    /// Returns the consumer that must receive the next chunk of the message with this tag.
     pub(super) fn chosen(&self, tag: Option<u32>) -> Option<ConsumerId> {
         tag.and_then(|tag| self.chunks.get(&tag).copied())
     }
@@ -111,7 +112,7 @@ impl Shared {
             return Offer::Refused;
         }
         let replayed = self.pool.replay.contains(entry.position);
-        // A chunk held back goes out before the later chunks of its message.
+        // A chunk that is held back must be sent before the later chunks of its message.
         if !replayed && entry.tag.is_some_and(|tag| self.pool.replay.has_tag(tag)) {
             return self.pool.hold(entry.position, entry.tag);
         }
@@ -133,7 +134,8 @@ impl Shared {
         self.pool.assign(consumer, entry, entry.tag)
     }
 
-    /// Keeps to the consumer whose turn it is; else the next available one of the best priority.
+    /// Returns the current consumer until its turn ends, and then the next available consumer with the
+    /// highest priority.
     fn pick(&mut self) -> Option<ConsumerId> {
         let members = self.pool.members.as_slice();
         let best = members.iter().find(|m| m.available())?.priority;

@@ -1,4 +1,5 @@
-//! Exclusive and Failover: one consumer at a time receives, entries are not tracked one by one.
+//! Dispatches Exclusive and Failover subscriptions. One consumer at a time receives messages, and entries are
+//! not tracked individually.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,26 +10,30 @@ use super::members::{Member, Members};
 use super::ring::choose_by_topic;
 use super::{Action, ConsumerId, ConsumerSpec, EntryInfo, JoinError, Offer, Want};
 
-/// Time between the notice to a consumer that it became active and its first message, when another connected
-/// consumer was active before: acknowledgements of that one are on their way (`activeConsumerFailoverDelayTimeMillis`).
+/// Delay before a newly active consumer gets its first message, if the previously active consumer is still
+/// connected. The delay lets that consumer's in-flight acknowledgements arrive
+/// (`activeConsumerFailoverDelayTimeMillis`).
 pub(crate) const FAILOVER_DELAY: Duration = Duration::from_secs(1);
 
-/// A newcomer that gave no permits is told after this time whether it is active. Some clients lose what comes before they have
-/// seen that they are subscribed, so that the notice waits for their first permits; others give none before they are asked for
-/// a message.
+/// Maximum delay before a new Failover consumer is notified whether it is active. The notification normally
+/// waits for the consumer's first permits, because some clients drop commands that arrive before they have
+/// processed the subscribe response. Other clients grant no permits until the application asks for a message.
 pub(crate) const NOTICE_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// Entries whose redeliveries are counted. Clients name them, so they need not exist; what does not fit is not counted.
+/// Maximum number of entries whose redeliveries are counted. Clients supply the positions, which need not
+/// exist. Entries beyond the limit are not counted.
 const COUNTED_MAX: usize = 10_000;
 
-/// How the active consumer is chosen.
+/// The rule that chooses the active consumer.
 #[derive(Clone, Debug)]
 pub enum ActiveRule {
     /// Only one consumer may be connected.
     Exclusive,
-    /// Partition N: number N modulo the consumers of the best priority, sorted by name.
+    /// The rule for partition N: of the consumers with the highest priority, sorted by name, the one at index
+    /// N modulo their number is active.
     Partition(u32),
-    /// Topic without partitions: by the hash of its name on a ring of the consumers of the best priority.
+    /// The rule for a non-partitioned topic: the hash of the topic name selects from a hash ring of the
+    /// consumers with the highest priority.
     Topic(String),
 }
 
@@ -38,11 +43,12 @@ pub struct SingleActive {
     rule: ActiveRule,
     members: Members,
     active: Option<ConsumerId>,
-    /// Who was not told yet whether it is active, and when it is at the latest. Failover only.
+    /// New Failover consumers that have not been notified whether they are active, each with the deadline for
+    /// that notification.
     newcomers: BTreeMap<ConsumerId, Duration>,
-    /// Dispatch rests until then after a change of the active consumer.
+    /// The time until which dispatch is paused after a change of the active consumer.
     resume_at: Option<Duration>,
-    /// How often an entry was asked for again; kept until it is acknowledged.
+    /// Number of redelivery requests for each entry, kept until the entry is acknowledged.
     redeliveries: BTreeMap<Position, u32>,
 }
 
@@ -97,7 +103,8 @@ impl SingleActive {
         self.changed(before, now)
     }
 
-    /// Adds permits. Who gives some listens, and can be told whether it is active.
+    /// Grants a consumer more permits. Its first permits show that the client is ready, so it is then
+    /// notified whether it is active.
     pub(super) fn flow(&mut self, id: ConsumerId, permits: u32) -> Vec<Action> {
         self.members.flow(id, permits);
         self.newcomers.remove(&id).map(|_| self.notice(id)).into_iter().collect()
@@ -130,7 +137,7 @@ impl SingleActive {
         if self.active == before {
             return Vec::new();
         }
-        // A consumer that left acknowledges nothing any more: no need to wait for it.
+        // A consumer that has left sends no more acknowledgements, so there is no need to wait for it.
         let displaced = before.is_some_and(|id| self.members.get(id).is_some());
         self.resume_at = (displaced && self.active.is_some()).then(|| now + FAILOVER_DELAY);
         let mut actions = Vec::new();
@@ -142,12 +149,13 @@ impl SingleActive {
         actions
     }
 
-    /// Rewinds for the active consumer; nothing for another one.
+    /// Rewinds the subscription if the active consumer requests redelivery. Requests from other consumers are
+    /// ignored.
     pub(super) fn redeliver(&mut self, id: ConsumerId) -> Vec<Action> {
         if self.active == Some(id) { vec![Action::Rewind] } else { Vec::new() }
     }
 
-    /// The active consumer gave these back.
+    /// Increments the redelivery counts of these entries, if the request comes from the active consumer.
     pub(super) fn count(&mut self, id: ConsumerId, positions: &[Position]) {
         if self.active != Some(id) {
             return;
@@ -169,7 +177,7 @@ impl SingleActive {
         self.redeliveries.remove(&position);
     }
 
-    /// Everything before `first` is acknowledged.
+    /// Drops the redelivery counts of the entries before `first`, which are all acknowledged.
     pub(super) fn acked_before(&mut self, first: Position) {
         self.redeliveries = self.redeliveries.split_off(&first);
     }
@@ -182,7 +190,8 @@ impl SingleActive {
         self.newcomers.values().copied().chain(self.resume_at).min()
     }
 
-    /// Acknowledgements may have come while dispatch rested, hence the second rewind.
+    /// Sends overdue active-consumer notifications and ends the failover delay. It rewinds a second time,
+    /// because acknowledgements may have arrived during the delay.
     pub(super) fn on_timer(&mut self, now: Duration) -> Vec<Action> {
         let silent: Vec<_> = self.newcomers.extract_if(.., |_, at| *at <= now).collect();
         let mut actions: Vec<_> = silent.into_iter().map(|(id, _)| self.notice(id)).collect();
@@ -198,7 +207,8 @@ impl SingleActive {
         self.members.available(active).then_some(active)
     }
 
-    /// Who receives and with how many permits, if no entry from `position` on was ever given back.
+    /// Returns the active consumer and its permits, if it can receive now and no entry from `position` on has
+    /// a redelivery count.
     pub(super) fn stream_from(&self, position: Position) -> Option<(ConsumerId, u64)> {
         let receiver = self.receiver()?;
         let permits = u64::try_from(self.members.get(receiver)?.permits).ok()?;

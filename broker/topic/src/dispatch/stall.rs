@@ -1,4 +1,5 @@
-//! Why a dispatcher hands out nothing: for people, so it may cost more than dispatch does.
+//! Diagnoses why a dispatcher is not sending entries. Only admin requests use this, so it may be slower than
+//! dispatch.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use serde::Serialize;
 
 use super::{ConsumerId, Dispatcher};
 
-/// A consumer, as far as it decides whether it can take something.
+/// The parts of a consumer's state that decide whether it can receive a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberState {
@@ -15,9 +16,9 @@ pub struct MemberState {
     pub name: String,
     pub permits: i64,
     pub unacked: u32,
-    /// It holds too many unacknowledged messages.
+    /// Whether the consumer is blocked by its limit of unacknowledged messages.
     pub blocked: bool,
-    /// Its connection takes more bytes.
+    /// Whether the consumer's connection can accept more data.
     pub writable: bool,
 }
 
@@ -27,16 +28,16 @@ impl MemberState {
     }
 }
 
-/// What an entry in the replay set waits for.
+/// The reason why an entry in the replay set cannot be sent yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WaitsFor {
-    /// No connected consumer covers its key's hash (STICKY ranges with a gap).
+    /// No connected consumer covers the hash of the entry's key, because the STICKY ranges have a gap.
     Owner,
-    /// Its key's former consumer still holds earlier messages of the key.
+    /// The previous consumer of the entry's key still holds earlier messages of that key.
     Draining(ConsumerId),
-    /// The consumer that must have it can take nothing now.
+    /// The consumer that must receive the entry cannot accept messages now.
     Consumer(ConsumerId),
-    /// Nothing: it goes out next.
+    /// Nothing blocks the entry, and the next dispatch sends it.
     Nothing,
 }
 
@@ -58,7 +59,7 @@ impl Dispatcher {
         members.as_slice().iter().map(state).collect()
     }
 
-    /// How many entries of the replay set wait for what.
+    /// Returns the number of entries in the replay set, grouped by the reason why they wait.
     pub fn waiting(&self) -> BTreeMap<WaitsFor, u64> {
         let mut waiting = BTreeMap::new();
         let mut count = |what| *waiting.entry(what).or_default() += 1;
@@ -77,7 +78,7 @@ impl Dispatcher {
         waiting
     }
 
-    /// Entries are held back in such number that no new ones are looked at.
+    /// Returns whether the replay set has reached the look-ahead limit, so that no new entries are read.
     pub fn look_ahead_is_full(&self) -> bool {
         match self {
             Dispatcher::SingleActive(_) => false,

@@ -1,14 +1,14 @@
-//! Key_Shared STICKY: every consumer brings its hash ranges.
+//! Routes Key_Shared STICKY entries by the hash ranges that each consumer declares.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::ConsumerId;
 
-/// Size of the hash range which clients compute their ranges on: 0…65 535.
+/// Size of the hash space in which clients declare their ranges: 0 to 65,535.
 pub const STICKY_RANGE: u32 = 65_536;
 
-/// Why ranges were refused.
+/// The reason why a consumer's hash ranges were rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RangeConflict {
     Empty,
@@ -20,28 +20,36 @@ pub enum RangeConflict {
 impl fmt::Display for RangeConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RangeConflict::Empty => write!(f, "a sticky consumer must name its hash ranges"),
+            RangeConflict::Empty => {
+                write!(f, "a sticky Key_Shared consumer must specify at least one hash range")
+            }
             RangeConflict::Buckets => {
-                write!(f, "all consumers must name the same buckets, which cover every hash")
+                write!(
+                    f,
+                    "all consumers must specify the same hash buckets, and the buckets must cover every hash"
+                )
             }
             RangeConflict::OutOfBounds { start, end } => {
-                write!(f, "hash range [{start}, {end}] is outside 0..{STICKY_RANGE} or reversed")
+                write!(
+                    f,
+                    "hash range [{start}, {end}] is outside 0..{STICKY_RANGE}, or its start is after its end"
+                )
             }
             RangeConflict::Overlap { start, end } => {
-                write!(f, "hash range [{start}, {end}] overlaps another consumer's")
+                write!(f, "hash range [{start}, {end}] overlaps another range of this or another consumer")
             }
         }
     }
 }
 
-/// Disjoint inclusive ranges, by their start.
+/// The consumers' hash ranges, which are inclusive and disjoint, keyed by their start.
 #[derive(Debug, Default)]
 pub(crate) struct Sticky {
     ranges: BTreeMap<u32, (u32, ConsumerId)>,
 }
 
 impl Sticky {
-    /// All ranges or none.
+    /// Adds all of a consumer's ranges, or none of them if one is invalid or overlaps.
     pub(crate) fn add(&mut self, id: ConsumerId, ranges: &[(u32, u32)]) -> Result<(), RangeConflict> {
         if ranges.is_empty() {
             return Err(RangeConflict::Empty);

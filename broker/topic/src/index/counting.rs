@@ -1,4 +1,5 @@
-//! How a topic gets its index, and how its next owner finds the index and the producers again.
+//! Builds a topic's index by counting its stored messages, and recovers the index and the idempotent
+//! producers after a load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,25 +24,31 @@ use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::rates::Counter;
 
-/// So much is counted while the topic waits. More is counted beside it, and then what came meanwhile.
+/// Maximum bytes that are counted while the topic's task is blocked. More are counted in the background,
+/// followed by the entries that arrived meanwhile.
 const AT_ONCE_BYTES: u64 = 4 << 20;
 
-/// Producers may be as fast as the counting: in the last round the topic waits for all that is left.
+/// Maximum number of counting rounds. Producers may write as fast as the counting reads, so the last round
+/// blocks the topic until everything is counted.
 const ROUNDS: usize = 8;
 
-/// Ledgers that were read whole, each from index 0.
+/// The index ranges of the fully counted ledgers, each numbered from 0.
 type Counted = BTreeMap<LedgerId, Indexes>;
 
 impl Handle {
-    /// Indexes the topic unless it is, and follows its bounds until it closes. `NotReady` while another caller counts. Cancel-safe:
-    /// the counting goes on.
+    /// Indexes the topic if necessary, and returns a watch of its index bounds that is updated until the
+    /// topic closes. Returns `NotReady` while another caller is indexing. Cancel-safe: indexing continues.
     #[magnetar_common::boxed]
     pub async fn index(&self) -> Result<watch::Receiver<Bounds>, TopicError> {
         let known = self.look(|topic| match &topic.base.index {
             Some(index) => Ok(Ok(index.bounds.subscribe())),
             None => Ok(Err(Arc::clone(&topic.counting).try_lock_owned())),
         });
-        let busy = || TopicError::NotReady("its stored messages are being counted; try again".into());
+        let busy = || {
+            TopicError::NotReady(
+                "the topic's stored messages are being counted to assign offsets; retry later".into(),
+            )
+        };
         let turn = match known.await? {
             Ok(bounds) => return Ok(bounds),
             Err(turn) => turn.map_err(|_| busy())?,
@@ -59,7 +66,8 @@ impl Handle {
                 Ok(bounds) => return Ok(bounds),
                 Err(left) => left,
             };
-            // One that fails may have been deleted; otherwise the last round tells why.
+            // Errors are ignored here, because the ledger may have been deleted. The last round reports any
+            // error that persists.
             for stretch in left {
                 counted.extend(stretch.count().await.map(|indexes| (stretch.id, indexes)));
             }
@@ -68,17 +76,22 @@ impl Handle {
 }
 
 impl Topic {
-    /// Indexes the topic unless it is indexed, and keeps the topic waiting while it counts.
+    /// Indexes the topic if necessary, and blocks the topic's task while it counts.
     pub(crate) async fn index_now(&mut self) -> Result<(), TopicError> {
         if self.base.index.is_some() {
             return Ok(());
         }
-        let busy = |_| TopicError::NotReady("its stored messages are being counted; try again".into());
+        let busy = |_| {
+            TopicError::NotReady(
+                "the topic's stored messages are being counted to assign offsets; retry later".into(),
+            )
+        };
         let _turn = Arc::clone(&self.counting).try_lock_owned().map_err(busy)?;
         self.begin_index(Counted::new(), true).await.map(drop)
     }
 
-    /// Closes the ledger in use, so that none is stamped in part. Gives what is still to be counted, if that is much.
+    /// Indexes the topic, or returns the uncounted ledgers if they are too large to count inline. First
+    /// closes the current ledger, so that no ledger is only partly stamped.
     async fn begin_index(
         &mut self,
         mut counted: Counted,
@@ -87,7 +100,9 @@ impl Topic {
         self.base.log.stored()?;
         self.finish_appends().await;
         if !self.publishing.is_settled() {
-            return Err(TopicError::NotReady("what was published is not stored yet; try again".into()));
+            return Err(TopicError::NotReady(
+                "cannot assign offsets while published messages are still being stored; retry later".into(),
+            ));
         }
         let ml = self.base.log.stored_mut()?;
         if !ml.uncounted().is_empty() {
@@ -104,11 +119,11 @@ impl Topic {
             counted.insert(stretch.id, stretch.count().await?);
         }
         if let Err(error) = record(ml, &counted).await {
-            // The list is indexed and the topic is not.
+            // The ledger list is now indexed but the topic is not, so the topic must be reloaded.
             self.base.fail(&error.to_string());
             return Err(error);
         }
-        // What it has is without indexes.
+        // The cached entries have no indexes.
         self.base.cache.clear();
         self.upkeep.on_indexed(&self.base);
         let index = self.take_up_index()?;
@@ -118,7 +133,8 @@ impl Topic {
         Ok(Ok(bounds))
     }
 
-    /// Of a topic that is opened: finds the indexes of the ledgers that were recovered, or that another system has written.
+    /// Restores the index when a topic is opened. Finds the index ranges of the ledgers that were recovered
+    /// or that another system wrote.
     pub(crate) async fn recover_index(&mut self) -> Result<(), TopicError> {
         let Ok(ml) = self.base.log.stored_mut() else { return Ok(()) };
         let Some(mut next) = ml.ledgers().next_index() else { return Ok(()) };
@@ -137,7 +153,8 @@ impl Topic {
         self.take_up_index().map(drop)
     }
 
-    /// Entries that expired before the topic was indexed are counted, and are not read.
+    /// Moves the log start past the entries that expired before the topic was indexed. They have indexes but
+    /// must not be read.
     async fn skip_expired_indexes(&mut self) -> Result<(), TopicError> {
         let ml = self.base.log.stored_mut()?;
         let (Some(last), Some(locator)) = (ml.ledgers().expired(), Locator::new(ml)) else { return Ok(()) };
@@ -156,7 +173,8 @@ impl Topic {
     }
 }
 
-/// What was counted from 0 follows what is there.
+/// Shifts an index range that was counted from 0 so that it starts at `next`. A stamped range is already
+/// absolute.
 fn placed(indexes: Indexes, next: u64) -> Indexes {
     if indexes.is_stamped { indexes } else { Indexes { first: next, end: next + indexes.end, ..indexes } }
 }
@@ -172,11 +190,12 @@ async fn record(ml: &mut ManagedLedger, found: &Counted) -> Result<(), TopicErro
 }
 
 fn not_ready(error: MlError) -> TopicError {
-    TopicError::NotReady(format!("index the topic: {error}"))
+    TopicError::NotReady(format!("could not index the topic: {error}"))
 }
 
 impl Base {
-    /// Before the first producer is let in: reads the newest snapshot of idempotent producers, and the batches behind it.
+    /// Recovers the idempotent producers from the newest snapshot and the batches after it. Must run before
+    /// the first producer is accepted.
     pub(crate) async fn recover_producers(&mut self) -> Result<(), TopicError> {
         let Some(index) = self.index.as_mut().filter(|index| index.producers.is_none()) else {
             return Ok(());
@@ -184,7 +203,8 @@ impl Base {
         let ml = self.log.stored_mut()?;
         let first =
             ml.ledgers().iter().find_map(|(_, info)| info.indexes).map_or(index.end, |indexes| indexes.first);
-        // A broker that does not know the saved producers may have deleted batches that followed them.
+        // Ignore an outdated saved state. A broker version that does not maintain it may have deleted batches
+        // that followed it.
         let (saved_at, mut producers) = saved::read(ml).filter(|(at, _)| *at >= first).unwrap_or_default();
         index.snapshot_at = newest_snapshot(Stretch::at(ml, u64::MAX)).await?;
         if let Some(at) = index.snapshot_at {
@@ -202,14 +222,15 @@ async fn newest_snapshot(last: Option<(Stretch, Indexes)>) -> Result<Option<u64>
     Ok(stamp.and_then(|(first, stamp)| first.checked_sub(stamp.since_snapshot?)))
 }
 
-/// The ledgers that have this index or later ones.
+/// Returns the ledgers that contain index `from` or later indexes.
 fn behind(ml: &ManagedLedger, from: u64) -> Vec<(Stretch, Indexes)> {
     let indexed = ml.ledgers().iter().filter_map(|(id, info)| Some((id, info.indexes?)));
     let reaching = indexed.filter(|(_, indexes)| indexes.end > from);
     reaching.filter_map(|(id, indexes)| Some((Stretch::of(ml, id)?, indexes))).collect()
 }
 
-/// From an index on, or from what retention has left. Gives the entries and bytes that were read.
+/// Replays the log into `producers` from index `from`, or from the oldest retained entry. Returns the number
+/// of entries and bytes read.
 async fn replay(
     ledgers: Vec<(Stretch, Indexes)>,
     from: u64,
@@ -226,7 +247,9 @@ async fn replay(
                 (at, entries, bytes) = (after(position), entries + 1, bytes + stored.len());
                 if let Some(stamp) = Stamp::of(&stored).filter(|stamp| stamp.since_snapshot == Some(0)) {
                     let damaged = |error| {
-                        TopicError::Persistence(format!("the producers noted at {position}: {error}"))
+                        TopicError::Persistence(format!(
+                            "could not decode the snapshot of idempotent producers at {position}: {error}"
+                        ))
                     };
                     *producers = Producers::decode(stamp.snapshot).map_err(damaged)?;
                 }

@@ -1,4 +1,5 @@
-//! Kafka's idempotent producers: the last batches of each, so that one that is sent again is not stored again. No IO.
+//! Tracks the last batches of each of Kafka's idempotent producers, so that a resent batch is not stored
+//! twice. This module does no IO.
 
 use std::collections::HashMap;
 
@@ -6,28 +7,32 @@ use bytes::Bytes;
 use magnetar_proto::kafka::batch::Header;
 use prost::Message;
 
-/// A producer has no more in flight.
+/// Number of recent batches remembered per producer. An idempotent Kafka producer has at most this many in
+/// flight.
 const BATCHES_KEPT: usize = 5;
 
-/// Of a topic. Beyond it those go that were silent for longest; a snapshot of them all stays below 1 MiB.
+/// Maximum number of idempotent producers remembered per topic. The longest idle are evicted first. A
+/// snapshot of this many stays below 1 MiB.
 const PRODUCERS_MAX: usize = 4_096;
 const PRODUCER_BYTES_MAX: usize = 160;
 
-/// So many are saved in the topic's record, where they take a few KiB.
+/// Maximum number of producers saved in the topic's metadata record, where they take a few KiB.
 const SAVED_MAX: usize = 128;
 
 const FORGOTTEN_AFTER_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Why a batch of an idempotent producer is not stored.
+/// The reason why a batch of an idempotent producer is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SequenceError {
-    #[error("sequence {found} does not follow the producer's last batch; {expected} does")]
+    #[error(
+        "batch sequence number {found} is out of order; the producer's next sequence number is {expected}"
+    )]
     OutOfOrder { expected: i32, found: i32 },
-    #[error("the producer has a later epoch by now")]
+    #[error("the batch's producer epoch is stale; the producer has since written with a newer epoch")]
     StaleEpoch,
 }
 
-/// It is its own snapshot.
+/// The state of a topic's idempotent producers. Its protobuf encoding is the snapshot format.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Producers {
     #[prost(map = "int64, message", tag = "1")]
@@ -40,7 +45,7 @@ struct Producer {
     epoch: i32,
     #[prost(uint64, tag = "2")]
     last_ms: u64,
-    /// Of this epoch, oldest first.
+    /// The most recent batches of the current epoch, oldest first.
     #[prost(message, repeated, tag = "3")]
     batches: Vec<Batch>,
 }
@@ -56,8 +61,8 @@ struct Batch {
 }
 
 impl Producers {
-    /// The first index of the batch that this one repeats, if it does. An unknown producer may begin anywhere: it may have been
-    /// forgotten.
+    /// Checks a batch's epoch and sequence number. If the batch is a duplicate, returns the first index of
+    /// the original. An unknown producer may start at any sequence number, because it may have been evicted.
     pub(super) fn check(&self, header: &Header) -> Result<Option<u64>, SequenceError> {
         let Some(sequence) = header.sequence else { return Ok(None) };
         let Some(known) = self.by_id.get(&sequence.producer_id) else { return Ok(None) };
@@ -78,7 +83,7 @@ impl Producers {
         }
     }
 
-    /// The batch was appended at this index.
+    /// Records that a batch was appended at `index`.
     pub(super) fn note(&mut self, header: &Header, index: u64, now_ms: u64) {
         let Some(sequence) = header.sequence else { return };
         if self.by_id.len() >= PRODUCERS_MAX && !self.by_id.contains_key(&sequence.producer_id) {
@@ -91,7 +96,7 @@ impl Producers {
         (known.epoch, known.last_ms) = (sequence.epoch.into(), now_ms);
     }
 
-    /// An eighth goes, so that this is rare.
+    /// Evicts the least recently active eighth of the producers, so that evictions are rare.
     fn make_room(&mut self) {
         let last_index = |producer: &Producer| producer.batches.last().map(|batch| batch.index);
         let mut indexes = Vec::from_iter(self.by_id.values().map(last_index));
@@ -99,13 +104,14 @@ impl Producers {
         self.by_id.retain(|_, producer| last_index(producer) >= oldest_kept);
     }
 
-    /// Forgets those that were silent for a day, and encodes the others.
+    /// Evicts the producers that have been idle for a day, and encodes the others as a snapshot.
     pub(super) fn snapshot(&mut self, now_ms: u64) -> Bytes {
         self.by_id.retain(|_, producer| now_ms.saturating_sub(producer.last_ms) < FORGOTTEN_AFTER_MS);
         self.encode_to_vec().into()
     }
 
-    /// Returns the producers that wrote last, without their batches from `end` on: those may never become durable.
+    /// Returns the most recently active producers. Their batches from index `end` on are omitted, because
+    /// those may never become durable.
     pub(super) fn most_recent(&self, end: u64, now_ms: u64) -> Producers {
         let durable = |(id, producer): (&i64, &Producer)| {
             let batches = Vec::from_iter(producer.batches.iter().copied().filter(|batch| batch.index < end));
@@ -117,7 +123,7 @@ impl Producers {
         Producers { by_id: all.into_iter().take(SAVED_MAX).map(|(_, id, producer)| (id, producer)).collect() }
     }
 
-    /// Of a snapshot.
+    /// Returns an upper bound for the size of a snapshot.
     pub(super) fn bytes_max(&self) -> usize {
         self.by_id.len() * PRODUCER_BYTES_MAX
     }

@@ -1,4 +1,4 @@
-//! Finds the index of an entry by its position, beside the topic's task.
+//! Finds the message index of an entry by its position, outside the topic's task.
 
 use magnetar_broker_log::managed_ledger::{LedgerList, ManagedLedger, MlReader};
 use magnetar_proto::ids::Position;
@@ -7,21 +7,21 @@ use super::stretch::{Point, Stretch};
 use crate::delivery::after;
 use crate::error::TopicError;
 
-/// An entry, and the index that follows its last message.
+/// An entry's position, and the index that follows its last message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Located {
     pub(crate) position: Position,
     pub(crate) end_index: u64,
 }
 
-/// A picture of an indexed log.
+/// A snapshot of an indexed log, for looking up message indexes.
 pub(crate) struct Locator {
     list: LedgerList,
     reader: MlReader,
 }
 
 impl Locator {
-    /// Returns `None` if the log is not indexed.
+    /// Takes a snapshot of the log, or returns `None` if the log is not indexed.
     pub(crate) fn new(ml: &ManagedLedger) -> Option<Self> {
         ml.ledgers().next_index()?;
         Some(Locator { list: ml.ledgers().clone(), reader: ml.reader() })
@@ -31,7 +31,8 @@ impl Locator {
         &self.list
     }
 
-    /// A ledger without stamps is read up to the entry, starting behind `known` if that is an earlier entry of it.
+    /// Finds the end index of the entry at `position`. A ledger without stamps is read up to that entry,
+    /// starting after `known` if that is an earlier entry of the same ledger.
     pub(crate) async fn locate(
         &self,
         position: Position,

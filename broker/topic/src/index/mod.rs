@@ -1,7 +1,9 @@
-//! The index: a number for each message, for clients that read by offset and keep no cursor here.
+//! Gives each message an index (a Kafka offset), for clients that read by offset and keep no cursor on the
+//! topic.
 //!
-//! A topic is indexed from its first use by such a client on, for good. What it has stored by then is counted once; each later
-//! entry carries a [`Stamp`]. Other topics pay nothing for it.
+//! A topic is indexed permanently from the first time such a client uses it. The entries stored until then
+//! are counted once, and each later entry carries a [`Stamp`] with its index. Topics without an index pay
+//! nothing for this module.
 
 mod counting;
 mod idempotence;
@@ -32,52 +34,59 @@ pub use reader::{IndexReader, Read};
 use super::rates::Counter;
 use super::stats::{IndexStats, TopicStats};
 
-/// Messages below this index are not read any more.
+/// The topic property that stores the start index. Messages below it cannot be read.
 const START_PROPERTY: &str = "magnetar.start-index";
 
-/// Messages below this index are not read from the log: they have expired, or the compacted ledger stands for them.
+/// The topic property that stores the first index that is read from the log. Earlier messages have expired or
+/// are read from the compacted ledger.
 const LOG_START_PROPERTY: &str = "magnetar.log-start-index";
 
-/// From this index on, the latest time in a stamp was checked against the records.
+/// The topic property that stores the index from which each stamp's maximum timestamp was verified against
+/// the records.
 const EXACT_TIMES_PROPERTY: &str = "magnetar.exact-times-index";
 
-/// What the next owner reads to know the producers: so many entries, or bytes, behind a snapshot.
+/// Number of entries after which a new snapshot of the idempotent producers is due; `SNAPSHOT_BYTES` is the
+/// limit in bytes. They bound how much the next owner replays.
 const SNAPSHOT_ENTRIES: usize = 1_000;
 const SNAPSHOT_BYTES: usize = 4 << 20;
 
-/// A larger entry has no room for a snapshot in a bookie's frame.
+/// Maximum size of a Kafka batch. A larger entry would leave no space for a producer snapshot in a bookie's
+/// frame.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// The indexes that can be read.
+/// The range of message indexes that can be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
     pub start: u64,
-    /// Behind the last durable message. Only rises.
+    /// The index after the last durable message. It never decreases.
     pub end: u64,
 }
 
 pub(super) struct Index {
     bounds: watch::Sender<Bounds>,
-    /// Runs ahead of `bounds` until the current event is over.
+    /// The index after the last durable message. It is copied to `bounds` after the current event.
     end: u64,
     deleted_before: u64,
     log_start: u64,
     exact_times_from: u64,
     has_noted_exact_times: bool,
-    /// Includes what is not durable yet: the topic ends if that fails. `None` until the first producer comes.
+    /// The state of the idempotent producers, or `None` until the first producer connects. It includes
+    /// batches that are not durable yet; the topic closes if their write fails.
     producers: Option<Producers>,
-    /// First index of the entry with the newest snapshot, and the entries and bytes from there on.
+    /// First index of the entry that holds the newest producer snapshot. `since_snapshot` counts the entries
+    /// and bytes from there on.
     snapshot_at: Option<u64>,
     since_snapshot: (usize, usize),
-    /// Each reader has a clone.
+    /// Reference counter of the index readers, each of which holds a clone.
     readers: Arc<()>,
     outgoing: Counter,
 }
 
 impl Index {
-    /// Of an indexed log with nothing in flight.
+    /// Creates the index state for an indexed log that has no appends in flight.
     fn new(ml: &ManagedLedger, outgoing: Counter) -> Self {
-        let end = ml.ledgers().next_index().expect("the log is indexed");
+        let end =
+            ml.ledgers().next_index().expect("the log must be indexed before its index state is created");
         let property = |key| ml.property(key).and_then(|text| text.parse().ok());
         Index {
             bounds: watch::Sender::default(),
@@ -106,7 +115,8 @@ impl Index {
         self.log_start
     }
 
-    /// Moves on the first index that is read from the log, and the first that is read at all. Neither moves back.
+    /// Advances the first index that is read from the log (`log_start`) and the first readable index
+    /// (`start`). Neither ever moves back.
     pub(super) fn move_start(&mut self, ml: &mut ManagedLedger, log_start: Option<u64>, start: Option<u64>) {
         let moves = [
             (LOG_START_PROPERTY, &mut self.log_start, log_start),
@@ -124,12 +134,17 @@ impl Index {
         self.outgoing.messages
     }
 
-    /// The first index of the batch that this one repeats, if it does.
+    /// Checks an idempotent producer's sequence number. If the batch is a duplicate, returns the first index
+    /// of the original.
     pub(super) fn check(&self, header: &Header) -> Result<Option<u64>, SequenceError> {
-        self.producers.as_ref().expect("read before a producer is let in").check(header)
+        self.producers
+            .as_ref()
+            .expect("the producer state is recovered before any producer is accepted")
+            .check(header)
     }
 
-    /// Appends an entry behind its stamp, and gives its position and its first index. `batch`: it is Kafka's.
+    /// Appends an entry prefixed with its stamp, and returns its position and its first index. `batch` is the
+    /// header if the entry is a Kafka batch.
     pub(super) fn append(
         &mut self,
         ml: &mut ManagedLedger,
@@ -141,11 +156,12 @@ impl Index {
         if !std::mem::replace(&mut self.has_noted_exact_times, true) {
             ml.note_property_lazily(EXACT_TIMES_PROPERTY, self.exact_times_from.to_string());
         }
-        let producers = self.producers.as_mut().expect("read before a producer is let in");
+        let producers =
+            self.producers.as_mut().expect("the producer state is recovered before any producer is accepted");
         let (messages, (entries, bytes)) = (summary.num_messages, self.since_snapshot);
         let is_due = match self.snapshot_at {
             None => batch.is_some_and(|header| header.sequence.is_some()),
-            // Snapshots add a quarter to the log at most.
+            // The last condition keeps snapshots from growing the log by more than a quarter.
             Some(_) => {
                 (entries >= SNAPSHOT_ENTRIES || bytes >= SNAPSHOT_BYTES) && bytes >= 4 * producers.bytes_max()
             }
@@ -170,7 +186,8 @@ impl Index {
         };
         let (body, time_ms) = match batch {
             Some(header) => (entry.clone(), header.max_timestamp.max(0).unsigned_abs()),
-            // With a checksum, and without a stamp of the producer's making, it cannot be taken for Kafka's.
+            // Add a checksum and strip any stamp that the producer sent, so that the entry cannot be mistaken
+            // for a Kafka batch.
             None => (
                 with_checksum(headers_and_payload(entry).unwrap_or_else(|_| entry.clone())),
                 summary.publish_time,
@@ -187,13 +204,17 @@ impl Index {
         Ok((position, first))
     }
 
-    /// The next entry is durable.
+    /// Advances the end index past the next entry, which has become durable.
     pub(super) fn confirm(&mut self, first: u64, messages: u32) {
-        assert_eq!(first, self.end, "indexes have no gap, and none is given twice");
+        assert_eq!(
+            first, self.end,
+            "each durable entry must start at the previous end index, with no gap or overlap"
+        );
         self.end += u64::from(messages);
     }
 
-    /// After each batch of events: wakes the readers if there is news. What was compacted reaches back to the beginning.
+    /// Publishes the current bounds, and wakes the readers if they changed. Runs after each batch of events.
+    /// A compacted topic is readable from index 0 unless its start was moved.
     pub(super) fn settle(&mut self, list: &LedgerList, is_compacted: bool) {
         let stored = list.iter().find_map(|(_, info)| info.indexes).map_or(self.end, |indexes| indexes.first);
         let start =

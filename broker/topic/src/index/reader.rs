@@ -1,4 +1,4 @@
-//! Reading by index, without a cursor: from the tail cache, from a ledger, or from what compaction has left.
+//! Reads messages by index without a cursor, from the tail cache, a ledger or the compacted ledger.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,28 +18,31 @@ use crate::converter::Converter;
 use crate::error::TopicError;
 use crate::handle::Handle;
 
-/// Keeps its topic in memory, and the newest entries in the cache.
+/// A reader of a topic by message index. While it exists, the topic stays loaded and its newest entries stay
+/// cached.
 pub struct IndexReader {
     topic: Handle,
     bounds: watch::Receiver<Bounds>,
-    /// The entries that were read last and what follows them: who goes on from there needs no search.
+    /// Positions and indexes of the entries read last and of the next entry. A read that continues from one
+    /// of them needs no search.
     recent: Vec<Point>,
-    /// Fetched from the topic on first use.
+    /// The topic's converter, fetched on first use.
     converter: Option<Converter>,
     _place: Arc<()>,
 }
 
-/// What there is from an index on.
+/// The result of a read by index.
 pub enum Read {
-    /// In order, one at least. The first has the index, or is the next that compaction has left.
+    /// One or more entries, in order. The first contains the requested index, or is the next entry that
+    /// survived compaction.
     Entries(Vec<Entry>),
-    /// No message is left up to this index.
+    /// No messages remain between the requested index and this one.
     Gap(u64),
-    /// Nothing before this time of the broker's clock, because of the topic's dispatch rate.
+    /// The topic's dispatch rate limit allows no read before this time on the broker's clock.
     Wait(Duration),
 }
 
-/// The last entry may go beyond it.
+/// The message and byte limits of one read. The last entry may exceed them.
 #[derive(Clone, Copy)]
 struct Amount {
     messages: u64,
@@ -65,12 +68,12 @@ impl Amount {
 enum Plan {
     Done(Read),
     Ledger(Stretch, Indexes, Amount),
-    /// Up to the index at which the log begins.
+    /// Read from the compacted ledger, up to the index at which the log starts.
     Compacted(Compacted, u64, Amount),
 }
 
 impl Handle {
-    /// See [`Self::index`].
+    /// Returns a reader by index, after indexing the topic if necessary; see [`Self::index`].
     #[magnetar_common::boxed]
     pub async fn index_reader(&self) -> Result<IndexReader, TopicError> {
         let bounds = self.index().await?;
@@ -87,7 +90,7 @@ impl Handle {
         })
     }
 
-    /// Moves the start to an index, durably, and lets go of the ledgers before it that no subscription needs.
+    /// Durably advances the start index to `start`, and trims the earlier ledgers that no subscription needs.
     pub async fn delete_before(&self, start: u64) -> Result<(), TopicError> {
         self.run(move |topic| topic.delete_before(start).boxed()).await
     }
@@ -98,25 +101,26 @@ impl IndexReader {
         &self.topic
     }
 
-    /// `None`: the topic has closed.
+    /// Returns the current index bounds, or `None` if the topic has closed.
     pub fn bounds(&mut self) -> Option<Bounds> {
         let bounds = *self.bounds.borrow_and_update();
         (!self.topic.is_closed()).then_some(bounds)
     }
 
-    /// Resolves when [`Self::bounds`] would tell something new. Cancel-safe.
+    /// Resolves when [`Self::bounds`] would return a new value. Cancel-safe.
     pub async fn changed(&mut self) {
         if self.bounds.changed().await.is_err() {
             self.topic.closed().await;
         }
     }
 
-    /// From an index within the bounds on, for a consumer: it counts as delivered, and against the dispatch rate. Cancel-safe.
+    /// Reads entries for a consumer from index `from`, which must be within the bounds. They count as
+    /// delivered in the stats and against the dispatch rate. Cancel-safe.
     pub async fn read(&mut self, from: u64, bytes_max: usize) -> Result<Read, TopicError> {
         self.read_as(from, bytes_max, true).await
     }
 
-    /// Counts the bytes by which conversion has enlarged delivered entries against the dispatch rate.
+    /// Charges the dispatch rate for the extra bytes that format conversion added to delivered entries.
     pub async fn count_expansion(&self, bytes: usize) -> Result<(), TopicError> {
         self.topic.look(move |topic| topic.delivered((0, bytes))).await
     }
@@ -160,7 +164,7 @@ impl IndexReader {
                 return Ok(Read::Gap(from));
             }
         };
-        // A ledger may know of durable entries that the topic has not told yet.
+        // The ledger may return durable entries beyond the end index that the topic has published so far.
         let end = self.bounds.borrow().end;
         let entries = amount.of(entries.into_iter().take_while(|entry| entry.index < end));
         if is_delivery {
@@ -191,7 +195,7 @@ impl IndexReader {
     }
 }
 
-/// Messages and bytes.
+/// Returns the total number of messages and bytes in the entries.
 fn totals(entries: &[Entry]) -> (u64, usize) {
     let messages = entries.iter().map(|entry| u64::from(entry.summary.num_messages));
     (messages.sum(), entries.iter().map(|entry| entry.bytes.len()).sum())
@@ -202,7 +206,8 @@ impl Topic {
         self.base.index.as_deref_mut().ok_or_else(TopicError::closed)
     }
 
-    /// The index at which the log goes on, at or after this one.
+    /// Returns the first index at or after `index` that the log still contains, or the end index if there is
+    /// none.
     pub(super) fn log_from(&mut self, index: u64) -> Result<u64, TopicError> {
         let Index { end, log_start, .. } = *self.index()?;
         let index = index.max(log_start);
@@ -216,7 +221,9 @@ impl Topic {
     fn plan(&mut self, from: u64, bytes_max: usize, is_delivery: bool) -> Result<Plan, TopicError> {
         let Bounds { start, end } = *self.index()?.bounds.borrow();
         if !(start..end).contains(&from) {
-            return Err(TopicError::Persistence(format!("message {from} was deleted meanwhile")));
+            return Err(TopicError::Persistence(format!(
+                "the message at offset {from} was deleted during the read"
+            )));
         }
         let mut amount = Amount { messages: u64::MAX, bytes: bytes_max };
         let rate = self.subscriptions.rate();
@@ -259,7 +266,8 @@ impl Topic {
         let ml = self.base.log.stored_mut()?;
         let stored = ml.set_property(START_PROPERTY, &start.to_string()).await;
         stored.map_err(|error| TopicError::Metadata(error.to_string()))?;
-        // The one in use stays: more may be appended to it before it could be closed.
+        // The current ledger is never trimmed here, because more entries may be appended before it could be
+        // closed.
         let passed = ml.ledgers().iter().rev().find_map(|(id, info)| {
             let last = info
                 .entries()

@@ -1,4 +1,5 @@
-//! Idempotent producers outlive the ledgers that hold their last snapshot: the most recent ones are saved in the topic's record.
+//! Saves the most recent idempotent producers in the topic's metadata record, so that their state survives
+//! the deletion of the ledger with their last snapshot.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use magnetar_broker_log::managed_ledger::ManagedLedger;
@@ -9,24 +10,26 @@ use super::idempotence::Producers;
 use crate::base::Base;
 use crate::error::TopicError;
 
-/// `index base64`: the producers as they were before the message with that index.
+/// The topic property that stores the saved producers. Its value is `<index> <base64>`: their state before
+/// the message with that index.
 const PROPERTY: &str = "magnetar.producers";
 
-/// Returns the saved producers, and the index from which the log has to be replayed over them.
+/// Returns the index from which the log must be replayed, and the saved producers to replay it onto.
 pub(super) fn read(ml: &ManagedLedger) -> Option<(u64, Producers)> {
     let (index, encoded) = ml.property(PROPERTY)?.split_once(' ')?;
     Some((index.parse().ok()?, Producers::decode(&BASE64_STANDARD.decode(encoded).ok()?[..]).ok()?))
 }
 
 impl Base {
-    /// Makes sure that the producers can be recovered without the ledgers up to `leaving`. The record that drops those ledgers is
-    /// written after this change or with it.
+    /// Ensures that the idempotent producers can be recovered without the ledgers up to `leaving`. The
+    /// metadata record that drops those ledgers is written with this change or after it.
     pub(crate) async fn save_producers(&mut self, leaving: LedgerId) -> Result<(), TopicError> {
         self.recover_producers().await?;
         self.save_known_producers(leaving)
     }
 
-    /// The same, and it does nothing unless a producer has come since the topic was loaded.
+    /// Saves the producers like [`Self::save_producers`], but does nothing if their state has not been
+    /// recovered since the topic was loaded.
     pub(crate) fn save_known_producers(&mut self, leaving: LedgerId) -> Result<(), TopicError> {
         let now_ms = self.now_ms();
         let Some((index, producers)) =
@@ -40,7 +43,9 @@ impl Base {
             return Ok(());
         };
         if index.end < kept_from {
-            return Err(TopicError::NotReady("its newest batches are not confirmed yet".into()));
+            return Err(TopicError::NotReady(
+                "the topic's newest batches are not confirmed as durable yet".into(),
+            ));
         }
         if index.snapshot_at.is_some_and(|at| (kept_from..index.end).contains(&at)) {
             ml.note_property(PROPERTY, None);

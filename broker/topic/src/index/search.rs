@@ -1,7 +1,7 @@
-//! Searches by the timestamps of records, which come from producers and are in no order.
+//! Searches by record timestamp. Producers set the timestamps, so they are not ordered.
 //!
-//! Ledgers, stamps and the compacted ledger each note the latest time in them. These notes only say where to start reading; the
-//! answer always comes from the records.
+//! Each ledger, each stamp and the compacted ledger record their maximum timestamp. These hints only decide
+//! where reading starts; the result always comes from the records.
 
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
@@ -15,32 +15,33 @@ use super::stretch::{READ_BYTES, Stretch};
 use crate::actor::Topic;
 use crate::error::TopicError;
 
-/// The first read is small, because a search mostly ends in its first entry.
+/// Size of a search's first read. It is small because most searches end in their first entry.
 const FIRST_READ_BYTES: usize = 16 << 10;
 
-/// The notes of older entries come from batch headers and may be too low. So many bytes of them are read around the place that
-/// the notes lead to.
+/// Bytes to scan around the hinted position in older entries. Their timestamp hints come from unverified
+/// batch headers and may be too low.
 const UNCHECKED_BYTES: u64 = 8 << 20;
 
 /// The index and the timestamp of a record.
 type Found = (u64, i64);
 
-/// The notes that the topic has at hand for one search.
+/// The timestamp hints that the topic has in memory for one search.
 struct Notes {
     /// The first index that is read from the log.
     log_start: u64,
-    /// The first ledger that claims a record of the wanted time or later.
+    /// The first ledger whose maximum timestamp is at or after the requested time.
     ledger: Option<(Stretch, Indexes)>,
-    /// Whether the compacted ledger has such a record, if that is known.
+    /// Whether the compacted ledger has a record at or after the requested time, or `None` if that is
+    /// unknown.
     is_in_compacted: Option<bool>,
-    /// The notes of messages from this index on are exact.
+    /// The index from which the timestamp hints are exact.
     exact_from: u64,
-    /// About how many messages take [`UNCHECKED_BYTES`].
+    /// Approximate number of messages in [`UNCHECKED_BYTES`].
     unchecked: u64,
 }
 
 impl IndexReader {
-    /// Finds the first record that is of this time or later. Cancel-safe.
+    /// Finds the first record whose timestamp is at or after `unix_ms`. Cancel-safe.
     #[magnetar_common::boxed]
     pub async fn first_since(&mut self, unix_ms: u64) -> Result<Option<Found>, TopicError> {
         let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
@@ -71,7 +72,7 @@ impl IndexReader {
         Ok(found)
     }
 
-    /// Finds the first of the records with the latest time. Cancel-safe.
+    /// Finds the record with the highest timestamp, or the first of several. Cancel-safe.
     #[magnetar_common::boxed]
     pub async fn latest(&mut self) -> Result<Option<Found>, TopicError> {
         let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
@@ -83,7 +84,8 @@ impl IndexReader {
                 index..end.min(index.saturating_add(notes.unchecked))
             }
             Some(_) => return Ok(found),
-            // The record of that time was deleted, or a header has claimed too much.
+            // The record with that timestamp was deleted, or a batch header overstated it, so everything must
+            // be scanned.
             None => start..end,
         };
         let later = |(index, time)| {
@@ -123,7 +125,7 @@ impl IndexReader {
 }
 
 impl Topic {
-    /// The latest time that any ledger claims, in ms since 1970.
+    /// Returns the highest timestamp that any ledger has recorded, in ms since 1970.
     fn time_max_ms(&self) -> u64 {
         let ledgers = self.base.log.ledgers().iter().filter_map(|(_, info)| Some(info.indexes?.time_max_ms));
         ledgers

@@ -1,4 +1,4 @@
-//! The confirmed entries of one ledger, read by index beside the topic's task.
+//! Reads the durable entries of one ledger by message index, outside the topic's task.
 
 use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::{Indexes, LedgerList, ManagedLedger, MlReader};
@@ -9,11 +9,11 @@ use magnetar_proto::pulsar::stamp::Stamp;
 
 use crate::error::TopicError;
 
-/// Read at a time.
+/// Maximum number of entries per read. `READ_BYTES` limits their size.
 pub(super) const READ_ENTRIES: usize = 4_000;
 pub(super) const READ_BYTES: usize = 1 << 20;
 
-/// An entry, and the index of its first message.
+/// An entry's position, and the index of its first message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Point {
     pub(super) position: Position,
@@ -21,7 +21,7 @@ pub(super) struct Point {
 }
 
 impl Point {
-    /// What follows an entry in its ledger.
+    /// Returns the position and first index of the next entry in the same ledger.
     pub(super) fn after(entry: &Entry) -> Point {
         Point {
             position: Position { entry_id: entry.position.entry_id.next(), ..entry.position },
@@ -33,24 +33,25 @@ impl Point {
 #[derive(Clone)]
 pub(super) struct Stretch {
     pub(super) id: LedgerId,
-    /// At least one.
+    /// Number of durable entries in the ledger, at least one.
     entries: u64,
     reader: MlReader,
 }
 
 impl Stretch {
-    /// `None`: the ledger has no confirmed entry.
+    /// Returns a reader for ledger `id`, or `None` if the ledger has no durable entry.
     pub(super) fn of(ml: &ManagedLedger, id: LedgerId) -> Option<Stretch> {
         Stretch::within(ml.ledgers(), ml.reader(), id)
     }
 
-    /// The same, over a picture of the log. The index has its own start, so a stretch also reads expired entries.
+    /// Returns a reader like [`Self::of`], from a snapshot of the ledger list. The reader also returns
+    /// expired entries, because the index has its own start.
     pub(super) fn within(list: &LedgerList, reader: MlReader, id: LedgerId) -> Option<Stretch> {
         let entries = list.confirmed_count(id);
         (entries > 0).then(|| Stretch { id, entries, reader: reader.with_expired() })
     }
 
-    /// The newest ledger that begins at or before an index.
+    /// Returns the newest ledger that starts at or before `index`, with its index range.
     pub(super) fn at(ml: &ManagedLedger, index: u64) -> Option<(Stretch, Indexes)> {
         let mut indexed = ml.ledgers().iter().rev().filter_map(|(id, info)| Some((id, info.indexes?)));
         let (id, indexes) = indexed.find(|(_, indexes)| indexes.first <= index)?;
@@ -65,7 +66,7 @@ impl Stretch {
         self.position(self.entries - 1)
     }
 
-    /// One entry at least, as stored.
+    /// Reads one or more raw entries, starting exactly at `from`.
     pub(super) async fn read_stored(
         &self,
         from: Position,
@@ -76,11 +77,11 @@ impl Stretch {
         let read = read.map_err(|error| TopicError::Persistence(error.to_string()))?;
         match read.first() {
             Some((first, _)) if *first == from => Ok(read),
-            _ => Err(TopicError::Persistence(format!("entry {from} was deleted meanwhile"))),
+            _ => Err(TopicError::Persistence(format!("entry {from} was deleted during the read"))),
         }
     }
 
-    /// One entry at least, each with its index.
+    /// Reads and parses one or more entries, and sets the index of each.
     pub(super) async fn read(
         &self,
         mut from: Point,
@@ -96,20 +97,23 @@ impl Stretch {
         Ok(stored.into_iter().map(numbered).collect())
     }
 
-    /// An entry's first index and its stamp. `None`: we have not stamped it.
+    /// Returns an entry's first index and its stamp, or `None` if this system has not stamped the entry.
     pub(super) async fn stamp(&self, position: Position) -> Result<Option<(u64, Stamp)>, TopicError> {
         let (_, stored) = self.read_stored(position, 1, 1).await?.swap_remove(0);
         let (stamp, messages) = (Stamp::of(&stored), parse(position, stored).summary.num_messages);
         Ok(stamp.and_then(|stamp| Some((stamp.first_index(messages)?, stamp))))
     }
 
-    /// Of a stamped ledger: the first entry for which `is_reached` holds, as it does for all later ones; or else the last.
+    /// Binary-searches a stamped ledger for the first entry whose stamp satisfies `is_reached`, and returns
+    /// the last entry if there is none. The predicate must also hold for all later entries.
     pub(super) async fn search(&self, is_reached: impl Fn(&Stamp) -> bool) -> Result<Point, TopicError> {
         let (mut low, mut high) = (0, self.entries - 1);
         loop {
             let middle = low + (high - low) / 2;
             let position = self.position(middle);
-            let unstamped = || TopicError::Persistence(format!("entry {position} has lost its index"));
+            let unstamped = || {
+                TopicError::Persistence(format!("entry {position} of a stamped ledger has no index stamp"))
+            };
             let (index, stamp) = self.stamp(position).await?.ok_or_else(unstamped)?;
             match is_reached(&stamp) {
                 _ if low == high => return Ok(Point { position, index }),
@@ -119,7 +123,8 @@ impl Stretch {
         }
     }
 
-    /// The entry with this index. A ledger that was only counted is read up to there, from `known` on if that lies before.
+    /// Finds the entry that contains `index`. A ledger without stamps is scanned, from `known` if that is
+    /// given and otherwise from its start.
     pub(super) async fn find(
         &self,
         index: u64,
@@ -149,7 +154,7 @@ impl Stretch {
         Ok(at.index)
     }
 
-    /// Reads all of it. Its first message gets the index 0.
+    /// Reads the whole ledger and returns its index range, numbered from 0.
     pub(super) async fn count(&self) -> Result<Indexes, TopicError> {
         let (mut at, mut time_max_ms) = (Point { position: self.position(0), index: 0 }, 0);
         while at.position <= self.last() {
@@ -160,7 +165,8 @@ impl Stretch {
         Ok(Indexes { first: 0, end: at.index, time_max_ms, is_stamped: false })
     }
 
-    /// What the stamps of its first and last entry say. `None`: we have not stamped it.
+    /// Returns the ledger's index range from the stamps of its first and last entries, or `None` if this
+    /// system has not stamped them.
     pub(super) async fn stamped(&self) -> Result<Option<Indexes>, TopicError> {
         let Some((first, _)) = self.stamp(self.position(0)).await? else { return Ok(None) };
         Ok(self.stamp(self.last()).await?.and_then(|(_, last)| {

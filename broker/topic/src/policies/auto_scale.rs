@@ -1,9 +1,10 @@
-//! When the segments of a scalable topic are split and merged. Names and defaults are Pulsar's (PIP-483).
+//! Defines when the segments of a scalable topic are split and merged. Names and defaults are Pulsar's
+//! (PIP-483).
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Property of the records.
+/// Name of the auto-scale policy in a namespace's or topic's policy record.
 pub const AUTO_SCALE: &str = "scalableTopicAutoScalePolicy";
 
 const NUMBERS: [&str; 13] = [
@@ -22,12 +23,12 @@ const NUMBERS: [&str; 13] = [
     "mergeBytesRateOutThreshold",
 ];
 
-/// Pulsar's tools send them. They are stored, and mean nothing here.
+/// Policy fields that Pulsar's tools send. They are stored but have no effect here.
 const UNUSED: [&str; 3] = ["maxDagDepth", "rebucketCooldownSeconds", "splitVsRebucketMinMsgRateInThreshold"];
 
 const MIB: u64 = 1 << 20;
 
-/// Each a second.
+/// A segment's inbound and outbound traffic, in messages and bytes per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
     pub messages_in: u64,
@@ -45,16 +46,16 @@ impl Traffic {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AutoScale {
     pub enabled: bool,
-    /// Merges end at so many active segments, and splits at `segments_max`.
+    /// Minimum number of active segments, below which none are merged. Splitting stops at `segments_max`.
     pub segments_min: usize,
     pub segments_max: usize,
     pub split_cooldown_ms: u64,
     pub merge_cooldown_ms: u64,
-    /// For so long both segments of a merge must have been cold.
+    /// How long both segments must have been cold before they are merged.
     pub merge_window_ms: u64,
-    /// A segment is hot above any of these that is not 0.
+    /// Split thresholds. A segment is hot if it exceeds any threshold that is not 0.
     pub split: Traffic,
-    /// It is cold below all of these.
+    /// Merge thresholds. A segment is cold if it is below all of them.
     pub merge: Traffic,
 }
 
@@ -65,7 +66,7 @@ impl Default for AutoScale {
 }
 
 impl AutoScale {
-    /// Each field from the first of the values that has it.
+    /// Builds the policy, taking each field from the first JSON value that has it, or else from the default.
     pub fn new(values: &[Option<&Value>]) -> Self {
         let find =
             |name: &str| values.iter().flatten().map(|value| &value[name]).find(|found| !found.is_null());
@@ -90,7 +91,8 @@ impl AutoScale {
         }
     }
 
-    /// How much of what a segment should carry this is: above 1 it is hot.
+    /// Returns the highest ratio of the traffic to a split threshold. A segment is hot if the result is above
+    /// 1.
     pub fn heat(&self, traffic: Traffic) -> f64 {
         let parts = traffic.parts().into_iter().zip(self.split.parts()).filter(|(_, limit)| *limit > 0);
         parts.map(|(part, limit)| part as f64 / limit as f64).fold(0.0, f64::max)
@@ -101,7 +103,8 @@ impl AutoScale {
     }
 }
 
-/// A misspelt field would leave its default in force without a word.
+/// Returns whether the value is a valid auto-scale policy. Unknown fields are rejected, because a misspelt
+/// field would silently leave its default in force.
 pub(super) fn is_auto_scale(value: &Value) -> bool {
     let fits = |(name, value): (&String, &Value)| match name.as_str() {
         _ if value.is_null() => true,

@@ -1,4 +1,5 @@
-//! Counts that resource groups set above policies: an administrator of a tenant may lower them, and not raise them.
+//! Applies the upper limits that resource groups put on policies. A tenant administrator may set a lower
+//! value, but not a higher one.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use serde_json::Value;
 
 use super::{Rate, TopicPolicies};
 
-/// `None` is 'not limited'.
+/// Upper limits that resource groups put on a tenant's policies. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ceilings {
     pub namespaces_per_tenant: Option<u32>,
@@ -18,7 +19,7 @@ pub struct Ceilings {
 }
 
 impl Ceilings {
-    /// The lowest that any of these groups' records names.
+    /// Returns, for each limit, the lowest value in any of these resource group records.
     pub fn new<'a>(records: impl Iterator<Item = &'a Value> + Clone) -> Self {
         let lowest = |name: &str| {
             let counts = records.clone().filter_map(|record| u32::try_from(record[name].as_u64()?).ok());
@@ -34,7 +35,7 @@ impl Ceilings {
         }
     }
 
-    /// Lowers what is above them.
+    /// Lowers every policy that exceeds its ceiling.
     pub fn cap(&self, mut policies: TopicPolicies) -> TopicPolicies {
         for (count, ceiling) in [
             (&mut policies.producers_max, self.producers_per_topic),
@@ -45,7 +46,7 @@ impl Ceilings {
         }
         if let Some(ceiling) = self.subscribes_per_minute.map(u64::from) {
             let Rate { messages, period, .. } = policies.subscribe_rate;
-            // Also the burst: a large count over a long period may all be spent at once.
+            // The burst is capped too, because a large count over a long period could be used all at once.
             if messages.is_none_or(|own| own > ceiling || own * 60 > ceiling.saturating_mul(period.as_secs()))
             {
                 policies.subscribe_rate =

@@ -1,8 +1,9 @@
-//! The Kafka settings that decide what a topic keeps, read from the topic's own policies.
+//! Reads Kafka's retention and compaction settings from a topic's own policies.
 //!
-//! The record holds them as the client set them, beside a Pulsar retention and compaction threshold that are derived from them.
-//! Pulsar's retention counts minutes and MiB. While it equals the derived one, the exact settings apply. Otherwise an operator has
-//! changed it since, and the operator's value applies.
+//! The policy record holds the settings as the client set them, together with a Pulsar retention and
+//! compaction threshold derived from them. Pulsar's retention counts minutes and MiB. While the stored
+//! retention equals the derived one, the exact Kafka settings apply. Otherwise an operator has changed it
+//! since, and the operator's value applies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +17,7 @@ pub type Configs = BTreeMap<String, String>;
 /// The property of a topic's own policies that holds `configs`, [`WAS_COMPACTED`] and the topic's `id` as 32 hex digits.
 pub const OWN_PROPERTY: &str = "kafka";
 
-/// This flag is set when `cleanup.policy` stops naming `compact`.
+/// Name of the flag that is set when `compact` is removed from `cleanup.policy`.
 pub const WAS_COMPACTED: &str = "wasCompacted";
 
 pub const NEVER: &str = "9223372036854775807";
@@ -33,7 +34,8 @@ pub const DIRTY_RATIO: Setting = Setting { name: "min.cleanable.dirty.ratio", de
 pub const MINUTE_MS: u64 = 60_000;
 pub const MB: u64 = 1 << 20;
 
-/// Unless the settings ask for less, a consumer that is no further behind than this still gets every value of a key.
+/// Default minimum age of an entry before automatic compaction includes it. A consumer that lags by less gets
+/// every value of a key. Shorter `segment.ms` or `max.compaction.lag.ms` settings lower it.
 const SETTLED_MS: u64 = 15_000;
 
 const MILLION: u128 = 1_000_000;
@@ -62,33 +64,33 @@ impl Setting {
 /// The rules of Kafka's `cleanup.policy` that Pulsar's policies cannot express.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cleanup {
-    /// `None` unless the policy names `compact`.
+    /// The compaction rules, or `None` if `cleanup.policy` does not include `compact`.
     pub compaction: Option<CompactionRules>,
-    /// Retention also removes the newest value of a key from the compacted ledger.
+    /// Whether retention also removes the newest value of a key from the compacted ledger.
     pub expires_compacted: bool,
 }
 
-/// When a topic is compacted, and how long its tombstones stay.
+/// Kafka's rules for when a topic is compacted and how long its tombstones are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionRules {
-    /// Younger entries are not compacted.
+    /// Minimum age of an entry before it may be compacted (`min.compaction.lag.ms`).
     pub(crate) lag_ms_min: u64,
-    /// An entry of this age is compacted whatever the ratio.
+    /// Age at which an entry is compacted regardless of the dirty ratio (`max.compaction.lag.ms`).
     lag_ms_max: u64,
-    /// An entry of this age is compacted if the ratio is reached.
+    /// Age at which an entry is compacted if the dirty ratio is reached (`segment.ms`).
     segment_ms: u64,
     dirty_millionths_min: u32,
-    /// A tombstone stays this long after its first compaction.
+    /// How long a tombstone is kept after its first compaction (`delete.retention.ms`).
     pub(crate) tombstones_ms: u64,
 }
 
 /// The part of a log that is not compacted yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Dirty {
-    /// When its first entry was stored, in ms since 1970.
+    /// Storage time of the first uncompacted entry, in ms since 1970.
     pub(crate) since_ms: u64,
     pub(crate) bytes: u64,
-    /// The size of the compacted ledger in front of it.
+    /// Size of the compacted ledger that precedes the uncompacted part.
     pub(crate) clean_bytes: u64,
 }
 
@@ -109,12 +111,14 @@ impl Cleanup {
 }
 
 impl CompactionRules {
-    /// A compaction that starts by itself leaves younger entries out, as Kafka leaves out its active segment.
+    /// Returns the minimum age of the entries that an automatic compaction includes. Younger entries are
+    /// excluded, as Kafka excludes its active segment.
     pub(crate) fn cleanable_after_ms(&self) -> u64 {
         SETTLED_MS.min(self.segment_ms).min(self.lag_ms_max).max(self.lag_ms_min)
     }
 
-    /// When the dirty part is to be compacted if it does not grow, in ms since 1970. `threshold` is the topic's, in bytes.
+    /// Returns when the uncompacted part is due for compaction if it does not grow, in ms since 1970.
+    /// `threshold` is the topic's compaction threshold in bytes.
     pub(crate) fn due_ms(&self, dirty: Dirty, threshold: Option<u64>) -> u64 {
         let total = u128::from(dirty.bytes) + u128::from(dirty.clean_bytes);
         let age_ms = if threshold.is_some_and(|threshold| dirty.bytes > threshold) {
@@ -128,7 +132,7 @@ impl CompactionRules {
     }
 }
 
-/// The settings that clients have stored in a topic's own policies.
+/// Returns the Kafka settings that clients have stored in a topic's own policies.
 pub fn stored(own: &Map<String, Value>) -> Configs {
     own.get(OWN_PROPERTY)
         .and_then(|own| serde_json::from_value(own["configs"].clone()).ok())
@@ -154,25 +158,27 @@ pub fn rounded_up(number: i64, unit: u64) -> i64 {
     if unit == MINUTE_MS { units.min(i32::MAX.into()) } else { units }
 }
 
-/// A retention in Pulsar's minutes and MiB, with -1 for no limit.
+/// Converts a retention to Pulsar's minutes and MiB, with -1 for no limit.
 pub fn in_units(retention: Retention) -> [i64; 2] {
     let units =
         [retention.time.map(|time| time.as_secs() / 60), retention.size_bytes.map(|bytes| bytes / MB)];
     units.map(|units| units.map_or(-1, u64::cast_signed))
 }
 
-/// Returns the Pulsar retention that is stored for a compacted topic, in minutes and MiB. A compaction by Pulsar's rules drops
-/// tombstones at once, so the log keeps them.
+/// Returns the Pulsar retention that is stored for a compacted topic, in minutes and MiB. A compaction by
+/// Pulsar's rules drops tombstones at once, so the log must retain them.
 pub fn retention_of_compacted(configs: &Configs) -> [i64; 2] {
     [rounded_up(TOMBSTONES_MS.number(configs).max(LAG_MS_MIN.number(configs)), MINUTE_MS), -1]
 }
 
-/// Returns whether an operator has given a compacted topic this retention, in place of the one that is stored for it.
+/// Returns whether this retention of a compacted topic was set by an operator, and not derived from the Kafka
+/// settings.
 pub fn overrides_compacted(retention: Retention, configs: &Configs) -> bool {
     retention != Retention::NONE && in_units(retention) != retention_of_compacted(configs)
 }
 
-/// Returns the retention that applies, given the Pulsar retention of the topic, if it has its own, and that of its namespace.
+/// Returns the effective retention, given the topic's own Pulsar retention, if any, and that of its
+/// namespace.
 pub(super) fn exact_retention(
     own: &Map<String, Value>,
     of_topic: Option<Retention>,

@@ -1,4 +1,4 @@
-//! After how many redeliveries a message is put aside, and where.
+//! Defines after how many redeliveries a message moves to a dead-letter topic, and to which one.
 
 use std::collections::BTreeMap;
 
@@ -8,27 +8,30 @@ use serde_json::{Map, Value};
 
 use super::cleanup::Cleanup;
 
-/// Property of the records: the policy of all subscriptions.
+/// Name of the policy record property that holds the dead-letter policy for all subscriptions.
 pub const DEAD_LETTER_POLICY: &str = "magnetar_dead_letter_policy";
 
-/// Property of a topic's record: single subscriptions' policies by their names.
+/// Name of the topic policy property that holds per-subscription dead-letter policies, keyed by subscription
+/// name.
 pub const DEAD_LETTER_POLICIES: &str = "magnetar_subscription_dead_letter_policies";
 
-/// Clients' names of dead-letter topics end like this.
+/// Suffix of the default dead-letter topic name, the same that Pulsar's clients use.
 const SUFFIX: &str = "-DLQ";
 
-/// Named as in Pulsar's `DeadLetterPolicy`, which is a client's.
+/// A broker-side dead-letter policy. The field names match the `DeadLetterPolicy` of Pulsar's clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct DeadLetterPolicy {
-    /// A message is delivered once and so many times again; given back once more it is put aside.
+    /// Maximum number of redeliveries after the first delivery. One more redelivery request moves the message
+    /// to the dead-letter topic.
     pub max_redeliver_count: u32,
-    /// Default: `{topic}-{subscription}-DLQ`, the topic without its partition.
+    /// The dead-letter topic. The default is `{topic}-{subscription}-DLQ`, where `{topic}` has no partition
+    /// suffix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter_topic: Option<TopicText>,
 }
 
-/// Text that is a regular topic's name.
+/// A validated name of a regular topic, serialised as a string.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TopicText(pub TopicName);
@@ -47,18 +50,19 @@ impl From<TopicText> for String {
     }
 }
 
-/// The policies of a topic's subscriptions.
+/// The dead-letter policies of a topic's subscriptions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeadLetterPolicies {
     of_all: Option<DeadLetterPolicy>,
     of_subscriptions: BTreeMap<String, DeadLetterPolicy>,
-    /// This has nothing to do with dead letters. `TopicPolicies` is released with public fields only and cannot gain one, so
-    /// `TopicPolicies::cleanup` keeps its value here.
+    /// Kafka's cleanup rules, which are unrelated to dead letters. `TopicPolicies` is released with only
+    /// public fields and cannot gain one, so `TopicPolicies::cleanup` stores its value here.
     pub(super) cleanup: Cleanup,
 }
 
 impl DeadLetterPolicies {
-    /// The topic's own record wins. Values that are no policies are ignored.
+    /// Reads the dead-letter policies. The topic's record overrides the namespace's, and invalid values are
+    /// ignored.
     pub fn new(namespace: &Map<String, Value>, topic: &Map<String, Value>) -> Self {
         let parse = |value: &Value| serde_json::from_value(value.clone()).ok();
         let of_all = topic.get(DEAD_LETTER_POLICY).or_else(|| namespace.get(DEAD_LETTER_POLICY));
@@ -74,8 +78,8 @@ impl DeadLetterPolicies {
         }
     }
 
-    /// How often a message of the subscription may be redelivered, and where it goes then. `None`: there is no limit. A
-    /// dead-letter topic has no further one, unless it is named.
+    /// Returns the subscription's redelivery limit and dead-letter topic, or `None` if there is no limit. A
+    /// `-DLQ` topic has no dead-letter topic of its own unless the policy names one.
     pub fn of(&self, topic: &str, subscription: &str) -> Option<(u32, TopicName)> {
         let policy = self.of_subscriptions.get(subscription).or(self.of_all.as_ref())?;
         let topic: TopicName = topic.parse().ok()?;
@@ -98,7 +102,7 @@ mod tests {
     const TOPIC: &str = "persistent://public/default/t";
 
     fn object(value: Value) -> Map<String, Value> {
-        value.as_object().cloned().expect("an object")
+        value.as_object().cloned().expect("the value should be a JSON object")
     }
 
     fn of(namespace: Value, topic: Value, name: &str) -> Option<(u32, String)> {

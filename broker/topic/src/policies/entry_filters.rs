@@ -1,25 +1,27 @@
-//! Entry filters: Pulsar's record names them; the only one here is built in.
+//! Parses Pulsar's entry filter policy. The only supported filter is the built-in `properties` filter.
 
 use serde_json::Value;
 
-/// Property of the records.
+/// Name of the entry filter policy in a policy record.
 pub(crate) const ENTRY_FILTERS: &str = "entryFilters";
 
-/// The filter whose arguments are the properties of each subscription; see the topic's `filter` module.
+/// Name of the built-in filter, which takes its arguments from each subscription's properties; see the
+/// `subscription::filter` module.
 const BY_PROPERTIES: &str = "properties";
 
-/// `None`: it is no record of filters, or names others than there are.
+/// Returns the filter names in the policy, or `None` if the value is not an entry filter policy.
 fn names(value: &Value) -> Option<Vec<&str>> {
     let names = value.as_object()?.get("entryFilterNames")?.as_str()?;
     Some(names.split(',').map(str::trim).filter(|name| !name.is_empty()).collect())
 }
 
-/// May it be stored?
+/// Returns whether the value is a valid entry filter policy that lists only supported filters.
 pub(crate) fn are_entry_filters(value: &Value) -> bool {
     names(value).is_some_and(|names| names.iter().all(|name| *name == BY_PROPERTIES))
 }
 
-/// Ignores other filters that a broker of Pulsar may have stored.
+/// Returns whether the policy enables the `properties` filter. Other filters, which an Apache Pulsar broker
+/// may have stored, are ignored.
 pub(super) fn by_properties(value: &Value) -> bool {
     names(value).is_some_and(|names| names.contains(&BY_PROPERTIES))
 }

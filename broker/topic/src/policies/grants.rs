@@ -1,4 +1,4 @@
-//! Which roles may do what in a namespace, as Pulsar's records say it.
+//! Reads the permissions of roles in a namespace from Pulsar's policy record.
 
 use std::collections::HashMap;
 
@@ -6,10 +6,11 @@ use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// Property of a namespace's record.
+/// Name of the namespace policy property that holds the permissions.
 pub const GRANTS: &str = "auth_policies";
 
-/// What a role may be allowed, in Pulsar's words. Only the first two mean something here.
+/// An action that can be granted to a role, named as in Pulsar. Only `Produce` and `Consume` have an effect
+/// here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
@@ -23,24 +24,26 @@ pub enum Action {
 
 type ByRole = HashMap<String, Vec<Action>>;
 
-/// The default grants nothing.
+/// The permissions of roles in one namespace. The default grants nothing.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Grants {
     namespace_auth: ByRole,
     destination_auth: HashMap<String, ByRole>,
-    /// A subscription that has roles here is for these only.
+    /// The roles that may use each subscription. A subscription that lists no roles is open to every role
+    /// that may consume.
     subscription_auth_roles: HashMap<String, Vec<String>>,
-    /// The name of a subscription begins with its role.
+    /// Whether a subscription's name must start with the name of the role that uses it.
     #[serde(skip)]
     is_prefixed: bool,
-    /// Of the tenant.
+    /// The admin roles of the namespace's tenant.
     #[serde(skip)]
     pub administrators: Vec<String>,
 }
 
 impl Grants {
-    /// Grants that cannot be understood grant nothing: what is not understood may be a restriction.
+    /// Reads a namespace's permissions. A malformed record grants nothing, because the unreadable part may be
+    /// a restriction.
     pub fn new(namespace: &Map<String, Value>, administrators: Vec<String>) -> Self {
         let granted = namespace.get(GRANTS).and_then(|value| Grants::deserialize(value).ok());
         let mode = namespace.get("subscription_auth_mode").and_then(Value::as_str);
@@ -51,14 +54,16 @@ impl Grants {
         }
     }
 
-    /// On a topic, or with `None` on all. A partition or a segment has the grants of its topic too.
+    /// Returns whether the role may perform the action on the topic, or on all topics if `topic` is `None`. A
+    /// partition or segment inherits the permissions of its topic.
     pub fn allow(&self, role: &str, action: Action, topic: Option<&TopicName>) -> bool {
         let has = |roles: &ByRole| roles.get(role).is_some_and(|actions| actions.contains(&action));
         let on = |topic: &TopicName| self.destination_auth.get(topic.as_str()).is_some_and(has);
         has(&self.namespace_auth) || topic.is_some_and(|topic| on(topic) || on(&topic.whole()))
     }
 
-    /// Whether a role that may consume may use this subscription, or with `None` every one.
+    /// Returns whether a role with consume permission may use the named subscription, or every subscription
+    /// if `name` is `None`.
     pub fn allow_subscription(&self, role: &str, name: Option<&str>) -> bool {
         let admits = |roles: &Vec<String>| roles.is_empty() || roles.iter().any(|known| known == role);
         match name {

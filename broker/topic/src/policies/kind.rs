@@ -1,4 +1,5 @@
-//! What a policy may be set to. Pulsar's tools read records back into typed classes, so nothing else may be stored.
+//! Validates policy values. Pulsar's tools read policy records into typed classes, so only values of the
+//! right shape may be stored.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,29 +13,30 @@ const DELETE_MODES: [&str; 2] = ["delete_when_no_subscriptions", "delete_when_su
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A whole number that is not negative.
+    /// A non-negative integer.
     Count,
     Flag,
     Text,
     List,
     Object,
-    /// How long and how much is kept of what was consumed. 0 for one of the two alone would keep nothing.
+    /// The time and size limits for acknowledged messages. A 0 for only one of them would keep nothing, and
+    /// is rejected.
     Retention,
-    /// On how many bookies ledgers lie.
+    /// The ensemble size, write quorum and ack quorum of ledgers.
     Persistence,
-    /// How much in a time.
+    /// A rate limit, in messages and bytes per period.
     Rate,
     /// A [`DeadLetterPolicy`].
     DeadLetters,
-    /// Names of the filters that a broker has.
+    /// A list of entry filters that the broker supports.
     EntryFilters,
-    /// When topics without clients are deleted.
+    /// The rule for deleting topics that have no clients.
     Inactive,
-    /// Clusters that serve it: one.
+    /// The list of clusters that serve a namespace or topic. Only one cluster is supported.
     Clusters,
-    /// A flag that is set by an empty body, too.
+    /// A boolean that an empty request body also sets to true.
     Switch,
-    /// When segments are split and merged.
+    /// The rule for splitting and merging the segments of a scalable topic.
     AutoScale,
 }
 
@@ -68,10 +70,10 @@ impl Kind {
         }
     }
 
-    /// For an operator who has set something else.
+    /// Describes the valid values, for the error message that an operator gets after setting an invalid one.
     pub fn description(self) -> &'static str {
         match self {
-            Kind::Count => "a whole number from 0",
+            Kind::Count => "a non-negative integer",
             Kind::Flag => "true or false",
             Kind::Text => "a JSON string",
             Kind::List => "a JSON array",
@@ -93,7 +95,7 @@ impl Kind {
             Kind::AutoScale => {
                 r#"{"enabled": true, "maxSegments": 64, "splitMsgRateInThreshold": 10000, …}: known fields, numbers from 0, and minSegments no more than maxSegments"#
             }
-            Kind::Switch => "true or false, or by a body that is empty",
+            Kind::Switch => "true, false, or an empty body (meaning true)",
             Kind::DeadLetters => {
                 r#"{"maxRedeliverCount": 3}, with "deadLetterTopic" if it is not to be {topic}-{subscription}-DLQ"#
             }

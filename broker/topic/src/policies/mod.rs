@@ -1,7 +1,8 @@
-//! Policies as values: what operators have set for topics, in the form in which topics act on it. `table` has a row for each.
+//! Parses the policies that operators set into the typed values that topics use. `table` has one row per
+//! policy.
 //!
-//! `namespace` reads and follows the stored records; a topic asks a [`PolicySource`] when it is opened. This module must never know
-//! where policies are stored, nor what a topic does with one.
+//! `namespace` reads and watches the stored records, and a topic queries a [`PolicySource`] when it is
+//! opened. This module must never depend on where policies are stored or on how a topic enforces them.
 
 mod auto_scale;
 mod ceilings;

@@ -1,13 +1,14 @@
-//! Limits of messages and bytes in a time.
+//! Parses rate limits, in messages and bytes per period.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-/// As much as Pulsar's records hold; more would overflow times.
+/// Maximum rate period, which is the largest value that Pulsar's records can hold. A longer period would
+/// overflow time calculations.
 const PERIOD_SECONDS_MAX: u64 = i32::MAX as u64;
 
-/// `None` is 'not limited'.
+/// A limit on messages and bytes per period. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rate {
     pub messages: Option<u64>,
@@ -24,13 +25,13 @@ impl Rate {
         Rate::new(policy, "dispatchThrottlingRateInMsg", "dispatchThrottlingRateInByte")
     }
 
-    /// Of one consumer; its subscribing counts as a message.
+    /// Parses the subscribe rate limit of one consumer. Each subscribe request counts as one message.
     pub(super) fn of_subscribing(policy: &Value) -> Rate {
         Rate::new(policy, "subscribeThrottlingRatePerConsumer", "")
     }
 
     pub(super) fn new(policy: &Value, messages: &str, bytes: &str) -> Rate {
-        // −1 and 0 are no limit.
+        // The values -1 and 0 mean unlimited.
         let limit = |name: &str| policy.get(name).and_then(Value::as_u64).filter(|limit| *limit > 0);
         let seconds = policy.get("ratePeriodInSecond").and_then(Value::as_u64).unwrap_or(1);
         let rate = Rate {
@@ -41,7 +42,7 @@ impl Rate {
         if rate.is_limited() { rate } else { Rate::default() }
     }
 
-    /// As much of each as this part of it, and never nothing.
+    /// Returns this rate scaled by the fraction `part`. Each limit stays at least 1.
     pub(crate) fn part(&self, part: f64) -> Rate {
         let of = |limit: u64| ((limit as f64 * part).round() as u64).max(1);
         Rate { messages: self.messages.map(of), bytes: self.bytes.map(of), period: self.period }

@@ -1,5 +1,5 @@
-//! How the values of records become those that topics act on. Each function reads one property; what does not fit is as if it were
-//! not set.
+//! Parses the JSON values of policy records into typed values. Each function reads one property, and treats
+//! an invalid value as unset.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use super::entry_filters::by_properties;
 use super::rate::Rate;
 use super::values::{AgeQuota, Inactive, Keeps, QuotaAction, StorageQuota};
 
-/// The policies of a namespace, and those that a topic has of its own.
+/// The policy records of a namespace and of one of its topics.
 pub(super) struct Records<'a> {
     pub(super) namespace: &'a Map<String, Value>,
     pub(super) topic: &'a Map<String, Value>,
 }
 
 impl Records<'_> {
-    /// The topic's own value, or else its namespace's.
+    /// Returns the topic's own value of a property, or else its namespace's value.
     fn find(&self, property: &str) -> Option<&Value> {
         self.topic.get(property).or_else(|| self.namespace.get(property)).filter(|value| !value.is_null())
     }
@@ -30,30 +30,32 @@ impl Records<'_> {
         self.find(property).and_then(Value::as_u64)
     }
 
-    /// Quotas of different kinds are found one by one.
+    /// Returns the backlog quota of one kind. The topic overrides the namespace separately for each kind.
     fn quota(&self, property: &str, kind: &str) -> Option<&Value> {
         let own = self.topic.get(property).and_then(|quotas| quotas.get(kind));
         own.or_else(|| self.namespace.get(property).and_then(|quotas| quotas.get(kind)))
     }
 }
 
-/// For what the records of policies do not have: it is filled in later.
+/// Returns the default for a policy that is stored outside the policy records. The caller fills in the real
+/// value later.
 pub(super) fn in_another_record<T: Default>(_: &Records<'_>, _: &str) -> T {
     T::default()
 }
 
-/// The topic's own wins field by field.
+/// Reads the auto-scale policy. The topic overrides the namespace field by field.
 pub(super) fn auto_scale(records: &Records<'_>, property: &str) -> Option<Arc<AutoScale>> {
     records.find(property)?;
     Some(Arc::new(AutoScale::new(&[records.topic.get(property), records.namespace.get(property)])))
 }
 
-/// 0 is no limit.
+/// Reads a positive limit. Returns `None` if it is unset or 0, which means unlimited.
 pub(super) fn limit<T: TryFrom<u64>>(records: &Records<'_>, property: &str) -> Option<T> {
     records.count(property).filter(|n| *n > 0).and_then(|n| T::try_from(n).ok())
 }
 
-/// 0 switches the broker's limit off, which is not the same as leaving it unset.
+/// Reads a limit that overrides a broker default. The value 0 disables the limit and is returned as
+/// `u32::MAX`, while `None` keeps the default.
 pub(super) fn limit_or_none(records: &Records<'_>, property: &str) -> Option<u32> {
     match records.count(property)? {
         0 => Some(u32::MAX),
@@ -133,7 +135,7 @@ pub(super) fn quorums_of(records: &Records<'_>, property: &str) -> Option<Quorum
     records.find(property).and_then(quorums)
 }
 
-/// `None` for what no ledger can have.
+/// Parses a persistence policy. Returns `None` unless 0 < ack quorum <= write quorum <= ensemble size.
 pub(super) fn quorums(policy: &Value) -> Option<Quorums> {
     let number = |name: &str| u32::try_from(policy.get(name).and_then(whole)?).ok();
     let (ensemble, write, ack) =
@@ -141,7 +143,8 @@ pub(super) fn quorums(policy: &Value) -> Option<Quorums> {
     (ack > 0 && ack <= write && write <= ensemble).then_some(Quorums { ensemble, write, ack })
 }
 
-/// Older tools write `limit`. Negative or 0: no limit.
+/// Reads the backlog size quota from `limitSize`, or from `limit` as older tools write it. A value of 0 or
+/// less means unlimited.
 pub(super) fn storage_quota(records: &Records<'_>, property: &str) -> Option<StorageQuota> {
     let quota = records.quota(property, "destination_storage")?;
     let limit = quota.get("limitSize").or_else(|| quota.get("limit")).and_then(whole)?;
@@ -164,7 +167,8 @@ fn action(quota: &Value) -> QuotaAction {
     }
 }
 
-/// Without a rule only topics go that hold nothing, have no policies of their own, and come back on first use.
+/// Reads the inactive-topic policy. If none is set, a topic is deleted only if it is empty, has no policies
+/// of its own and would be auto-created again on first use.
 pub(super) fn inactive(records: &Records<'_>, property: &str) -> Option<Inactive> {
     let rule = records.find(property);
     let seconds = rule.and_then(|rule| rule.get("maxInactiveDurationSeconds")?.as_u64());
@@ -184,12 +188,12 @@ pub(super) fn inactive(records: &Records<'_>, property: &str) -> Option<Inactive
     is_on.unwrap_or(true).then_some(Inactive { after, keeps })
 }
 
-/// A whole number, also one that stands in quotes: Pulsar takes both from its tools.
+/// Parses an integer from a JSON number or string. Pulsar accepts both from its tools.
 fn whole(value: &Value) -> Option<i64> {
     value.as_i64().or_else(|| value.as_str()?.trim().parse().ok())
 }
 
-/// No more than a century: sums of times must not overflow.
+/// Converts seconds to a duration of at most 100 years, so that adding durations cannot overflow.
 fn time(seconds: u64) -> Duration {
     Duration::from_secs(seconds.min(100 * 365 * 24 * 60 * 60))
 }

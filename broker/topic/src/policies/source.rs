@@ -1,4 +1,4 @@
-//! Where a topic's policies come from.
+//! Defines the interface through which a topic gets its policies.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -6,18 +6,18 @@ use magnetar_common::topic_name::TopicName;
 
 use super::table::TopicPolicies;
 
-/// Why nothing is known of a topic's policies.
+/// The reason why a topic's policies could not be read.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PolicyError {
-    /// Another try may succeed.
+    /// The policies are temporarily unavailable, and a retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// They must be changed first.
+    /// The stored policies are invalid, and an operator must change them before a retry can succeed.
     #[error("{0}")]
     Unusable(String),
 }
 
-/// Tells what holds for a topic now.
+/// A provider of the policies that currently apply to a topic.
 pub trait PolicySource: Send + Sync + 'static {
     /// Reads the policies. On an error the caller must not act as if none were set.
     fn of(&self, topic: &TopicName) -> BoxFuture<'static, Result<TopicPolicies, PolicyError>>;
@@ -27,7 +27,8 @@ pub trait PolicySource: Send + Sync + 'static {
     fn changed(&self) {}
 }
 
-/// The same for every topic; for tests and for topics outside of any namespace.
+/// A policy source that returns the same policies for every topic. Tests and topics outside any namespace use
+/// it.
 pub struct Fixed(pub TopicPolicies);
 
 impl PolicySource for Fixed {

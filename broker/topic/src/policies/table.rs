@@ -1,4 +1,5 @@
-//! Every policy, a row each: how operators name it, where records keep it, what it may be, and what a topic makes of it.
+//! Lists every policy in one table: its admin API paths, its property in the records, its valid values and
+//! its parser.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,20 +18,22 @@ use super::rate::Rate;
 use super::read::{self, Records};
 use super::values::{AgeQuota, Inactive, QuotaAction, ResourceGroup, StorageQuota};
 
-/// How one policy is stored and set.
+/// The storage property, value type and admin API paths of one policy.
 pub struct Policy {
-    /// Property of the records, of a namespace's and of a topic's alike.
+    /// The policy's property name, which is the same in namespace and topic records.
     pub property: &'static str,
     pub kind: Kind,
-    /// Last part of its path below a namespace; empty where namespaces do not have it.
+    /// Last segment of the policy's admin API path below a namespace. Empty if the policy cannot be set on a
+    /// namespace.
     pub namespace_path: &'static str,
-    /// The same below a topic.
+    /// Last segment of the policy's admin API path below a topic. Empty if the policy cannot be set on a
+    /// topic.
     pub topic_path: &'static str,
 }
 
-/// Makes [`TopicPolicies`] and [`POLICIES`]. A row is `field: type = how it is read("property")`, and for what the common paths of
-/// the admin API set: `, kind, "path below a namespace", "path below a topic"`. Rows of the second part have no field: other modules read
-/// them from the records.
+/// Generates [`TopicPolicies`] and [`POLICIES`]. A row is `field: type = parser("property")`. A policy that
+/// the generic admin API routes set adds `, kind, "path below a namespace", "path below a topic"`. Rows of
+/// the second part have no field, because other modules read them from the records.
 macro_rules! policies {
     (
         read by topics {
@@ -41,14 +44,16 @@ macro_rules! policies {
             $( $stored:expr, $stored_kind:ident, $stored_namespace:expr, $stored_topic:expr; )*
         }
     ) => {
-        /// What holds for one topic. `None` is 'not limited' where the broker has no setting of its own.
+        /// The effective policies of one topic. `None` means unlimited, unless the broker has a default for
+        /// that policy.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct TopicPolicies {
             $( $(#[$doc])* pub $field: $type, )*
         }
 
         impl TopicPolicies {
-            /// Reads Pulsar's record of a namespace, and a topic's own of the same form, which wins policy by policy.
+            /// Reads the policies from a namespace's record and a topic's own record, both in Pulsar's
+            /// format. The topic overrides the namespace policy by policy.
             pub fn new(namespace: &Map<String, Value>, topic: &Map<String, Value>) -> Self {
                 let records = Records { namespace, topic };
                 TopicPolicies { $( $field: read::$read(&records, $property), )* }
@@ -70,12 +75,12 @@ macro_rules! policies {
 policies! {
     read by topics {
         retention: Retention = retention("retention_policies"), Retention, "retention", "retention";
-        /// An entry published longer ago is acknowledged for every subscription, and never delivered.
+        /// The message TTL. An older entry is acknowledged for every subscription and never delivered.
         message_ttl: Option<Duration> = seconds("message_ttl_in_seconds"), Count, "messageTTL", "messageTTL";
         storage_quota: Option<StorageQuota> = storage_quota("backlog_quota_map");
         age_quota: Option<AgeQuota> = age_quota("backlog_quota_map");
         deduplication: bool = flag("deduplicationEnabled"), Flag, "deduplication", "deduplicationEnabled";
-        /// The longest time until what producers have sent is known without reading it again. Unset: the broker's.
+        /// Maximum interval between deduplication snapshots. `None` selects the broker's default.
         deduplication_snapshot: Option<Duration> = seconds("deduplicationSnapshotIntervalSeconds"),
             Count, "deduplicationSnapshotInterval", "deduplicationSnapshotInterval";
         producers_max: Option<u32> = limit("max_producers_per_topic"), Count, "maxProducersPerTopic", "maxProducers";
@@ -84,56 +89,63 @@ policies! {
             Count, "maxConsumersPerSubscription", "maxConsumersPerSubscription";
         subscriptions_max: Option<u32> = limit("max_subscriptions_per_topic"),
             Count, "maxSubscriptionsPerTopic", "maxSubscriptionsPerTopic";
-        /// Unset: the broker's limit. `u32::MAX`: none.
+        /// Maximum unacknowledged messages per consumer. `None` selects the broker's limit, and `u32::MAX`
+        /// means unlimited.
         unacked_per_consumer: Option<u32> = limit_or_none("max_unacked_messages_per_consumer"),
             Count, "maxUnackedMessagesPerConsumer", "maxUnackedMessagesOnConsumer";
-        /// Unset: the broker's limit. `u32::MAX`: none.
+        /// Maximum unacknowledged messages per subscription. `None` selects the broker's limit, and
+        /// `u32::MAX` means unlimited.
         unacked_per_subscription: Option<u32> = limit_or_none("max_unacked_messages_per_subscription"),
             Count, "maxUnackedMessagesPerSubscription", "maxUnackedMessagesOnSubscription";
-        /// Names of the subscription types that may be used; empty: all.
+        /// Names of the allowed subscription types. An empty list allows all types.
         subscription_types: Vec<String> = names("subscription_types_enabled"),
             List, "subscriptionTypesEnabled", "subscriptionTypesEnabled";
-        /// Delivery times that producers set are honoured.
+        /// Whether the delivery times that producers set are honoured.
         delayed_delivery: bool = is_active("delayed_delivery_policies"), Object, "delayedDelivery", "delayedDelivery";
-        /// Messages that are to be delivered later than this after they came are refused.
+        /// Maximum delivery delay. A message that requests a longer delay is rejected.
         delay_max: Option<Duration> = delay_max("delayed_delivery_policies");
-        /// A producer that does not encrypt is refused.
+        /// Whether producers that do not encrypt their messages are rejected.
         encryption_required: bool = flag("encryption_required"), Flag, "encryptionRequired", "";
-        /// Bytes published since the last compaction at which the next one begins.
+        /// Number of uncompacted bytes that triggers an automatic compaction.
         compaction_threshold: Option<u64> = limit("compaction_threshold"),
             Count, "compactionThreshold", "compactionThreshold";
-        /// After how many redeliveries a message is put aside.
+        /// The redelivery limits and dead-letter topics of the subscriptions.
         dead_letters: DeadLetterPolicies = dead_letters(DEAD_LETTER_POLICY),
             DeadLetters, "deadLetterPolicy", "deadLetterPolicy";
-        /// Subscriptions get only what their own properties ask for.
+        /// Whether the `properties` entry filter is enabled, which delivers only the entries that match a
+        /// subscription's properties.
         filter_by_properties: bool = filters_by_properties(ENTRY_FILTERS), EntryFilters, ENTRY_FILTERS, ENTRY_FILTERS;
-        /// Of all producers together.
+        /// Publish rate limit, shared by all producers of the topic.
         publish_rate: Rate = publish_rate("publishMaxMessageRate"), Rate, "publishRate", "publishRate";
-        /// Of all subscriptions together.
+        /// Dispatch rate limit, shared by all subscriptions of the topic.
         dispatch_rate: Rate = dispatch_rate("topicDispatchRate"), Rate, "dispatchRate", "dispatchRate";
-        /// Of each subscription.
+        /// Dispatch rate limit of each subscription.
         subscription_dispatch_rate: Rate = dispatch_rate("subscriptionDispatchRate"),
             Rate, "subscriptionDispatchRate", "subscriptionDispatchRate";
-        /// Of each consumer, known by its name and its address.
+        /// Subscribe rate limit of each consumer, which is identified by its name and its host.
         subscribe_rate: Rate = subscribe_rate("clusterSubscribeRate"), Rate, "subscribeRate", "subscribeRate";
-        /// Larger messages are refused.
+        /// Maximum message size. Larger messages are rejected.
         message_bytes_max: Option<usize> = limit("max_message_size"), Count, "", "maxMessageSize";
-        /// Unset: the broker's.
+        /// Ensemble size and quorums of new ledgers. `None` selects the broker's default.
         quorums: Option<Quorums> = quorums_of("persistence"), Persistence, "persistence", "persistence";
-        /// Whether a first consumer creates its subscription. Unset: as the broker says.
+        /// Whether a missing subscription is created for its first consumer. `None` selects the broker's
+        /// default.
         creates_subscriptions: Option<bool> = creates_subscriptions("autoSubscriptionCreationOverride"),
             Object, "autoSubscriptionCreation", "autoSubscriptionCreation";
-        /// When a topic without clients is deleted; `None`: never.
+        /// The rule for deleting a topic that has no clients. `None` means that the topic is never deleted
+        /// automatically.
         inactive: Option<Inactive> = inactive("inactive_topic_policies"),
             Inactive, "inactiveTopicPolicies", "inactiveTopicPolicies";
-        /// A subscription without consumers is deleted after this time.
+        /// Time after which a subscription without consumers is deleted.
         subscription_expiry: Option<Duration> = minutes("subscription_expiration_time_minutes"),
             Count, "subscriptionExpirationTime", "";
-        /// When the segments of a scalable topic are split and merged. Unset: [`AutoScale::default`].
+        /// The rule for splitting and merging the segments of a scalable topic. `None` selects
+        /// [`AutoScale::default`].
         auto_scale: Option<Arc<AutoScale>> = auto_scale(AUTO_SCALE), AutoScale, AUTO_SCALE, "autoScalePolicy";
-        /// Which bookies new ledgers may lie on. In a record of its own.
+        /// The bookie groups on which new ledgers may be placed. This policy is stored in a separate record.
         isolation: Isolation = in_another_record("");
-        /// Those of its cluster, its tenant and its namespace. In records of their own.
+        /// The resource groups of the topic's cluster, tenant and namespace. They are stored in separate
+        /// records.
         resource_groups: Vec<ResourceGroup> = in_another_record("");
     }
 
@@ -154,8 +166,8 @@ policies! {
 }
 
 impl TopicPolicies {
-    /// What of them holds for a name. A segment cannot tell whether its topic or a subscription is unused: their consumers may be
-    /// reading its parent.
+    /// Returns the policies that apply to the named topic. Inactivity deletion and subscription expiry are
+    /// disabled for a segment, because its consumers may still be reading its parent.
     pub fn of(self, topic: &TopicName) -> Self {
         match topic.form() {
             Form::Segment => TopicPolicies { inactive: None, subscription_expiry: None, ..self },
@@ -171,32 +183,33 @@ impl Default for TopicPolicies {
 }
 
 impl TopicPolicies {
-    /// The age at which entries are acknowledged for subscriptions that have not: they expire, or are evicted.
+    /// Returns the age at which unacknowledged entries are acknowledged automatically, by the message TTL or
+    /// by backlog quota eviction.
     pub fn expiry(&self) -> Option<Duration> {
         let evicted =
             self.age_quota.filter(|quota| quota.action == QuotaAction::Evict).map(|quota| quota.age);
         self.message_ttl.into_iter().chain(evicted).min()
     }
 
-    /// The rules that Kafka's `cleanup.policy` adds.
+    /// Returns the retention and compaction rules that Kafka's `cleanup.policy` adds.
     pub fn cleanup(&self) -> Cleanup {
         self.dead_letters.cleanup
     }
 
-    /// Whether the topic compacts itself.
+    /// Returns whether the topic is compacted automatically.
     pub fn compacts(&self) -> bool {
         self.compaction_threshold.is_some() || self.cleanup().compaction.is_some()
     }
 
-    /// The retention, if it sets a limit at which single entries expire. Without a retention, consumed entries go with their
-    /// ledger.
+    /// Returns the retention policy if it has a limit at which individual entries expire. Without retention,
+    /// acknowledged entries are deleted with their whole ledger.
     pub fn retention_limits(&self) -> Option<Retention> {
         let Retention { time, size_bytes } = self.retention;
         let keeps_nothing = time == Some(Duration::ZERO) || size_bytes == Some(0);
         (!keeps_nothing && (time.is_some() || size_bytes.is_some())).then_some(self.retention)
     }
 
-    /// The shortest time after which an entry of the backlog may ask for something to be done.
+    /// Returns the lowest backlog age that triggers an action: the message TTL or the backlog age quota.
     pub fn shortest_age(&self) -> Option<Duration> {
         [self.message_ttl, self.age_quota.map(|quota| quota.age)].into_iter().flatten().min()
     }
@@ -210,7 +223,7 @@ mod tests {
     use super::*;
 
     fn object(value: Value) -> Map<String, Value> {
-        value.as_object().cloned().expect("an object")
+        value.as_object().cloned().expect("the value should be a JSON object")
     }
 
     #[test]
@@ -221,7 +234,11 @@ mod tests {
         };
         assert_eq!(inactive(json!({}), &none), Some(Inactive::DEFAULT));
         let by_hand = json!({"autoTopicCreationOverride": {"allowAutoTopicCreation": false}});
-        assert_eq!(inactive(by_hand, &none), None, "it would not come back");
+        assert_eq!(
+            inactive(by_hand, &none),
+            None,
+            "a topic that would not be auto-created again must not be deleted"
+        );
         let rule = |is_on: bool, mode: &str| {
             json!({"inactive_topic_policies": {
                 "deleteWhileInactive": is_on, "maxInactiveDurationSeconds": 5, "inactiveTopicDeleteMode": mode,
@@ -235,7 +252,7 @@ mod tests {
         assert_eq!(
             inactive(later, &none),
             Some(Inactive { after, ..Inactive::DEFAULT }),
-            "a longer time deletes no more"
+            "setting only a longer duration must not make more topics deletable"
         );
         let own = object(rule(true, "delete_when_no_subscriptions"));
         assert_eq!(inactive(json!({}), &own), Some(Inactive { after, keeps: Keeps::Subscriptions }));
@@ -267,7 +284,7 @@ mod tests {
             deduplication: true,
             consumers_max: Some(2),
             unacked_per_consumer: Some(u32::MAX),
-            // It has policies of its own.
+            // A topic with its own policies is not deleted by default.
             inactive: None,
             ..TopicPolicies::default()
         };
@@ -276,7 +293,7 @@ mod tests {
         assert_eq!(expected.expiry(), Some(Duration::from_secs(5)));
     }
 
-    /// A quota like this was stored, shown, and without effect.
+    /// Regression test: a quota with a quoted number was stored and shown, but had no effect.
     #[test]
     fn numbers_may_stand_in_quotes() {
         let policies = |number: fn(i64) -> Value| {

@@ -1,4 +1,4 @@
-//! Policies that are more than a number or a flag.
+//! Defines the policy values that are more complex than a number or a flag.
 
 use std::time::Duration;
 
@@ -6,46 +6,49 @@ use serde_json::Value;
 
 use super::rate::Rate;
 
-/// Property of a namespace's record: the name of its resource group.
+/// Name of the namespace policy property that holds the name of the namespace's resource group.
 pub const RESOURCE_GROUP: &str = "resource_group_name";
 
-/// What to do when a backlog is larger or older than it may be.
+/// The action to take when a backlog exceeds its size or age quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuotaAction {
-    /// Producers are sent away; they come back by themselves and wait (`producer_request_hold`).
+    /// Producers are disconnected, and retry automatically until the backlog is within its quota
+    /// (`producer_request_hold`).
     HoldProducers,
-    /// Producers are sent away with an error that their application sees (`producer_exception`).
+    /// Producers are disconnected with an error that their application sees (`producer_exception`).
     RefuseProducers,
-    /// The oldest entries are acknowledged for the subscriptions that have not (`consumer_backlog_eviction`).
+    /// The oldest entries are acknowledged for the subscriptions that still have them in their backlog
+    /// (`consumer_backlog_eviction`).
     Evict,
 }
 
-/// How much of the storage the backlog may take.
+/// A limit on the size of a topic's backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StorageQuota {
     pub bytes: u64,
     pub action: QuotaAction,
 }
 
-/// How old the backlog may become.
+/// A limit on the age of the oldest entry in a topic's backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AgeQuota {
     pub age: Duration,
     pub action: QuotaAction,
 }
 
-/// What keeps a topic without clients from being deleted.
+/// The kind of content that prevents the deletion of an inactive topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keeps {
-    /// Messages that a subscription has not acknowledged (`delete_when_subscriptions_caught_up`).
+    /// Any unacknowledged message prevents deletion (`delete_when_subscriptions_caught_up`).
     Backlogs,
-    /// A subscription (`delete_when_no_subscriptions`).
+    /// Any subscription prevents deletion (`delete_when_no_subscriptions`).
     Subscriptions,
-    /// A subscription, a message, a property, its end, or what is known of its producers.
+    /// Any state prevents deletion: a subscription, a message, a property, termination or deduplication
+    /// state.
     Anything,
 }
 
-/// A topic is deleted when no client has been connected for so long.
+/// The inactive-topic policy. A topic is deleted when it has had no client for the duration `after`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inactive {
     pub after: Duration,
@@ -53,11 +56,11 @@ pub struct Inactive {
 }
 
 impl Inactive {
-    /// As in Pulsar, but only for topics that hold nothing.
+    /// The default policy. It uses Pulsar's duration, but deletes only topics that have no state at all.
     pub(super) const DEFAULT: Inactive = Inactive { after: Duration::from_secs(60), keeps: Keeps::Anything };
 }
 
-/// Namespaces whose topics share rates.
+/// A resource group: publish and dispatch rate limits that the topics of several namespaces share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourceGroup {
     pub name: String,
@@ -66,7 +69,7 @@ pub struct ResourceGroup {
 }
 
 impl ResourceGroup {
-    /// Of Pulsar's record.
+    /// Parses a resource group record in Pulsar's format.
     pub fn new(name: String, record: &Value) -> Self {
         let publish = Rate::new(record, "publishRateInMsgs", "publishRateInBytes");
         let dispatch = Rate::new(record, "dispatchRateInMsgs", "dispatchRateInBytes");

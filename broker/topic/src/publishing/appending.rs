@@ -1,4 +1,4 @@
-//! Entries on their way to the ledger, and the receipts for them.
+//! Appends published messages to the log, and sends their receipts once they are durable.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use crate::mailbox::Reply;
 use crate::request::{ProducerKey, Publish};
 use crate::upkeep::millis;
 
-/// Where clients are told that a message lies which is nowhere.
+/// The dummy position in the receipts of a non-persistent topic.
 const NOWHERE: Position = Position::new(LedgerId(0), EntryId(0));
 
-/// An entry appended and not durable yet.
+/// A published message that waits to become durable and get its receipt.
 pub(super) struct InFlight {
     position: Position,
     producer: ProducerKey,
@@ -42,31 +42,31 @@ pub(super) struct InFlight {
     index: Option<u64>,
     summary: Summary,
     kind: Kind,
-    /// Gives the bytes back to the publish budget when the receipt is out.
+    /// The message's share of the publish budget, released when the receipt has been sent.
     _ticket: Ticket,
 }
 
-/// What a message takes beside its bytes until its receipt is out.
+/// Memory overhead of a published message until its receipt is sent, in addition to its bytes.
 pub const PUBLISH_COST_BYTES: usize = size_of::<InFlight>() + size_of::<Publish>();
 
-/// What is in flight.
+/// Distinguishes a newly appended in-flight message from a duplicate.
 enum Kind {
-    /// An entry, with its identity if deduplication counts it.
+    /// An appended entry, with its identity if deduplication tracks it.
     Entry(Option<Identity>),
-    /// It repeats an earlier one: nothing was appended, and its receipt follows that of what is at its position.
+    /// A duplicate. Nothing was appended, and its receipt is sent after that of the entry at its position.
     Repeated,
 }
 
-/// When a message came.
+/// Distinguishes a message that has just arrived from one that was deferred.
 #[derive(PartialEq, Eq)]
 enum Sent {
     Now,
-    /// The ledger could not take it at once.
+    /// The message was deferred, because the log or the rate limit could not accept it at once.
     Before,
 }
 
-/// What a topic keeps of messages that come faster than its policies let them, before connections are read no further: more than
-/// a client sends ahead, so that other topics of the same connection do not wait.
+/// Maximum bytes of throttled messages that a topic buffers before connections stop reading. This is more
+/// than a client has in flight, so that other topics on the same connection are not delayed.
 const AHEAD_BYTES_MAX: usize = 2 << 20;
 
 impl Publishing {
@@ -84,7 +84,8 @@ impl Publishing {
         }
     }
 
-    /// Connections wait while this topic has more than it can soon store at its rate, or much of what all topics may have.
+    /// Pauses or resumes publishing connections. A rate-limited topic pauses them while its deferred messages
+    /// exceed [`AHEAD_BYTES_MAX`] or the broker's publish budget is low.
     pub(super) fn keep_gate(&self) {
         let is_ahead = |last: &Publish| self.deferred_bytes > AHEAD_BYTES_MAX || last.ticket.is_of_scarce();
         self.gate.hold(self.throttle.is_limited() && self.deferred.back().is_some_and(is_ahead));
@@ -94,7 +95,7 @@ impl Publishing {
         !self.throttle.is_limited() || !self.throttle.allows(now).is_spent()
     }
 
-    /// Appends what the log, or a rate, did not take before, in order.
+    /// Retries the messages that the log or the rate limit deferred, in order.
     pub(crate) fn retry_deferred(&mut self, base: &mut Base) {
         if self.deferred.is_empty() {
             return;
@@ -115,14 +116,15 @@ impl Publishing {
                 false => self.deferred.push_back(publish),
             }
         }
-        // A producer that was interrupted meanwhile may come back under the same key.
+        // Drop the messages of producers that were interrupted meanwhile, because such a producer may
+        // reconnect under the same key.
         self.deferred.retain(|publish| self.producers.get(publish.key).is_some());
         self.deferred_bytes = self.deferred.iter().map(cost).sum();
         self.keep_gate();
         closing.into_iter().for_each(|key| self.finish_closing(key, base));
     }
 
-    /// Appends what one producer sent, whatever the rate.
+    /// Appends one producer's deferred messages, ignoring the rate limit.
     fn append_deferred_of(&mut self, key: ProducerKey, base: &mut Base) {
         let (own, others): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut self.deferred).into_iter().partition(|publish| publish.key == key);
@@ -132,26 +134,31 @@ impl Publishing {
         self.keep_gate();
     }
 
-    /// There is no ledger for what was sent, nor will there be soon. Producers come back, and send it again once there is one.
+    /// Drops the deferred messages and disconnects the producers, because no ledger can be opened for now.
+    /// The producers reconnect and resend once there is one.
     pub(crate) fn give_up_deferred(&mut self) {
         if !self.deferred.is_empty() {
             self.deferred.clear();
             self.deferred_bytes = 0;
             self.keep_gate();
-            self.send_away(&TopicError::NotReady("no ledger can be opened to write to".into()));
+            self.send_away(&TopicError::NotReady(
+                "no ledger can be opened for writing; check that enough bookies are writable".into(),
+            ));
             self.producer_left = true;
         }
     }
 
     fn append(&mut self, mut publish: Publish, sent: Sent, base: &mut Base) {
         let Some(producer) = self.producers.get_mut(publish.key) else { return };
-        // What a producer sent after it closed does not count; what came before does.
+        // Ignore messages that arrive after CLOSE_PRODUCER. Messages that were deferred before it are still
+        // stored.
         if (sent == Sent::Now && producer.closing.is_some()) || producer.interruption.is_some() {
             return;
         }
         let Checked { summary, batch, repeats } = match check(&publish, producer.encryption, base) {
             Ok(checked) => checked,
-            // The producer of a sealed segment keeps it, until it closes or is sent away.
+            // Send no response. The producer of a sealed segment keeps the message pending until it closes or
+            // is disconnected.
             Err(TopicError::Terminated) if publish.format == Format::Pulsar => return,
             Err(error) => {
                 let last = publish.highest_sequence_id.unwrap_or(0).max(publish.sequence_id);
@@ -184,7 +191,8 @@ impl Publishing {
                 Err(AppendRefused { reason: Refusal::QueueFull, .. }) => {
                     return self.deferred.push_back(publish);
                 }
-                // The last one was closed because it had been consumed and left alone.
+                // The last ledger was closed because it was fully consumed and idle, so a new one must be
+                // opened.
                 Err(AppendRefused { reason: Refusal::NotWritable, .. }) => {
                     if let Ok(ml) = base.log.stored_mut() {
                         ml.start_writing();
@@ -220,7 +228,8 @@ impl Publishing {
         });
     }
 
-    /// Everything up to `up_to` is durable: receipts go out, and consumers may have it.
+    /// Handles the confirmation that all entries up to `up_to` are durable: sends their receipts and adds
+    /// them to the tail cache.
     pub(crate) fn on_confirmed(&mut self, up_to: Position, base: &mut Base) {
         let (now, now_ms) = (base.now(), base.now_ms());
         while self.in_flight.front().is_some_and(|entry| entry.position <= up_to) {
@@ -273,30 +282,32 @@ impl Publishing {
         self.deferred.shrink_to_fit();
     }
 
-    /// Nothing that was sent is left to be stored.
+    /// Returns whether no message is in flight or deferred.
     pub(crate) fn is_settled(&self) -> bool {
         self.in_flight.is_empty() && self.deferred.is_empty()
     }
 
-    /// Answers when everything the producer sent is durable.
+    /// Starts closing a producer. The reply is sent when all its messages are durable.
     pub(crate) fn close_producer(&mut self, key: ProducerKey, reply: Reply<()>, base: &mut Base) {
         if let Some(producer) = self.producers.get_mut(key) {
             producer.closing = Some(reply);
-            // Where nothing is stored, what waits for its rate would be lost.
+            // A non-persistent topic appends the producer's throttled messages now, because they would
+            // otherwise be lost.
             if !base.log.is_stored() {
                 self.append_deferred_of(key, base);
             }
             return self.finish_closing(key, base);
         }
-        // One that waits for its turn.
+        // The producer is not connected, but it may be waiting for exclusive access.
         self.producer_left |= self.producers.remove(key).is_some();
-        // The caller is gone if the connection ended meanwhile.
+        // The send fails if the connection has closed meanwhile, which is harmless.
         let _ = reply.send(Ok(()));
     }
 
-    /// Answers a producer that closes once nothing of what it sent is left.
+    /// Removes a closing producer and replies to it, once none of its messages is in flight or deferred.
     fn finish_closing(&mut self, key: ProducerKey, base: &Base) {
-        // A topic that failed does not know what of it is stored.
+        // A failed topic does not know which of the producer's messages are stored, so it must not report
+        // success.
         if base.failed.is_some() {
             return;
         }
@@ -309,13 +320,13 @@ impl Publishing {
         if let Some(reply) = producer.closing.take() {
             self.producers.remove(key);
             self.producer_left = true;
-            // The caller is gone if the connection ended meanwhile.
+            // The send fails if the connection has closed meanwhile, which is harmless.
             let _ = reply.send(Ok(()));
         }
     }
 }
 
-/// Gives its position, and its index if the topic has one.
+/// Appends an entry to the log. Returns its position, and its first index if the topic is indexed.
 fn store(
     entry: &Bytes,
     summary: &Summary,
@@ -331,24 +342,27 @@ fn store(
     }
 }
 
-/// What a message says of itself.
+/// The parsed metadata of a message that passed validation.
 struct Checked {
     summary: Summary,
-    /// It is Kafka's.
+    /// The batch header, if the message is a Kafka batch.
     batch: Option<Header>,
-    /// The first index of the batch that it repeats.
+    /// The first index of the original batch, if this Kafka batch is a duplicate.
     repeats: Option<u64>,
 }
 
-/// Whether it may be published.
+/// Validates a message against the topic's state and policies, and parses its metadata.
 fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<Checked, TopicError> {
     if base.terminated {
         return Err(TopicError::Terminated);
     }
     if publish.format == Format::Kafka {
         encryption.check_entry(false, &base.policies)?;
-        let index =
-            base.index.as_ref().ok_or_else(|| TopicError::NotReady("the topic has no index".into()))?;
+        let index = base.index.as_ref().ok_or_else(|| {
+            TopicError::NotReady(
+                "the topic cannot accept a Kafka batch before its offsets are assigned".into(),
+            )
+        })?;
         let header = Header::read(&publish.headers_and_payload)
             .map_err(|error| TopicError::Invalid(error.to_string()))?;
         let repeats = index.check(&header).map_err(TopicError::Sequence)?;
@@ -359,21 +373,28 @@ fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<Check
         });
     }
     if publish.highest_sequence_id.is_some_and(|highest| highest < publish.sequence_id && highest > 0) {
-        return Err(TopicError::Invalid("highest sequence id is below the lowest".into()));
+        return Err(TopicError::Invalid(
+            "the batch's highest sequence id is below its first sequence id".into(),
+        ));
     }
     let summary = summarize_entry(&publish.headers_and_payload);
     let summary = summary.map_err(|error| TopicError::Invalid(error.to_string()))?;
     encryption.check_entry(summary.is_encrypted, &base.policies)?;
     let size = publish.headers_and_payload.len();
-    // Clients cut larger messages by the limit of the connection.
+    // Chunks are exempt, because clients size them by the connection's limit and not by the topic's.
     if !publish.is_chunk && base.policies.message_bytes_max.is_some_and(|max| size > max) {
-        let text = format!("a message of {size} bytes is larger than the topic's policies allow");
+        let text =
+            format!("a message of {size} bytes is larger than the topic's maxMessageSize policy allows");
         return Err(TopicError::NotAllowed(text));
     }
     if let (Some(max), Some(at)) = (base.policies.delay_max, summary.deliver_at_time) {
         let latest = base.now_ms().saturating_add(millis(max));
         if u64::try_from(at).is_ok_and(|at| at > latest) {
-            let text = format!("a message may be delayed by {} s at most", max.as_secs_f64());
+            let text = format!(
+                "a message may be delayed by {} s at most; see maxDeliveryDelayInMillis of the \
+                 delayedDelivery policy",
+                max.as_secs_f64()
+            );
             return Err(TopicError::NotAllowed(text));
         }
     }
@@ -385,7 +406,8 @@ pub(super) fn cost(publish: &Publish) -> usize {
 }
 
 impl InFlight {
-    /// Clients are told one place for all that is stored nowhere.
+    /// Sends the receipt for this message. A non-persistent topic reports the same dummy position for every
+    /// message.
     fn receipt(&self, is_stored: bool) {
         let position = if is_stored { self.position } else { NOWHERE };
         self.client.receipt(Receipt {

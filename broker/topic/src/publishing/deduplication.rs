@@ -1,7 +1,8 @@
-//! Deduplication of a topic: the table of sequence numbers, and the cursor that it survives in.
+//! Persists a topic's deduplication table (the producers' sequence ids) in a cursor, and recovers it.
 //!
-//! The cursor's mark-delete is the place up to which its properties count; what lies behind is read again at the next
-//! load. So it holds back the ledgers that this needs, and no more entries than one interval's.
+//! The cursor's properties are a snapshot of the table at its mark-delete position, and the next load replays
+//! the entries after it. The cursor therefore keeps the ledgers that the replay needs, which hold at most one
+//! snapshot interval of entries.
 
 use std::time::Duration;
 
@@ -20,40 +21,44 @@ use crate::error::TopicError;
 use crate::request::Name;
 use crate::subscription::{Durability, take_up_cursor};
 
-/// Pulsar's name of the cursor.
+/// Name of the deduplication cursor, the same as in Pulsar.
 pub(crate) const CURSOR: &str = "pulsar.dedup";
 
-/// A snapshot is taken after so many entries …
+/// Number of durable entries after which a snapshot of the deduplication table is taken.
 const ENTRIES_PER_SNAPSHOT: u64 = 1_000;
 
-/// … or this long after the first of them.
+/// Default maximum time between an entry and the next snapshot of the deduplication table.
 const SNAPSHOT_AFTER: Duration = Duration::from_secs(120);
 
-/// Entries read at a time when the table is rebuilt, and their bytes.
+/// Maximum number of entries per read while the table is rebuilt. `REPLAY_BYTES` limits their size.
 const REPLAY_ENTRIES: usize = 1_000;
 const REPLAY_BYTES: usize = 4 << 20;
 
-/// Limits of the search for the entries behind an unversioned snapshot. The topic waits for it, once.
+/// Maximum number of entries that are scanned to verify an unversioned snapshot. The scan blocks the topic's
+/// load, once.
 const VERIFY_ENTRIES_MAX: usize = 100_000;
 const VERIFY_BYTES_MAX: usize = 64 << 20;
 const VERIFY_PAGE_ENTRIES: usize = 64;
 
-/// Only there while deduplication is on.
+/// A topic's deduplication table and its cursor. It exists only while deduplication is enabled.
 pub(crate) struct Deduplication {
     pub(super) sequences: Sequences,
     cursor: Cursor,
     durability: Durability,
-    /// Entries that became durable since the last snapshot, and when the next one is due for the first of them.
+    /// Number of entries that became durable since the last snapshot. `snapshot_at` is the deadline that the
+    /// first of them set.
     entries: u64,
     snapshot_at: Option<Duration>,
-    /// The table says everything up to here. The ledger may be ahead of it by what it has not reported yet.
+    /// The last position that the table covers. The ledger may have later durable entries that it has not
+    /// reported yet.
     up_to: Option<Position>,
-    /// The longest time between an entry and the snapshot that knows it.
+    /// Maximum time between an entry and the snapshot that includes it.
     snapshot_after: Duration,
 }
 
 impl Deduplication {
-    /// What must not be trimmed.
+    /// Returns the durable mark-delete position of the deduplication cursor. Entries after it must not be
+    /// trimmed.
     pub(crate) fn durable_mark_delete(&self) -> MarkDelete {
         self.durability.durable_mark_delete()
     }
@@ -62,7 +67,8 @@ impl Deduplication {
         [self.snapshot_at, self.durability.deadline()].into_iter().flatten().min()
     }
 
-    /// An entry is durable. One that was not counted moves the cursor all the same, or that would hold its ledger.
+    /// Records a durable entry. An entry without an identity also counts towards the next snapshot, or the
+    /// cursor would keep its ledger forever.
     pub(super) fn confirm(&mut self, counted: Option<&Identity>, now: Duration) {
         if let Some(entry) = counted {
             self.sequences.confirm(entry);
@@ -71,12 +77,13 @@ impl Deduplication {
         self.snapshot_at.get_or_insert(now + self.snapshot_after);
     }
 
-    /// From the next entry on that none waits for.
+    /// Sets the snapshot interval, or the default for `None`. A snapshot that is already scheduled keeps its
+    /// deadline.
     pub(crate) fn set_snapshot_after(&mut self, after: Option<Duration>) {
         self.snapshot_after = after.unwrap_or(SNAPSHOT_AFTER);
     }
 
-    /// Everything up to here was confirmed to the table.
+    /// Records that all entries up to `up_to` have been applied to the table.
     pub(crate) fn confirmed(&mut self, up_to: Position) {
         self.up_to = Some(up_to);
     }
@@ -85,7 +92,7 @@ impl Deduplication {
         self.sequences.stored(producer)
     }
 
-    /// Deletes the cursor; durable when this returns. After an error it may be there still, and this be tried again.
+    /// Deletes the cursor durably. After an error the cursor may still exist, and the call can be retried.
     pub(crate) async fn delete(&mut self) -> Result<(), TopicError> {
         self.durability.delete().await
     }
@@ -103,7 +110,8 @@ impl Deduplication {
 }
 
 impl Publishing {
-    /// Takes the cursor that an earlier owner left, and rebuilds the table; or drops it if deduplication is off by now.
+    /// Rebuilds the table from an earlier owner's cursor and the log. Deletes the cursor instead if
+    /// deduplication has been disabled.
     pub(crate) async fn recover_deduplication(
         &mut self,
         store: CursorStore,
@@ -125,8 +133,11 @@ impl Publishing {
         let mut entries = 0;
         while let Some(last) = list.last_confirmed().filter(|last| from <= *last) {
             let read = reader.read(from, REPLAY_ENTRIES, REPLAY_BYTES, last).await;
-            let read =
-                read.map_err(|error| TopicError::NotReady(format!("rebuild deduplication: {error}")))?;
+            let read = read.map_err(|error| {
+                TopicError::NotReady(format!(
+                    "could not read the log to rebuild the deduplication table: {error}"
+                ))
+            })?;
             let Some((end, _)) = read.last() else { break };
             from = list.next_valid(*end);
             entries += read.len() as u64;
@@ -150,12 +161,13 @@ impl Publishing {
         Ok(())
     }
 
-    /// What is under way would not be counted: it has to be stored first.
+    /// Returns whether deduplication is enabled but not started yet. The caller must then finish the
+    /// in-flight appends first, because the new table would not track them.
     pub(crate) fn begins_deduplication(&self, base: &Base) -> bool {
         base.policies.deduplication && self.deduplication.is_none()
     }
 
-    /// Makes what the policies say true before the next producer is let in.
+    /// Starts or stops deduplication to match the policy. Runs before a producer is accepted.
     pub(crate) async fn settle_deduplication(&mut self, base: &mut Base) -> Result<(), TopicError> {
         match (base.policies.deduplication, self.deduplication.take()) {
             (true, Some(running)) => self.deduplication = Some(running),
@@ -203,7 +215,7 @@ impl Publishing {
         self.deduplication.as_ref()
     }
 
-    /// Takes a snapshot if one is due, and begins its write.
+    /// Takes a snapshot of the deduplication table if one is due, and starts writing it.
     pub(crate) fn keep_deduplication(&mut self, base: &Base) {
         let (now, now_ms) = (base.now(), base.now_ms());
         let Some(deduplication) = &mut self.deduplication else { return };
@@ -219,7 +231,7 @@ impl Publishing {
         deduplication.durability.write_if_due(&deduplication.cursor, &name, &base.events, now);
     }
 
-    /// Takes the last snapshot, so that the next load has nothing to read. What is given writes it.
+    /// Takes a final snapshot, so that the next load has nothing to replay. The returned future writes it.
     pub(crate) fn close_deduplication(self, list: &LedgerList) -> BoxFuture<'static, Result<(), TopicError>> {
         let Some(mut deduplication) = self.deduplication else { return std::future::ready(Ok(())).boxed() };
         deduplication.take_snapshot(list);

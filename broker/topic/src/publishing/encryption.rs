@@ -1,4 +1,5 @@
-//! The policy `encryptionRequired`: a topic with it stores no unencrypted message of a user, whatever protocol carries it.
+//! Enforces the `encryptionRequired` policy, under which a topic stores no unencrypted user message,
+//! whichever protocol carries it.
 
 use super::Publishing;
 use super::interruption::Interruption;
@@ -6,11 +7,11 @@ use crate::error::TopicError;
 use crate::policies::TopicPolicies;
 use crate::request::{AddProducer, Origin};
 
-/// The reason with which an unencrypted producer or entry is refused.
-pub const ENCRYPTION_REQUIRED: &str =
-    "the topic takes encrypted messages only; use a Pulsar producer with an encryption key";
+/// The error message for an unencrypted producer or entry.
+pub const ENCRYPTION_REQUIRED: &str = "the topic accepts encrypted messages only (policy encryptionRequired); use a Pulsar producer with an \
+     encryption key";
 
-/// A producer's statement about its entries.
+/// A producer's declaration of whether it encrypts its entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Encryption {
     Absent,
@@ -28,7 +29,8 @@ impl Encryption {
         }
     }
 
-    /// Checks one entry. A declaration is not enough: clients can be set to send plaintext when encryption fails.
+    /// Rejects an unencrypted entry if the policy requires encryption. The producer's declaration is not
+    /// enough, because clients can be configured to send plaintext when encryption fails.
     pub(super) fn check_entry(self, is_encrypted: bool, policies: &TopicPolicies) -> Result<(), TopicError> {
         if policies.encryption_required && !is_encrypted && self != Encryption::Exempt {
             return Err(encryption_required());
@@ -42,7 +44,8 @@ pub(super) fn encryption_required() -> TopicError {
 }
 
 impl Publishing {
-    /// Closes the producers that the policies do not admit. Each first gets the receipts of the entries that are being stored.
+    /// Disconnects the unencrypted producers if the policy requires encryption. Each first gets the receipts
+    /// for its in-flight entries.
     pub(crate) fn close_unencrypted_producers(&mut self, policies: &TopicPolicies) {
         if !policies.encryption_required {
             return;

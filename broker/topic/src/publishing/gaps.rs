@@ -1,16 +1,18 @@
-//! Sequence ids that a producer has skipped so far.
+//! Tracks the sequence ids that a producer has skipped so far.
 //!
-//! Go's client numbers an unbatched message before it queues it. Concurrent sends can therefore overtake each other, and a
-//! delayed message overtakes the pending batch. The overtaken entry has a lower id than a stored one, and is new all the same.
+//! The Go client numbers an unbatched message before it queues it. Concurrent sends can therefore overtake
+//! each other, and a delayed message overtakes the pending batch. The overtaken entry has a lower id than a
+//! stored one, but is not a duplicate.
 
 use std::ops::Range;
 
 use prost::Message;
 
-/// Each gap stands for at least one send that is between its numbering and the client's queue. The oldest gaps are forgotten.
+/// Maximum number of gaps remembered per producer; the oldest are forgotten. Each gap represents at least one
+/// send that the client has numbered but not yet queued.
 const GAPS_MAX: usize = 64;
 
-/// Ranges of ids that no entry has stated, in ascending order.
+/// The ranges of sequence ids that no entry has used yet, in ascending order.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Gaps {
     #[prost(message, repeated, tag = "1")]
@@ -44,7 +46,7 @@ impl Gaps {
         self.gaps.iter().any(|gap| gap.ids().contains(&id))
     }
 
-    /// Adds ids that are higher than all earlier ones.
+    /// Adds a range of skipped ids, which must be higher than all earlier ones.
     pub(super) fn open(&mut self, ids: Range<u64>) {
         self.gaps.extend(Gap::of(ids));
         self.forget_oldest();

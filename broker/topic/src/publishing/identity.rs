@@ -1,7 +1,8 @@
-//! The identity of an entry for deduplication, read from its stored bytes alone.
+//! Derives an entry's identity for deduplication from its stored bytes alone.
 //!
-//! Publishing and the replay of the log both call [`Identity::of`], so they count an entry in the same way. The replay does not
-//! know who sent an entry. An entry whose metadata does not describe its sender is therefore stored with a flag that exempts it.
+//! Publishing and the replay of the log both call [`Identity::of`], so they count an entry in the same way.
+//! The replay does not know which producer sent an entry. An entry whose metadata does not describe its
+//! sender is therefore stored with a flag that exempts it from deduplication.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_broker_message::Expansion;
@@ -12,23 +13,25 @@ use magnetar_proto::pulsar::entry::{self, MAGIC_CHECKSUM};
 use magnetar_proto::pulsar::message::Summary;
 use prost::Message;
 
-/// Apache Pulsar's replicators connect under names with this prefix.
+/// Prefix of the producer names that Apache Pulsar's geo-replicators use.
 const REPLICATOR_PREFIX: &str = "pulsar.repl.";
 
-/// A replicator appends this property, with the value `ledger:entry`, to each entry that it sends.
+/// The message property, with the value `ledger:entry`, that a replicator appends to each entry that it
+/// sends.
 const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
 
-/// A replicator's larger metadata is not decoded, since it can take twenty times its size in memory.
+/// Maximum size of replicated metadata that is decoded. Decoding can take twenty times the size in memory.
 const METADATA_BYTES_MAX: usize = 1 << 20;
 
-/// A field that Magnetar adds to `MessageMetadata`. Clients skip it as unknown.
+/// A field that Magnetar adds to `MessageMetadata` to exempt an entry from deduplication. Clients skip it as
+/// unknown.
 #[derive(Message)]
 struct Exemption {
     #[prost(bool, tag = "1010")]
     is_exempt: bool,
 }
 
-/// The fields of `MessageMetadata` that say where a replicated entry comes from.
+/// The fields of `MessageMetadata` that identify the source of a replicated entry.
 #[derive(Message)]
 struct Origin {
     #[prost(message, repeated, tag = "4")]
@@ -37,14 +40,14 @@ struct Origin {
     cluster: Bytes,
 }
 
-/// Names the series that an entry belongs to, and its place in that series.
+/// The identity of an entry for deduplication: its sender, and its place in that sender's sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
     /// The producer's name, or the source cluster of a replicated entry. Always UTF-8 and never empty.
     sender: Bytes,
     pub publish_ms: u64,
     pub place: Place,
-    /// The message has a delivery time, so its client sent it without batching.
+    /// Whether the message has a delivery time, in which case its client sent it without batching.
     pub is_delayed: bool,
 }
 
@@ -85,11 +88,13 @@ impl Identity {
     }
 
     pub(super) fn sender(&self) -> &str {
-        str::from_utf8(&self.sender).expect("the name was checked when the identity was read")
+        str::from_utf8(&self.sender)
+            .expect("the sender's name was validated as UTF-8 when the identity was read")
     }
 
-    /// Whether the entry describes the SEND that carried it. Dead letters, copies and messages published over REST do not: they
-    /// carry the name and the sequence id of some other producer.
+    /// Returns whether the entry's metadata matches the producer and sequence id of the SEND that carried it.
+    /// Dead letters, copies and messages published over REST do not match, because they carry another
+    /// producer's name and sequence id.
     pub(super) fn describes_send(&self, producer: &str, sequence_id: u64, summary: &Summary) -> bool {
         match self.place {
             Place::Replicated { .. } => producer.starts_with(REPLICATOR_PREFIX),
@@ -143,9 +148,9 @@ pub(super) fn exempt(sent: &Bytes) -> Bytes {
     out.freeze()
 }
 
-/// Decompresses a batch and returns the highest sequence id of its messages. Returns `None` if the batch is encrypted or
-/// malformed, or if a message has no id. This runs in the topic's task, so a batch that expands beyond the limit for ordinary
-/// entries gives `None` too.
+/// Decompresses a batch and returns the highest sequence id of its messages. Returns `None` if the batch is
+/// encrypted or malformed, or if a message has no id. This runs in the topic's task, so it also returns
+/// `None` if the batch exceeds the decompression limit for ordinary entries.
 pub(super) fn highest_in_batch(sent: &Bytes) -> Option<u64> {
     let mut expansion = Expansion::new(Expansion::SMALL_BYTES);
     let (metadata, payload) = open_within(sent, &mut expansion).ok()?;

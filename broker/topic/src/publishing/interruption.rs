@@ -1,7 +1,8 @@
-//! Disconnects a producer of a deduplicated topic after one of its messages was refused, or a producer that a policy forbids.
+//! Disconnects a producer that a policy forbids, or whose message was rejected on a topic with deduplication.
 //!
-//! Clients have many messages in flight, and may resend a refused one. If a later message were stored first, the resent one would
-//! count as a duplicate. So nothing behind it is stored, and the client reconnects and resends what it still has, in order.
+//! Clients have many messages in flight, and may resend a rejected one. If a later message were stored first,
+//! the resent one would count as a duplicate. No later message is therefore stored, and the client reconnects
+//! and resends its pending messages in order.
 
 use futures::FutureExt;
 
@@ -13,17 +14,18 @@ use crate::mailbox::Message;
 use crate::request::ProducerKey;
 
 pub(super) enum Interruption {
-    /// The topic refused a message. The error follows the receipts of earlier messages, because Java's client ignores an error
-    /// for any but its oldest pending message.
+    /// The topic rejected a message. The error follows the receipts of earlier messages, because the Java
+    /// client ignores an error for any but its oldest pending message.
     Refused { sequence_id: u64, error: TopicError },
-    /// The protocol handler refused a message, and has sent the error.
+    /// The protocol handler rejected a message, and has already sent the error.
     Reported,
     /// A policy or a quota does not allow the producer. Its client learns the reason when it reconnects.
     Forbidden,
 }
 
 impl Handle {
-    /// Reports that the protocol handler refused a message of this producer. Keeps its order with [`Handle::publish`].
+    /// Reports that the protocol handler rejected a message of this producer. The report is ordered with
+    /// calls of [`Handle::publish`].
     pub fn note_refused_send(&self, key: ProducerKey) {
         self.send(Message::Request(Box::new(move |topic| {
             if topic.publishing.deduplication.is_some() {
@@ -64,7 +66,7 @@ impl Publishing {
             producer.client.refuse(key.producer_id, *sequence_id, error);
         }
         match producer.closing.take() {
-            // The caller is gone if the connection ended meanwhile.
+            // The send fails if the connection has closed meanwhile, which is harmless.
             Some(reply) => drop(reply.send(Ok(()))),
             None => producer.leaving().send_away(None),
         }

@@ -1,4 +1,4 @@
-//! Producers come, and wait for each other where one is to be alone.
+//! Adds producers to a topic, and queues those that wait for exclusive access.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::base::Base;
 use crate::error::TopicError;
 use crate::request::{AddProducer, Origin, ProducerReady};
 
-/// The topic's epoch as earlier owners left it.
+/// Returns the topic epoch that earlier owners stored.
 pub(super) fn stored_epoch(ml: &ManagedLedger) -> Option<u64> {
     ml.property(TOPIC_EPOCH_PROPERTY).and_then(|text| text.parse().ok())
 }
@@ -28,7 +28,9 @@ impl Publishing {
         }
         let full = base.policies.producers_max.is_some_and(|max| self.producers.len() >= max as usize);
         if full && self.producers.get(request.key).is_none() {
-            let message = "the topic has as many producers as its policies allow".to_owned();
+            let message =
+                "the topic has as many producers as its policies allow; close one, or raise maxProducers"
+                    .to_owned();
             return Err(TopicError::ProducerBusy { message, holder: None });
         }
         Ok(())
@@ -46,7 +48,8 @@ impl Publishing {
         };
         let producer = Producer::new(request, origin, name, base.now(), base.now_ms());
         let admission = self.producers.admit(&producer);
-        // Its older self may have been what others waited for.
+        // Admission may have removed this producer's previous connection, which could have been blocking
+        // waiting producers.
         self.producer_left = true;
         match admission? {
             Admission::Known(key) => {
@@ -58,10 +61,10 @@ impl Publishing {
                 self.join_exclusive(producer, topic_epoch, base).await
             }
             Admission::Fence { topic_epoch } => {
-                // No other producer may have anything stored once the newcomer was told that it is alone. Those who were connected
-                // come back, and learn then that their epoch is over.
+                // No other producer may store anything once the new one has exclusive access. The
+                // disconnected producers reconnect, and are then rejected for their old epoch.
                 self.send_away(&TopicError::ProducerFenced(
-                    "another producer took the topic by force".into(),
+                    "another producer took exclusive access to the topic with ExclusiveWithFencing".into(),
                 ));
                 self.join_exclusive(producer, topic_epoch, base).await
             }
@@ -80,7 +83,8 @@ impl Publishing {
         answer
     }
 
-    /// The epoch lives as long as what is stored: where nothing is, as the topic in memory.
+    /// Adds an exclusive producer after persisting its topic epoch. A non-persistent topic keeps the epoch
+    /// only in memory.
     async fn join_exclusive(
         &mut self,
         mut producer: Producer,
@@ -98,7 +102,7 @@ impl Publishing {
         Ok(self.join(producer))
     }
 
-    /// Gives the exclusive access to the producer that waits longest, if it is free now.
+    /// Grants exclusive access to the longest-waiting producer, if no producer is connected.
     pub(crate) async fn admit_waiting(&mut self, base: &mut Base) {
         if !std::mem::take(&mut self.producer_left) {
             return;
@@ -106,7 +110,7 @@ impl Publishing {
         let Some((producer, epoch)) = self.producers.next_exclusive() else { return };
         let (request_id, client) = (producer.request_id(), Arc::clone(&producer.client));
         let joined = self.join_exclusive(producer, epoch, base).await;
-        // Whatever it was, the producer may try again.
+        // Every error is reported as `NotReady`, so that the producer retries.
         client.admit(request_id, joined.map_err(|error| TopicError::NotReady(error.to_string())));
     }
 
@@ -114,7 +118,7 @@ impl Publishing {
         let stored = self.deduplication.as_ref().and_then(|known| known.stored(&producer.name));
         ProducerReady {
             name: producer.name.to_string(),
-            // 0 would make a new producer begin with 1.
+            // The default must be -1, because 0 would make a new producer start at sequence id 1.
             last_sequence_id: stored.map_or(-1, |stored| stored as i64),
             topic_epoch: producer.topic_epoch,
             schema_version: producer.schema_version.clone(),

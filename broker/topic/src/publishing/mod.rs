@@ -1,4 +1,4 @@
-//! Producers and what they send: who may publish, what is on its way to the log, and the receipts.
+//! Manages a topic's producers, appends their messages to the log and sends the receipts.
 
 mod appending;
 mod deduplication;
@@ -39,19 +39,21 @@ use crate::policies::Rate;
 
 pub(super) struct Publishing {
     producers: Producers,
-    /// Appended and not durable yet, in order of position. Bounded by the publish budget.
+    /// Entries that are appended and not durable yet, in order of position. The publish budget bounds the
+    /// queue.
     in_flight: VecDeque<InFlight>,
-    /// What came while the log, or the rate, took no more; bounded by the publish budget.
+    /// Messages that wait because the log was not writable or the publish rate was exceeded. The publish
+    /// budget bounds the queue.
     deferred: VecDeque<Publish>,
-    /// What [`Self::deferred`] holds.
+    /// Memory used by the messages in [`Self::deferred`].
     deferred_bytes: usize,
-    /// The first of them waits for [`Self::throttle`].
+    /// Whether the first deferred message is waiting for [`Self::throttle`].
     waits_for_rate: bool,
     gate: Gate,
     throttle: Throttle,
-    /// `None`: off.
+    /// The deduplication state, or `None` if deduplication is disabled.
     deduplication: Option<Deduplication>,
-    /// One that waits for exclusive access may have its turn.
+    /// Whether a producer has left, so that a producer that waits for exclusive access may be able to get it.
     producer_left: bool,
     incoming: Counter,
     entries_added: u64,
@@ -78,43 +80,48 @@ impl Publishing {
         }
     }
 
-    /// Holds to a rate, and to that of others as well.
+    /// Sets the topic's own publish rate limit, and the limits that it shares with other topics.
     pub(super) fn set_rate(&mut self, rate: Rate, shared: Vec<Shared>) {
         self.throttle.set(rate);
         self.throttle.share(shared);
         self.gate.set_limited(self.throttle.is_limited());
     }
 
-    /// A producer is connected, or waits for exclusive access.
+    /// Returns whether any producer is connected or waits for exclusive access.
     pub(super) fn is_used(&self) -> bool {
         !self.producers.is_empty()
     }
 
-    /// When the rate lets the next message pass, if one waits for it.
+    /// Returns the earliest time at which a throttled message may be published or deduplication has work to
+    /// do.
     pub(super) fn deadline(&self) -> Option<Duration> {
         let opens_at = Some(self.throttle.opens_at());
         let waiting = opens_at.filter(|_| self.waits_for_rate && !self.deferred.is_empty());
         waiting.into_iter().chain(self.deduplication.as_ref().and_then(Deduplication::deadline)).min()
     }
 
-    /// What the connection's producers have in flight is still stored, without a receipt.
+    /// Removes the producers of a closed connection. Their in-flight entries are still stored, but the client
+    /// gets no receipts.
     pub(super) fn on_connection_closed(&mut self, connection: ConnectionId) {
         for key in self.producers.of_connection(connection) {
             self.producer_left |= self.producers.remove(key).is_some();
         }
     }
 
-    /// Has every producer come back, or learn why it may not.
+    /// Disconnects all producers, so that they reconnect. Producers that wait for exclusive access get
+    /// `error`.
     pub(super) fn send_away(&mut self, error: &TopicError) {
         self.take_clients(error).iter().for_each(|client| client.send_away(None));
     }
 
-    /// Tells producers that the topic is terminated. Until then what they send to a terminated topic gets no answer.
+    /// Disconnects all producers because the topic is terminated. Until this is called, their messages to a
+    /// terminated topic get no response.
     pub(super) fn end(&mut self) {
         self.send_away(&TopicError::Terminated);
     }
 
-    /// Empties the room. Producers that wait for exclusive access are answered; the others are yet to be told.
+    /// Removes all producers. Producers that wait for exclusive access get `error`; the connected ones are
+    /// returned without being notified.
     pub(super) fn take_clients(&mut self, error: &TopicError) -> Vec<Leaving> {
         self.producers.refuse_waiting(error);
         self.producers.take_all().iter().map(Producer::leaving).collect()
@@ -141,34 +148,38 @@ impl Publishing {
         sample.gauges.is_throttled |= self.waits_for_rate && !self.deferred.is_empty();
     }
 
-    /// Entries since the topic was loaded, and those on their way.
+    /// Returns the number of entries stored since the topic was loaded, and the number in flight.
     pub(super) fn entries(&self) -> (u64, usize) {
         (self.entries_added, self.in_flight.len())
     }
 
-    /// Why nothing is published.
+    /// Explains why no messages are being published, or reports that publishing works.
     pub(super) fn why(&self, base: &Base, breach: Option<TopicError>) -> Result<Why, TopicError> {
         let (ml, bookies, deferred) = (base.log.stored()?, self.in_flight.len(), self.deferred.len());
         let Reason { flowing, because } = if base.terminated {
-            stands("the topic was terminated: nothing can be published to it any more")
+            stands("the topic was terminated and accepts no more messages")
         } else if let Some(breach) = breach {
             stands(breach.to_string())
         } else if ml.lacks_bookies() {
-            stands("no ledger can be opened to write to: too few bookies are writable")
+            stands("no ledger can be opened for writing, because too few bookies are writable")
         } else if self.producers.is_empty() {
             stands(Why::NO_PRODUCER)
         } else if self.throttle.is_limited() && deferred > 0 {
-            stands(format!("{deferred} messages wait for the publish rate of the policies"))
+            stands(format!("{deferred} messages are throttled by the publish rate policy"))
         } else if deferred > 0 {
             stands(format!(
-                "{deferred} messages wait for the next ledger, which is being opened; {bookies} wait for bookies"
+                "{deferred} messages are waiting for a new ledger to open, and {bookies} are waiting for \
+                 bookies to confirm them"
             ))
         } else if bookies > 0 {
-            flowing(format!("{bookies} messages are on their way to the bookies"))
+            flowing(format!("{bookies} messages are being written to the bookies"))
         } else if self.producers.waiting_len() > 0 && self.last_publish_ms == 0 {
-            stands("producers wait for exclusive access, and the one that has it sent nothing yet")
+            stands(
+                "producers are waiting for exclusive access, and the producer that holds it has sent \
+                 nothing yet",
+            )
         } else {
-            flowing("everything that was sent is stored: the producers send nothing more")
+            flowing("everything that was sent is stored, and the producers are idle")
         };
         let evidence = json!({
             "producers": self.producers.len(),

@@ -1,8 +1,8 @@
-//! Names for producers that bring none.
+//! Generates names for producers that do not specify one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Makes up names for producers without one, unique in the cluster.
+/// A generator of producer names that are unique in the cluster.
 #[derive(Debug)]
 pub struct ProducerNames {
     prefix: String,
@@ -10,8 +10,8 @@ pub struct ProducerNames {
 }
 
 impl ProducerNames {
-    /// `prefix` differs from that of any other broker and of any earlier start of this one, for instance
-    /// `<cluster>-<start counter>`.
+    /// Creates a generator. `prefix` must differ from that of every other broker and every earlier start of
+    /// this broker, for example `<cluster>-<start counter>`.
     pub fn new(prefix: impl Into<String>) -> Self {
         ProducerNames { prefix: prefix.into(), next: AtomicU64::new(0) }
     }

@@ -1,4 +1,5 @@
-//! Who may publish: names, epochs and access modes. A sans-IO table; the actor persists epochs and sends commands.
+//! Decides which producers may publish, by name, epoch and access mode. This table does no IO; the actor
+//! persists epochs and sends commands.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::mailbox::Reply;
 use crate::rates::Counter;
 use crate::request::{AccessMode, AddProducer, Name, Origin, ProducerKey};
 
-/// Producers of a topic (`maxProducersPerTopic` is a policy; this is what memory stands).
+/// Hard limit on the producers of one topic, which bounds memory. The `maxProducersPerTopic` policy can set a
+/// lower limit.
 const PRODUCERS_MAX: usize = 100_000;
 
 pub(super) struct Producer {
@@ -36,33 +38,36 @@ pub(super) struct Producer {
     pub connected_ms: u64,
     pub incoming: Counter,
     pub chunks: Counter,
-    /// Entries appended and not durable yet.
+    /// Number of this producer's messages that are waiting for their receipts.
     pub in_flight: usize,
-    /// CLOSE_PRODUCER came; answered when nothing is in flight.
+    /// The reply to a received CLOSE_PRODUCER. It is sent when no message is in flight.
     pub closing: Option<Reply<()>>,
-    /// One of its messages was not stored. Later ones are ignored, and it is disconnected when nothing is in flight.
+    /// The reason why the producer is being disconnected. Its further messages are ignored, and it is
+    /// disconnected when none is in flight.
     pub interruption: Option<Interruption>,
-    /// Tells this producer from an earlier one under the same key.
+    /// A number that distinguishes this producer from an earlier one with the same key.
     pub serial: u64,
-    /// PRODUCER commands that wait for exclusive access answer to this request.
+    /// The request id of the PRODUCER command, for the second response to a producer that waits for exclusive
+    /// access.
     request_id: u64,
 }
 
-/// How a newcomer gets in.
+/// The decision about a producer that wants to connect.
 pub(super) enum Admission {
-    /// It is there already.
+    /// The same producer is already connected.
     Known(ProducerKey),
-    /// It may join as it is.
+    /// The producer may join at once.
     Join,
-    /// It may join once the topic has this epoch, durably.
+    /// The producer may join once this topic epoch is durable.
     JoinExclusive { topic_epoch: u64 },
-    /// It may join with this epoch once all others are disconnected.
+    /// The producer may join with this topic epoch once all other producers are disconnected.
     Fence { topic_epoch: u64 },
-    /// It waits for its turn.
+    /// The producer must wait for exclusive access.
     Wait,
 }
 
-/// Invariant: while `exclusive` is set it is the only producer.
+/// The connected and waiting producers of a topic. Invariant: while `exclusive` is set, no other producer is
+/// connected.
 #[derive(Default)]
 pub(super) struct Producers {
     connected: HashMap<ProducerKey, Producer>,
@@ -70,7 +75,7 @@ pub(super) struct Producers {
     exclusive: Option<ProducerKey>,
     waiting: VecDeque<Producer>,
     joined: u64,
-    /// Persisted; `None` before the first exclusive producer.
+    /// The persisted topic epoch, or `None` before the first exclusive producer.
     pub topic_epoch: Option<u64>,
 }
 
@@ -106,7 +111,7 @@ impl Producer {
         }
     }
 
-    /// Who hears of its end.
+    /// Returns the handle with which this producer is notified of its disconnection.
     pub(super) fn leaving(&self) -> Leaving {
         Leaving { attached: Attached::Producer(self.key.producer_id), client: Arc::clone(&self.client) }
     }
@@ -122,12 +127,13 @@ impl Producer {
 }
 
 impl Producers {
-    /// Of a topic whose epoch is kept there.
+    /// Creates an empty table, with the topic epoch stored in `ml` if there is one.
     pub(super) fn new(ml: Option<&ManagedLedger>) -> Self {
         Producers { topic_epoch: ml.and_then(stored_epoch), ..Producers::default() }
     }
 
-    /// Judges a newcomer. An older self of it, left over from before a reconnect, is taken out.
+    /// Decides whether a new producer may join. Removes a stale instance of the same producer from before a
+    /// reconnect.
     pub(super) fn admit(&mut self, new: &Producer) -> Result<Admission, TopicError> {
         if let Some(known) = self.connected.get(&new.key)
             && known.name == new.name
@@ -137,17 +143,20 @@ impl Producers {
         }
         self.replace_older_self(new)?;
         if self.connected.len() >= PRODUCERS_MAX {
-            return Err(busy("too many producers are connected".into(), None));
+            return Err(busy(
+                "the topic has too many producers connected; the limit is {PRODUCERS_MAX}".into(),
+                None,
+            ));
         }
         let current = self.topic_epoch;
         if let (Some(theirs), Some(ours)) = (new.topic_epoch, current)
             && theirs < ours
         {
             return Err(TopicError::ProducerFenced(format!(
-                "topic epoch is {ours}, the producer's was {theirs}"
+                "the producer is fenced: the topic epoch is {ours}, and the producer's epoch is {theirs}"
             )));
         }
-        // A producer that had the exclusive access keeps its epoch over a reconnect.
+        // A producer that had exclusive access keeps its epoch across a reconnect.
         let epoch = new.topic_epoch.unwrap_or_else(|| current.map_or(0, |e| e + 1));
         let free = self.exclusive.is_none() && self.waiting.is_empty();
         match new.access_mode {
@@ -201,7 +210,8 @@ impl Producers {
         self.waiting.push_back(producer);
     }
 
-    /// The next one in the queue if the topic is free for it, with the epoch it will have.
+    /// Dequeues the next waiting producer if no producer is connected, and returns it with its new topic
+    /// epoch.
     pub(super) fn next_exclusive(&mut self) -> Option<(Producer, u64)> {
         if !self.connected.is_empty() {
             return None;
@@ -210,14 +220,15 @@ impl Producers {
         Some((next, self.topic_epoch.map_or(0, |e| e + 1)))
     }
 
-    /// Empties the table: producers that are connected or wait.
+    /// Removes and returns all producers, both connected and waiting.
     pub(super) fn take_all(&mut self) -> Vec<Producer> {
         self.exclusive = None;
         self.by_name.clear();
         self.connected.drain().map(|(_, p)| p).chain(self.waiting.drain(..)).collect()
     }
 
-    /// Ends the wait for exclusive access: nothing else would ever answer those requests.
+    /// Rejects all producers that wait for exclusive access. Their requests would otherwise never get a
+    /// response.
     pub(super) fn refuse_waiting(&mut self, error: &TopicError) {
         self.refuse_waiting_if(|_| true, error);
     }
@@ -240,7 +251,7 @@ impl Producers {
         self.connected.get_mut(&key)
     }
 
-    /// Takes a producer out, connected or waiting.
+    /// Removes a connected or waiting producer.
     pub(super) fn remove(&mut self, key: ProducerKey) -> Option<Producer> {
         let Some(producer) = self.connected.remove(&key) else {
             let at = self.waiting.iter().position(|w| w.key == key)?;
@@ -255,7 +266,7 @@ impl Producers {
         Some(producer)
     }
 
-    /// Producers of a connection, waiting ones included.
+    /// Returns the keys of a connection's producers, including waiting ones.
     pub(super) fn of_connection(&self, connection: ConnectionId) -> Vec<ProducerKey> {
         let waiting = self.waiting.iter().map(|w| w.key);
         self.connected.keys().copied().chain(waiting).filter(|k| k.connection == connection).collect()
@@ -273,7 +284,7 @@ impl Producers {
         self.by_name.contains_key(name)
     }
 
-    /// Connected and waiting ones.
+    /// Returns the number of connected and waiting producers.
     pub(super) fn len(&self) -> usize {
         self.connected.len() + self.waiting.len()
     }

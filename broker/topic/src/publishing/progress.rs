@@ -1,4 +1,5 @@
-//! How far one sender has come, and the rules that decide whether its next entry is a duplicate. No IO.
+//! Tracks one sender's sequence ids, and decides whether its next entry is a duplicate. This module does no
+//! IO.
 //!
 //! A duplicate is acknowledged and dropped. Whenever the rules cannot be sure, the entry counts as new.
 
@@ -7,43 +8,45 @@ use prost::Message;
 use super::gaps::Gaps;
 use super::identity::{Identity, Place};
 
-/// A replicator resends its unacknowledged entries, which can span a ledger rollover in the source.
+/// Number of source ledgers remembered per source cluster. A replicator resends its unacknowledged entries,
+/// which can span a ledger rollover in the source.
 const SOURCE_LEDGERS_KEPT: usize = 2;
 
-/// The summary of a sender's entries. Snapshots store it in this encoding.
+/// The deduplication state of one sender. Snapshots store it in this protobuf encoding.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Progress {
     /// The highest sequence id that an entry stated. Every message of the producer up to this id is in the log, except for
     /// `gaps` and `overtaken_from`.
     #[prost(uint64, optional, tag = "1")]
     pub highest: Option<u64>,
-    /// `highest` comes from a snapshot without a version. Its writer may have estimated the id, and too high.
+    /// Whether `highest` comes from an unversioned snapshot, whose writer may have overestimated it.
     #[prost(bool, tag = "2")]
     pub is_unverified: bool,
-    /// The latest [`Place::Batch`].
+    /// The sender's latest batch that stated only one sequence id; see [`Place::Batch`].
     #[prost(message, optional, tag = "3")]
     batch: Option<Batch>,
     /// The latest chunk of a message that is still incomplete.
     #[prost(message, optional, tag = "4")]
     chunk: Option<Chunk>,
-    /// The latest ledgers of a source cluster, oldest first.
+    /// The latest ledgers of the source cluster from which entries were replicated, oldest first.
     #[prost(message, repeated, tag = "5")]
     source_ledgers: Vec<SourceLedger>,
-    /// Ids below `highest` that may still arrive. `None` if there are none.
+    /// Skipped sequence ids below `highest` that may still arrive. `None` if there are none.
     #[prost(message, optional, tag = "6")]
     gaps: Option<Gaps>,
-    /// Batches from this id on are new, even below `highest`. The C++, Python and Go clients send a delayed message at once, ahead
-    /// of the batch that they are still filling.
+    /// The sequence id from which batches count as new, even below `highest`. The C++, Python and Go clients
+    /// send a delayed message at once, ahead of the batch that they are still filling.
     #[prost(uint64, optional, tag = "7")]
     overtaken_from: Option<u64>,
 }
 
-/// The facts about a producer's client that bear on the decision, and are not in the log.
+/// Properties of a producer's client that affect deduplication and are not stored in the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClientTraits {
-    /// The producer kept its own count over a reconnect, instead of starting from the id that the broker reported.
+    /// Whether the producer has reconnected and kept its own sequence counter, instead of starting from the
+    /// id that the broker reported.
     pub is_reconnected: bool,
-    /// The client library may send ids out of order; see [`Gaps`].
+    /// Whether the client library may send sequence ids out of order; see [`Gaps`].
     pub reorders: bool,
 }
 
@@ -67,7 +70,7 @@ struct Chunk {
     chunk_id: i32,
 }
 
-/// The entries that arrived from one ledger of the source, in ascending order.
+/// The range of entries that were replicated from one ledger of the source cluster.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct SourceLedger {
     #[prost(uint64, tag = "1")]
@@ -81,8 +84,8 @@ struct SourceLedger {
 }
 
 impl Progress {
-    /// Whether the entry is a duplicate. `highest_in_batch` is expensive, and is called only for a batch that an application sends
-    /// again.
+    /// Returns whether the entry is a duplicate. `highest_in_batch` is expensive, and is called only for a
+    /// batch that an application resends.
     pub(super) fn contains(
         &self,
         entry: &Identity,
@@ -114,14 +117,14 @@ impl Progress {
                 }) {
                     return true;
                 }
-                // The application sends messages again, and new ones may share a batch with them.
+                // The application is resending messages, and new messages may share a batch with them.
                 let repeats_last = self
                     .batch
                     .is_some_and(|last| sequence_id == last.sequence_id && messages <= last.messages);
                 highest_in_batch().is_some_and(|highest| repeats_last || is_stored(highest))
             }
-            // The successor of a producer that died within a message reuses its sequence id, and with it the chunks' uuid.
-            // Only the publish time tells the two messages apart.
+            // If a producer dies in the middle of a chunked message, its successor reuses the sequence id and
+            // the chunks' uuid. Only the publish time distinguishes the two messages.
             Place::Chunk { sequence_id, chunk_id } => {
                 (is_stored(sequence_id) && !is_overtaken(sequence_id))
                     || self.chunk.is_some_and(|last| {
@@ -129,7 +132,8 @@ impl Progress {
                             && chunk_id <= last.chunk_id
                     })
             }
-            // A source that was rebuilt uses the same positions again, for messages with later publish times.
+            // A source topic that was recreated reuses the same positions, for messages with later publish
+            // times.
             Place::Replicated { ledger, entry: entry_id } => self.source_ledgers.iter().any(|seen| {
                 seen.id == ledger
                     && (seen.first_entry..=seen.last_entry).contains(&entry_id)
@@ -138,7 +142,7 @@ impl Progress {
         }
     }
 
-    /// Counts the sender's next entry in the log.
+    /// Records the sender's next entry in the log.
     pub(super) fn record(&mut self, entry: &Identity) {
         let publish_ms = entry.publish_ms;
         self.track_overtaking(entry);
@@ -200,7 +204,8 @@ impl Progress {
 
     fn record_replicated(&mut self, ledger: u64, entry: u64, publish_ms: u64) {
         let ledgers = &mut self.source_ledgers;
-        // The source was rebuilt or its cursor was rewound: earlier positions say nothing about what follows.
+        // The source was recreated or its cursor was rewound, so the earlier positions cannot identify
+        // duplicates.
         if ledgers.last().is_some_and(|last| (ledger, entry) <= (last.id, last.last_entry)) {
             ledgers.clear();
         }

@@ -1,8 +1,9 @@
-//! Counters with a rate, without a timer: the rate is computed on request.
+//! Counts messages and bytes, and computes their rates on request without a timer.
 
 use std::time::Duration;
 
-/// Length of the window a rate is taken over, at least: shorter ones jump about, Pulsar's are a minute.
+/// Minimum length of the window over which a rate is computed. Rates over shorter windows fluctuate too much;
+/// Pulsar uses a minute.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// A counter of messages and bytes.
@@ -10,7 +11,8 @@ const WINDOW: Duration = Duration::from_secs(10);
 pub(crate) struct Counter {
     pub messages: u64,
     pub bytes: u64,
-    /// Starts of the two latest windows; the rate is over both, so that it never rests on a few milliseconds.
+    /// Start of the previous window. The rate spans this window and the current one, so that it is never
+    /// based on a few milliseconds.
     previous: Mark,
     current: Mark,
 }
@@ -33,7 +35,7 @@ impl Counter {
         self.bytes += bytes as u64;
     }
 
-    /// Messages and bytes per second.
+    /// Returns the recent rates in messages per second and bytes per second.
     pub(crate) fn per_second(&mut self, now: Duration) -> (f64, f64) {
         if now.saturating_sub(self.current.at) >= WINDOW {
             self.previous = self.current;

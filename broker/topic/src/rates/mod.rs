@@ -1,4 +1,4 @@
-//! Rates: how much passes, and how much may.
+//! Measures message and byte rates, and enforces rate limits.
 
 mod counter;
 mod quota;

@@ -1,4 +1,4 @@
-//! The publish rates of resource groups, for writes that a tenant causes outside its own topics.
+//! Applies the publish rate limits of resource groups to writes that a tenant causes outside its own topics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use super::resource_groups::ResourceGroups;
 use super::throttle::Throttle;
 use crate::policies::ResourceGroup;
 
-/// A share in the publish rates that the topics of some resource groups use too. The default has no limit. Cheap to clone.
+/// A handle to the publish rate limits of some resource groups, shared with those groups' topics. The default
+/// has no limit. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct PublishQuota(Option<Arc<Mutex<Throttle>>>);
 

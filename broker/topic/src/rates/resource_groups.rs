@@ -1,4 +1,4 @@
-//! Rates that the topics of several namespaces share.
+//! Manages the rate limits that the topics of several namespaces share through a resource group.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 use super::throttle::Shared;
 use crate::policies::ResourceGroup;
 
-/// The groups that topics in memory belong to.
+/// The rate limiters of the resource groups that this broker's loaded topics belong to.
 #[derive(Default)]
 pub struct ResourceGroups(Mutex<HashMap<String, Group>>);
 
-/// What the topics of a group share.
+/// The publish and dispatch rate limiters that the topics of one resource group share.
 #[derive(Clone)]
 pub(crate) struct Group {
     pub(crate) publishing: Shared,
@@ -20,10 +20,11 @@ pub(crate) struct Group {
 }
 
 impl ResourceGroups {
-    /// Holds the topics of this group to its rates from now on.
+    /// Returns the shared rate limiters of a group, after creating them or updating them to the group's
+    /// current rates.
     pub(crate) fn join(&self, group: &ResourceGroup) -> Group {
         let mut groups = self.0.lock();
-        // Those that no topic belongs to any more.
+        // Drop the groups that no loaded topic uses.
         groups.retain(|name, held| *name == group.name || held.publishing.is_held());
         let held = groups.entry(group.name.clone()).or_insert_with_key(|name| Group {
             publishing: Shared::named(name),
@@ -34,14 +35,14 @@ impl ResourceGroups {
         held.clone()
     }
 
-    /// Which part of each group's rates, of publishing and of delivery, was used since this was asked last.
+    /// Returns the fraction of each group's publish and dispatch rate that was used since the previous call.
     pub fn used(&self, now: Duration) -> BTreeMap<String, [f64; 2]> {
         let groups = self.0.lock();
         let used = |group: &Group| [group.publishing.used(now), group.delivering.used(now)];
         groups.iter().map(|(name, group)| (name.clone(), used(group))).collect()
     }
 
-    /// Other brokers have the rest of these rates.
+    /// Sets this broker's fraction of each group's publish and dispatch rate. Other brokers get the rest.
     pub fn set_parts(&self, parts: &BTreeMap<String, [f64; 2]>, now: Duration) {
         let groups = self.0.lock();
         for (name, [publishing, delivering]) in parts {

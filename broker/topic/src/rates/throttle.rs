@@ -1,6 +1,7 @@
-//! Holds to a rate that an operator has set.
+//! Enforces a rate limit that an operator has set.
 //!
-//! After a pause a period's worth passes at once; what goes beyond is made up for before anything passes again.
+//! After an idle time, one period's allowance may be used at once. Any excess is a debt that must be paid off
+//! before more is allowed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,14 +11,15 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::policies::Rate;
 
-/// So much time's worth passes at once: a fast rate wakes its topic no more often.
+/// Minimum interval for which allowance accumulates before a throttled topic resumes, so that a high rate
+/// does not wake the topic more often.
 const STEP: Duration = Duration::from_millis(20);
 
-/// What may pass now.
+/// The number of messages and bytes that a rate limit allows right now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Allowance {
     pub(crate) messages: u64,
-    /// The last message may be larger.
+    /// Number of bytes allowed. The last message may exceed it.
     pub(crate) bytes: u64,
 }
 
@@ -38,7 +40,7 @@ impl Allowance {
     }
 }
 
-/// A rate in messages, in bytes, in both, or none; and those that are shared with others.
+/// A rate limiter with optional message and byte limits, combined with any limiters shared with other topics.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     rate: Rate,
@@ -47,19 +49,21 @@ pub(crate) struct Throttle {
     shared: Vec<Shared>,
 }
 
-/// One rate for all who hold it.
+/// A rate limiter that all topics of a resource group share. Clones refer to the same limiter.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shared(Arc<Mutex<Common>>);
 
 #[derive(Debug)]
 struct Common {
-    /// Of the resource group.
+    /// Name of the resource group.
     name: String,
     throttle: Throttle,
-    /// As it was set. Others outside of this process may have a part of it.
+    /// The configured rate of the whole group. This broker enforces the fraction `part` of it, and other
+    /// brokers get the rest.
     rate: Rate,
     part: f64,
-    /// Messages and bytes since [`Shared::used`] was called, and when that was, or when the first of them passed.
+    /// Messages and bytes counted since `asked_at`, which is the time of the last call of [`Shared::used`] or
+    /// of the first use.
     spent: (u64, u64),
     asked_at: Option<Duration>,
 }
@@ -76,7 +80,7 @@ impl Shared {
         Shared(Arc::new(Mutex::new(Common { name: name.to_owned(), ..Common::default() })))
     }
 
-    /// Holds all of them to this rate from now on.
+    /// Sets the group's rate for all topics that share this limiter.
     pub(crate) fn set(&self, rate: Rate) {
         let mut common = self.lock();
         common.rate = rate;
@@ -84,7 +88,7 @@ impl Shared {
         common.throttle.set(part);
     }
 
-    /// Holds them to a part of the rate.
+    /// Limits this broker to the fraction `part` of the group's rate.
     pub(crate) fn set_part(&self, part: f64, now: Duration) {
         let mut common = self.lock();
         common.part = part;
@@ -92,7 +96,7 @@ impl Shared {
         common.throttle.adjust(rate, now);
     }
 
-    /// Which part of the rate was used since this was asked last.
+    /// Returns the fraction of the group's rate that was used since the previous call.
     pub(crate) fn used(&self, now: Duration) -> f64 {
         let mut common = self.lock();
         let (messages, bytes) = std::mem::take(&mut common.spent);
@@ -104,7 +108,7 @@ impl Shared {
             / periods.max(f64::MIN_POSITIVE)
     }
 
-    /// Whether any topic holds it.
+    /// Returns whether any topic still uses this limiter.
     pub(crate) fn is_held(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -115,7 +119,7 @@ impl Shared {
 }
 
 impl Throttle {
-    /// Holds to this rate from now on.
+    /// Sets the rate limit. If it differs from the current one, the usage so far is forgotten.
     pub(crate) fn set(&mut self, rate: Rate) {
         if self.rate != rate {
             let limiter =
@@ -124,7 +128,7 @@ impl Throttle {
         }
     }
 
-    /// Holds to another rate of the same kind; what has passed counts on, at the new rate.
+    /// Changes the limits while keeping the usage so far, which is then paid off at the new rate.
     fn adjust(&mut self, rate: Rate, now: Duration) {
         for (limiter, limit) in [(&mut self.messages, rate.messages), (&mut self.bytes, rate.bytes)] {
             if let Some((limiter, limit)) = limiter.as_mut().zip(limit) {
@@ -134,7 +138,7 @@ impl Throttle {
         self.rate = rate;
     }
 
-    /// Holds to these rates of others as well, or not any more.
+    /// Replaces the shared limiters that apply in addition to this throttle's own rate.
     pub(crate) fn share(&mut self, shared: Vec<Shared>) {
         self.shared = shared;
     }
@@ -163,14 +167,14 @@ impl Throttle {
         }
     }
 
-    /// Whose rate holds back longest: `own`, or a resource group's.
+    /// Returns the name of the limit that delays traffic longest: `own`, or the name of a resource group.
     pub(crate) fn tightest(&self, own: &str) -> String {
         let opens_at = self.opens_at();
         let group = self.shared.iter().map(Shared::lock).find(|group| group.throttle.opens_at() >= opens_at);
         group.map_or_else(|| own.to_owned(), |group| group.name.clone())
     }
 
-    /// When it is worth asking again after [`Self::allows`] gave nothing.
+    /// Returns the time at which to retry after [`Self::allows`] has returned an empty allowance.
     pub(crate) fn opens_at(&self) -> Duration {
         let limiters = [&self.messages, &self.bytes].into_iter().flatten();
         let own = limiters.map(|limiter| limiter.opens_at(STEP)).max().unwrap_or_default();
@@ -184,7 +188,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Messages of `bytes` that pass in `seconds` when as many as may are sent each time.
+    /// Returns how many messages of size `bytes` pass in `seconds` if the sender always uses its whole
+    /// allowance.
     fn passed(rate: Rate, bytes: u64, seconds: u64) -> u64 {
         let (mut throttle, mut now, mut count) = (Throttle::default(), SECOND, 0);
         throttle.set(rate);
@@ -245,13 +250,17 @@ mod tests {
         shared.set(Rate { messages: Some(100), bytes: None, period: SECOND });
         one.share(vec![shared.clone()]);
         one.spend(100, 0, SECOND * 100);
-        assert_eq!(shared.used(SECOND * 101), 1.0, "since it is used");
+        assert_eq!(shared.used(SECOND * 101), 1.0, "usage should be measured from the first use");
         shared.set_part(0.5, SECOND * 101);
         assert_eq!(one.allows(SECOND * 101).messages, 50);
         one.spend(200, 0, SECOND * 101);
-        assert!(one.allows(SECOND * 103).is_spent(), "it is paid for four seconds");
+        assert!(one.allows(SECOND * 103).is_spent(), "the debt should last four seconds at the reduced rate");
         shared.set_part(1.0, SECOND * 101);
-        assert_eq!(one.allows(SECOND * 103).messages, 100, "and for two, if it has all of the rate");
+        assert_eq!(
+            one.allows(SECOND * 103).messages,
+            100,
+            "the debt should last two seconds at the full rate"
+        );
         assert_eq!(shared.used(SECOND * 103), 1.0);
         assert_eq!(shared.used(SECOND * 104), 0.0);
     }

@@ -7,11 +7,11 @@ fn ordered() -> Dispatcher {
 fn draining(d: &Dispatcher) -> (usize, u64) {
     match d {
         Dispatcher::KeyShared(d) => d.draining(),
-        _ => unreachable!("a Key_Shared dispatcher"),
+        _ => unreachable!("expected a Key_Shared dispatcher"),
     }
 }
 
-/// A key which consumer `id` owns among those joined.
+/// Returns a key that consumer `id` currently owns.
 fn key_of(d: &mut Dispatcher, id: u64, probe: u64) -> String {
     for n in 0.. {
         let key = format!("key-{n}");
@@ -21,7 +21,7 @@ fn key_of(d: &mut Dispatcher, id: u64, probe: u64) -> String {
             return key;
         }
     }
-    unreachable!("some key belongs to every consumer")
+    unreachable!("every consumer owns some key")
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_moved_key_drains_before_its_new_owner_gets_it_and_other_keys_go_on() {
     assert_eq!(d.want(), Want::New);
     d.acked(at(1));
     assert_eq!((d.want(), draining(&d)), (Want::Replay(vec![at(2)]), (0, 0)));
-    // Still the first of its key: a later one must not overtake it.
+    // The held entry is still the first of its key, so a later entry must not overtake it.
     assert_eq!(d.offer(&keyed(4, &moving)), Offer::Held);
     assert_eq!(give(&mut d, keyed(2, &moving)), Some(2));
     assert_eq!(give(&mut d, keyed(4, &moving)), Some(2));

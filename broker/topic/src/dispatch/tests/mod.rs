@@ -1,4 +1,4 @@
-//! Each behaviour of the dispatchers by itself, and all of them together against a model.
+//! Tests each dispatcher behaviour separately, and all of them together against a model.
 
 mod key_shared;
 mod model;
@@ -27,13 +27,13 @@ fn spec(id: u64, name: &str) -> ConsumerSpec {
     ConsumerSpec { id: ConsumerId(id), name: Arc::from(name), priority: 0, ranges: Vec::new() }
 }
 
-/// Joins with a hundred permits.
+/// Adds a consumer and grants it 100 permits.
 fn join(d: &mut Dispatcher, id: u64) {
-    d.add(spec(id, &format!("c{id}")), Duration::ZERO).expect("may join");
+    d.add(spec(id, &format!("c{id}")), Duration::ZERO).expect("the consumer should be accepted");
     d.flow(ConsumerId(id), 100);
 }
 
-/// Who gets the entry; `None` when it is held or refused.
+/// Returns the id of the consumer that gets the entry, or `None` if the entry is held or refused.
 fn to(offer: Offer) -> Option<u64> {
     match offer {
         Offer::Send { consumer, .. } => Some(consumer.0),

@@ -64,7 +64,7 @@ fn redelivery_is_counted_per_entry_and_only_for_its_holder() {
     for n in 0..3 {
         give(&mut d, entry(n));
     }
-    // Entries 0 and 1 are with consumer 1, entry 2 with consumer 2.
+    // Consumer 1 holds entries 0 and 1, and consumer 2 holds entry 2.
     d.redeliver(ConsumerId(1), Some(&[at(1), at(2), at(9)]));
     assert_eq!(d.want(), Want::Replay(vec![at(1)]));
     for count in 1..4 {

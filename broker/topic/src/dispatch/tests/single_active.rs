@@ -28,23 +28,23 @@ fn messages_flow_as_permits_allow() {
 fn entries_may_go_out_together_unless_some_of_them_were_given_back() {
     let mut d = Dispatcher::SingleActive(SingleActive::new(ActiveRule::Exclusive));
     d.add(spec(1, "a"), Duration::ZERO).unwrap();
-    assert_eq!(d.stream_from(at(0)), None, "no permits");
+    assert_eq!(d.stream_from(at(0)), None, "the consumer has no permits");
     d.flow(ConsumerId(1), 5);
     assert_eq!(d.stream_from(at(0)), Some((ConsumerId(1), 5)));
     d.streamed(7);
     assert_eq!((d.stream_from(at(0)), d.permits(ConsumerId(1))), (None, -2));
     d.flow(ConsumerId(1), 10);
     d.redeliver(ConsumerId(1), Some(&[at(4)]));
-    assert_eq!(d.stream_from(at(4)), None, "its count must be told");
+    assert_eq!(d.stream_from(at(4)), None, "an entry with a redelivery count must be sent individually");
     assert_eq!(d.stream_from(at(5)), Some((ConsumerId(1), 8)));
     d.acked(at(4));
     assert_eq!(d.stream_from(at(0)), Some((ConsumerId(1), 8)));
     d.set_writable(ConsumerId(1), false);
-    assert_eq!(d.stream_from(at(0)), None, "its connection takes no more");
+    assert_eq!(d.stream_from(at(0)), None, "the consumer's connection is full");
     let mut shared = Dispatcher::Shared(Shared::new(Limits::default()));
     shared.add(spec(1, "a"), Duration::ZERO).unwrap();
     shared.flow(ConsumerId(1), 5);
-    assert_eq!(shared.stream_from(at(0)), None, "entries are tracked");
+    assert_eq!(shared.stream_from(at(0)), None, "a Shared dispatcher tracks entries and must not stream");
 }
 
 #[test]
@@ -95,21 +95,29 @@ fn when_the_active_consumer_leaves_the_next_one_goes_on_at_once() {
     assert_eq!(Dispatcher::SingleActive(d).want(), Want::New);
 }
 
-/// The Go client passes over notices for a consumer until it has seen the answer to SUBSCRIBE, and its application waits for
-/// its turn for ever.
+/// Regression test: the Go client ignores active-consumer notifications until it has processed the response
+/// to SUBSCRIBE, so its application waited forever to become active.
 #[test]
 fn a_newcomer_is_told_once_and_when_it_listens() {
     let mut d = SingleActive::new(ActiveRule::Partition(0));
     assert_eq!(d.add(spec(1, "b"), Duration::ZERO), Ok(vec![Action::Rewind]));
-    assert_eq!(d.add(spec(2, "a"), Duration::ZERO), Ok(vec![Action::Rewind]), "nobody listens yet");
+    assert_eq!(
+        d.add(spec(2, "a"), Duration::ZERO),
+        Ok(vec![Action::Rewind]),
+        "no consumer should be notified before it grants permits"
+    );
     assert_eq!(d.flow(ConsumerId(2), 1), [notify(2, true)]);
     assert_eq!(d.flow(ConsumerId(2), 1), []);
     assert_eq!((d.resumes_at(), d.deadline()), (Some(FAILOVER_DELAY), Some(NOTICE_DELAY_MAX)));
-    assert_eq!(d.on_timer(NOTICE_DELAY_MAX), [notify(1, false), Action::Rewind], "it gives no permits");
+    assert_eq!(
+        d.on_timer(NOTICE_DELAY_MAX),
+        [notify(1, false), Action::Rewind],
+        "a consumer without permits should be notified after the delay"
+    );
     assert_eq!((d.flow(ConsumerId(1), 1), d.deadline()), (vec![], None));
     d.add(spec(3, "c"), Duration::ZERO).unwrap();
     d.remove(ConsumerId(3), Duration::ZERO);
-    assert_eq!(d.deadline(), None, "it is gone");
+    assert_eq!(d.deadline(), None, "a removed consumer should leave no deadline");
 }
 
 #[test]

@@ -1,7 +1,9 @@
-//! The deduplication table of a topic: the progress of each producer and source cluster. No IO.
+//! Implements a topic's deduplication table, which holds the progress of each producer and source cluster.
+//! This module does no IO.
 //!
-//! An entry that was appended once is not appended again; its repeated SEND is acknowledged when the first one is durable. If the
-//! first one is lost with its ledger's owner, so is this table, and the next owner rebuilds it from a snapshot and the log.
+//! An entry that was appended once is not appended again; its repeated SEND is acknowledged when the original
+//! is durable. If the original is lost because the topic's owner fails, this table is lost too, and the next
+//! owner rebuilds it from a snapshot and the log.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,21 +19,24 @@ use super::identity::{self, Identity, Place};
 use super::progress::{ClientTraits, Progress};
 use crate::request::Name;
 
-/// Producers that are remembered (`brokerDeduplicationMaxNumberOfProducers`). The one silent for longest is forgotten
-/// first: when it comes back, messages that it sends again are stored again.
+/// Maximum number of producers remembered (`brokerDeduplicationMaxNumberOfProducers`). The longest idle
+/// producer is forgotten first. If it returns and resends messages, they are stored twice.
 const PRODUCERS_MAX: usize = 10_000;
 
-/// A producer silent for so long is forgotten (`brokerDeduplicationProducerInactivityTimeoutMinutes`).
+/// Idle time after which a disconnected producer is forgotten
+/// (`brokerDeduplicationProducerInactivityTimeoutMinutes`).
 const FORGET_AFTER_MS: u64 = 6 * 60 * 60 * 1_000;
 
-/// A snapshot has Pulsar's form: a property for each producer, with its highest sequence id. One more property holds the
-/// [`Details`] in its key, behind this prefix. Its value is negative, which no producer's is.
+/// Key prefix of the snapshot property that holds the encoded [`Details`] in the rest of its key. Its value
+/// is negative, which distinguishes it from the other properties. Those have Pulsar's format: one per
+/// producer, with its highest sequence id.
 const DETAILS_PREFIX: &str = "magnetar.v1:";
 
-/// A snapshot keeps this much of the details, those of the most recently active senders. That is enough for several thousand.
+/// Maximum size of the details in a snapshot, enough for several thousand senders. The most recently active
+/// senders are kept.
 const DETAILS_BYTES_MAX: usize = 256 << 10;
 
-/// The part of a snapshot that Pulsar's form has no place for.
+/// The part of a deduplication snapshot that Pulsar's format cannot represent.
 #[derive(Message)]
 struct Details {
     /// The progress of senders, without `highest` and `is_unverified`.
@@ -43,27 +48,28 @@ struct Details {
 
 #[derive(Debug, Default)]
 struct Sender {
-    /// Counts every entry that was appended.
+    /// The sender's progress over all appended entries, including those in flight.
     pushed: Progress,
-    /// Counts the entries that are durable.
+    /// The sender's progress over its durable entries only.
     stored: Progress,
     in_flight: usize,
     active_ms: u64,
 }
 
-/// The SEND that carries an entry.
+/// The producer name, sequence id and client properties of the SEND command that carries an entry.
 pub(super) struct Sending<'a> {
     pub producer: &'a str,
     pub sequence_id: u64,
     pub client: ClientTraits,
 }
 
-/// The decision about an entry that is about to be appended.
+/// The deduplication decision about an entry that is about to be appended.
 #[derive(Debug)]
 pub(super) enum Verdict {
-    /// The entry is in the log already, or on its way there.
+    /// The entry is already in the log or in flight.
     Duplicate,
-    /// These bytes are to be stored. The identity is the one that a replay reads from them.
+    /// The entry is new, and these bytes must be stored. The identity equals the one that a replay reads from
+    /// them.
     Store(Bytes, Option<Identity>),
 }
 
@@ -84,7 +90,7 @@ impl Sequences {
         if is_duplicate { Verdict::Duplicate } else { Verdict::Store(entry.clone(), Some(identity)) }
     }
 
-    /// Counts an entry that was appended.
+    /// Records an entry that was appended and is not durable yet.
     pub(super) fn push(&mut self, entry: &Identity, now_ms: u64) {
         let sender = match self.senders.get_mut(entry.sender()) {
             Some(known) => known,
@@ -95,20 +101,20 @@ impl Sequences {
         sender.active_ms = now_ms;
     }
 
-    /// Counts the oldest entry in flight as durable.
+    /// Records that the sender's oldest in-flight entry is durable.
     pub(super) fn confirm(&mut self, entry: &Identity) {
         let sender =
-            self.senders.get_mut(entry.sender()).expect("a sender with entries in flight is not forgotten");
+            self.senders.get_mut(entry.sender()).expect("a sender with entries in flight is never evicted");
         sender.stored.record(entry);
         sender.in_flight =
-            sender.in_flight.checked_sub(1).expect("an entry is appended before it is durable");
+            sender.in_flight.checked_sub(1).expect("an entry is appended before it becomes durable");
         assert!(
             sender.in_flight > 0 || sender.stored == sender.pushed,
-            "entries were confirmed out of order"
+            "the stored progress must equal the pushed progress once no entry is in flight"
         );
     }
 
-    /// Counts an entry that was read from the log.
+    /// Records an entry that was read from the log during recovery.
     pub(super) fn replay(&mut self, stored: &Bytes, summary: &Summary, now_ms: u64) {
         if let Some(entry) = Identity::of(stored, summary) {
             self.push(&entry, now_ms);
@@ -116,7 +122,8 @@ impl Sequences {
         }
     }
 
-    /// Returns the highest durable sequence id, which a producer is told when it connects.
+    /// Returns the producer's highest durable sequence id, which is reported to the producer when it
+    /// connects.
     pub(super) fn stored(&self, producer: &str) -> Option<u64> {
         self.senders.get(producer)?.stored.highest
     }
@@ -151,7 +158,8 @@ impl Sequences {
         properties
     }
 
-    /// Reads a snapshot. The second result says that it has no version, so that all of its sequence ids are unverified.
+    /// Restores the table from a snapshot. The flag is true if the snapshot is unversioned, in which case all
+    /// its sequence ids are unverified.
     pub(super) fn restore(properties: &[(String, i64)], now_ms: u64) -> (Sequences, bool) {
         let details = properties.iter().filter(|(_, value)| *value < 0).find_map(|(key, _)| {
             Details::decode(&STANDARD_NO_PAD.decode(key.strip_prefix(DETAILS_PREFIX)?).ok()?[..]).ok()
@@ -184,13 +192,15 @@ impl Sequences {
         {
             let claimed = sender.stored.highest;
             sender.stored.record(&entry);
-            // The entry may be a copy from another topic, since the writer of such a snapshot exempted none.
+            // Never raise the id. The entry may be a copy from another topic, because the writer of an
+            // unversioned snapshot exempted no entries.
             sender.stored.highest = sender.stored.highest.min(claimed);
             sender.pushed = sender.stored.clone();
         }
     }
 
-    /// Forgets producers that are not connected and were silent for long, and the longest silent ones beyond the limit.
+    /// Evicts disconnected producers that have been idle for too long, and then the longest idle ones beyond
+    /// the limit.
     pub(super) fn forget_silent(&mut self, now_ms: u64, is_connected: impl Fn(&Name) -> bool) {
         let is_idle = |name: &Name, sender: &Sender| sender.in_flight == 0 && !is_connected(name);
         self.senders.retain(|name, sender| {

@@ -44,15 +44,15 @@ fn chunk(producer: &str, sequence_id: u64, time: u64, chunk_id: i32, total: i32)
 /// The ways in which clients number a batch.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Numbering {
-    /// Java's default.
+    /// The batch states its first and last id, as the Java client does by default.
     FirstAndLast,
-    /// Java's batches by key, and the V5 client's by bucket.
+    /// The batch states its last id twice, as Java's key-based batches and the V5 client's bucket batches do.
     LastTwice,
-    /// C++ up to 3.7.
+    /// The batch states only its last id, as the C++ client does up to 3.7.
     Last,
-    /// Go, and later C++.
+    /// The batch states only its first id, as the Go client and later C++ clients do.
     First,
-    /// Rust: the messages have no ids.
+    /// The batch states a batch counter and its messages have no ids, as in the Rust client.
     Counter,
 }
 
@@ -91,7 +91,7 @@ fn replicated(original: MessageMetadata, positions: &[&str]) -> Sent {
     Sent { producer: REPLICATOR.into(), ..sent(metadata, b"") }
 }
 
-/// The table with its log and its latest snapshot, used as a topic uses them.
+/// A simulated topic: the deduplication table with its log and its latest snapshot.
 #[derive(Default)]
 struct Topic {
     table: Sequences,
@@ -102,7 +102,7 @@ struct Topic {
 }
 
 impl Topic {
-    /// Returns whether the entry is new.
+    /// Appends the entry unless it is a duplicate, and returns whether it was new.
     fn append(&mut self, sent: &Sent) -> bool {
         let send = Sending { producer: &sent.producer, sequence_id: sent.sequence_id, client: self.client };
         let summary = summarize_entry(&sent.entry).unwrap();
@@ -172,7 +172,8 @@ fn step() -> impl Strategy<Value = Step> {
 
 const CLIENTS: usize = 13;
 
-/// This client sends as Go's does. Those with higher numbers are not deduplicated.
+/// Number of the client that reorders sends as the Go client does. Clients with higher numbers are not
+/// deduplicated.
 const REORDERING: usize = 10;
 
 /// Returns the entries that one of the [`CLIENTS`] makes of messages with these keys and ids.
@@ -225,7 +226,8 @@ proptest! {
     fn every_entry_is_stored_once_and_a_replay_equals_the_live_table(steps in prop::collection::vec(step(), 1..60)) {
         let mut topic = Topic::default();
         let mut next_ids = [0; CLIENTS];
-        // Everything that was sent, in order. The log and the entries in flight always hold exactly these.
+        // The history lists everything that was sent, in order. The log and the in-flight entries must always
+        // hold exactly these.
         let mut history: Vec<(usize, Sent)> = Vec::new();
         for (number, step) in (0_u64..).zip(steps) {
             match step {
@@ -260,7 +262,8 @@ proptest! {
         topic.crash();
     }
 
-    /// The application starts again from an earlier id, and its client cuts the batches differently.
+    /// The application restarts from an earlier id, and its client splits the messages into different
+    /// batches.
     #[test]
     fn an_application_that_sends_again_loses_no_new_message(
         client in prop::sample::select(vec![0, 1, 2, 3, 5, 6, 7]),
@@ -359,7 +362,8 @@ fn a_rebuilt_source_is_deduplicated_from_its_first_entry_on() {
     assert!(store("6:1", 11) && !store("6:0", 20) && !store("6:1", 11));
 }
 
-/// Release 0b170d4 counted this batch as 99 + 99.
+/// Returns a topic whose snapshot overestimates a sequence id, and the batch that caused it. Release 0b170d4
+/// counted this batch as 99 + 99.
 fn with_overestimated_snapshot() -> (Topic, Sent) {
     let (table, is_unversioned) = Sequences::restore(&[("p".into(), 198)], 0);
     assert!(is_unversioned);

@@ -1,9 +1,10 @@
-//! Every dispatcher against a model of a subscription: a million seeded steps each of joins, departures, permits, acks,
-//! negative acks, skips, seeks and slow connections.
+//! Tests every dispatcher against a model of a subscription, with a million seeded steps each: joins,
+//! departures, permits, acks, negative acks, skips, seeks and slow connections.
 //!
-//! The model knows which messages exist, who was given which, and what was acknowledged; it never looks into a
-//! dispatcher but through what the topic sees. [`oracle`] says what must hold after every step. A failure names its seed;
-//! `MAGNETAR_MODEL_SEED=N cargo test -p magnetar-broker model::` runs only that one again.
+//! The model tracks which messages exist, which consumer holds each, and which are acknowledged. It observes
+//! a dispatcher only through the interface that the topic uses. [`oracle`] checks the invariants after every
+//! step. A failure prints its seed, and `MAGNETAR_MODEL_SEED=N cargo test -p magnetar-broker-topic model::`
+//! reruns only that schedule.
 
 mod oracle;
 mod random;
@@ -14,17 +15,17 @@ use magnetar_common::clock::{Clock, SystemClock};
 
 use world::{Kind, Tally, World};
 
-/// Steps of one schedule: long enough for several generations of consumers and a dozen seeks.
+/// Number of steps in one schedule, enough for several generations of consumers and a dozen seeks.
 const STEPS: u64 = 1_000;
 
-/// Schedules of each kind that are the same in every run, and those that nobody has seen before.
+/// Number of schedules per subscription kind with fixed seeds. `FRESH` more use new seeds in every run.
 const FIXED: u64 = 800;
 const FRESH: u64 = 200;
 
 /// Runs schedules over one kind of subscription. Seeds differ between kinds, so that no two run the same schedule.
 fn run(kind: Kind) {
     if let Ok(told) = std::env::var("MAGNETAR_MODEL_SEED") {
-        schedule(kind, told.parse().expect("MAGNETAR_MODEL_SEED is a number"));
+        schedule(kind, told.parse().expect("MAGNETAR_MODEL_SEED must be a number"));
         return;
     }
     let fixed = kind as u64 * FIXED;
@@ -34,7 +35,7 @@ fn run(kind: Kind) {
         all += schedule(kind, seed);
     }
     println!("{kind:?}: {} steps, {all:?}", STEPS * (FIXED + FRESH));
-    assert!(all.is_complete(kind), "{kind:?}: something never happened: {all:?}");
+    assert!(all.is_complete(kind), "{kind:?}: some kind of event never occurred: {all:?}");
 }
 
 fn schedule(kind: Kind, seed: u64) -> Tally {

@@ -1,10 +1,10 @@
-//! Randomness that is a function of the seed.
+//! Generates deterministic random numbers from a seed.
 
-/// SplitMix64.
+/// A SplitMix64 random number generator.
 pub(super) struct Seeded(pub(super) u64);
 
 impl Seeded {
-    /// Below `n`, which is not 0.
+    /// Returns a random number below `n`, which must not be 0.
     pub(super) fn below(&mut self, n: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

@@ -1,4 +1,4 @@
-//! What may happen to a subscription, one thing a step.
+//! Generates the random events of the model, one per step.
 
 use super::super::*;
 use super::world::{BACKLOG_MAX, Consumer, Kind, World};
@@ -26,7 +26,13 @@ impl World {
 
     fn any_consumer(&mut self) -> Option<ConsumerId> {
         let n = self.consumers.len() as u64;
-        (n > 0).then(|| *self.consumers.keys().nth(self.random.below(n) as usize).expect("in range"))
+        (n > 0).then(|| {
+            *self
+                .consumers
+                .keys()
+                .nth(self.random.below(n) as usize)
+                .expect("the index is below the number of consumers")
+        })
     }
 
     pub(super) fn join(&mut self) {
@@ -37,7 +43,7 @@ impl World {
         }
         self.next_id += 1;
         let id = self.next_id;
-        // Names recur: a client that reconnects keeps its own.
+        // Names repeat, because a client that reconnects keeps its name.
         let mut joining = spec(id, &format!("c{}", id % 6));
         let priority = self.random.below(2) as i32;
         joining.priority = priority;
@@ -57,7 +63,7 @@ impl World {
         }
     }
 
-    /// A clean close and a crash look alike to the dispatcher.
+    /// Removes a random consumer. The dispatcher cannot distinguish a clean close from a crash.
     fn leave(&mut self) {
         let Some(id) = self.any_consumer() else { return };
         let actions = self.dispatcher.remove(id, self.now);
@@ -91,7 +97,7 @@ impl World {
         });
     }
 
-    /// Of the ids given, some are another consumer's or nobody's.
+    /// Requests redelivery of random entries, some of which another consumer or no consumer holds.
     fn redeliver_some(&mut self) {
         let Some(id) = self.any_consumer() else { return };
         let wanted: Vec<u64> = (0..3).map(|_| self.mark + self.random.below(BACKLOG_MAX)).collect();
@@ -99,14 +105,15 @@ impl World {
         let actions = self.dispatcher.redeliver(id, Some(&positions));
         self.check_rewind(id, &actions);
         if self.kind.is_single() && self.dispatcher.active() == Some(id) {
-            // Who has what is not tracked there: what the active consumer names counts.
+            // These dispatchers do not track holders, so every entry that the active consumer lists is
+            // counted.
             wanted.iter().for_each(|n| *self.given_back.entry(*n).or_default() += 1);
         }
         self.give_back(|n, holder| holder == id && wanted.contains(&n));
         self.apply(&actions);
     }
 
-    /// As the topic does it: everybody is sent away first.
+    /// Seeks to a random position, after disconnecting all consumers as the topic does.
     fn seek(&mut self) {
         for id in std::mem::take(&mut self.consumers).into_keys() {
             self.dispatcher.remove(id, self.now);
@@ -126,7 +133,8 @@ impl World {
         (0..1 + self.random.below(3)).for_each(|_| self.join());
     }
 
-    /// Everything up to some entry is acknowledged at once, delivered or not: skip, expiry, cumulative ack.
+    /// Acknowledges everything up to a random entry, delivered or not, as a skip, an expiry or a cumulative
+    /// ack does.
     fn skip(&mut self) {
         if self.mark == self.end() {
             return;
@@ -162,7 +170,7 @@ impl World {
             self.apply(&actions);
             assert!(
                 self.dispatcher.deadline().is_none_or(|at| at > self.now),
-                "{self}: a timer that stays due"
+                "{self}: the deadline is still due after the timer ran"
             );
         }
     }
@@ -189,7 +197,7 @@ impl World {
         }
     }
 
-    /// Also what nobody holds, and what was never looked at.
+    /// Acknowledges a random entry, even one that no consumer holds or that was never offered.
     fn ack_any(&mut self) {
         let n = self.mark + self.random.below(BACKLOG_MAX);
         if n < self.end() && !self.is_acked(n) {

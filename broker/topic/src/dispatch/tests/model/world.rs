@@ -1,11 +1,12 @@
-//! The model: a log of messages, the consumers, and who has what.
+//! Models a subscription: a log of messages, the consumers, and the entries that each consumer holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::*;
 use super::random::Seeded;
 
-/// Entries not acknowledged at a time: enough to fill every limit below, few enough to check all after each step.
+/// Maximum number of unacknowledged entries. This is enough to reach every limit below, and few enough to
+/// check them all after each step.
 pub(super) const BACKLOG_MAX: u64 = 60;
 const KEYS: u64 = 9;
 const BATCH_MAX: u64 = 4;
@@ -57,7 +58,7 @@ impl Kind {
 /// A message entry of the log.
 #[derive(Clone, Copy)]
 pub(super) struct Logged {
-    /// Messages not acknowledged; 0 when the entry is done.
+    /// Number of unacknowledged messages, which is 0 once the entry is fully acknowledged.
     pub(super) left: u32,
     pub(super) tag: Option<u32>,
     pub(super) last_chunk: bool,
@@ -72,7 +73,7 @@ pub(super) struct Consumer {
     pub(super) writable: bool,
 }
 
-/// How often what happened.
+/// Counts of the events that occurred in a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tally {
     pub(super) delivered: u64,
@@ -82,9 +83,9 @@ pub(super) struct Tally {
     pub(super) left: u64,
     pub(super) seeks: u64,
     pub(super) skips: u64,
-    /// Deliveries that a negative acknowledgement had asked for.
+    /// Number of redeliveries caused by a negative acknowledgement.
     pub(super) negative: u64,
-    /// Times at which entries were sent together, without being offered.
+    /// Number of times that entries were sent as a run, without being offered individually.
     pub(super) streamed: u64,
 }
 
@@ -119,20 +120,20 @@ pub(super) struct World {
     pub(super) dispatcher: Dispatcher,
     pub(super) now: Duration,
     pub(super) log: Vec<Logged>,
-    /// Everything below is acknowledged.
+    /// The mark-delete position. All entries below it are acknowledged.
     pub(super) mark: u64,
-    /// Everything from here on was never looked at since the last rewind.
+    /// The read position. No entry from here on was offered since the last rewind.
     pub(super) read: u64,
-    /// Who has which unacknowledged entry.
+    /// The consumer that holds each unacknowledged entry.
     pub(super) holders: BTreeMap<u64, ConsumerId>,
-    /// Looked at, not due yet.
+    /// Delayed entries that were read and are not due yet.
     pub(super) waiting: BTreeSet<u64>,
-    /// How often a consumer gave an unacknowledged entry back; counted where entries are tracked.
+    /// The expected redelivery count of each unacknowledged entry.
     pub(super) given_back: BTreeMap<u64, u32>,
     pub(super) consumers: BTreeMap<ConsumerId, Consumer>,
     pub(super) next_id: u64,
     pub(super) tally: Tally,
-    /// Chunks of one message that are still to be published: its tag and how many.
+    /// The tag of the chunked message that is being published, and the number of its remaining chunks.
     chunks_to_come: Option<(u32, u64)>,
 }
 
@@ -199,7 +200,7 @@ impl World {
         EntryInfo { position: at(n), messages: logged.left, tag: logged.tag, last_chunk: logged.last_chunk }
     }
 
-    /// As the topic does: replays first, then new entries, until nothing can be done.
+    /// Dispatches as the topic does: replays first, then new entries, until no progress is possible.
     pub(super) fn dispatch(&mut self) {
         loop {
             match self.dispatcher.want() {
@@ -230,10 +231,11 @@ impl World {
         }
     }
 
-    /// Sends entries from `n` on as the topic does where none needs a look of its own. False if none was.
+    /// Sends entries from `n` on as a run, as the topic does if none needs an individual check. Returns false
+    /// if nothing was sent.
     fn stream(&mut self, n: u64) -> bool {
         let Some((id, permits)) = self.dispatcher.stream_from(at(n)) else { return false };
-        assert!(self.kind.is_single(), "{self}: entries are tracked");
+        assert!(self.kind.is_single(), "{self}: a dispatcher that tracks entries must not stream");
         let (mut sent, most) = (0, 1 + self.random.below(8));
         while sent < permits && self.read < self.end().min(n + most) && !self.is_acked(self.read) {
             let messages = u64::from(self.at(self.read).left);
@@ -246,9 +248,9 @@ impl World {
         true
     }
 
-    /// True when it was sent. A new entry that was taken moves the read position on.
+    /// Offers entry `n` and returns whether it was sent. Accepting a new entry advances the read position.
     fn offer(&mut self, n: u64) -> bool {
-        assert!(!self.is_acked(n), "{self}: acknowledged entry {n} is wanted");
+        assert!(!self.is_acked(n), "{self}: the dispatcher requested acknowledged entry {n}");
         let info = self.info(n);
         let outcome = self.dispatcher.offer(&info);
         if n == self.read && outcome != Offer::Refused {
@@ -263,7 +265,7 @@ impl World {
         }
     }
 
-    /// What the dispatcher was told of a membership change or a redelivery.
+    /// Applies the actions that the dispatcher returned for a membership change or a redelivery.
     pub(super) fn apply(&mut self, actions: &[Action]) {
         if actions.contains(&Action::Rewind) {
             self.read = self.mark;
@@ -275,6 +277,6 @@ impl World {
 impl std::fmt::Display for World {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let World { kind, seed, log, .. } = self;
-        write!(f, "{kind:?}, {} published, again with MAGNETAR_MODEL_SEED={seed}", log.len())
+        write!(f, "{kind:?}, {} published, rerun with MAGNETAR_MODEL_SEED={seed}", log.len())
     }
 }
