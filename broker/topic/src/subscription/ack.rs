@@ -1,4 +1,5 @@
-//! Acknowledgements: into the cursor, off the dispatcher, and the answer once they are durable.
+//! Applies acknowledgements to the cursor and the dispatcher, and arranges the response for when they are
+//! durable.
 
 use magnetar_broker_log::cursor::AckOutcome;
 use magnetar_proto::ids::Position;
@@ -28,7 +29,7 @@ impl Subscriptions {
             let waiter = match refused {
                 None => waiter,
                 Some(text) => {
-                    tracing::debug!(subscription = %subscription.name, text, "acknowledgement refused, or a part of it");
+                    tracing::debug!(subscription = %subscription.name, text, "an acknowledgement was rejected, in whole or in part");
                     if let Some(waiter) = waiter {
                         waiter.answer(Err(AckError::NotAllowed(text)));
                     }
@@ -37,7 +38,8 @@ impl Subscriptions {
             };
             match (&mut subscription.durability, waiter) {
                 (Some(durability), waiter) => durability.changed(waiter, cx.now),
-                // A reader's acknowledgements live in memory only.
+                // A non-durable subscription keeps acknowledgements only in memory, so the response is
+                // immediate.
                 (None, Some(waiter)) => waiter.answer(Ok(())),
                 (None, None) => {}
             }
@@ -48,7 +50,8 @@ impl Subscriptions {
 impl Subscription {
     fn ack(&mut self, id: ConsumerId, acks: Acks, cx: &Context<'_>) -> Result<(), String> {
         let mut entries = acks.entries.into_iter();
-        // An id beyond the end is a client's mistake; taking it would acknowledge messages that were never delivered.
+        // Ignore ids beyond the readable position. Accepting one would acknowledge messages that were never
+        // delivered.
         let exists = |acked: &Acked| cx.topic.is_readable(acked.position);
         let (mut messages, mut refused) = (0, false);
         if acks.cumulative {
@@ -88,13 +91,15 @@ impl Subscription {
         }
     }
 
-    /// Answers how many messages that acknowledged, as far as is known; `None` if it could not be kept.
+    /// Applies one individual acknowledgement. Returns the number of newly acknowledged messages as far as it
+    /// is known, or `None` if the cursor cannot track another partly acknowledged batch.
     pub(super) fn ack_one(&mut self, acked: Acked, cx: &Context<'_>) -> Option<u32> {
         let position = acked.position;
         if acked.remaining.is_empty() {
             return Some(u32::from(self.ack_entry(position, cx)));
         }
-        // Of a batch of which nothing was acknowledged, the holder has all messages. Some clients do not tell the size.
+        // Some clients do not send the batch size. If nothing of the batch is acknowledged yet, the
+        // consumer's pending message count equals that size.
         let known = cx.topic.cache.get(position).map(|entry| entry.summary.num_messages).or(acked.batch_size);
         let size = known.or_else(|| self.dispatcher.held_messages(position));
         let size = size.unwrap_or(64 * acked.remaining.len() as u32);
@@ -112,7 +117,7 @@ impl Subscription {
         }
     }
 
-    /// The whole entry is done with. False if it was before.
+    /// Acknowledges a whole entry. Returns false if it was already acknowledged.
     pub(super) fn ack_entry(&mut self, position: Position, cx: &Context<'_>) -> bool {
         let newly = self.cursor.ack(position, cx.ledgers());
         self.dispatcher.acked(position);

@@ -1,4 +1,4 @@
-//! What operators change of a subscription.
+//! Implements the admin operations on a subscription: skip, expire, peek and property changes.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,8 @@ impl Subscriptions {
         self.by_name.get_mut(name).ok_or_else(|| not_found(name))
     }
 
-    /// The properties, after they were replaced by those given; durable when this returns.
+    /// Returns the subscription's properties, after replacing them with `new` if that is given. A change is
+    /// durable on return.
     pub(crate) async fn properties(
         &mut self,
         name: &str,
@@ -39,7 +40,8 @@ impl Subscriptions {
         Ok(subscription.properties.clone())
     }
 
-    /// Position of the n-th (from 1) entry of the backlog; the last one if there are fewer.
+    /// Returns the position of the n-th entry of the backlog, counting from 1, or of its last entry if the
+    /// backlog is shorter.
     pub(crate) fn nth_unacked(
         &self,
         name: &str,
@@ -61,7 +63,7 @@ impl Subscriptions {
         Ok(found)
     }
 
-    /// Acknowledges everything up to `target`, durably. Answers how many entries that were.
+    /// Durably acknowledges all entries up to `target`. Returns the number of newly acknowledged entries.
     pub(crate) async fn skip_to(
         &mut self,
         name: &str,
@@ -78,7 +80,8 @@ impl Subscriptions {
         Ok(skipped)
     }
 
-    /// Acknowledges single entries or parts of them, durably; nothing if one of them does not exist.
+    /// Durably acknowledges individual entries or parts of batches. Changes nothing if one of the entries
+    /// does not exist.
     pub(crate) async fn skip_ids(
         &mut self,
         name: &str,
@@ -87,12 +90,19 @@ impl Subscriptions {
     ) -> Result<(), TopicError> {
         let list = base.log.stored()?.ledgers();
         if let Some(missing) = ids.iter().map(|id| id.position).find(|position| !list.holds(*position)) {
-            return Err(TopicError::Invalid(format!("there is no message {missing}: nothing is skipped")));
+            return Err(TopicError::Invalid(format!(
+                "there is no message {missing}, so no messages were skipped"
+            )));
         }
         let subscription = self.find_mut(name)?;
         for id in ids {
-            let refused =
-                || TopicError::Invalid("too many batches are acknowledged in part; finish some first".into());
+            let refused = || {
+                TopicError::Invalid(
+                    "the subscription has too many partly acknowledged batches; fully acknowledge some of \
+                     them first"
+                        .into(),
+                )
+            };
             subscription.ack_one(id, &base.context(None)).ok_or_else(refused)?;
         }
         subscription.due = true;
@@ -103,7 +113,7 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Acknowledges what was published more than `seconds` ago.
+    /// Acknowledges the entries published more than `seconds` ago.
     pub(crate) async fn expire(
         &mut self,
         name: &str,
@@ -133,7 +143,7 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// The backlog as it is now, to be read beside the topic.
+    /// Returns a snapshot of the subscription's backlog, which can be read outside the topic's task.
     pub(crate) fn backlog(&self, name: &str, base: &Base) -> Result<Box<Backlog>, TopicError> {
         let (subscription, ml) = (self.find(name)?, base.log.stored()?);
         Ok(Box::new(Backlog::new(
@@ -145,7 +155,8 @@ impl Subscriptions {
         )))
     }
 
-    /// With the cursor of a subscription, if one is named.
+    /// Returns a snapshot for browsing the stored entries, with a copy of the named subscription's cursor if
+    /// a name is given.
     pub(crate) fn history(&self, name: Option<&str>, base: &Base) -> Result<History, TopicError> {
         let ml = base.log.stored()?;
         let cursor = name.map(|name| self.find(name).map(|found| found.cursor.clone())).transpose()?;

@@ -1,4 +1,4 @@
-//! A connected consumer: where its messages go, and its counters.
+//! Holds a connected consumer's client and counters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ pub(super) struct Consumer {
     pub name: Name,
     pub client: Arc<dyn Client>,
     pub metadata: BTreeMap<String, String>,
-    /// Latest epoch the client told; sent along so that it can drop what was under way before a redelivery.
+    /// The latest consumer epoch that the client sent. Deliveries carry it, so that the client can drop
+    /// messages that were in flight before a redelivery request.
     pub epoch: Option<u64>,
     pub connected_ms: u64,
     pub out: Counter,
@@ -27,7 +28,7 @@ pub(super) struct Consumer {
     pub last_acked_ms: u64,
     pub last_consumed_ms: u64,
     pub last_flow_ms: u64,
-    /// That the topic has ended.
+    /// Whether the consumer has been notified that it reached the end of a terminated topic.
     pub told_end: bool,
 }
 
@@ -53,7 +54,7 @@ impl Consumer {
         }
     }
 
-    /// Sends an entry of which so many messages are to be delivered.
+    /// Sends an entry to the consumer, and adds its `messages` undelivered messages to the counters.
     pub(super) fn deliver(&mut self, delivery: Delivery, messages: u32, now_ms: u64) {
         let bytes = delivery.bytes.len();
         self.out.add(u64::from(messages), bytes);
@@ -65,14 +66,14 @@ impl Consumer {
         self.client.deliver(delivery);
     }
 
-    /// Counts neighbours that were sent as one.
+    /// Updates the counters for a run of entries that was sent in one delivery.
     pub(super) fn delivered(&mut self, piece: &Piece, now_ms: u64) {
         self.out.add(piece.messages, piece.bytes);
         self.entries_out += piece.entries.len() as u64;
         self.last_consumed_ms = now_ms;
     }
 
-    /// Who hears of its end.
+    /// Returns the handle with which this consumer is notified of its disconnection.
     pub(super) fn leaving(&self) -> Leaving {
         Leaving { attached: Attached::Consumer(self.key.consumer_id), client: Arc::clone(&self.client) }
     }
@@ -81,7 +82,7 @@ impl Consumer {
         self.client.set_active(self.key.consumer_id, is_active);
     }
 
-    /// Once per consumer.
+    /// Notifies the consumer that it has reached the end of a terminated topic, at most once.
     pub(super) fn send_end_of_topic(&mut self) {
         if !std::mem::replace(&mut self.told_end, true) {
             self.client.reached_end(self.key.consumer_id);

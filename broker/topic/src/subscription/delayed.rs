@@ -1,41 +1,44 @@
-//! Entries that must not be delivered before their time (Shared and Key_Shared).
+//! Holds delayed entries until their delivery time (Shared and Key_Shared).
 //!
-//! A radix heap: what leaves it never lies before what left it last, so an entry need only be told apart from that one.
-//! It waits in the bucket of the highest bit in which its time differs, and comes into a lower one when its bucket's
-//! turn comes: each entry moves at most once per bit, and nothing but the entries themselves takes memory.
+//! The structure is a radix heap. Entries are removed in time order, so each entry only needs to be compared
+//! with the last one removed. An entry waits in the bucket of the highest bit in which its time differs from
+//! that one, and moves to a lower bucket when its own is opened. Each entry therefore moves at most once per
+//! bit, and only the entries themselves use memory.
 
 use hashbrown::HashMap;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 
-/// Delayed entries kept per subscription, 16 bytes each. At the limit no new entries are read until some fall due.
+/// Maximum number of delayed entries per subscription, at 16 bytes each. At the limit no new entries are read
+/// until some become due.
 pub(super) const DELAYED_MAX: usize = 12_000_000;
 
-/// Resolution of delivery times: an entry is late by less than this, and never early. 32 bits of it are eight years.
+/// Resolution of delivery times. An entry is late by less than one tick, and never early. A 32-bit tick count
+/// covers eight years.
 const TICK_MS: u64 = 64;
 
-/// Entries per piece of a bucket: what a bucket takes beyond its entries.
+/// Number of entries per allocation of a bucket, which bounds the bucket's unused capacity.
 const CHUNK: usize = 4_096;
 
-/// One for each bit of a tick, and one for equality.
+/// Number of buckets: one for each bit of a tick, and one for ticks equal to the last one removed.
 const BUCKETS: usize = u32::BITS as usize + 1;
 
-/// No key's hash has the highest bit set.
+/// The sentinel for an entry without a routing tag. No key hash has the highest bit set.
 const NO_TAG: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug)]
 struct Item {
     tick: u32,
-    /// Index into `ledgers`.
+    /// The entry's ledger, as an index into `Delayed::ledgers`.
     ledger: u32,
     entry: u32,
     tag: u32,
 }
 
-/// A stack that gives its memory back as it shrinks.
+/// A stack of entries that frees its memory as it shrinks.
 #[derive(Debug, Default)]
 struct Bucket {
     chunks: Vec<Vec<Item>>,
-    /// Lowest tick in it; meaningless while it is empty.
+    /// The lowest tick in the bucket. It is meaningless while the bucket is empty.
     least: u32,
 }
 
@@ -44,7 +47,7 @@ impl Bucket {
         self.least = if self.chunks.is_empty() { item.tick } else { self.least.min(item.tick) };
         match self.chunks.last_mut() {
             Some(last) if last.len() < CHUNK => last.push(item),
-            // The first piece grows as needed: most topics delay little.
+            // The first allocation grows on demand, because most topics have few delayed entries.
             None => self.chunks.push(vec![item]),
             Some(_) => {
                 let mut chunk = Vec::with_capacity(CHUNK);
@@ -72,23 +75,25 @@ impl Bucket {
     }
 }
 
-/// Rebuilt by reading the backlog: entries below the read position that are not acknowledged, not pending and not in
-/// replay are here.
+/// A subscription's delayed entries: those before the read position that are not acknowledged, not pending
+/// and not in the replay set. The heap is not persisted, and is rebuilt by reading the backlog.
 #[derive(Debug, Default)]
 pub(super) struct Delayed {
-    /// Bucket `n` > 0: the highest bit that differs from `last` is `n - 1`. Bucket 0: equal to `last`. There are none
-    /// while nothing is delayed: most subscriptions never delay anything.
+    /// The heap's buckets. Bucket 0 holds the ticks equal to `last`. Bucket `n` holds the ticks whose highest
+    /// bit that differs from `last` is `n - 1`. The vector is empty while nothing is delayed, as in most
+    /// subscriptions.
     buckets: Vec<Bucket>,
     last: u32,
     len: usize,
-    /// Time of tick 0, in ms since 1970: that of the first entry.
+    /// Time of tick 0, in ms since 1970, which is when the first entry was added.
     base_ms: Option<u64>,
     ledgers: Vec<LedgerId>,
     numbers: HashMap<LedgerId, u32>,
 }
 
 impl Delayed {
-    /// Takes an entry that is not due at `unix_ms`. One due later than in eight years comes back after eight.
+    /// Adds an entry that is not due yet at `unix_ms`. An entry that is due in more than eight years is
+    /// returned after eight.
     pub(super) fn push(&mut self, deliver_at_ms: i64, position: Position, tag: Option<u32>, unix_ms: u64) {
         if self.buckets.is_empty() {
             self.buckets.resize_with(BUCKETS, Bucket::default);
@@ -97,7 +102,8 @@ impl Delayed {
         let wait = u64::try_from(deliver_at_ms).unwrap_or(0).saturating_sub(base_ms);
         let tick = u32::try_from(wait.div_ceil(TICK_MS)).unwrap_or(u32::MAX).max(self.last);
         let ledger = self.number_of(position.ledger_id);
-        // No ledger has 2^32 entries; one that had would have them delivered by their neighbours' ids.
+        // No ledger reaches 2^32 entries in practice. A higher entry id would be clamped, and would then
+        // refer to the wrong entry.
         let entry = u32::try_from(position.entry_id.0).unwrap_or(u32::MAX);
         self.len += 1;
         self.place(Item { tick, ledger, entry, tag: tag.unwrap_or(NO_TAG) });
@@ -115,7 +121,7 @@ impl Delayed {
         self.buckets[bucket as usize].push(item);
     }
 
-    /// The next entry that is due, with its dispatch tag.
+    /// Removes and returns the next entry that is due at `unix_ms`, with its routing tag.
     pub(super) fn pop_due(&mut self, unix_ms: u64) -> Option<(Position, Option<u32>)> {
         if self.next_due()? > unix_ms as i64 {
             return None;
@@ -135,7 +141,7 @@ impl Delayed {
         Some((position, (item.tag != NO_TAG).then_some(item.tag)))
     }
 
-    /// Spreads the first bucket that is not empty over those before it.
+    /// Redistributes the first non-empty bucket over the lower buckets.
     fn open_next_bucket(&mut self) {
         let Some(first) = self.buckets.iter().position(|bucket| !bucket.is_empty()) else { return };
         self.last = self.buckets[first].least;
@@ -144,7 +150,7 @@ impl Delayed {
         }
     }
 
-    /// When the next entry falls due, in ms since 1970.
+    /// Returns when the next entry becomes due, in ms since 1970.
     pub(super) fn next_due(&self) -> Option<i64> {
         let first = self.buckets.iter().find(|bucket| !bucket.is_empty())?;
         let at = self.base_ms?.saturating_add(u64::from(first.least) * TICK_MS);
@@ -200,7 +206,7 @@ mod tests {
         const ENTRIES: u64 = 10_000_000;
         let mut delayed = Delayed::default();
         for n in 0..ENTRIES {
-            // Spread over a day, in no order.
+            // The delays are spread over a day, in pseudo-random order.
             let wait = 1 + n.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 86_400_000;
             delayed.push((NOW + wait) as i64, at(n), None, NOW);
         }

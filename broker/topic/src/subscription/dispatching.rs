@@ -1,4 +1,4 @@
-//! Getting entries from the tail cache, or from bookies, to consumers with permits.
+//! Sends entries from the tail cache or from bookies to consumers that have permits.
 
 use std::sync::Arc;
 
@@ -16,26 +16,29 @@ use crate::dispatch::{ConsumerId, EntryInfo, Offer, Routing, STICKY_RANGE, Want}
 use crate::rates::Throttle;
 use crate::request::SubscriptionType;
 
-/// While so many entries wait in the replay set, delayed ones that fell due wait where they take less memory.
+/// Size of the replay set at which no more due delayed entries are moved into it. They use less memory in the
+/// delay heap.
 pub(super) const REPLAY_PULL: usize = 1_000;
 
-/// What became of an entry.
+/// The result of trying to dispatch one entry.
 #[derive(PartialEq, Eq)]
 enum Outcome {
-    /// It is done with for now: sent, held, delayed or acknowledged.
+    /// The entry was sent, held back, delayed or acknowledged, so dispatch can move on.
     Taken,
-    /// No consumer can take it now, or it is still being prepared.
+    /// No consumer can receive the entry now, or it is still being converted or filtered.
     Refused,
 }
 
 impl Subscriptions {
-    /// Gives consumers what is there for them, and lets go of runs that all subscriptions have passed.
+    /// Dispatches for every subscription that is due, and drops the cached runs that all subscriptions have
+    /// passed.
     pub(crate) fn dispatch_due(&mut self, cx: &Context<'_>) {
         if !self.by_name.active().any(|s| s.due) {
             return;
         }
         if self.throttle.is_limited() {
-            // In turns, also those that wait for the rate, or the first one by name, or the busiest, would use up what all may have.
+            // Subscriptions take turns, including throttled ones. Otherwise the first by name, or the
+            // busiest, would use up the topic's whole rate.
             let takes_part = |s: &&mut Subscription| s.due || s.resumes_at.is_some();
             let mut due: Vec<_> = self.by_name.active_mut().filter(takes_part).collect();
             let next = due.partition_point(|s| self.served_last.as_ref().is_some_and(|last| s.name <= *last));
@@ -62,8 +65,8 @@ impl Subscriptions {
 }
 
 impl Subscription {
-    /// What was published before has expired for this subscription. Only a durable one has a backlog that expires, and what it
-    /// was set back to has as much time as what is published now.
+    /// Returns the TTL cutoff for this subscription in ms since 1970, or 0 if nothing expires. Only a durable
+    /// subscription's backlog expires. After a seek, older entries get a full TTL from the time of the seek.
     fn expired_before_ms(&self, cx: &Context<'_>) -> u64 {
         let ttl = cx.topic.policies.message_ttl.filter(|_| self.durability.is_some());
         let before = ttl.map_or(0, |ttl| expired_before_ms(ttl, cx.now_ms));
@@ -75,7 +78,8 @@ impl Subscription {
         before > 0 && cx.topic.ages.span(cx.ledgers(), entry.position, cx.now_ms).time_of(entry) < before
     }
 
-    /// Sends what can be sent, and at the rates of this subscription and of all together may be.
+    /// Sends as many entries as the consumers' permits and the dispatch rate limits of the subscription and
+    /// the topic allow.
     fn dispatch(&mut self, cx: &Context<'_>, runs: &mut Runs, shared: &mut Throttle) {
         (self.due, self.resumes_at) = (false, None);
         self.pass_cut_off(cx);
@@ -93,7 +97,8 @@ impl Subscription {
             self.pull_due(cx);
             let progress = match self.dispatcher.want() {
                 Want::Nothing => {
-                    // Where nothing is stored, each entry must be dropped for it.
+                    // A subscription of a non-persistent topic is never parked, because each undeliverable
+                    // entry must be dropped for it.
                     self.is_blocked = cx.topic.log.is_stored();
                     false
                 }
@@ -124,11 +129,11 @@ impl Subscription {
         }
     }
 
-    /// Nothing is stored: what no consumer could take now is lost.
+    /// Drops the entries of a non-persistent topic that no consumer could receive.
     fn drop_rest(&mut self, cx: &Context<'_>) {
         let Some(last) = cx.topic.readable_up_to() else { return };
         let first = match self.dispatcher.tracks_entries() {
-            // What was delivered is acknowledged already.
+            // Delivered entries are already acknowledged, so every unacknowledged entry counts as dropped.
             true => self.first_position(cx.ledgers()),
             false => self.read_position,
         };
@@ -139,7 +144,8 @@ impl Subscription {
         self.due = false;
     }
 
-    /// Moves delayed entries that fell due into the replay set, some at a time: millions may fall due together.
+    /// Moves due delayed entries to the replay set. It moves a limited number at a time, because millions may
+    /// become due together.
     fn pull_due(&mut self, cx: &Context<'_>) {
         while self.dispatcher.replay_len() < REPLAY_PULL
             && let Some((position, tag)) = self.delayed.pop_due(cx.now_ms)
@@ -164,7 +170,8 @@ impl Subscription {
             }
             let found = cx.topic.cache.get(position).or_else(|| self.reads.replayed(position)).cloned();
             let Some(entry) = found else {
-                // Nothing later may be offered before it: it could be of the same key.
+                // Stop and read the missing entry first. A later entry could have the same key and must not
+                // overtake it.
                 let missing = |p: &&Position| cx.topic.cache.get(**p).is_none();
                 self.reads.read_replay(positions[n..].iter().filter(missing).copied().collect(), source);
                 return progress;
@@ -178,7 +185,8 @@ impl Subscription {
         progress
     }
 
-    /// True when entries were taken and the dispatcher should be asked again.
+    /// Dispatches entries from the read position on. Returns true if it made progress, so that the dispatcher
+    /// should be queried again.
     fn dispatch_new(&mut self, cx: &Context<'_>, runs: &mut Runs) -> bool {
         let mut progress = false;
         while !self.allowance.is_spent() {
@@ -204,7 +212,8 @@ impl Subscription {
                 progress = true;
                 continue;
             }
-            // The position may lie before the cache with no entry between, as in a topic that was empty.
+            // The read position may precede the cache with no entry in between, for example in a topic that
+            // was empty.
             let cached = |position| cx.topic.cache.at_or_after(position);
             let entry = match cached(self.read_position)
                 .or_else(|| cached(cx.ledgers().valid_from(self.read_position)))
@@ -228,8 +237,9 @@ impl Subscription {
         progress
     }
 
-    /// Sends neighbouring entries as one, if none of them needs a look of its own: not acknowledged in part, not given back
-    /// before, not too old, not filtered, and to the one consumer that receives. False if the next entry may need one.
+    /// Sends a run of consecutive entries to the active consumer in one delivery. Returns false if the next
+    /// entry needs individual handling, because it may be partly acknowledged, redelivered, expired or
+    /// filtered, or the subscription type is shared.
     fn stream(&mut self, up_to: Position, cx: &Context<'_>, runs: &mut Runs) -> bool {
         let from = self.read_position;
         let is_filtered = self.has_filter(cx) || !self.key_shared.ranges.is_empty();
@@ -245,7 +255,8 @@ impl Subscription {
         }
         let client = Arc::clone(&consumer.client);
         let Some(taker) = client.runs() else { return false };
-        // Asked before as well as after: of a connection with many consumers each would send a whole piece until it knows.
+        // Check before sending as well as after. Otherwise each of a full connection's many consumers would
+        // send one more run before it noticed.
         if !client.takes_more() {
             self.dispatcher.set_writable(id, false);
             return false;
@@ -275,7 +286,7 @@ impl Subscription {
         self.read_compacted && self.read_position <= compacted.up_to
     }
 
-    /// The next step among what was compacted; false when it can get no further now.
+    /// Dispatches the next entry of the compacted ledger. Returns false if no progress is possible now.
     fn dispatch_compacted(&mut self, compacted: &Source, cx: &Context<'_>) -> bool {
         let (end, entry) = match self.reads.ahead(self.read_position, compacted) {
             Ahead::Wait => return false,
@@ -296,7 +307,8 @@ impl Subscription {
         true
     }
 
-    /// Moves on over entries that retention has removed. Only readers, and cursors that were set back, stand before them.
+    /// Moves the subscription past the entries that retention has removed. Only readers and cursors that were
+    /// moved back can be before them.
     fn skip_expired(&mut self, last: Position, cx: &Context<'_>) {
         if self.read_compacted {
             self.pass_compacted_out(after(last), cx);
@@ -309,7 +321,8 @@ impl Subscription {
         }
     }
 
-    /// What compaction has removed will never be acknowledged.
+    /// Acknowledges the positions from the read position up to `end`. Compaction has removed their entries,
+    /// so no consumer will ever acknowledge them.
     fn pass_compacted_out(&mut self, end: Position, cx: &Context<'_>) {
         if cx.ledgers().is_before_all(end.ledger_id) {
             return;
@@ -338,7 +351,8 @@ impl Subscription {
             return Outcome::Taken;
         }
         if !self.is_of_wanted_keys(entry) {
-            // What a reader does not want is done with; what the consumer of a subscription does not is for the next one.
+            // A reader acknowledges entries outside its hash ranges. A durable subscription leaves them for
+            // its next consumer.
             if self.durability.is_none() {
                 self.ack_entry(position, cx);
             }
@@ -365,7 +379,8 @@ impl Subscription {
             if self.delayed.is_full() {
                 return Outcome::Refused;
             }
-            // A clock that was set back makes it wait anew.
+            // Remove the entry from the replay set. It can be there if it was due before and the clock has
+            // since been set back.
             self.dispatcher.acked(position);
             self.delayed.push(at, position, tag, cx.now_ms);
             return Outcome::Taken;
@@ -407,7 +422,8 @@ impl Subscription {
         }
     }
 
-    /// A reader, or the consumer of an exclusive subscription, may ask for the keys of some hashes alone.
+    /// Returns whether the entry's key hash is in the ranges that a reader or Exclusive consumer requested.
+    /// No ranges means all keys.
     fn is_of_wanted_keys(&self, entry: &Entry) -> bool {
         let ranges = &self.key_shared.ranges;
         let hash = || {
@@ -452,7 +468,7 @@ impl Subscription {
     }
 }
 
-/// The messages of a batch that are in both sets; an empty one stands for all.
+/// Returns the intersection of two bit sets of batch indexes. An empty `acks_left` means all indexes.
 fn both(acks_left: Vec<u64>, left: Vec<u64>) -> Vec<u64> {
     match acks_left.is_empty() {
         true => left,

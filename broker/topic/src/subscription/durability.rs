@@ -1,8 +1,9 @@
-//! When a durable subscription's cursor is written, and who is told.
+//! Schedules the writes of a durable cursor, and responds to the clients that wait for them.
 //!
-//! One write is under way at a time; what changes meanwhile goes into the next one. An acknowledgement whose client
-//! waits for the answer is written at once, others at most every [`PERSIST_EVERY`]. After a large write the next one
-//! waits longer: a cursor with a million holes must not keep the bookies busy with nothing else.
+//! One write is in progress at a time, and changes made meanwhile go into the next one. An acknowledgement
+//! whose client waits for a response is written at once; others are written at most once per
+//! [`PERSIST_EVERY`]. A large write delays the next one, so that a cursor with a million holes cannot
+//! monopolise the bookies.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,28 +20,31 @@ use crate::event::Events;
 use crate::request::Name;
 use crate::upkeep::with_time_to_return;
 
-/// Unconfirmed acknowledgements may be lost for this long by a crash: their messages are delivered again.
+/// Delay before acknowledgements without a waiting client are persisted. A crash within this time loses them,
+/// and their messages are redelivered.
 const PERSIST_EVERY: Duration = Duration::from_millis(100);
 
-/// A cursor's share of what bookies can write, in bytes per second.
+/// Maximum rate at which one cursor writes to bookies, in bytes per second.
 const BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// Pause after a write to the metadata store: all cursors do that at the same time, when there are no bookies.
+/// Minimum interval after a cursor write to the metadata store. When no bookie is available, all cursors
+/// write there at the same time.
 const HEAD_EVERY: Duration = Duration::from_secs(1);
 
-/// Pause after a write that failed.
+/// Delay before a failed cursor write is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// For this long an acknowledgement whose client waits for the answer is tried; well below what clients wait for an answer.
+/// Timeout after which a client that waits for its acknowledgement to become durable gets an error. It is
+/// well below the clients' request timeout.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 static UNWRITTEN: Trouble = Trouble::new("make acknowledgements durable");
 
-/// Told by a write task: this subscription's write has ended.
+/// The event that the write of the named cursor has finished, successfully or not.
 pub(crate) struct Stored(pub Name);
 
-/// A client that waits until its acknowledgement is durable. It hears an error if this is dropped, wherever that is: some do
-/// nothing else, not even connect again, until they have their answer.
+/// A client that waits for its acknowledgement to become durable. Dropping the waiter sends the client an
+/// error, because some clients block, and do not even reconnect, until they get a response.
 pub struct AckWaiter {
     client: Arc<dyn Client>,
     consumer_id: u64,
@@ -49,7 +53,7 @@ pub struct AckWaiter {
 }
 
 impl AckWaiter {
-    /// `request_id` is the client's own, and comes back with the answer.
+    /// Creates a waiter. `request_id` is chosen by the client and is returned in the response.
     pub fn new(client: Arc<dyn Client>, consumer_id: u64, request_id: u64) -> Self {
         AckWaiter { client, consumer_id, request_id, is_answered: false }
     }
@@ -74,9 +78,10 @@ impl Drop for AckWaiter {
 
 type Write = JoinHandle<(CursorStore, Result<Written, CursorError>)>;
 
-/// Versions count changes of the cursor: `durable <= writing <= version`.
+/// The persistence state of one cursor. Versions count the cursor's changes, and
+/// `durable <= writing <= version` always holds.
 pub(crate) struct Durability {
-    /// `None` exactly while `write` is under way.
+    /// The cursor's store. It is `None` exactly while `write` is in progress and owns it.
     store: Option<CursorStore>,
     write: Option<Write>,
     version: u64,
@@ -84,19 +89,20 @@ pub(crate) struct Durability {
     durable: u64,
     writing_mark: MarkDelete,
     durable_mark: MarkDelete,
-    /// When the next write is wanted; `None`: nothing to write.
+    /// Time at which the next write is due, or `None` if there is nothing to write.
     due: Option<Duration>,
-    /// No write begins earlier.
+    /// Earliest time at which the next write may start.
     not_before: Duration,
-    /// In the order in which they came, with the version and the time at which they did.
+    /// The waiting clients in arrival order, each with the cursor version that it waits for and its arrival
+    /// time.
     waiters: VecDeque<(u64, Duration, AckWaiter)>,
-    /// Why the last write failed; `None` once one went well.
+    /// The error of the last write, or `None` if it succeeded.
     last_error: Option<String>,
-    /// When a consumer was connected last, in ms since 1970.
+    /// The last time at which a consumer was connected, in ms since 1970.
     last_active_ms: u64,
     /// When the previous owner last recorded that the cursor was unused, in ms since 1970.
     taken_at_ms: u64,
-    /// The cursor's head may say that it is unused.
+    /// Whether the cursor's metadata record may currently mark it as unused.
     is_recorded_as_unused: bool,
 }
 
@@ -108,7 +114,8 @@ fn pause_after(written: Written) -> Duration {
 }
 
 impl Durability {
-    /// Over a store that holds the cursor as it is.
+    /// Creates the persistence state for a cursor whose current state, with mark-delete position `mark`, is
+    /// already in `store`.
     pub(crate) fn new(store: CursorStore, mark: MarkDelete) -> Self {
         Durability {
             last_active_ms: store.unused_since_ms(),
@@ -132,7 +139,7 @@ impl Durability {
         self.last_active_ms
     }
 
-    /// Written when the cursor is closed.
+    /// Records that a consumer was connected at `now_ms`. The time is persisted when the cursor is closed.
     pub(crate) fn note_active(&mut self, now_ms: u64) {
         self.last_active_ms = now_ms;
     }
@@ -154,7 +161,7 @@ impl Durability {
     ) -> Result<(), TopicError> {
         self.on_stored(Duration::ZERO).await?;
         let Some(store) = &mut self.store else { return Err(TopicError::closed()) };
-        // A write that fails may have happened.
+        // Set the flag first, because a write that reports failure may still have been applied.
         self.is_recorded_as_unused = true;
         let recorded = store.record_unused(since_ms, cursor.snapshot()).await;
         recorded.map_err(|error| TopicError::Metadata(error.to_string()))?;
@@ -162,12 +169,14 @@ impl Durability {
         Ok(())
     }
 
-    /// What a crash would fall back to: ledgers below it are not needed for this subscription.
+    /// Returns the mark-delete position that would be recovered after a crash. This cursor does not need the
+    /// ledgers before it.
     pub(crate) fn durable_mark_delete(&self) -> MarkDelete {
         self.durable_mark
     }
 
-    /// The cursor changed; `waiter` is answered when that is durable.
+    /// Records a change of the cursor and schedules a write. `waiter` gets its response when the change is
+    /// durable.
     pub(crate) fn changed(&mut self, waiter: Option<AckWaiter>, now: Duration) {
         self.version += 1;
         match waiter {
@@ -181,19 +190,19 @@ impl Durability {
         }
     }
 
-    /// The cursor changed, and that is to be written at once. Answers which version it is now.
+    /// Records a change of the cursor and schedules an immediate write. Returns the new version.
     pub(crate) fn changed_now(&mut self, now: Duration) -> u64 {
         self.version += 1;
         self.due = Some(now);
         self.version
     }
 
-    /// The version that a crash would fall back to.
+    /// Returns the cursor version that would be recovered after a crash.
     pub(crate) fn durable_version(&self) -> u64 {
         self.durable
     }
 
-    /// Everything is durable.
+    /// Returns whether all changes are durable and no write is in progress.
     pub(crate) fn is_settled(&self) -> bool {
         self.write.is_none() && self.due.is_none()
     }
@@ -204,7 +213,7 @@ impl Durability {
         write.into_iter().chain(overdue).min()
     }
 
-    /// Begins a write if one is due.
+    /// Starts a background write of the cursor if one is due.
     pub(crate) fn write_if_due(&mut self, cursor: &Cursor, name: &Name, events: &Events, now: Duration) {
         if self.due.is_none_or(|due| due.max(self.not_before) > now) {
             return;
@@ -215,7 +224,7 @@ impl Durability {
         let (snapshot, name, events) = (cursor.snapshot(), name.clone(), events.clone());
         self.write = Some(tokio::spawn(async move {
             let result = store.persist(snapshot).await;
-            // The topic may be gone by now.
+            // The event is dropped if the topic has closed meanwhile.
             events.tell(Stored(name));
             (store, result)
         }));
@@ -226,11 +235,13 @@ impl Durability {
         self.writing_mark = cursor.mark_delete();
     }
 
-    /// Takes the result of the write under way, waiting for it. Answers whether the cursor became more durable.
+    /// Waits for the write in progress and handles its result. Returns whether a write succeeded. A transient
+    /// failure schedules a retry.
     pub(crate) async fn on_stored(&mut self, now: Duration) -> Result<bool, TopicError> {
         let Some(write) = self.write.take() else { return Ok(false) };
-        let (store, result) =
-            write.await.map_err(|error| TopicError::Persistence(format!("write the cursor: {error}")))?;
+        let (store, result) = write.await.map_err(|error| {
+            TopicError::Persistence(format!("the task that writes the cursor failed: {error}"))
+        })?;
         self.store = Some(store);
         match result {
             Ok(written) => {
@@ -252,13 +263,16 @@ impl Durability {
         }
     }
 
-    /// Answers those who have waited too long with an error. What they acknowledged is acknowledged, may be durable, and is
-    /// tried further; asked again, they wait again.
+    /// Sends an error to the clients that have waited too long. Their acknowledgements stay applied in
+    /// memory, may already be durable, and are still retried. A client that acknowledges again waits again.
     pub(crate) fn refuse_overdue(&mut self, now: Duration) {
         while self.waiters.front().is_some_and(|(_, since, _)| *since + PATIENCE <= now) {
             let Some((.., waiter)) = self.waiters.pop_front() else { return };
-            let reason = self.last_error.as_deref().unwrap_or("the bookies did not answer yet");
-            let text = format!("not known to be durable within {PATIENCE:?}: {reason}; acknowledge it again");
+            let reason = self.last_error.as_deref().unwrap_or("the bookies have not responded yet");
+            let text = format!(
+                "the acknowledgement was not confirmed as durable within {PATIENCE:?}: {reason}; \
+                 acknowledge the message again"
+            );
             waiter.answer(Err(AckError::NotDurable(text)));
         }
     }
@@ -270,12 +284,13 @@ impl Durability {
         self.answer(&Ok(()));
     }
 
-    /// What was to be written cannot be: clients that wait for it must know that it may come undone.
+    /// Sends an error to the clients that wait for a write that cannot succeed, so that they know that a
+    /// crash may undo their acknowledgements.
     fn refuse(&mut self, text: &str) {
         self.answer(&Err(AckError::NotDurable(text.to_owned())));
     }
 
-    /// Answers those who wait for what was written last.
+    /// Sends `outcome` to the clients whose acknowledgements the last write included.
     fn answer(&mut self, outcome: &Result<(), AckError>) {
         while self.waiters.front().is_some_and(|(version, ..)| *version <= self.writing) {
             if let Some((.., waiter)) = self.waiters.pop_front() {
@@ -284,14 +299,14 @@ impl Durability {
         }
     }
 
-    /// Writes the cursor as it is now, after the write under way.
+    /// Persists the cursor's current state, after waiting for any write in progress.
     pub(crate) async fn persist_now(&mut self, cursor: &Cursor) -> Result<(), TopicError> {
         self.on_stored(Duration::ZERO).await?;
         self.version += 1;
         self.begin(cursor);
         let Some(store) = &mut self.store else { return Err(TopicError::closed()) };
         if let Err(error) = store.persist(cursor.snapshot()).await {
-            // The cursor has moved all the same.
+            // Schedule a retry, because the cursor has changed in memory although the write failed.
             self.due = Some(self.not_before);
             return Err(TopicError::Persistence(error.to_string()));
         }
@@ -300,7 +315,8 @@ impl Durability {
         Ok(())
     }
 
-    /// Keeps these properties with the cursor, after the write under way; durable when this returns.
+    /// Stores these subscription properties with the cursor, after waiting for any write in progress. They
+    /// are durable on return.
     pub(crate) async fn change_properties(
         &mut self,
         properties: BTreeMap<String, String>,
@@ -312,7 +328,7 @@ impl Durability {
         changed.map_err(|error| TopicError::Metadata(error.to_string()))
     }
 
-    /// Writes the cursor for the last time, where the next owner finds it quickest.
+    /// Writes the cursor's final state and closes its store, so that the next owner can load it quickly.
     pub(crate) async fn close(mut self, cursor: &Cursor) -> Result<(), TopicError> {
         self.on_stored(Duration::ZERO).await?;
         self.begin(cursor);
@@ -324,10 +340,10 @@ impl Durability {
         Ok(())
     }
 
-    /// Deletes the cursor; durable when this returns. After an error it may be there still: then it counts as before, and
-    /// this may be tried again.
+    /// Deletes the cursor durably. After an error the cursor may still exist and remains in effect, and the
+    /// call can be retried.
     pub(crate) async fn delete(&mut self) -> Result<(), TopicError> {
-        // Whether the last write succeeded does not matter any more.
+        // The result of the last write is irrelevant, because the cursor is being deleted.
         let _ = self.on_stored(Duration::ZERO).await;
         let Some(store) = &mut self.store else { return Err(TopicError::closed()) };
         store.delete().await.map_err(|error| TopicError::Persistence(error.to_string()))

@@ -1,4 +1,4 @@
-//! How far subscriptions are from the end of a topic that takes no more messages.
+//! Determines whether subscriptions have reached the end of a terminated topic.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use super::{Context, Subscriptions};
 use crate::base::Base;
 use crate::error::TopicError;
 
-/// A reader that comes back is sent the last entry that it has read, drops it, and never acknowledges it. After this time it is
-/// taken to be such a one.
+/// Time after which a reader with one delivered but unacknowledged entry counts as finished. A reconnecting
+/// reader is sent the last entry that it has read, discards it and never acknowledges it.
 const LAST_ENTRY_READ_MS: u64 = 10 * 60 * 1_000;
 
 impl Subscriptions {
-    /// Whether there is such a subscription, and it has no backlog.
+    /// Returns whether the subscription exists and has no backlog.
     pub(crate) fn is_at_end(&self, name: &str, base: &Base) -> bool {
         self.find(name).is_ok_and(|subscription| subscription.backlog(base.log.ledgers()) == 0)
     }
 
-    /// Writes what the subscription has acknowledged now, unless that is written.
+    /// Persists the subscription's acknowledgements now, unless they are already durable.
     pub(crate) async fn make_durable(&mut self, name: &str) -> Result<(), TopicError> {
         let subscription = self.find_mut(name)?;
         match subscription.durability.as_mut().filter(|durability| !durability.is_settled()) {
@@ -26,14 +26,15 @@ impl Subscriptions {
         }
     }
 
-    /// For how long the consumer of an Exclusive subscription has had entries, if it has not acknowledged any since it came.
+    /// Returns the time since the last delivery to the consumer of an Exclusive or Failover subscription, if
+    /// that consumer has acknowledged nothing since it connected.
     pub(crate) fn silent_for(&self, name: &str, base: &Base) -> Option<Duration> {
         let subscription = self.find(name).ok().filter(|subscription| subscription.kind.is_single())?;
         let consumer = subscription.consumers.values().find(|c| c.entries_out > 0 && c.last_acked_ms == 0)?;
         Some(Duration::from_millis(base.now_ms().saturating_sub(consumer.last_consumed_ms)))
     }
 
-    /// Whether no subscription and no reader has anything left to read.
+    /// Returns whether all subscriptions and readers have read the whole topic.
     pub(crate) fn are_all_at_end(&self, base: &Base) -> bool {
         let is_at_end = |subscription: &Subscription| match subscription.backlog(base.log.ledgers()) {
             0 => true,
@@ -48,7 +49,7 @@ impl Subscriptions {
 }
 
 impl Subscription {
-    /// Acknowledges the chunks that can never become a message.
+    /// Acknowledges the chunks of the incomplete messages at the end of a terminated topic.
     pub(super) fn pass_cut_off(&mut self, cx: &Context<'_>) {
         let Some(first) = cx.topic.cut_off else { return };
         let list = cx.ledgers();

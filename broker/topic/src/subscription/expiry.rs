@@ -1,4 +1,4 @@
-//! What of backlogs, and which subscriptions, are too old.
+//! Expires backlog entries that exceed their TTL, and finds subscriptions that have been unused for too long.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::error::TopicError;
 use crate::request::Name;
 use crate::upkeep::millis;
 
-/// A cursor records that it is unused after this part of the expiry time, so that a crash does not restart the clock. Consumers that
-/// reconnect sooner cause no write.
+/// Divisor of the subscription expiry time. After that fraction of the time, a cursor records that it is
+/// unused, so that a crash does not restart the countdown. Consumers that reconnect sooner cause no write.
 const RECORDED_AFTER_PART: u32 = 8;
 
 impl Subscriptions {
@@ -23,12 +23,13 @@ impl Subscriptions {
         self.by_name.values().filter(|s| s.durability.is_some())
     }
 
-    /// The mark-delete position of the durable subscription that is farthest behind.
+    /// Returns the mark-delete position of the durable subscription that is furthest behind.
     pub(crate) fn slowest_mark(&self) -> Option<MarkDelete> {
         self.durable().map(|s| s.cursor.mark_delete()).min()
     }
 
-    /// The first entry that some durable subscription has not acknowledged, of those whose backlog may expire now.
+    /// Returns the oldest entry in the backlog of any durable subscription, ignoring subscriptions whose
+    /// backlog is still exempt from expiry after a seek.
     pub(crate) fn first_unacked(&self, base: &Base) -> Option<Position> {
         let (list, now_ms) = (base.log.ledgers(), base.now_ms());
         let expiring = self.durable().filter(|s| s.spared_until(base) <= now_ms);
@@ -36,21 +37,23 @@ impl Subscriptions {
         list.last_confirmed().filter(|last| first <= *last).map(|_| first)
     }
 
-    /// When the backlog of the next subscription may expire that was set back not long ago.
+    /// Returns the next time at which a recently created or moved subscription stops being exempt from
+    /// backlog expiry.
     pub(crate) fn next_spared(&self, base: &Base) -> Option<Duration> {
         let now_ms = base.now_ms();
         let until = self.durable().map(|s| s.spared_until(base)).filter(|until| *until > now_ms).min()?;
         Some(base.now() + Duration::from_millis(until - now_ms))
     }
 
-    /// Those whose backlog may not expire yet.
+    /// Returns the subscriptions whose backlog is exempt from expiry, because they were created or moved
+    /// recently.
     pub(crate) fn spared(&self, base: &Base) -> BTreeSet<Name> {
         let now_ms = base.now_ms();
         let spared = self.by_name.values().filter(|s| s.spared_until(base) > now_ms);
         spared.map(|s| s.name.clone()).collect()
     }
 
-    /// Acknowledges everything up to `last` for every durable subscription but those named.
+    /// Acknowledges all entries up to `last` for every durable subscription that is not in `spared`.
     pub(crate) fn expire_up_to(&mut self, last: Position, spared: &BTreeSet<Name>, base: &Base) {
         let expiring = |s: &&mut Subscription| s.durability.is_some() && !spared.contains(&s.name);
         for subscription in self.by_name.values_mut().filter(expiring) {
@@ -66,7 +69,8 @@ impl Subscriptions {
         }
     }
 
-    /// When the next subscription expires at this age, or is due for [`Self::record_unused`]; `now` if that is overdue.
+    /// Returns when the next subscription will have been unused for `age`, or is due for
+    /// [`Self::record_unused`]. Returns `now` if that is overdue.
     pub(crate) fn next_unused_for(&self, age: Duration, now: Duration, base: &Base) -> Option<Duration> {
         let now_ms = base.now_ms();
         let left = |subscription: &Subscription| {
@@ -77,7 +81,8 @@ impl Subscriptions {
         self.durable().filter_map(left).min()
     }
 
-    /// Records in their cursors since when subscriptions have been unused that have not reached this age yet.
+    /// Persists the start of the idle time for subscriptions that have been unused for a while but for less
+    /// than `age`.
     pub(crate) async fn record_unused(&mut self, age: Duration, now_ms: u64) -> Result<(), TopicError> {
         for subscription in self.by_name.values_mut() {
             let Some(since_ms) = subscription.unused_since_ms() else { continue };
@@ -92,7 +97,8 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Takes that record back before a consumer joins: after a crash it would expire a subscription that was in use.
+    /// Clears a subscription's persisted idle time before a consumer joins. After a crash, the stale time
+    /// could otherwise expire a subscription that was in use.
     pub(super) async fn record_use(&mut self, name: &str) -> Result<(), TopicError> {
         let Some(subscription) = self.by_name.get_mut(name) else { return Ok(()) };
         match subscription.durability.as_mut().filter(|durability| durability.is_recorded_as_unused()) {
@@ -101,13 +107,13 @@ impl Subscriptions {
         }
     }
 
-    /// After a load, consumers get time to come back before their subscriptions expire at this age.
+    /// Gives consumers a grace period to reconnect after a load, before their subscriptions expire at `age`.
     pub(crate) fn give_time_to_return(&mut self, age: Duration, now_ms: u64) {
         let all = self.by_name.values_mut().filter_map(|subscription| subscription.durability.as_mut());
         all.for_each(|durability| durability.give_time_to_return(age, now_ms));
     }
 
-    /// Those that have had no consumer for that long.
+    /// Returns the durable subscriptions that have had no consumer for at least `age`.
     pub(crate) fn unused_for(&self, age: Duration, base: &Base) -> Vec<Name> {
         let now_ms = base.now_ms();
         let is_over = |subscription: &&Subscription| {
@@ -117,19 +123,20 @@ impl Subscriptions {
         self.durable().filter(is_over).map(|subscription| subscription.name.clone()).collect()
     }
 
-    /// Whether any subscription has something left to get.
+    /// Returns whether any subscription has a backlog.
     pub(crate) fn have_backlog(&self, list: &LedgerList) -> bool {
         self.by_name.values().any(|subscription| subscription.backlog(list) > 0)
     }
 }
 
 impl Subscription {
-    /// What it was set back to gets as much time as what was published then.
+    /// Returns the time until which this subscription's backlog cannot expire, in ms since 1970. After a
+    /// creation or seek, old entries get a full TTL.
     fn spared_until(&self, base: &Base) -> u64 {
         base.policies.expiry().map_or(0, |age| self.set_at_ms.saturating_add(millis(age)))
     }
 
-    /// Acknowledges everything up to `last`. Answers how many entries of the backlog that were.
+    /// Acknowledges all entries up to `last`, and returns by how many entries the backlog shrank.
     pub(super) fn pass_over(&mut self, last: Position, list: &LedgerList) -> u64 {
         let before = self.backlog(list);
         self.cursor.ack_cumulative(last, None, list);

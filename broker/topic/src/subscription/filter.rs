@@ -1,15 +1,18 @@
-//! The entry filter `properties`: a subscription gets only entries in which some message is as it wants. No IO.
+//! Implements the `properties` entry filter, which delivers an entry only if one of its messages matches the
+//! subscription's conditions. This module does no IO.
 //!
-//! As with Pulsar's sample filters (PIP-105) the arguments are the subscription's properties, given when it is created:
+//! As with Pulsar's sample filters (PIP-105), the conditions are subscription properties, set when the
+//! subscription is created:
 //!
 //! ```text
-//! filter.property.NAME = VALUE|VALUE…     the message's property NAME is one of these
-//! filter.key           = VALUE|VALUE…     its key is
+//! filter.property.NAME = VALUE|VALUE…     the message's property NAME has one of these values
+//! filter.key           = VALUE|VALUE…     the message's key is one of these values
 //! ```
 //!
-//! All of them must hold for one message. In Pulsar's terms an entry is ACCEPTed or REJECTed, never RESCHEDULEd: what is
-//! rejected is acknowledged for this subscription. Unlike Pulsar's broker this one looks into batches. What cannot be
-//! looked into (an encrypted batch) is accepted: a filter saves traffic, it hides nothing.
+//! One message must meet all conditions. In Pulsar's terms an entry is ACCEPTed or REJECTed, never
+//! RESCHEDULEd, and a rejected entry is acknowledged for this subscription. Unlike Pulsar's broker, this
+//! filter inspects the messages in a batch. An entry that cannot be inspected, such as an encrypted batch, is
+//! accepted. The filter saves traffic and is not an access control.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +24,13 @@ use magnetar_proto::pulsar::api::KeyValue;
 const OF_PROPERTY: &str = "filter.property.";
 const OF_KEY: &str = "filter.key";
 
-/// Does the subscription want fewer than all entries?
+/// Returns whether the subscription properties contain any filter condition.
 pub(crate) fn filters(arguments: &BTreeMap<String, String>) -> bool {
     arguments.keys().any(|name| name == OF_KEY || name.starts_with(OF_PROPERTY))
 }
 
-/// Returns whether the entry has no wanted message. An entry that exceeds the expansion is accepted.
+/// Returns whether no message in the entry matches the filter. An entry that exceeds the decompression limit
+/// is accepted.
 pub(crate) fn rejects(
     arguments: &BTreeMap<String, String>,
     headers_and_payload: &Bytes,

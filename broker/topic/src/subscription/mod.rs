@@ -1,4 +1,4 @@
-//! Subscriptions and their consumers: who gets which entry, and what was acknowledged.
+//! Manages a topic's subscriptions and their consumers: dispatches entries and records acknowledgements.
 
 mod ack;
 mod changing;
@@ -47,12 +47,12 @@ use super::request::{ConsumerKey, Name};
 use crate::dispatch::ConsumerId;
 use crate::policies::Rate;
 
-/// What subscriptions borrow from their topic while they work.
+/// The topic state that subscriptions borrow while they handle an event.
 pub(super) struct Context<'a> {
     pub(super) topic: &'a Base,
-    /// `None` while nothing is readable.
+    /// The source for reading the log, or `None` while the topic has no readable entry.
     pub(super) source: Option<Source>,
-    /// What was compacted, for those who read it so; `None` while nothing was.
+    /// The source for reading the compacted ledger, or `None` if the topic has none.
     pub(super) compacted: Option<Source>,
     pub(super) now: Duration,
     pub(super) now_ms: u64,
@@ -71,11 +71,12 @@ pub(super) struct Subscriptions {
     outside: ConsumerUsage,
     next_consumer: u64,
     next_serial: u32,
-    /// The rate at which each consumer may subscribe, by its address and name.
+    /// The subscribe rate limiter of each consumer, keyed by its host and name.
     subscribing: HashMap<String, Throttle>,
-    /// The rate of all subscriptions together.
+    /// The topic's dispatch rate limiter, shared by all subscriptions.
     throttle: Throttle,
-    /// The one that was sent something last at that rate.
+    /// The subscription that last received messages under the topic's dispatch rate limit. The next round
+    /// starts after it.
     served_last: Option<Name>,
     runs: Runs,
 }
@@ -95,18 +96,19 @@ impl Subscriptions {
         }
     }
 
-    /// Holds all of them together to a rate, and to that of others as well.
+    /// Sets the topic's own dispatch rate limit, and the limits that it shares with other topics.
     pub(super) fn set_rate(&mut self, rate: Rate, shared: Vec<Shared>) {
         self.throttle.set(rate);
         self.throttle.share(shared);
     }
 
-    /// The rate of all together, which holds for those who read by index as well.
+    /// Returns the topic's dispatch rate limiter, which also applies to readers by index.
     pub(super) fn rate(&mut self) -> &mut Throttle {
         &mut self.throttle
     }
 
-    /// Acts on the topic's policies from now on.
+    /// Applies the topic's current policies to all subscriptions. `other_dead_letters` is true if the
+    /// dead-letter policy has changed.
     pub(super) fn set_policies(&mut self, base: &Base, other_dead_letters: bool) {
         self.subscribing.clear();
         let (limits, list) = (base.dispatch_limits(), base.log.ledgers());
@@ -120,7 +122,7 @@ impl Subscriptions {
         }
     }
 
-    /// Any consumer is connected.
+    /// Returns whether any consumer is connected.
     pub(super) fn is_used(&self) -> bool {
         !self.consumers.is_empty()
     }
@@ -147,7 +149,7 @@ impl Subscriptions {
         self.by_name.get(name).map(|subscription| subscription.cursor.mark_delete())
     }
 
-    /// The subscription of a consumer.
+    /// Returns the name of a consumer's subscription.
     pub(super) fn of(&self, key: ConsumerKey) -> Option<&Name> {
         self.consumers.get(&key).map(|(name, _)| name)
     }
@@ -156,7 +158,8 @@ impl Subscriptions {
         self.by_name.active_mut().for_each(|subscription| subscription.due = true);
     }
 
-    /// Something else than new entries has happened after which dispatch may get further.
+    /// Schedules dispatch for all subscriptions, including parked ones, after a change other than new
+    /// entries.
     pub(super) fn wake(&mut self) {
         self.by_name.values_mut().for_each(|subscription| subscription.due = true);
     }
@@ -209,13 +212,14 @@ impl Subscriptions {
         }
     }
 
-    /// The next moment at which something is to be done.
+    /// Returns the earliest time at which a subscription has timed work to do.
     pub(super) fn deadline(&self, base: &Base) -> Option<Duration> {
         let (now, now_ms) = (base.now(), base.now_ms());
         self.by_name.active().filter_map(|subscription| subscription.deadline(now, now_ms)).min()
     }
 
-    /// Lets time pass.
+    /// Runs the subscriptions' timed work that is due, and removes readers that did not reconnect after a
+    /// seek.
     pub(super) fn on_timer(&mut self, cx: &Context<'_>) {
         self.by_name.retain_active(|subscription| subscription.forsaken_at.is_none_or(|at| cx.now < at));
         for subscription in self.by_name.active_mut() {
@@ -225,7 +229,7 @@ impl Subscriptions {
         }
     }
 
-    /// Takes a consumer out; unknown keys change nothing.
+    /// Removes a consumer. An unknown key is ignored.
     pub(super) fn remove_consumer(&mut self, key: ConsumerKey, cx: &Context<'_>) {
         let Some((name, id)) = self.consumers.remove(&key) else { return };
         if let Some(subscription) = self.by_name.get_mut(&name) {
@@ -234,24 +238,24 @@ impl Subscriptions {
         self.drop_if_forsaken(&name);
     }
 
-    /// A subscription that is not durable ends with its last consumer.
+    /// Removes a non-durable subscription if it has no consumers.
     fn drop_if_forsaken(&mut self, name: &Name) {
         if self.by_name.get(name).is_some_and(|s| s.durability.is_none() && s.consumers.is_empty()) {
             self.by_name.remove(name);
         }
     }
 
-    /// Sends all consumers of a subscription away.
+    /// Removes all consumers of a subscription and notifies them to reconnect.
     fn disconnect_consumers(&mut self, name: &str, cx: &Context<'_>) {
         self.take_consumers(name, cx).iter().for_each(|client| client.send_away(None));
     }
 
-    /// Lets go of all consumers; they are yet to be told.
+    /// Removes the consumers of all subscriptions and returns them, without notifying them yet.
     pub(super) fn take_clients(&mut self, cx: &Context<'_>) -> Vec<Leaving> {
         self.names().iter().flat_map(|name| self.take_consumers(name, cx)).collect()
     }
 
-    /// Forgets all consumers of a subscription; they are yet to be told.
+    /// Removes all consumers of one subscription and returns them, without notifying them yet.
     fn take_consumers(&mut self, name: &str, cx: &Context<'_>) -> Vec<Leaving> {
         let Some(subscription) = self.by_name.get_mut(name) else { return Vec::new() };
         let clients: Vec<Leaving> =
@@ -267,20 +271,21 @@ impl Subscriptions {
         clients
     }
 
-    /// The lowest mark-delete that a crash would fall back to; `None` without durable subscriptions.
+    /// Returns the lowest durable mark-delete position, or `None` if there is no durable subscription.
     pub(super) fn slowest_durable(&self) -> Option<MarkDelete> {
         self.by_name.values().filter_map(|s| s.durability.as_ref()).map(Durability::durable_mark_delete).min()
     }
 
-    /// Whether the marks of durable subscriptions tell what is needed: there are some, and no reader without one is behind.
+    /// Returns whether the durable cursors alone determine which entries are needed: at least one exists, and
+    /// no non-durable subscription has a backlog.
     pub(super) fn are_marks_all(&self, list: &LedgerList) -> bool {
         let is_behind = |s: &Subscription| s.durability.is_none() && s.backlog(list) > 0;
         let mut all = self.by_name.values();
         all.clone().any(|s| s.durability.is_some()) && !all.any(is_behind)
     }
 
-    /// Up to where all connected consumers have acknowledged. The others read from bookies when they come back.
-    /// `None`: none is connected.
+    /// Returns the lowest mark-delete position of the subscriptions that have consumers, or `None` if no
+    /// consumer is connected. Other subscriptions read from bookies when their consumers return.
     pub(super) fn acknowledged_by_present(&mut self) -> Option<MarkDelete> {
         self.by_name.slowest().mark_delete
     }

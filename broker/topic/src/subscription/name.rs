@@ -1,8 +1,8 @@
-//! The rule for the names of new subscriptions. A stored subscription keeps working whatever its name is.
+//! Validates the names of new subscriptions. An existing subscription keeps working whatever its name is.
 
 use crate::error::TopicError;
 
-/// A longer name would not fit into a metadata key everywhere.
+/// Maximum length of a subscription name. A longer name would not fit into a key of every metadata store.
 const NAME_BYTES_MAX: usize = 1024;
 
 /// Returns `NotAllowed` unless a new subscription may have this name.

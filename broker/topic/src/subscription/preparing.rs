@@ -1,7 +1,8 @@
-//! Prepares entries for a subscription's consumers: converts Kafka's batches, and applies the entry filter.
+//! Prepares entries for a subscription's consumers: converts Kafka batches to Pulsar's format, and applies
+//! the entry filter.
 //!
-//! Both may decompress a batch, so they run beside the topic's task, for many entries at a time. The subscription sends nothing
-//! meanwhile, which keeps its order.
+//! Both steps may decompress a batch, so they run as a background job, for many entries at a time. The
+//! subscription sends nothing meanwhile, which preserves its order.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,11 +27,12 @@ use crate::error::TopicError;
 use crate::event::Event;
 use crate::request::Name;
 
-/// The most entries of one job, and the stored bytes after which no further entry joins it.
+/// Maximum number of entries in one job. `JOB_BYTES` limits their stored size.
 const JOB_ENTRIES: usize = 500;
 const JOB_BYTES: usize = 1 << 20;
 
-/// An entry of a non-persistent topic cannot wait for a job. It is filtered at once, or accepted if it expands further.
+/// Decompression limit for filtering an entry of a non-persistent topic. Such an entry cannot wait for a job,
+/// so it is filtered inline, and accepted if it exceeds this limit.
 const NON_PERSISTENT_BYTES: usize = 1 << 20;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -39,31 +41,32 @@ static FAILED: Trouble = Trouble::new("decompress entries for a subscription");
 
 type Arguments = BTreeMap<String, String>;
 
-/// An entry as Pulsar's consumers take it.
+/// An entry in Pulsar's format, with the result of the entry filter.
 pub(super) struct Prepared<'a> {
     pub(super) entry: Cow<'a, Entry>,
-    /// The filter's verdict, if the subscription has a filter.
+    /// Whether the filter rejected the entry, or `None` if the subscription has no filter.
     pub(super) is_rejected: Option<bool>,
 }
 
-/// The job of one subscription, and its results.
+/// A subscription's running conversion and filter job, and the results of the last one.
 #[derive(Default)]
 pub(super) struct Preparation {
     job: Option<Job<Results>>,
-    /// In order of position. They are charged to the tenant, so they are held for one dispatch only. The next dispatch finds them
-    /// in the converter's cache.
+    /// The converted entries, in order of position. They are charged to the tenant, so they are held for only
+    /// one dispatch. The next dispatch finds them in the converter's cache.
     converted: Vec<Entry>,
     verdicts: Option<Verdicts>,
     pub(super) draft: Option<Draft>,
 }
 
-/// The converted entries, and the verdicts if there is a filter.
+/// The output of a job: the converted entries, and the filter's decisions if there is a filter.
 type Results = (Vec<Entry>, Option<Verdicts>);
 
-/// Work for a subscription, which is due again when the work has finished. Dropping the job cancels it.
+/// A background job for a subscription. Dispatch is scheduled again when the job finishes. Dropping the job
+/// cancels it.
 pub(super) struct Job<T> {
     task: AbortHandle,
-    /// Closes without a value if the work has failed and is to be retried.
+    /// The channel for the job's result. It closes without a value if the job failed and must be retried.
     pub(super) result: oneshot::Receiver<T>,
 }
 
@@ -144,7 +147,8 @@ impl Subscription {
         cx.topic.policies.filter_by_properties && filter::filters(&self.properties)
     }
 
-    /// Returns `None` if the entry has to wait for a job. The subscription is due again when the job has finished.
+    /// Converts and filters an entry. Returns `None` if that needs a background job, in which case dispatch
+    /// is scheduled again when the job finishes.
     pub(super) fn prepare<'a>(&mut self, stored: &'a Entry, cx: &Context<'_>) -> Option<Prepared<'a>> {
         let prepared = self.prepared(stored, cx);
         if prepared.is_none() && !self.preparation.as_ref().is_some_and(|known| known.is_running()) {
@@ -183,7 +187,7 @@ impl Subscription {
         Job::spawn(&self.name, cx, async move { run(&converter, &entries, arguments).await })
     }
 
-    /// Returns the entry, and those in memory that will probably be sent after it.
+    /// Returns `first` and the entries in memory that will probably be sent after it.
     fn upcoming(&self, first: &Entry, cx: &Context<'_>) -> Vec<Entry> {
         let mut read = self.reads.behind(first.position).peekable();
         let is_from_cache = read.peek().is_none() && !self.read_compacted;

@@ -1,4 +1,4 @@
-//! Moving a subscription.
+//! Moves a subscription's cursor to another position (seek).
 
 use std::time::Duration;
 
@@ -13,17 +13,18 @@ use crate::delivery::Finder;
 use crate::error::TopicError;
 use crate::request::{SeekTarget, StartPosition};
 
-/// How long a reader that was sent away by its own seek may take to come back. Clients try again within a second.
+/// How long a non-durable subscription is kept for its reader to reconnect after a seek. Clients normally
+/// retry within a second.
 const RETURN_WITHIN: Duration = Duration::from_secs(60);
 
 impl Subscriptions {
-    /// What the subscription reads in place of the log.
+    /// Returns whether the subscription reads the compacted ledger instead of the log.
     pub(crate) fn reads_compacted(&self, name: &str) -> bool {
         self.by_name.get(name).is_some_and(|subscription| subscription.read_compacted)
     }
 
-    /// Every consumer is told to go before the cursor moves: a client that stays connected would keep permits for
-    /// messages which it threw away.
+    /// Moves a subscription's cursor to `target`. All its consumers are disconnected first, because a client
+    /// that stayed connected would lose the permits of the messages that it discards.
     pub(crate) async fn reset_cursor(
         &mut self,
         name: &str,
@@ -61,7 +62,8 @@ impl Subscriptions {
         if let Some(durability) = &mut subscription.durability {
             durability.persist_now(&subscription.cursor).await?;
         } else {
-            // It would have ended with its last consumer, but that one is about to come back.
+            // A non-durable subscription normally ends with its last consumer, but this consumer is about to
+            // reconnect.
             subscription.forsaken_at = Some(base.now() + RETURN_WITHIN);
         }
         (base.due.look, base.due.trim) = (true, true);

@@ -1,4 +1,4 @@
-//! One subscription: its cursor, its dispatcher and its consumers.
+//! Holds the state of one subscription: its cursor, its dispatcher and its consumers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,16 +24,17 @@ use crate::dispatch::{
 use crate::rates::{Allowance, Counter, Throttle};
 use crate::request::{KeySharedPolicy, Name, SubscriptionType};
 
-/// Counters that stats show.
+/// The counters in a subscription's stats.
 #[derive(Default)]
 pub(super) struct Counters {
     pub(super) out: Counter,
-    /// The bytes by which converted entries were larger than what was sent of them. Dispatch rates count them too.
+    /// Bytes by which the uncompressed size of converted entries exceeded the size that was sent. They also
+    /// count against dispatch rates.
     pub(super) expanded_bytes: u64,
     pub(super) redelivered: Counter,
     pub(super) acked: Counter,
     pub(super) expired: Counter,
-    /// What no consumer could take, where nothing is stored.
+    /// Messages of a non-persistent topic that were dropped because no consumer could receive them.
     pub(super) dropped: Counter,
     pub(super) accepted: u64,
     pub(super) rejected: u64,
@@ -57,57 +58,65 @@ impl Counters {
     }
 }
 
-/// Invariant: every entry between mark-delete and `read_position` is acknowledged, or a departing dead letter, or (where the
-/// dispatcher tracks entries) pending, in the replay set or delayed, or (where it does not) sent to the active consumer.
+/// The state of one subscription.
+///
+/// Invariant: every entry between the mark-delete position and `read_position` is acknowledged, is being
+/// moved to the dead-letter topic, or has been dispatched. For Shared and Key_Shared, dispatched means
+/// pending, in the replay set or delayed. For the other types it means sent to the active consumer.
 pub(super) struct Subscription {
     pub(super) name: Name,
     pub(super) kind: SubscriptionType,
-    /// All consumers asked for what compaction has left, in place of what it stands for.
+    /// Whether the subscription reads the compacted ledger, which it does only if all its consumers requested
+    /// that.
     pub(super) read_compacted: bool,
     pub(super) key_shared: KeySharedPolicy,
     pub(super) cursor: Cursor,
-    /// `None`: not durable, gone with its last consumer.
+    /// The cursor's persistence state. `None` for a non-durable subscription, which ends with its last
+    /// consumer.
     pub(super) durability: Option<Durability>,
     pub(super) dispatcher: Dispatcher,
     pub(super) consumers: HashMap<ConsumerId, Consumer>,
-    /// The next entry to be looked at is at or after it.
+    /// The position from which dispatch looks for the next new entry.
     pub(super) read_position: Position,
     pub(super) reads: Reads,
-    /// `None` until an entry has had to wait for its conversion or for the filter.
+    /// The conversion and filter state. `None` until an entry has needed a background job.
     pub(super) preparation: Option<Box<Preparation>>,
     pub(super) delayed: Delayed,
     pub(super) departing: Departing,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) counters: Counters,
-    /// Not durable, and its consumers were sent away by a seek: when to give up waiting for them.
+    /// The time at which a non-durable subscription is removed if its consumers do not reconnect after a
+    /// seek.
     pub(super) forsaken_at: Option<Duration>,
-    /// When it was made, or set to another place, since this topic was loaded; in ms since 1970.
+    /// Time of the subscription's creation or last seek, in ms since 1970, or 0 if neither happened since the
+    /// topic was loaded.
     pub(super) set_at_ms: u64,
-    /// Its first mark-delete, if it was made since this topic was loaded.
+    /// The subscription's initial mark-delete position, if it was created since the topic was loaded.
     pub(super) began_at: Option<MarkDelete>,
-    /// An entry that only the compacted ledger still has was given out since the last rewind.
+    /// Whether an entry that exists only in the compacted ledger was dispatched since the last rewind.
     pub(super) given_before_all: bool,
-    /// Something happened after which dispatch may get further.
+    /// Whether dispatch must run, because an event may have unblocked it.
     pub(super) due: bool,
-    /// The dispatch that has just ended would take no entry, however many came.
+    /// Whether the last dispatch found that no consumer can receive anything, so that new entries would make
+    /// no difference.
     pub(super) is_blocked: bool,
-    /// The rate at which it is sent.
+    /// The subscription's dispatch rate limiter.
     pub(super) throttle: Throttle,
-    /// What is left of that while it is sent.
+    /// The messages and bytes that the rate limits still allow in the current dispatch.
     pub(super) allowance: Allowance,
-    /// When there is some again, after it was used up.
+    /// The time at which dispatch resumes after being throttled.
     pub(super) resumes_at: Option<Duration>,
 }
 
-/// Which entries belong together for this subscription type; see `EntryInfo::tag`.
+/// Returns the entry's routing tag for this subscription type; see `EntryInfo::tag`.
 pub(super) fn tag(kind: SubscriptionType, routing: Routing, entry: &Summary) -> Option<u32> {
     match kind {
         SubscriptionType::KeyShared => {
             Some(match entry.ordering_key.as_ref().or(entry.partition_key.as_ref()) {
                 Some(key) => key_hash(key),
-                // Producers batch them with the keys of the first bucket.
+                // Producers put messages without a key into the batches of the first bucket.
                 None if routing == Routing::Buckets => 0,
-                // Messages without a key spread over the consumers.
+                // Messages without a key are spread over the consumers by producer name and sequence id.
                 None => {
                     let producer = String::from_utf8_lossy(&entry.producer_name);
                     key_hash(format!("{producer}-{}", entry.sequence_id).as_bytes())
@@ -122,7 +131,7 @@ pub(super) fn tag(kind: SubscriptionType, routing: Routing, entry: &Summary) -> 
     }
 }
 
-/// A dispatcher without consumers.
+/// Creates a dispatcher, with no consumers, for the subscription type.
 pub(super) fn dispatcher(kind: SubscriptionType, policy: &KeySharedPolicy, topic: &Base) -> Dispatcher {
     let limits = topic.dispatch_limits();
     match kind {
@@ -142,8 +151,8 @@ pub(super) fn dispatcher(kind: SubscriptionType, policy: &KeySharedPolicy, topic
 }
 
 impl Subscription {
-    /// Goes back to the first entry not acknowledged. For dispatchers that track entries the caller replaces or empties
-    /// the dispatcher, or nothing was read yet.
+    /// Moves the read position back to the first unacknowledged entry. If the dispatcher tracks entries, the
+    /// caller must replace or empty it, unless nothing was read yet.
     pub(super) fn rewind(&mut self, ledgers: &LedgerList) {
         self.cursor.wait_before_all(self.read_compacted, ledgers);
         self.given_before_all = false;
@@ -176,7 +185,7 @@ impl Subscription {
         self.due = true;
     }
 
-    /// Takes a consumer out; the others get what it held.
+    /// Removes a consumer. Its unacknowledged entries are redelivered to the other consumers.
     pub(super) fn remove_consumer(&mut self, id: ConsumerId, cx: &Context<'_>) {
         if self.consumers.remove(&id).is_none() {
             return;
@@ -218,27 +227,29 @@ impl Subscription {
         self.apply(actions, cx.ledgers());
     }
 
-    /// Since when it has had no consumer, in ms since 1970. `None` while it has one, and if it is not durable.
+    /// Returns the time since which the subscription has had no consumer, in ms since 1970. Returns `None` if
+    /// it has a consumer or is not durable.
     pub(super) fn unused_since_ms(&self) -> Option<u64> {
         self.durability.as_ref().filter(|_| self.consumers.is_empty()).map(Durability::last_active_ms)
     }
 
-    /// A consumer has come or gone.
+    /// Records the current time as the subscription's last activity, when a consumer joins or leaves.
     pub(super) fn note_active(&mut self, now_ms: u64) {
         if let Some(durability) = &mut self.durability {
             durability.note_active(now_ms);
         }
     }
 
-    /// Entries not acknowledged.
+    /// Returns the number of unacknowledged entries.
     pub(super) fn backlog(&self, ledgers: &LedgerList) -> u64 {
         let after = ledgers.count_after(self.cursor.mark_delete());
         after.saturating_sub(self.cursor.individually_acked())
     }
 
-    /// The next moment at which something is to be done.
+    /// Returns the earliest time at which the subscription has timed work to do.
     pub(super) fn deadline(&self, now: Duration, now_ms: u64) -> Option<Duration> {
-        // What is overdue is pulled by dispatch, which needs no timer but something to happen.
+        // Set a timer for delayed entries only if dispatch could move them. Otherwise a later event triggers
+        // the dispatch.
         let pulled = !self.consumers.is_empty()
             && self.resumes_at.is_none()
             && self.dispatcher.replay_len() < REPLAY_PULL;
@@ -254,7 +265,7 @@ impl Subscription {
         all.into_iter().flatten().min()
     }
 
-    /// Lets time pass. The cursor's persistence is the topic's business.
+    /// Runs the subscription's timed work that is due. The topic schedules cursor writes separately.
     pub(super) fn on_timer(&mut self, cx: &Context<'_>) {
         let actions = self.dispatcher.on_timer(cx.now);
         if !actions.is_empty() {

@@ -1,4 +1,4 @@
-//! Subscriptions and consumers as the admin API shows them.
+//! Builds the stats of subscriptions and consumers for the admin API.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,15 +19,17 @@ use crate::stats::{ConsumerStats, CursorInternalStats, SubscriptionStats, TopicS
 use crate::timeline::Lane;
 use crate::timestamp::iso8601;
 
-/// Acknowledged ranges that internal stats spell out; their number tells of the others.
+/// Maximum number of individually acknowledged ranges that the internal stats list. The total number is
+/// reported separately.
 const RANGES_SHOWN: usize = 1_000;
 
-/// Where a subscription's backlog begins.
+/// The start of a subscription's backlog, used to measure the backlog's size and age.
 pub(crate) struct Begin {
     pub(crate) subscription: Name,
-    /// The first entry that is not acknowledged.
+    /// Position of the first unacknowledged entry.
     pub(crate) first: Position,
-    /// Bytes from the beginning of a ledger on, and the entry up to which they are to be taken off.
+    /// The bytes stored from the start of the backlog's first ledger on, and the last entry of that ledger
+    /// that precedes the backlog. The bytes up to that entry must be subtracted.
     pub(crate) around: (u64, Option<Position>),
 }
 
@@ -72,7 +74,7 @@ impl Subscriptions {
         }
     }
 
-    /// Those with the largest backlogs.
+    /// Returns the timeline lanes of the `most` subscriptions with the largest backlogs.
     pub(crate) fn lanes(&self, list: &LedgerList, most: usize) -> Vec<Lane> {
         let mut all: Vec<_> = self.by_name.values().collect();
         all.sort_by_cached_key(|s| (Reverse(s.backlog(list)), s.name.clone()));
@@ -103,12 +105,12 @@ impl Subscriptions {
         self.by_name.values().map(|s| (s.name.to_string(), cursor(s, base))).collect()
     }
 
-    /// How many have got everything.
+    /// Returns the number of subscriptions that have read everything and wait for new entries.
     pub(crate) fn waiting_len(&self, base: &Base) -> usize {
         self.by_name.values().filter(|s| !base.is_readable(s.read_position)).count()
     }
 
-    /// Where the backlogs begin that are not empty.
+    /// Returns the start of every non-empty backlog.
     pub(crate) fn begins(&self, base: &Base) -> Result<Vec<Begin>, TopicError> {
         let (ml, list) = (base.log.stored()?, base.log.ledgers());
         let begin = |subscription: &Subscription| {

@@ -1,4 +1,4 @@
-//! Cursors of subscriptions: taken over from earlier owners, written, closed and deleted.
+//! Takes over, writes, closes and deletes the cursors of subscriptions.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,12 @@ use crate::base::Base;
 use crate::error::TopicError;
 use crate::request::{Name, SubscriptionType};
 
-/// Cursors taken over at once when a topic is opened: each may have a ledger to be recovered.
+/// Maximum number of cursors that are taken over concurrently when a topic is opened. Each may need a ledger
+/// recovery.
 const RECOVERED_AT_A_TIME: usize = 16;
 
 impl Subscriptions {
-    /// Makes a subscription of a cursor that an earlier owner left.
+    /// Restores a subscription from an earlier owner's cursor.
     pub(crate) fn restore(
         &mut self,
         name: &Name,
@@ -27,12 +28,12 @@ impl Subscriptions {
     ) -> Result<(), TopicError> {
         let durability = Durability::new(store, cursor.mark_delete());
         self.insert(name, cursor, Some(durability), properties, SubscriptionType::Exclusive, base)?;
-        let restored = self.by_name.get_mut(name).expect("just inserted");
+        let restored = self.by_name.get_mut(name).expect("the subscription was just inserted");
         (restored.set_at_ms, restored.began_at) = (0, None);
         Ok(())
     }
 
-    /// Begins the cursor writes that are due.
+    /// Starts the cursor writes that are due, and fails acknowledgements that have waited too long.
     pub(crate) fn persist_due(&mut self, base: &Base) {
         let now = base.now();
         for subscription in self.by_name.active_mut() {
@@ -43,7 +44,7 @@ impl Subscriptions {
         }
     }
 
-    /// Every acknowledgement is written.
+    /// Returns whether all acknowledgements are durable.
     pub(crate) fn is_settled(&self) -> bool {
         self.by_name.values().filter_map(|s| s.durability.as_ref()).all(Durability::is_settled)
     }
@@ -52,7 +53,8 @@ impl Subscriptions {
         self.by_name.get_mut(name)?.durability.as_mut()
     }
 
-    /// As long as its cursor may be there still, a subscription holds its messages.
+    /// Deletes a subscription's cursor. After an error the cursor may still exist, so the caller must keep
+    /// the subscription and its messages.
     pub(super) async fn delete_cursor(&mut self, name: &str, base: &mut Base) -> Result<(), TopicError> {
         let now = base.now();
         let Some(durability) = self.durability_mut(name) else { return Ok(()) };
@@ -62,7 +64,7 @@ impl Subscriptions {
         durability.delete().await
     }
 
-    /// Deletes all cursors with what they keep.
+    /// Deletes the cursors of all subscriptions, including their ledgers.
     pub(crate) async fn delete_all(self) -> Result<(), TopicError> {
         for subscription in self.by_name.into_values() {
             if let Some(mut durability) = subscription.durability {
@@ -72,7 +74,7 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// What writes each durable cursor for the last time.
+    /// Returns one future per durable subscription, which writes the final state of its cursor.
     pub(crate) fn close(self) -> Vec<BoxFuture<'static, (Name, Result<(), TopicError>)>> {
         let closing = |subscription: Box<Subscription>| {
             let Subscription { name, durability, cursor, .. } = *subscription;
@@ -83,7 +85,7 @@ impl Subscriptions {
     }
 }
 
-/// Takes over the cursors that a listing has shown, in its order.
+/// Takes over the listed cursors from their earlier owner, and returns them in the same order.
 pub(crate) fn take_over_cursors(
     env: &MlEnv,
     config: &MlConfig,
@@ -95,7 +97,7 @@ pub(crate) fn take_over_cursors(
         async move {
             let name = found.name.clone();
             let taken = CursorStore::take_over(&env, &config, &managed_ledger, &name, Some(found)).await;
-            taken.map_err(|error| TopicError::NotReady(format!("recover cursor {name}: {error}")))
+            taken.map_err(|error| TopicError::NotReady(format!("could not recover cursor {name}: {error}")))
         }
         .boxed()
     };
@@ -103,12 +105,13 @@ pub(crate) fn take_over_cursors(
     stream::iter(taking).buffered(RECOVERED_AT_A_TIME).try_collect().boxed()
 }
 
-/// Takes over a cursor that is there although it was not when the topic was opened. It was made by this owner, which never
-/// got the answer, or by an earlier one after this had listed the cursors: it would not be taken up otherwise before the topic
-/// is loaded anew.
+/// Takes over a cursor that did not exist when the topic was opened. Either this owner created it and never
+/// got the response, or an earlier owner created it after the cursors were listed. Without this, the cursor
+/// would be unusable until the topic is reloaded.
 ///
-/// Or by the next owner, of whom this one has not heard. Asked before, this one keeps its hands off; asked afterwards, it
-/// ends before it has changed anything: what it wrote is what it found.
+/// The cursor may also belong to a newer owner that this broker does not know of yet, so ownership is checked
+/// twice. If the first check fails, the cursor is not touched. If the second fails, the topic closes having
+/// written back only the state that it found.
 pub(crate) async fn take_up_cursor(
     base: &mut Base,
     name: &str,

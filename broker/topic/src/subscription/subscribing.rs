@@ -1,4 +1,5 @@
-//! Consumers join subscriptions, which are made for the first one and deleted on demand.
+//! Adds consumers to subscriptions, creates a subscription for its first consumer, and deletes subscriptions
+//! on request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,13 +28,15 @@ use crate::request::{
 };
 use crate::timestamp::iso8601;
 
-/// Subscriptions of a topic: each costs a cursor in memory and, if durable, a ledger.
+/// Hard limit on the subscriptions of one topic. Each needs a cursor in memory and, if it is durable, a
+/// ledger.
 const SUBSCRIPTIONS_MAX: usize = 10_000;
 
-/// Those that have subscribed lately, of a topic with a rate for that. With more, the ones that may again are forgotten.
+/// Number of consumers tracked for the subscribe rate limit. Beyond it, consumers whose allowance has fully
+/// recovered are forgotten.
 const CONSUMERS_REMEMBERED: usize = 10_000;
 
-/// Length of a consumer name made up here.
+/// Length of a generated consumer name.
 const CONSUMER_NAME_CHARS: usize = 10;
 
 impl Subscriptions {
@@ -51,7 +54,8 @@ impl Subscriptions {
         }
         check(&request, base)?;
         if !base.log.is_stored() {
-            // It begins with what comes next, and nothing is kept of it.
+            // A subscription of a non-persistent topic is never durable, and always starts at the next
+            // message.
             (request.durable, request.start, request.rollback) = (false, None, None);
             request.initial_position = InitialPosition::Latest;
         }
@@ -67,7 +71,7 @@ impl Subscriptions {
         joined
     }
 
-    /// Holds to the rate at which one consumer may subscribe.
+    /// Enforces the subscribe rate limit for the requesting consumer.
     fn may_subscribe(&mut self, request: &Subscribe, base: &Base) -> Result<(), TopicError> {
         let (rate, now) = (base.policies.subscribe_rate, base.now());
         if !rate.is_limited() {
@@ -82,7 +86,8 @@ impl Subscriptions {
         throttle.set(rate);
         if throttle.allows(now).is_spent() {
             let text = format!(
-                "consumer '{name}' has subscribed as often as the policies allow in {} s",
+                "consumer '{name}' has subscribed as often as the subscribeRate policy allows in {} s; \
+                 retry later",
                 rate.period.as_secs()
             );
             return Err(TopicError::NotAllowed(text));
@@ -130,7 +135,8 @@ impl Subscriptions {
         }
     }
 
-    /// A durable subscription with everything that is there, unless there is one of this name.
+    /// Creates a durable subscription at the earliest position, unless it exists or the topic is
+    /// non-persistent.
     pub(crate) async fn ensure_earliest(&mut self, name: &str, base: &mut Base) -> Result<(), TopicError> {
         if self.contains(name) || !base.log.is_stored() {
             return Ok(());
@@ -140,7 +146,7 @@ impl Subscriptions {
         self.create_durable(&name.into(), mark, Default::default(), SubscriptionType::Exclusive, base).await
     }
 
-    /// Creates a durable subscription that begins there; `Exists` if it is there.
+    /// Creates a durable subscription at `start`, or returns `Exists` if there is one with this name.
     pub(crate) async fn create(
         &mut self,
         name: &Name,
@@ -156,7 +162,7 @@ impl Subscriptions {
         self.create_durable(name, mark, properties, SubscriptionType::Exclusive, base).await
     }
 
-    /// The cursor is durable when this returns.
+    /// Creates a subscription and its cursor. The cursor is durable on return.
     async fn create_durable(
         &mut self,
         name: &Name,
@@ -179,18 +185,19 @@ impl Subscriptions {
         self.insert(name, cursor, Some(durability), properties, kind, base)
     }
 
-    /// `outside` subscriptions count in addition to the topic's own.
+    /// Enforces the limit on subscriptions per topic. `outside` is the number of subscriptions held elsewhere
+    /// that also count.
     fn check_subscription_limit(&self, outside: usize, base: &Base) -> Result<(), TopicError> {
         if base.policies.subscriptions_max.is_some_and(|max| self.by_name.len() + outside >= max as usize) {
-            let text =
-                "the topic has as many subscriptions as its policies allow; delete one, or raise the limit";
+            let text = "the topic has as many subscriptions as its policies allow; delete one, or raise \
+                 maxSubscriptionsPerTopic";
             return Err(TopicError::NotAllowed(text.into()));
         }
         Ok(())
     }
 
-    /// Checks a client's request for a new durable subscription. The broker's own requests do not refresh the outside usage, so
-    /// they ignore it.
+    /// Enforces the subscription limit for a client's request, including the usage held outside the topic.
+    /// The broker's own requests do not refresh that usage, so they ignore it.
     pub(crate) fn check_total_subscriptions(&self, base: &Base) -> Result<(), TopicError> {
         self.check_subscription_limit(self.outside.subscriptions, base)
     }
@@ -262,7 +269,8 @@ impl Subscriptions {
         let max = base.policies.consumers_per_subscription_max;
         if max.is_some_and(|max| subscription.consumers.len() >= max as usize) {
             return Err(busy(
-                "the subscription has as many consumers as its policies allow; close one",
+                "the subscription has as many consumers as its policies allow; close one, or raise \
+                 maxConsumersPerSubscription",
                 None,
             ));
         }
@@ -320,7 +328,7 @@ impl Subscriptions {
         let others = self.by_name.get(&name).is_some_and(|s| s.consumers.keys().any(|c| *c != id));
         if others && !force {
             return Err(busy(
-                "other consumers are connected to the subscription; close them, or force it",
+                "other consumers are connected to the subscription; close them, or unsubscribe with force",
                 None,
             ));
         }
@@ -334,8 +342,8 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Deletes a subscription with its cursor; consumers are told to go. After an error nothing has changed as far
-    /// as is known, and it may be tried again.
+    /// Deletes a subscription and its cursor, and disconnects its consumers. After an error the subscription
+    /// remains, and the call can be retried.
     pub(crate) async fn delete(&mut self, name: &str, base: &mut Base) -> Result<(), TopicError> {
         self.delete_cursor(name, base).await?;
         self.forget(name, &base.context(None));
@@ -349,12 +357,12 @@ impl Subscriptions {
     }
 }
 
-/// Whether the topic takes such a consumer at all.
+/// Checks that the topic's type and policies allow this kind of subscription.
 fn check(request: &Subscribe, base: &Base) -> Result<(), TopicError> {
     let refused = |text: String| Err(TopicError::NotAllowed(text));
     if request.read_compacted && !base.log.is_stored() {
         return refused(
-            "read_compacted needs a persistent topic: a non-persistent one stores nothing".into(),
+            "read_compacted needs a persistent topic, because a non-persistent topic stores nothing".into(),
         );
     }
     if request.read_compacted && !request.kind.is_single() {
@@ -362,11 +370,16 @@ fn check(request: &Subscribe, base: &Base) -> Result<(), TopicError> {
     }
     let types = &base.policies.subscription_types;
     if !types.is_empty() && !types.iter().any(|allowed| allowed == request.kind.name()) {
-        return refused(format!("subscriptions of type {} are switched off by policy", request.kind.name()));
+        return refused(format!(
+            "subscriptions of type {} are disabled by the subscriptionTypesEnabled policy",
+            request.kind.name()
+        ));
     }
     if crate::is_internal_cursor(&request.subscription) {
         let name = &request.subscription;
-        return refused(format!("the name '{name}' belongs to the broker; choose another one"));
+        return refused(format!(
+            "the subscription name '{name}' is reserved for the broker; choose another name"
+        ));
     }
     Ok(())
 }
@@ -377,7 +390,8 @@ async fn mark_by_age(base: &mut Base, back: Duration) -> Result<MarkDelete, Topi
     Ok(first.map_or(list.latest(), |position| list.mark_before(position)))
 }
 
-/// A cursor after which the wanted entry is the next one. With `compacted`, that may be one which is there only.
+/// Returns a cursor whose next entry is the one at `start`. If `compacted` is given, that entry may exist
+/// only in the compacted ledger.
 pub(super) fn cursor_at(base: &Base, start: &StartPosition, compacted: Option<&Compacted>) -> Cursor {
     let list = base.log.ledgers();
     let only_compacted =
@@ -405,7 +419,7 @@ pub(super) fn cursor_at(base: &Base, start: &StartPosition, compacted: Option<&C
     }
 }
 
-/// Does the newcomer go together with the consumers that are there?
+/// Checks that a new consumer's subscription type and Key_Shared mode match those of the connected consumers.
 fn fit(subscription: &Subscription, request: &Subscribe) -> Result<(), TopicError> {
     if subscription.consumers.is_empty() {
         return Ok(());
@@ -422,7 +436,11 @@ fn fit(subscription: &Subscription, request: &Subscribe) -> Result<(), TopicErro
     if request.kind == SubscriptionType::KeyShared
         && (ours.routing != theirs.routing || ours.out_of_order != theirs.out_of_order)
     {
-        return Err(TopicError::ConsumerAssign("consumers disagree on the Key_Shared mode".into()));
+        return Err(TopicError::ConsumerAssign(
+            "the consumer's Key_Shared mode (routing or out-of-order delivery) differs from that of the \
+             connected consumers"
+                .into(),
+        ));
     }
     Ok(())
 }

@@ -1,27 +1,30 @@
-//! A topic's subscriptions by name. Those that can take nothing are parked, so that a publish costs nothing for them.
+//! Stores a topic's subscriptions by name. A subscription that cannot receive anything is parked, so that it
+//! adds no cost to a publish.
 
 use std::collections::BTreeMap;
 
 use super::state::Subscription;
 use super::{Context, MarkDelete, Name, Position};
 
-/// Boxed: the map's nodes are half empty.
+/// Subscriptions by name. They are boxed because the nodes of a B-tree map are about half empty.
 type ByName = BTreeMap<Name, Box<Subscription>>;
 
-/// Invariant: neither time nor a new entry changes anything for a parked subscription. Every mutable access unparks it.
+/// The active and parked subscriptions of a topic. Invariant: neither a timer nor a new entry affects a
+/// parked subscription. Every mutable access unparks it.
 #[derive(Default)]
 pub(super) struct Table {
     active: ByName,
     parked: ByName,
-    /// Of the parked ones; `None` after a change among them.
+    /// Cached positions of the slowest parked subscriptions. `None` after the parked set has changed.
     slowest_parked: Option<Slowest>,
 }
 
-/// How far the slowest subscriptions with consumers have come.
+/// The lowest positions among the subscriptions that have consumers.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Slowest {
     pub(super) mark_delete: Option<MarkDelete>,
-    /// Of those that are sent runs.
+    /// The lowest read position among the Exclusive and Failover subscriptions, which are the ones that
+    /// receive runs.
     pub(super) streamed: Option<Position>,
 }
 
@@ -63,12 +66,12 @@ impl Table {
         self.active.remove(name);
     }
 
-    /// In no order.
+    /// Iterates over all subscriptions, in no particular order.
     pub(super) fn values(&self) -> impl Iterator<Item = &Subscription> + Clone {
         self.active.values().chain(self.parked.values()).map(Box::as_ref)
     }
 
-    /// By name.
+    /// Unparks all subscriptions and iterates over them in name order.
     pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Subscription> {
         self.active.append(&mut self.parked);
         self.slowest_parked = None;
@@ -83,7 +86,7 @@ impl Table {
         self.active.values().map(Box::as_ref)
     }
 
-    /// By name.
+    /// Iterates over the active subscriptions in name order.
     pub(super) fn active_mut(&mut self) -> impl Iterator<Item = &mut Subscription> {
         self.active.values_mut().map(Box::as_mut)
     }
@@ -92,7 +95,7 @@ impl Table {
         self.active.retain(|_, subscription| stays(subscription));
     }
 
-    /// Parks those that a dispatch has just found blocked, unless they wait for a time.
+    /// Parks the subscriptions that dispatch has just found blocked, unless they have a pending deadline.
     pub(super) fn park_blocked(&mut self, cx: &Context<'_>) {
         let parks = |_: &Name, s: &mut Box<Subscription>| {
             std::mem::take(&mut s.is_blocked) && !s.due && s.deadline(cx.now, cx.now_ms).is_none()

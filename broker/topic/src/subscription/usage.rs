@@ -1,4 +1,5 @@
-//! Subscriptions and consumers that count against a topic's limits although the topic does not hold them.
+//! Tracks subscriptions and consumers that count against a topic's limits although they are managed outside
+//! the topic.
 
 use std::ops::AddAssign;
 
@@ -7,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::error::TopicError;
 use crate::handle::Handle;
 
-/// The numbers that `maxSubscriptionsPerTopic` and `maxConsumersPerTopic` limit.
+/// The numbers of subscriptions and consumers that count against `maxSubscriptionsPerTopic` and
+/// `maxConsumersPerTopic`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerUsage {
     pub subscriptions: usize,
@@ -22,7 +24,8 @@ impl AddAssign for ConsumerUsage {
 }
 
 impl Handle {
-    /// Sets the usage that coordinators hold for this topic. Later subscribe and create requests are checked against the sum.
+    /// Sets the subscriptions and consumers that coordinators manage for this topic. Later subscribe and
+    /// create requests count them against the topic's limits.
     pub async fn set_outside_usage(&self, usage: ConsumerUsage) -> Result<(), TopicError> {
         self.look(move |topic| {
             topic.subscriptions.outside = usage;

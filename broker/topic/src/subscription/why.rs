@@ -1,4 +1,4 @@
-//! Why nothing is delivered to a subscription.
+//! Explains why a subscription receives no messages.
 
 use magnetar_broker_log::managed_ledger::LedgerList;
 use serde_json::{Value, json};
@@ -10,11 +10,12 @@ use crate::error::TopicError;
 use crate::timestamp::iso8601;
 use crate::why::{Reason, Why, flowing, stands};
 
-/// Consumers that have acknowledged within this time are at work.
+/// Time since the last acknowledgement within which consumers count as actively processing.
 const AT_WORK_MS: u64 = 1_000;
 
 impl Subscriptions {
-    /// `breach`: why a quota keeps producers out.
+    /// Explains why the named subscription receives no messages. `breach` is the error of an exceeded backlog
+    /// quota, if there is one.
     pub(crate) fn why(
         &self,
         name: &str,
@@ -37,7 +38,7 @@ impl Subscription {
     fn why_without_backlog(&self, cx: &Context<'_>) -> Reason {
         let (list, counters) = (cx.ledgers(), &self.counters);
         if cx.topic.terminated {
-            return stands("the topic was terminated, and the subscription is at its end");
+            return stands("the topic was terminated, and the subscription has reached its end");
         }
         if list.last_confirmed().is_none() {
             return flowing("the topic is empty: there is nothing to deliver");
@@ -45,16 +46,18 @@ impl Subscription {
         if counters.last_expire_ms > counters.last_consumed_ms && counters.expired.messages > 0 {
             let expired = counters.expired.messages;
             return stands(format!(
-                "{expired} entries expired before they were acknowledged; look at the message TTL"
+                "{expired} entries expired before they were acknowledged; check the message TTL"
             ));
         }
         if counters.rejected > 0 && counters.out.messages == 0 {
-            return stands("its filter has rejected every message; look at the subscription's properties");
+            return stands(
+                "the subscription's filter has rejected every message; check the subscription's properties",
+            );
         }
         if counters.out.messages > 0 {
             let aside = [
-                (counters.rejected, "were rejected by its filter"),
-                (counters.dead_letters, "went to the dead letters"),
+                (counters.rejected, "were rejected by the subscription's filter"),
+                (counters.dead_letters, "went to the dead-letter topic"),
             ];
             let aside =
                 aside.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("; {count} {what}"));
@@ -63,28 +66,34 @@ impl Subscription {
             return flowing(because);
         }
         let older = match list.count_after(list.earliest()) {
-            0 => "older ones are deleted: a retention would keep them".to_owned(),
+            0 => "older messages have been deleted; a retention policy would keep them".to_owned(),
             stored => format!("`reset-cursor -m earliest` delivers the {stored} older entries"),
         };
         match self.began_at == Some(self.cursor.mark_delete()) {
-            true => stands(format!("{}, and none came since; {older}", Why::LATE)),
-            // Where it began is not stored.
+            true => stands(format!("{}, and none was published since; {older}", Why::LATE)),
+            // The subscription's initial position is not persisted, so the exact cause is unknown after a
+            // reload.
             false => flowing(format!(
-                "there is nothing to deliver: all was acknowledged, skipped, or published before the subscription, \
-                 which starts at the newest message; {older}"
+                "there is nothing to deliver: every message was acknowledged, skipped, or published before \
+                 the subscription, which starts at the newest message; {older}"
             )),
         }
     }
 
-    /// Of a Failover subscription all consumers but one get nothing, however well it flows.
+    /// Returns a remark that only the active consumer of a Failover subscription receives messages, if other
+    /// consumers are connected.
     fn standing_by(&self) -> Option<String> {
         let active = self.consumers.get(&self.dispatcher.active()?)?;
         (self.consumers.len() > 1).then(|| {
-            format!("; only consumer '{}' is active, the others stand by (Shared serves all)", active.name)
+            format!(
+                "; only consumer '{}' is active, the others stand by (a Shared subscription delivers to all)",
+                active.name
+            )
         })
     }
 
-    /// From what stops everything to what stops a part.
+    /// Explains why a non-empty backlog is not delivered. Causes that block everything are checked before
+    /// those that block only some entries.
     fn why(&self, cx: &Context<'_>) -> Reason {
         if self.consumers.is_empty() {
             return stands(format!("no consumer is connected; {} entries wait", self.backlog(cx.ledgers())));
@@ -92,22 +101,23 @@ impl Subscription {
         if let Some(at) = self.dispatcher.resumes_at() {
             let ms = at.saturating_sub(cx.now).as_millis();
             return stands(format!(
-                "the active consumer changed; its predecessor has {ms} ms left for its acknowledgements"
+                "the active consumer changed; delivery resumes in {ms} ms, so that the previous consumer's \
+                 acknowledgements can arrive"
             ));
         }
         if self.resumes_at.is_some() {
-            return stands("the dispatch rate of the policies is used up for the moment");
+            return stands("delivery is throttled by a dispatch rate policy");
         }
-        self.why_of_consumers()
-            .or_else(|| self.why_of_entries(cx))
-            .unwrap_or_else(|| flowing("messages, permits and a consumer are there: delivery is under way"))
+        self.why_of_consumers().or_else(|| self.why_of_entries(cx)).unwrap_or_else(|| {
+            flowing("delivery is in progress: messages are available, and a consumer has permits")
+        })
     }
 
     fn why_of_consumers(&self) -> Option<Reason> {
         if let (total, true) = self.dispatcher.unacked_total() {
             return Some(stands(format!(
-                "the subscription holds {total} unacknowledged messages, as many as it may; \
-                 delivery goes on when half of them are acknowledged"
+                "the subscription has reached its limit with {total} unacknowledged messages; delivery \
+                 resumes when half of them are acknowledged"
             )));
         }
         let active = self.dispatcher.active();
@@ -121,16 +131,20 @@ impl Subscription {
         let (permits, blocked, slow) =
             (count(|s| s.permits <= 0), count(|s| s.blocked), count(|s| !s.writable));
         Some(stands(if blocked == number {
-            format!("all {number} consumers hold as many unacknowledged messages as they may")
+            format!("all {number} consumers have reached their limit of unacknowledged messages")
         } else if slow == number {
-            format!("the connections of all {number} consumers take no more bytes: the clients do not read")
+            format!(
+                "the connections of all {number} consumers are full, because the clients are not reading \
+                 from them"
+            )
         } else if permits == number {
             format!(
-                "all {number} consumers are out of permits: their receiver queues are full and the applications take nothing"
+                "all {number} consumers are out of permits: their receiver queues are full and the \
+                 applications are not receiving"
             )
         } else {
             format!(
-                "none of {number} consumers can take a message: {permits} without permits, \
+                "none of the {number} consumers can receive a message: {permits} without permits, \
                  {blocked} with too many unacknowledged messages, {slow} with a full connection"
             )
         }))
@@ -139,14 +153,15 @@ impl Subscription {
     fn why_of_entries(&self, cx: &Context<'_>) -> Option<Reason> {
         if let Some(at) = self.reads.deadline() {
             let ms = at.saturating_sub(cx.now).as_millis();
-            return Some(stands(format!("entries could not be read from the bookies; next try in {ms} ms")));
+            return Some(stands(format!("entries could not be read from the bookies; retrying in {ms} ms")));
         }
         if self.reads.pending() != (false, false) {
             return Some(flowing("entries are being read from the bookies"));
         }
         if self.preparation.as_ref().is_some_and(|preparation| preparation.is_running()) {
             return Some(flowing(
-                "entries are being converted or filtered; if this lasts, other clients of this tenant do not read their messages",
+                "entries are being converted or filtered; if this persists, other clients of this tenant \
+                 hold the conversion memory by not reading their messages",
             ));
         }
         let unread = cx.topic.is_readable(self.read_position);
@@ -164,7 +179,7 @@ impl Subscription {
             && (!unread || self.dispatcher.look_ahead_is_full())
         {
             let more = match unread {
-                true => "; so many are held back that no further ones are looked at",
+                true => "; so many are held back that no further entries are read",
                 false => "",
             };
             return Some(stands(format!("{entries} entries wait {}{more}", self.describe(*what))));
@@ -174,15 +189,17 @@ impl Subscription {
         }
         let delayed = self.delayed.len() as u64;
         let due = self.delayed.next_due().map(|due| {
-            format!("{delayed} entries are delayed; the first falls due at {}", iso8601(due.unsigned_abs()))
+            format!("{delayed} entries are delayed; the first is due at {}", iso8601(due.unsigned_abs()))
         });
         Some(match (self.backlog(cx.ledgers()).saturating_sub(delayed), due) {
             (0, Some(due)) => stands(format!("all {due}")),
-            (held, Some(due)) => stands(format!("{due}; consumers have the other {held}, not acknowledged")),
+            (held, Some(due)) => {
+                stands(format!("{due}; the other {held} were delivered and are not acknowledged"))
+            }
             _ if cx.now_ms < self.counters.last_acked_ms + AT_WORK_MS => {
                 flowing("every message was delivered, and the consumers are acknowledging them")
             }
-            _ => stands("every message was delivered and is not acknowledged: the consumers have them"),
+            _ => stands("every message was delivered to the consumers and is not acknowledged yet"),
         })
     }
 
@@ -191,16 +208,14 @@ impl Subscription {
         match what {
             WaitsFor::Owner => "for a consumer whose hash ranges cover their keys".into(),
             WaitsFor::Draining(id) => format!(
-                "because consumer '{}' has not acknowledged earlier messages of their keys, which belong to others now",
+                "because consumer '{}' has not acknowledged earlier messages of their keys, which have \
+                 moved to other consumers",
                 name(id)
             ),
             WaitsFor::Consumer(id) => {
-                format!(
-                    "for consumer '{}', to which their keys belong and which can take nothing now",
-                    name(id)
-                )
+                format!("for consumer '{}', which owns their keys and cannot receive messages now", name(id))
             }
-            WaitsFor::Nothing => "for nothing".into(),
+            WaitsFor::Nothing => "for the next dispatch".into(),
         }
     }
 

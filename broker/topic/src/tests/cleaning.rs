@@ -1,4 +1,4 @@
-//! Retention and compaction act on time on small topics, for readers of both protocols.
+//! Tests that retention and compaction run on time on small topics, for readers of both protocols.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ fn retained(time: Option<Duration>, size_bytes: Option<u64>) -> TopicPolicies {
     TopicPolicies { retention: Retention { time, size_bytes }, ..Default::default() }
 }
 
-/// The policies of a compacted topic as Kafka's admin requests store them.
+/// Returns the policies of a compacted topic, as Kafka's admin requests store them.
 fn compacted(mut configs: Value) -> TopicPolicies {
     configs.as_object_mut().unwrap().entry("cleanup.policy").or_insert(json!("compact"));
     own(json!({
@@ -42,14 +42,14 @@ async fn world_with(policies: TopicPolicies) -> World {
     world
 }
 
-/// Moves the clock in steps, and lets the topic finish what is due after each.
+/// Advances the clock in steps, and lets the topic finish its due work after each step.
 async fn pass(world: &World, topic: &Handle, time: Duration) {
     let step = (time / 30).max(Duration::from_secs(5)).min(time);
     for _ in 0..time.as_millis() / step.as_millis() {
         world.clock.advance(step);
         topic.stats().await.unwrap();
-        until("the topic is at rest", async || {
-            // Cursors are written after a moment.
+        until("the topic is idle", async || {
+            // Advance the clock slightly, because cursors are written after a short delay.
             let is_at_rest = topic.at_rest().await.unwrap().is_some();
             world.clock.advance(Duration::from_micros(if is_at_rest { 0 } else { 50 }));
             is_at_rest
@@ -63,7 +63,7 @@ async fn kafka_producer(topic: &Handle) -> Peer {
     Peer::producing(topic).await
 }
 
-/// `key=value` is a value, and a key alone is a tombstone.
+/// Builds Kafka records from texts. `key=value` is a record with a value, and a key alone is a tombstone.
 fn records(texts: &[&str]) -> Vec<Record> {
     let record = |(offset_delta, text): (u32, &&str)| {
         let mut parts = text.split('=').map(|part| Bytes::from(part.to_owned()));
@@ -109,7 +109,7 @@ async fn fetch_records(topic: &Handle) -> Vec<(u64, Record)> {
     found
 }
 
-/// Reads as Kafka's consumers do, and spells each record `offset:key=value`.
+/// Reads the topic as a Kafka consumer does, and formats each record as `offset:key=value`.
 async fn fetch(topic: &Handle) -> Vec<String> {
     let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let spelled = |(offset, record): (u64, Record)| {
@@ -119,7 +119,7 @@ async fn fetch(topic: &Handle) -> Vec<String> {
     fetch_records(topic).await.into_iter().map(spelled).collect()
 }
 
-/// Returns the first message that a Pulsar reader gets from the beginning.
+/// Returns the first message that a Pulsar reader receives from `start`.
 async fn first_message(topic: &Handle, start: StartPosition, read_compacted: bool) -> Received {
     let mut reader = Peer::new(topic);
     let request = reader.subscribe(0, "reader", SubscriptionType::Exclusive);
@@ -156,7 +156,7 @@ async fn entries_expire_one_by_one_for_both_protocols_and_the_last_ledger_follow
     assert!(topic.read(old).await.unwrap().is_none());
     let topic = world.reload(&topic).await;
     topic.set_policies(retained(Some(HOUR * 2), None));
-    assert_eq!(bounds(&topic).await, (1, 2), "a longer retention brings nothing back");
+    assert_eq!(bounds(&topic).await, (1, 2), "a longer retention must not restore expired entries");
 
     pass(&world, &topic, HOUR * 2).await;
     assert_eq!((stored_bytes(&topic).await, bounds(&topic).await), (0, (2, 2)));
@@ -182,7 +182,11 @@ async fn entries_that_expired_while_the_topic_was_not_in_memory_are_never_served
     world.clock.advance(MINUTE * 30);
     let topic = world.topic().await;
     assert_eq!(first_message(&topic, StartPosition::Earliest, false).await.text, "young");
-    assert_eq!(fetch(&topic).await, ["1:young"], "also for a protocol that comes later");
+    assert_eq!(
+        fetch(&topic).await,
+        ["1:young"],
+        "expired entries must also be hidden from a protocol that is used later"
+    );
 }
 
 #[tokio::test]
@@ -269,13 +273,13 @@ async fn replaced_values_go_after_the_maximum_lag_and_tombstones_after_their_own
     assert_eq!(fetch(&topic).await.len(), 5);
     pass(&world, &topic, MINUTE * 2).await;
     assert_eq!(fetch(&topic).await, ["1:b=1", "2:a", "4:c"]);
-    assert_eq!(stored_bytes(&topic).await, 0, "the log is gone");
+    assert_eq!(stored_bytes(&topic).await, 0, "the log should be deleted");
 
     let topic = world.reload(&topic).await;
     pass(&world, &topic, MINUTE * 8).await;
     assert_eq!(fetch(&topic).await, ["1:b=1", "2:a", "4:c"]);
     pass(&world, &topic, MINUTE * 2).await;
-    assert_eq!(fetch(&topic).await, ["1:b=1", "4:c"], "the topic still ends in a record");
+    assert_eq!(fetch(&topic).await, ["1:b=1", "4:c"], "the topic should still end in a record");
     produce(&mut kafka_producer(&topic).await, &["d=1"]).await;
     pass(&world, &topic, MINUTE * 3).await;
     assert_eq!((fetch(&topic).await, bounds(&topic).await), (vec!["1:b=1".into(), "5:d=1".into()], (0, 6)));
@@ -292,9 +296,17 @@ async fn compaction_waits_for_the_minimum_lag_and_for_the_dirty_ratio() {
     produce(&mut producer, &["a=3"]).await;
     assert_eq!(fetch(&topic).await[1..], ["1:a=1", "2:a=2", "3:a=3"]);
     pass(&world, &topic, MINUTE * 2).await;
-    assert_eq!(fetch(&topic).await[1..], ["2:a=2", "3:a=3"], "the last one is too young to replace a value");
+    assert_eq!(
+        fetch(&topic).await[1..],
+        ["2:a=2", "3:a=3"],
+        "the last record should be too new to replace a value"
+    );
     pass(&world, &topic, HOUR).await;
-    assert_eq!(fetch(&topic).await[1..], ["2:a=2", "3:a=3"], "too little is dirty");
+    assert_eq!(
+        fetch(&topic).await[1..],
+        ["2:a=2", "3:a=3"],
+        "the dirty ratio should be too low for a compaction"
+    );
     for _ in 0..2 {
         produce(&mut producer, &[&large]).await;
     }
@@ -320,7 +332,7 @@ async fn the_newest_value_expires_with_compact_and_delete_and_after_compaction_i
         producer.send_with(&"young".repeat(500), keyed("b"));
         let young = producer.receipts(1).await[0];
         pass(&world, &topic, MINUTE).await;
-        assert_eq!(fetch(&topic).await.len(), 2, "compaction alone lets nothing expire");
+        assert_eq!(fetch(&topic).await.len(), 2, "compaction without delete must not expire anything");
 
         topic.set_policies(later);
         pass(&world, &topic, MINUTE).await;
@@ -396,7 +408,7 @@ async fn a_search_by_time_finds_records_of_stored_batches_whose_headers_have_no_
         sent.iter_mut().for_each(|record| record.timestamp = first + 100 * i64::from(record.offset_delta));
         produce_batch(&mut producer, batch::with_max_timestamp(&batch::build(&sent, 2), -1)).await;
     }
-    // An earlier release left no note that its times are exact.
+    // Simulate an earlier release, which did not record that its timestamp hints are exact.
     topic.close(CloseReason::Unload).await.unwrap();
     let (env, config) = (world.env.managed_ledgers.clone(), world.env.config.clone());
     let name = TOPIC.parse::<magnetar_common::topic_name::TopicName>().unwrap().managed_ledger_name();

@@ -21,7 +21,7 @@ async fn publish(producer: &mut Peer, messages: &[(&str, &str)]) -> Vec<Position
     producer.receipts(messages.len()).await
 }
 
-/// Begins a compaction and waits for its end.
+/// Starts a compaction and waits for it to finish.
 async fn compact(topic: &Handle) -> CompactionState {
     topic.compact().await.unwrap();
     ended(topic).await
@@ -37,7 +37,7 @@ async fn ended(topic: &Handle) -> CompactionState {
     ended.status
 }
 
-/// Has a subscription hold the log.
+/// Creates a subscription that keeps the log from being trimmed.
 async fn hold(topic: &Handle) {
     topic.create_subscription("holds", StartPosition::Earliest, Default::default()).await.unwrap();
 }
@@ -59,7 +59,7 @@ async fn read_from(topic: &Handle, start: StartPosition) -> (Peer, LastMessageId
     (reader, last)
 }
 
-/// Reads as a table view does: from the beginning to the last message id.
+/// Reads the topic as a table view does, from the start to the last message id.
 async fn view(topic: &Handle) -> Vec<Received> {
     let (mut reader, last) = read_from(topic, StartPosition::Earliest).await;
     let mut messages = Vec::new();
@@ -68,7 +68,7 @@ async fn view(topic: &Handle) -> Vec<Received> {
             messages.push(reader.message().await);
         }
     }
-    assert!(reader.pending().await.is_empty(), "nothing follows the last message");
+    assert!(reader.pending().await.is_empty(), "nothing should follow the last message");
     topic.close_consumer(reader.consumer(0)).await.unwrap();
     messages
 }
@@ -113,11 +113,15 @@ async fn a_reader_sees_only_the_newest_of_each_key_and_what_came_since() {
     assert_eq!(texts(&topic).await, ["a2", "c1", "d1", "c2", "e1"]);
     assert_eq!(compact(&topic).await, CompactionState::Success);
     assert_eq!(texts(&topic).await, ["a2", "d1", "c2", "e1"]);
-    assert_eq!(compact(&topic).await, CompactionState::Success, "with nothing new there is nothing to do");
+    assert_eq!(
+        compact(&topic).await,
+        CompactionState::Success,
+        "a compaction without new entries should succeed"
+    );
 
     let mut all = Peer::new(&topic);
     all.join(0, "holds", SubscriptionType::Exclusive, 1_000).await;
-    assert_eq!(all.messages(8).await.len(), 8, "others read the whole log");
+    assert_eq!(all.messages(8).await.len(), 8, "consumers without read_compacted should read the whole log");
     let topic = world.reload(&topic).await;
     assert_eq!(texts(&topic).await, ["a2", "d1", "c2", "e1"]);
 }
@@ -211,12 +215,12 @@ async fn a_threshold_starts_compaction_by_itself_and_holds_the_log_until_then() 
     }
     assert!(
         topic.internal_stats().await.unwrap().ledgers.len() >= 3,
-        "nothing is trimmed before it was compacted"
+        "nothing should be trimmed before it is compacted"
     );
     assert_eq!(topic.compaction_status().await.unwrap().status, CompactionState::NotRun);
     publish(&mut producer, &[("b", &"x".repeat(3_000))]).await;
     world.clock.advance(Duration::from_secs(11));
-    until("it was compacted", || async {
+    until("the topic is compacted", || async {
         topic.compaction_status().await.unwrap().status == CompactionState::Success
     })
     .await;
@@ -234,28 +238,38 @@ async fn compactions_cursor_is_shown_and_whoever_deletes_it_ends_compaction_and_
     let messages = [("a", "1"), ("a", "2"), ("b", "1"), ("b", "2"), ("c", "1"), ("c", "2")];
     publish(&mut producer, &messages).await;
     world.clock.advance(Duration::from_secs(11));
-    until("it was compacted", async || {
+    until("the topic is compacted", async || {
         topic.compaction_status().await.unwrap().status == CompactionState::Success
     })
     .await;
     publish(&mut producer, &messages[..2]).await;
     let cursor = |stats: InternalStats| stats.cursors.get("__compaction").cloned();
-    let shown = cursor(topic.internal_stats().await.unwrap()).expect("it is shown");
+    let shown =
+        cursor(topic.internal_stats().await.unwrap()).expect("the stats should show the compaction cursor");
     assert_eq!(shown.number_of_entries_since_first_not_acked_message, 2);
     assert!(shown.properties.contains_key("CompactedTopicLedger"), "{shown:?}");
     assert_eq!(topic.stats().await.unwrap().subscriptions["__compaction"].msg_backlog, 2);
 
     let refused = topic.delete_subscription("__compaction", false).await;
-    assert!(matches!(refused, Err(TopicError::NotAllowed(_))), "a policy asks for it: {refused:?}");
+    assert!(
+        matches!(refused, Err(TopicError::NotAllowed(_))),
+        "the deletion should fail while a policy requires compaction: {refused:?}"
+    );
     topic.set_policies(TopicPolicies::default());
     topic.delete_subscription("__compaction", false).await.unwrap();
     assert!(cursor(topic.internal_stats().await.unwrap()).is_none());
-    assert!(topic.delete_subscription("__compaction", false).await.is_err(), "it is gone");
+    assert!(
+        topic.delete_subscription("__compaction", false).await.is_err(),
+        "the cursor should already be deleted"
+    );
     publish(&mut producer, &messages).await;
-    until("only the ledger in use is left", async || ledgers_in_store(&world).await <= 2).await;
+    until("only the current ledger is left", async || ledgers_in_store(&world).await <= 2).await;
     let topic = world.reload(&topic).await;
-    assert!(cursor(topic.internal_stats().await.unwrap()).is_none(), "also after a restart");
-    // It may begin anew.
+    assert!(
+        cursor(topic.internal_stats().await.unwrap()).is_none(),
+        "the cursor should stay deleted after a reload"
+    );
+    // Compaction can be started again afterwards.
     hold(&topic).await;
     publish(&mut Peer::producing(&topic).await, &[("x", "1"), ("x", "2")]).await;
     assert_eq!(compact(&topic).await, CompactionState::Success);
@@ -282,7 +296,7 @@ async fn deleting_or_truncating_a_topic_leaves_no_compacted_ledger() {
     publish(&mut producer, &[("a", "a1"), ("b", "b1")]).await;
     compact(&topic).await;
     topic.truncate().await.unwrap();
-    assert_eq!(compact(&topic).await, CompactionState::Success, "there is nothing to do");
+    assert_eq!(compact(&topic).await, CompactionState::Success, "compacting an empty topic should succeed");
     assert_eq!(texts(&topic).await, [""; 0]);
     publish(&mut producer, &[("c", "c1")]).await;
     compact(&topic).await;
@@ -291,14 +305,15 @@ async fn deleting_or_truncating_a_topic_leaves_no_compacted_ledger() {
     until("every ledger is gone", || async { ledgers_in_store(&world).await == 0 }).await;
 }
 
-/// A broker is killed at any step of any compaction, again and again: its topic is opened elsewhere while it goes on.
+/// Simulates repeated broker crashes at any step of a compaction, by opening the topic again while the old
+/// instance keeps running.
 #[tokio::test]
 async fn crashes_at_any_step_lose_nothing_and_leave_no_ledger_behind() {
     const ROUNDS: u64 = 40;
     let world = with_small_ledgers().await;
     let random = &world.env.environment.random;
     let mut topic = world.topic().await;
-    // Until there is a compaction to hold it, a log that nobody subscribes to is let go.
+    // Without a subscription or a compaction cursor, the log would be trimmed.
     hold(&topic).await;
     let mut zombies = Vec::new();
     let mut model: BTreeMap<String, String> = BTreeMap::new();
@@ -333,7 +348,7 @@ async fn crashes_at_any_step_lose_nothing_and_leave_no_ledger_behind() {
                 seen.insert(key.to_owned(), text.clone());
             }
         }
-        // Tombstones have no text: what they delete is compared after the next compaction.
+        // Tombstones have no payload, so the keys that they delete are compared after the next compaction.
         assert!(
             model.iter().all(|(key, value)| seen.get(key) == Some(value)),
             "round {round}: {model:?} {seen:?}"

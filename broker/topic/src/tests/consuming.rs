@@ -18,8 +18,8 @@ async fn an_exclusive_consumer_gets_everything_in_order() {
     assert!(got.iter().all(|m| m.redeliveries == 0 && m.ack_set.is_empty()));
 }
 
-/// Each of them once sent a whole piece of its backlog before it knew that their connection had enough, which with some
-/// hundred consumers was more than a connection may have queued at all.
+/// Regression test: each consumer sent a whole run of its backlog before it noticed that the shared
+/// connection was full. With a few hundred consumers, that exceeded the connection's queue limit.
 #[tokio::test]
 async fn many_consumers_of_one_connection_keep_together_to_what_it_takes() {
     const CONSUMERS: u64 = 60;
@@ -33,14 +33,14 @@ async fn many_consumers_of_one_connection_keep_together_to_what_it_takes() {
     let texts: Vec<String> = (0..200).map(|n| format!("{n:01000}")).collect();
     producer.send_all(&texts).await;
     (0..CONSUMERS).for_each(|id| topic.flow(peer.consumer(id), 1_000));
-    until("the connection has enough", async || peer.queued_bytes() >= QUEUED_BYTES_MAX).await;
+    until("the connection is full", async || peer.queued_bytes() >= QUEUED_BYTES_MAX).await;
     topic.subscriptions().await.unwrap();
     assert!(peer.queued_bytes() < 2 * QUEUED_BYTES_MAX, "{}", peer.queued_bytes());
     let mut got = vec![Vec::new(); CONSUMERS as usize];
     for message in peer.messages(texts.len() * CONSUMERS as usize).await {
         got[message.consumer as usize].push(message.text);
     }
-    assert!(got.iter().all(|got| *got == texts), "everybody gets everything in order");
+    assert!(got.iter().all(|got| *got == texts), "every consumer should get all messages in order");
 }
 
 #[tokio::test]
@@ -124,7 +124,7 @@ async fn a_second_exclusive_consumer_and_another_type_are_refused() {
     let world = World::start().await;
     let topic = world.topic().await;
     let first = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
-    // The same command again is answered with success.
+    // Repeating the same subscribe command succeeds.
     topic.subscribe(first.subscribe(0, "s", SubscriptionType::Exclusive)).await.unwrap();
     let second = Peer::new(&topic);
     let refused = topic.subscribe(second.subscribe(0, "s", SubscriptionType::Exclusive)).await;
@@ -206,7 +206,8 @@ async fn readers_start_where_they_are_told_and_leave_nothing_behind() {
 
 const HALF: u32 = STICKY_RANGE / 2;
 
-/// Publishes a message for each of some keys, and tells those of the lower and of the upper half of the hashes.
+/// Publishes one message for each of several keys. Returns the keys in the lower and in the upper half of the
+/// hash range.
 async fn keys_of_both_halves(topic: &Handle) -> (Vec<String>, Vec<String>) {
     let mut producer = Peer::producing(topic).await;
     let keys = numbers(0..20);
@@ -215,7 +216,7 @@ async fn keys_of_both_halves(topic: &Handle) -> (Vec<String>, Vec<String>) {
     keys.into_iter().partition(|key| key_hash(key.as_bytes()) % STICKY_RANGE < HALF)
 }
 
-/// Java's readers ask for a part of the keys with the hash ranges of Key_Shared, on an Exclusive subscription.
+/// Java readers request a subset of the keys by sending Key_Shared hash ranges on an Exclusive subscription.
 #[tokio::test]
 async fn a_reader_gets_the_keys_that_it_asked_for() {
     let world = World::start().await;
@@ -275,7 +276,7 @@ async fn the_last_message_id_is_exact() {
     producer.receipts(1).await;
     let last = topic.last_message_id(consumer.consumer(0)).await.unwrap();
     assert_eq!((last.position, last.batch_index), (Some(batch), 0));
-    // The marker is nobody's business.
+    // The marker is not delivered to any consumer.
     assert_eq!(consumer.texts(2).await, ["one", "batch"]);
     consumer.ack(0, &[single, batch]).await;
     assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, 0);
@@ -292,7 +293,7 @@ async fn a_backlog_is_read_beside_the_topic_without_what_was_acknowledged() {
     let acked: Vec<_> = positions.iter().copied().filter(|position| position.entry_id.0 % 5 != 1).collect();
     consumer.ack(0, &acked).await;
     let mut backlog = topic.backlog("s").await.unwrap();
-    // What comes later is not in it.
+    // The snapshot does not include entries that are published later.
     producer.send_all(["late"]).await;
     backlog.skip_to(positions[100]);
     let mut found = Vec::new();

@@ -1,4 +1,5 @@
-//! Entries that need a worker thread reach subscriptions in order, and stay charged until they have left.
+//! Tests that entries converted on a worker thread reach subscriptions in order, and stay charged until they
+//! are sent.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -18,7 +19,7 @@ use crate::policies::{Fixed, TopicPolicies};
 use crate::testing::*;
 use crate::*;
 
-/// Too large to be converted in the topic's task.
+/// A value size that is too large to be converted in the topic's task.
 const VALUE_BYTES: usize = 20_000;
 
 async fn publish(producer: &mut Peer, format: Format, headers_and_payload: Bytes) -> Position {

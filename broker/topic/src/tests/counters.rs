@@ -4,7 +4,7 @@ use magnetar_proto::pulsar::api;
 use crate::testing::*;
 use crate::*;
 
-/// What a subscription has acknowledged.
+/// A predicate that selects the entries that a subscription has acknowledged.
 type IsAcked = fn(usize) -> bool;
 
 const SUBSCRIPTIONS: [(&str, IsAcked); 4] =

@@ -10,7 +10,8 @@ use magnetar_proto::pulsar::api;
 use crate::testing::*;
 use crate::*;
 
-/// What a crash leaves is what was durable: the new owner fences the old one, which is never told to close.
+/// Simulates a crash by opening the topic again. The new owner fences the old one, which never closes, so
+/// only durable state survives.
 async fn crash(world: &World) -> Handle {
     world.topic().await
 }
@@ -43,12 +44,15 @@ async fn acknowledgements_without_an_answer_are_written_after_a_while_and_at_clo
     let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
     let got = consumer.messages(3).await;
     let quietly = |position| Acks { cumulative: false, entries: whole(&[position]) };
-    // It writes its gauges once more.
+    // Let the topic write its gauges one last time.
     topic.subscriptions().await.unwrap();
     world.clock.advance(Duration::from_secs(5));
-    until("its gauges are written", || async { !topic.last_gauges(Default::default()).1 }).await;
+    until("the gauges are written", || async { !topic.last_gauges(Default::default()).1 }).await;
     topic.subscriptions().await.unwrap();
-    assert!(world.clock.sleepers() <= 1, "an idle topic needs no timer but that of its ledger's age");
+    assert!(
+        world.clock.sleepers() <= 1,
+        "an idle topic should have no timer except the one for its ledger's age"
+    );
     topic.ack(consumer.consumer(0), quietly(got[0].position), None);
     topic.subscriptions().await.unwrap();
     topic.ack(consumer.consumer(0), quietly(got[1].position), None);
@@ -242,7 +246,7 @@ async fn administrators_skip_expire_peek_and_reset() {
         .unwrap();
     assert_eq!(backlog().await, 9);
     topic.expire("s", 60).await.unwrap();
-    assert_eq!(backlog().await, 9, "all are young");
+    assert_eq!(backlog().await, 9, "no entry should be old enough to expire");
     world.clock.advance(Duration::from_secs(61));
     topic.expire("s", 60).await.unwrap();
     assert_eq!(backlog().await, 0);
@@ -257,7 +261,8 @@ async fn administrators_skip_expire_peek_and_reset() {
     assert!(topic.subscriptions().await.unwrap().is_empty());
 }
 
-/// The world with a metadata store whose answers can be lost: the store counts the transactions that are answered.
+/// Gives the world a metadata store that can lose responses. The returned store counts down the transactions
+/// that still get a response.
 fn forgetful(world: &mut World, applies: bool) -> Arc<Lost> {
     let store = Arc::clone(&world.env.managed_ledgers.metadata);
     let lost = Arc::new(Lost { store, left: AtomicUsize::new(usize::MAX), applies });
@@ -265,7 +270,8 @@ fn forgetful(world: &mut World, applies: bool) -> Arc<Lost> {
     lost
 }
 
-/// The subscription could not be had any more before the topic was loaded again, and its messages were not kept for it.
+/// Regression test: the subscription was unusable until the topic was reloaded, and its messages were not
+/// retained.
 #[tokio::test]
 async fn a_subscription_whose_making_was_not_answered_is_there_at_the_next_try() {
     let mut world = World::start().await;
@@ -281,7 +287,8 @@ async fn a_subscription_whose_making_was_not_answered_is_there_at_the_next_try()
     assert_eq!(peer.texts(3).await, ["0", "1", "2"]);
 }
 
-/// It was forgotten at once, and came back with its backlog when the topic was loaded again.
+/// Regression test: the subscription was forgotten at once, and reappeared with its backlog when the topic
+/// was reloaded.
 #[tokio::test]
 async fn a_subscription_that_could_not_be_deleted_is_there_still_and_can_be_deleted_again() {
     for by_consumer in [false, true] {
@@ -298,7 +305,11 @@ async fn a_subscription_that_could_not_be_deleted_is_there_still_and_can_be_dele
         lost.left.store(usize::MAX, Ordering::Release);
         assert!(matches!(refused, Err(TopicError::Persistence(_))), "{refused:?}");
         assert_eq!(topic.subscriptions().await.unwrap(), ["s"]);
-        assert_eq!(peer.texts(2).await, ["0", "1"], "its consumer has not noticed");
+        assert_eq!(
+            peer.texts(2).await,
+            ["0", "1"],
+            "the consumer should be unaffected by the failed deletion"
+        );
         peer.ack(0, &sent).await;
         topic.unsubscribe(peer.consumer(0), false).await.unwrap();
         assert!(topic.subscriptions().await.unwrap().is_empty());
@@ -319,7 +330,7 @@ async fn a_subscription_whose_deletion_was_not_answered_is_gone() {
     assert!(world.reload(&topic).await.subscriptions().await.unwrap().is_empty());
 }
 
-/// It would have taken the next owner's cursor from it.
+/// Regression test: a fenced owner took over a cursor that belonged to the new owner.
 #[tokio::test]
 async fn an_owner_that_was_overtaken_takes_no_cursor_of_its_heir() {
     let world = World::start().await;
@@ -336,7 +347,8 @@ async fn an_owner_that_was_overtaken_takes_no_cursor_of_its_heir() {
     assert_eq!(heir.stats().await.unwrap().subscriptions["s"].msg_backlog, 0);
 }
 
-/// Go's client does nothing else until it has its answer, and so did not even connect again.
+/// Regression test: the Go client blocks until its acknowledgement gets a response, so it did not even
+/// reconnect.
 #[tokio::test]
 async fn an_acknowledgement_that_comes_too_late_is_answered_with_an_error() {
     let world = World::start().await;
@@ -356,7 +368,7 @@ async fn an_acknowledgement_that_comes_too_late_is_answered_with_an_error() {
     assert!(answers.iter().any(is_refusal), "{answers:?}");
 }
 
-/// It used to wait for as long as the bookies were away, and its client with it.
+/// Regression test: the acknowledgement, and its client, waited for as long as the bookies were unavailable.
 #[tokio::test]
 async fn an_acknowledgement_that_cannot_be_made_durable_is_answered_with_an_error_and_may_be_repeated() {
     let world = World::start().await;
@@ -364,7 +376,7 @@ async fn an_acknowledgement_that_cannot_be_made_durable_is_answered_with_an_erro
     let mut peer = Peer::consuming(&topic, SubscriptionType::Shared).await;
     let sent = Peer::producing(&topic).await.send_all(numbers(0..10_000)).await;
     peer.message().await;
-    // More holes than the metadata store takes.
+    // Create more holes than the cursor can persist in the metadata store.
     let holes: Vec<Position> = sent.iter().copied().skip(1).step_by(2).collect();
     peer.ack(0, &holes).await;
     world.set_read_only(true).await;
@@ -375,14 +387,15 @@ async fn an_acknowledgement_that_cannot_be_made_durable_is_answered_with_an_erro
     assert_eq!(answer(&world, &mut peer, sent[0], STEP).await, Ok(()));
 }
 
-/// Full disks stayed full: what was consumed could neither be acknowledged nor let go of.
+/// Regression test: full disks stayed full, because consumed entries could be neither acknowledged nor
+/// trimmed.
 #[tokio::test]
 async fn when_no_bookie_takes_anything_what_is_consumed_is_acknowledged_and_makes_room() {
     let world = World::start().await;
     let topic = world.topic().await;
     let sent = Peer::producing(&topic).await.send_all(numbers(0..10)).await;
     topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
-    // As it is after a publish that the bookies refused.
+    // The reload leaves the topic without a writable ledger, as after a publish that the bookies rejected.
     let topic = world.reload(&topic).await;
     world.set_read_only(true).await;
     let mut peer = Peer::consuming(&topic, SubscriptionType::Shared).await;
@@ -396,20 +409,21 @@ async fn when_no_bookie_takes_anything_what_is_consumed_is_acknowledged_and_make
         assert_eq!(answer(&world, &mut peer, *position, Duration::ZERO).await, Ok(()));
     }
     world.clock.advance(READERS_BACK);
-    until("the space comes back", || async { topic.stats().await.unwrap().storage_size == 0 }).await;
+    until("the storage is freed", || async { topic.stats().await.unwrap().storage_size == 0 }).await;
     let ledgers = &world.env.managed_ledgers.ledgers;
-    until("the ledger goes", || async { ledgers.metadata(sent[0].ledger_id).await.is_err() }).await;
+    until("the ledger is deleted", || async { ledgers.metadata(sent[0].ledger_id).await.is_err() }).await;
 
     world.set_read_only(false).await;
     let next = Peer::producing(&topic).await.send_all(["next"]).await;
     assert!(next[0] > sent[9]);
-    until("it arrives", async || backlog(&topic).await == 1).await;
+    until("the new message is in the backlog", async || backlog(&topic).await == 1).await;
 }
 
-/// Time passes in such steps.
+/// The step by which the test advances the clock.
 const STEP: Duration = Duration::from_millis(100);
 
-/// What an acknowledgement is answered with, while time passes; the bookies have `pause` in each step.
+/// Acknowledges an entry and returns the response, advancing the clock while it waits. The bookies get
+/// `pause` of real time per step.
 async fn answer(world: &World, peer: &mut Peer, position: Position, pause: Duration) -> Result<(), AckError> {
     let acks = Acks { cumulative: false, entries: whole(&[position]) };
     peer.topic.ack(peer.consumer(0), acks, Some(peer.waiter(0, 7)));
@@ -424,5 +438,7 @@ async fn answer(world: &World, peer: &mut Peer, position: Position, pause: Durat
             SystemClock::default().sleep(pause).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), answered).await.expect("an answer")
+    tokio::time::timeout(Duration::from_secs(60), answered)
+        .await
+        .expect("the acknowledgement should get a response")
 }

@@ -1,4 +1,4 @@
-//! Messages that are given back too often, over all types of subscription.
+//! Tests messages that exceed their redelivery limit, on all subscription types.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,7 +15,8 @@ use crate::policies::{DEAD_LETTER_POLICY, DeadLetterPolicies, Fixed, TopicPolici
 use crate::testing::*;
 use crate::*;
 
-/// What other topics were given. Each try takes a permit, and fails while `fails` is set.
+/// A fake dead-letter writer that records the stored entries. Each attempt consumes a permit, and fails while
+/// `fails` is set.
 struct Elsewhere {
     stored: Arc<Mutex<Vec<(String, Bytes)>>>,
     permits: Arc<Semaphore>,
@@ -28,10 +29,12 @@ impl Elsewhere {
         Arc::new(Elsewhere { stored: Arc::default(), permits, fails: Arc::default() })
     }
 
-    /// Names of the topics and the entries' payloads.
+    /// Returns the topic name and the payload of each stored entry.
     fn texts(&self) -> Vec<(String, String)> {
-        let text =
-            |entry: &Bytes| String::from_utf8(entry::split(entry).unwrap().payload.to_vec()).expect("a text");
+        let text = |entry: &Bytes| {
+            String::from_utf8(entry::split(entry).unwrap().payload.to_vec())
+                .expect("the payload should be UTF-8")
+        };
         self.stored.lock().unwrap().iter().map(|(topic, entry)| (topic.clone(), text(entry))).collect()
     }
 }
@@ -88,10 +91,14 @@ async fn what_is_given_back_too_often_is_stored_elsewhere_and_then_acknowledged(
             }
         }
         assert_eq!(counts, [0, 1, 2]);
-        until("the bad one is acknowledged", async || backlog(&topic).await == 1).await;
+        until("the dead-lettered message is acknowledged", async || backlog(&topic).await == 1).await;
         assert_eq!(elsewhere.texts(), [(LETTERS.into(), "bad".into())]);
         peer.ack(0, &sent[1..]).await;
-        assert_eq!((backlog(&topic).await, peer.pending().await.len()), (0, 0), "it does not come again");
+        assert_eq!(
+            (backlog(&topic).await, peer.pending().await.len()),
+            (0, 0),
+            "the message should not be redelivered"
+        );
     }
 }
 
@@ -108,7 +115,7 @@ async fn a_letter_that_is_built_on_a_worker_thread_departs_like_any_other() {
             peer.message().await;
             topic.redeliver(peer.consumer(0), Vec::new(), None);
         }
-        until("it is acknowledged", async || backlog(&topic).await == 0).await;
+        until("the dead-lettered message is acknowledged", async || backlog(&topic).await == 0).await;
         assert!(elsewhere.texts() == [(LETTERS.into(), large)]);
     }
 }
@@ -127,7 +134,7 @@ async fn where_everything_is_asked_for_again_the_first_message_counts() {
             topic.redeliver(peer.consumer(0), Vec::new(), None);
         }
         assert_eq!(peer.texts(1).await, ["good"]);
-        until("the bad one is acknowledged", async || backlog(&topic).await == 1).await;
+        until("the dead-lettered message is acknowledged", async || backlog(&topic).await == 1).await;
         assert_eq!(elsewhere.texts(), [(LETTERS.into(), "bad".into())]);
     }
 }
@@ -141,9 +148,13 @@ async fn it_is_not_acknowledged_before_it_is_stored() {
     Peer::producing(&topic).await.send_all(["bad"]).await;
     let message = peer.message().await;
     topic.redeliver(peer.consumer(0), vec![message.position], None);
-    assert_eq!((peer.pending().await.len(), backlog(&topic).await), (0, 1), "it is on its way");
+    assert_eq!(
+        (peer.pending().await.len(), backlog(&topic).await),
+        (0, 1),
+        "the message should stay unacknowledged while its dead letter is being written"
+    );
 
-    // The topic goes down meanwhile: whoever opens it next delivers it again.
+    // The topic closes during the write, so its next owner redelivers the message.
     drop(peer);
     let topic = world.reload(&topic).await;
     let mut peer = Peer::consuming(&topic, SubscriptionType::Shared).await;
@@ -162,12 +173,12 @@ async fn a_store_that_fails_is_tried_again_and_told_and_nothing_else_waits() {
     let message = peer.message().await;
     topic.redeliver(peer.consumer(0), vec![message.position], None);
     let why = async || topic.why(Some("s")).await.unwrap().because;
-    until("the failure is told", async || why().await.contains("1 dead letters")).await;
+    until("the failure is reported", async || why().await.contains("1 dead letters")).await;
     producer.send_all(["good"]).await;
     assert_eq!(peer.texts(1).await, ["good"]);
 
     *elsewhere.fails.lock().unwrap() = false;
-    until("it is stored", async || {
+    until("the dead letter is stored", async || {
         world.clock.advance(std::time::Duration::from_secs(30));
         backlog(&topic).await == 1
     })
@@ -175,7 +186,7 @@ async fn a_store_that_fails_is_tried_again_and_told_and_nothing_else_waits() {
     assert_eq!(elsewhere.texts(), [(LETTERS.into(), "bad".into())]);
 }
 
-/// A hundred of them stopped everything behind them.
+/// Regression test: a hundred failing dead letters blocked all later messages.
 #[tokio::test]
 async fn where_no_dead_letter_can_be_stored_the_others_are_delivered_on() {
     let elsewhere = Elsewhere::new(1_000);
@@ -204,7 +215,7 @@ async fn without_the_policy_what_could_not_be_stored_is_delivered_again() {
         peer.message().await;
         topic.redeliver(peer.consumer(0), Vec::new(), None);
         let why = async || topic.why(Some("s")).await.unwrap().because;
-        until("the failure is told", async || why().await.contains("1 dead letters")).await;
+        until("the failure is reported", async || why().await.contains("1 dead letters")).await;
         topic.set_policies(TopicPolicies::default());
         assert_eq!(peer.texts(1).await, ["bad"]);
     }
@@ -220,7 +231,8 @@ async fn of_a_batch_only_what_is_not_acknowledged_departs() {
     let mut producer = Peer::producing(&topic).await;
     let mut plain = bytes::BytesMut::new();
     batch::encode([b"a", b"b"].map(|text| (Default::default(), text.as_slice())), &mut plain);
-    let text = String::from_utf8(plain.to_vec()).expect("lengths below 128");
+    let text = String::from_utf8(plain.to_vec())
+        .expect("the batch is valid UTF-8, because its lengths are below 128");
     let mut metadata = batch_of(2);
     metadata.uncompressed_size = Some(text.len() as u32);
     producer.send_with(&text, metadata);
@@ -231,7 +243,9 @@ async fn of_a_batch_only_what_is_not_acknowledged_departs() {
     topic.redeliver(peer.consumer(0), vec![position], None);
     until("the entry is acknowledged", async || backlog(&topic).await == 0).await;
     let stored = elsewhere.stored.lock().unwrap()[0].1.clone();
-    let back = returned(&stored, 5).expect("an entry").expect("an origin");
+    let back = returned(&stored, 5)
+        .expect("the entry should be valid")
+        .expect("the dead letter should name its origin");
     let texts: Vec<Bytes> = back.iter().map(|(_, entry)| entry::split(entry).unwrap().payload).collect();
     assert_eq!((back[0].0.as_str(), &texts[..]), (TOPIC, &[Bytes::from_static(b"b")][..]));
 }

@@ -19,13 +19,13 @@ async fn with_deduplication() -> World {
     world
 }
 
-/// Connects producer 0 under the name `p`; answers the last sequence id that it is told.
+/// Connects producer 0 under the name `p`, and returns the last sequence id that the topic reports.
 async fn connect(peer: &Peer) -> i64 {
     let request = AddProducer { name: Some("p".into()), ..peer.add_producer(0) };
     peer.topic.add_producer(request).await.unwrap().last_sequence_id
 }
 
-/// No producer could be let in any more before the topic was loaded again.
+/// Regression test: no producer could connect until the topic was reloaded.
 #[tokio::test]
 async fn a_table_whose_making_was_not_answered_is_there_at_the_next_try() {
     let mut world = with_deduplication().await;
@@ -45,7 +45,7 @@ async fn a_table_whose_making_was_not_answered_is_there_at_the_next_try() {
     assert_eq!(connect(&Peer::new(&topic)).await, 0);
 }
 
-/// A new topic of that name took the new messages of a producer for old ones.
+/// Regression test: a new topic with the same name dropped a producer's new messages as duplicates.
 #[tokio::test]
 async fn a_table_that_could_not_be_deleted_goes_with_the_topic() {
     let mut world = with_deduplication().await;
@@ -89,7 +89,7 @@ fn send_with(peer: &Peer, metadata: api::MessageMetadata, payload: &[u8]) {
     });
 }
 
-/// Sequence ids of the next receipts, and whether something was stored for them.
+/// Waits for `n` receipts. Returns the sequence id of each, and whether its message was stored.
 async fn receipts(peer: &mut Peer, n: usize) -> Vec<(u64, bool)> {
     let mut receipts = Vec::new();
     for _ in 0..n {
@@ -105,7 +105,7 @@ async fn a_repeated_send_is_receipted_in_its_turn_and_stored_once() {
     let topic = world.topic().await;
     let mut peer = Peer::new(&topic);
     assert_eq!(connect(&peer).await, -1);
-    // The repetitions come while the originals are on their way to the bookies.
+    // The duplicates arrive while the originals are still in flight.
     [0, 1, 2, 1, 2, 3].into_iter().for_each(|n| send(&peer, n));
     let expected = [(0, true), (1, true), (2, true), (1, false), (2, false), (3, true)];
     assert_eq!(receipts(&mut peer, 6).await, expected);
@@ -123,7 +123,7 @@ async fn the_next_owner_knows_what_the_log_holds_and_nothing_else() {
     let mut topic = world.topic().await;
     topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
     let mut next = 0;
-    // The first owners vanish, with and without a snapshot since; the last one closes.
+    // The first owners crash, with and without a new snapshot. The last one closes cleanly.
     for (entries, vanishes) in [(5, true), (1_200, true), (30, true), (30, false)] {
         let mut peer = Peer::new(&topic);
         assert_eq!(connect(&peer).await, next as i64 - 1);

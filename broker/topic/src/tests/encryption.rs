@@ -1,4 +1,4 @@
-//! The policy `encryptionRequired`.
+//! Tests the `encryptionRequired` policy.
 
 use magnetar_proto::pulsar::api;
 

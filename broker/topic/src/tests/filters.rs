@@ -1,4 +1,4 @@
-//! Subscriptions that want a part of a topic only.
+//! Tests subscriptions that have an entry filter.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,10 +41,10 @@ async fn a_subscription_gets_what_it_asked_for_and_the_rest_counts_as_acknowledg
         assert_eq!((of("s").filter_accepted_msg_count, of("s").filter_rejected_msg_count), (1, 2));
         assert_eq!(of("all").filter_processed_msg_count, 0);
 
-        // What was rejected stays so.
+        // Entries that the filter rejected stay acknowledged after the filter is disabled.
         topic.set_policies(TopicPolicies::default());
         assert!(peer.pending().await.is_empty());
         producer.send_with("3", coloured("blue"));
-        assert_eq!(peer.texts(2).await, ["3", "3"], "without the policy everything comes");
+        assert_eq!(peer.texts(2).await, ["3", "3"], "every message should be delivered without the policy");
     }
 }

@@ -1,4 +1,4 @@
-//! What nobody uses goes, and nothing else.
+//! Tests that unused topics and subscriptions are deleted, and that nothing else is.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use crate::policies::{Fixed, Inactive, Keeps, TopicPolicies};
 use crate::testing::*;
 use crate::*;
 
-/// Never the same time twice, as in life.
+/// A clock that never returns the same time twice, like a real clock.
 struct Ticking {
     clock: SharedClock,
     ticks: AtomicU64,
@@ -53,12 +53,12 @@ async fn a_topic_that_nobody_has_used_for_long_tells_so_and_may_be_deleted() {
     let (unused, mut told) = mpsc::unbounded_channel();
     world.env.unused = unused;
     let topic = world.topic().await;
-    assert!(stays(delete(&topic, Duration::ZERO).await), "it was loaded just now");
+    assert!(stays(delete(&topic, Duration::ZERO).await), "a topic that was just loaded must be kept");
     world.clock.advance(MINUTE / 2);
     let producer = Peer::producing(&topic).await;
     topic.close_producer(producer.producer(0)).await.unwrap();
     world.clock.advance(MINUTE * 3 / 4);
-    assert!(stays(delete(&topic, MINUTE * 60).await), "it was used since it was loaded");
+    assert!(stays(delete(&topic, MINUTE * 60).await), "a topic that was used since its load must be kept");
     world.clock.advance(MINUTE / 4);
     assert_eq!(told.recv().await.as_deref(), Some(topic.name()));
     delete(&topic, Duration::ZERO).await.unwrap();
@@ -74,18 +74,18 @@ async fn what_a_topic_holds_keeps_it_as_its_policy_says() {
     producer.receipts(1).await;
     topic.close_producer(producer.producer(0)).await.unwrap();
     world.clock.advance(MINUTE);
-    assert!(stays(delete(&topic, Duration::ZERO).await), "a message, by default");
+    assert!(stays(delete(&topic, Duration::ZERO).await), "by default, a topic with a message must be kept");
     topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
     topic.set_policies(going(Keeps::Subscriptions));
-    assert!(stays(delete(&topic, Duration::ZERO).await), "a subscription");
+    assert!(stays(delete(&topic, Duration::ZERO).await), "a topic with a subscription must be kept");
     topic.set_policies(going(Keeps::Backlogs));
-    assert!(stays(delete(&topic, Duration::ZERO).await), "its backlog");
+    assert!(stays(delete(&topic, Duration::ZERO).await), "a topic with a backlog must be kept");
     topic.skip_all("s").await.unwrap();
     let retained = Retention { time: Some(MINUTE * 10), size_bytes: None };
     topic.set_policies(TopicPolicies { retention: retained, ..going(Keeps::Backlogs) });
-    assert!(stays(delete(&topic, Duration::ZERO).await), "what was consumed is retained");
+    assert!(stays(delete(&topic, Duration::ZERO).await), "a topic with retained messages must be kept");
     topic.set_policies(TopicPolicies { inactive: None, ..Default::default() });
-    assert!(stays(delete(&topic, MINUTE * 60).await), "no policy");
+    assert!(stays(delete(&topic, MINUTE * 60).await), "a topic without an inactivity policy must be kept");
     topic.set_policies(going(Keeps::Backlogs));
     delete(&topic, Duration::ZERO).await.unwrap();
 }
@@ -101,14 +101,14 @@ async fn a_subscription_expires_after_its_last_consumer_wherever_its_topic_was_m
     let consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
     topic.set_policies(expiring());
     world.clock.advance(MINUTE * 2);
-    until("the one without consumers expires", || async { names(&topic).await == ["s"] }).await;
+    until("the subscription without consumers expires", || async { names(&topic).await == ["s"] }).await;
     topic.close_consumer(consumer.consumer(0)).await.unwrap();
     world.clock.advance(MINUTE * 3 / 4);
     let topic = world.reload(&topic).await;
     topic.set_policies(expiring());
     assert_eq!(names(&topic).await, ["s"]);
     world.clock.advance(MINUTE / 4);
-    until("the other one expires", || async { names(&topic).await.is_empty() }).await;
+    until("the other subscription expires", || async { names(&topic).await.is_empty() }).await;
 }
 
 #[tokio::test]
@@ -138,7 +138,7 @@ async fn an_owner_of_yesterday_deletes_nothing_of_the_next_one() {
     assert_eq!(new.subscriptions().await.unwrap(), ["s"]);
 }
 
-/// Whether its consumer had been there until the end is not known then.
+/// After a crash it is unknown whether the consumer was connected until the end, so the idle time restarts.
 #[tokio::test]
 async fn the_time_of_a_subscription_whose_broker_died_begins_anew() {
     let world = World::start().await;
@@ -152,7 +152,7 @@ async fn the_time_of_a_subscription_whose_broker_died_begins_anew() {
         assert_eq!(topic.subscriptions().await.unwrap(), ["s"]);
     }
     world.clock.advance(MINUTE / 2);
-    until("it expires", || async { topic.subscriptions().await.unwrap().is_empty() }).await;
+    until("the subscription expires", || async { topic.subscriptions().await.unwrap().is_empty() }).await;
 }
 
 async fn expiring_world() -> World {
@@ -162,7 +162,7 @@ async fn expiring_world() -> World {
     world
 }
 
-/// Returns the subscriptions after the topic has done what is due.
+/// Returns the subscriptions after the topic has finished its due work.
 async fn settled_subscriptions(topic: &Handle) -> Vec<String> {
     topic.subscriptions().await.unwrap();
     topic.subscriptions().await.unwrap()
@@ -198,7 +198,7 @@ async fn after_an_outage_consumers_have_time_to_return_even_if_the_topic_moves_a
     let topic = world.reload(&topic).await;
     assert_eq!(settled_subscriptions(&topic).await, ["s"]);
     world.clock.advance(Duration::from_secs(10));
-    until("it expires", async || topic.subscriptions().await.unwrap().is_empty()).await;
+    until("the subscription expires", async || topic.subscriptions().await.unwrap().is_empty()).await;
 }
 
 #[tokio::test]

@@ -21,7 +21,8 @@ async fn closing_tells_everybody_and_keeps_everything() {
         consumer.pending_now().last(),
         Some(Told::Detached { attached: Attached::Consumer(_), .. })
     ));
-    // Once more is fine; anything else is told to look the topic up again.
+    // Closing again succeeds. Any other request gets `NotReady`, which makes the client look up the topic
+    // again.
     topic.close(CloseReason::Unload).await.unwrap();
     let late = topic.stats().await;
     assert!(matches!(late, Err(TopicError::NotReady(_))), "{late:?}");
@@ -31,8 +32,9 @@ async fn closing_tells_everybody_and_keeps_everything() {
     assert_eq!(consumer.texts(100).await, numbers(0..100));
 }
 
-/// SUCCESS came from the request's own task, and CLOSE_CONSUMER could overtake it: the Go client knows no consumer before its
-/// SUCCESS, so it dropped the one and waited for messages for ever after the other.
+/// Regression test: SUCCESS was sent from the request's own task, so CLOSE_CONSUMER could overtake it. The Go
+/// client does not know a consumer before its SUCCESS, so it dropped the close and then waited for messages
+/// forever.
 #[tokio::test]
 async fn who_is_let_in_is_told_so_before_being_sent_away() {
     for name in [TOPIC, "non-persistent://public/default/t"] {
@@ -41,7 +43,7 @@ async fn who_is_let_in_is_told_so_before_being_sent_away() {
         let mut peer = Peer::new(&topic);
         let subscribe = peer.subscribe(0, "s", SubscriptionType::Exclusive);
         let add_producer = peer.add_producer(0);
-        // Any answer will do.
+        // Any notification works here, because only the order matters.
         let answer = |request_id| {
             let client = Arc::clone(&subscribe.client);
             move || client.acknowledged(0, request_id, Ok(()))
@@ -49,7 +51,8 @@ async fn who_is_let_in_is_told_so_before_being_sent_away() {
         let (consumer, producer) = (answer(1), answer(2));
         let subscribe = Subscribe { welcome: Welcome::new(move |()| consumer()), ..subscribe };
         let add_producer = AddProducer { welcome: Welcome::new(move |_| producer()), ..add_producer };
-        // All are in the topic's mailbox before it looks, and whoever asked hears of nothing before it has closed.
+        // All requests are queued before the topic handles the first, and the callers do not resume before
+        // the topic has closed.
         let (subscribed, added, closed) = tokio::join!(
             topic.subscribe(subscribe),
             topic.add_producer(add_producer),
@@ -81,14 +84,22 @@ async fn clients_of_a_topic_that_moves_hear_of_it_when_they_can_go_there() {
         topic.closed().await;
         assert!(departed.has_producers());
         let is_close = |told: &Told| matches!(told, Told::Detached { .. });
-        assert!(!producer.pending_now().iter().any(is_close), "told before there is a place to go to");
-        assert!(!consumer.pending_now().iter().any(is_close), "told before there is a place to go to");
+        assert!(
+            !producer.pending_now().iter().any(is_close),
+            "the producer was disconnected before the next owner was known"
+        );
+        assert!(
+            !consumer.pending_now().iter().any(is_close),
+            "the consumer was disconnected before the next owner was known"
+        );
         match next {
             Some(next) => departed.send_to(next),
             None => drop(departed),
         }
         for peer in [&mut producer, &mut consumer] {
-            let Told::Detached { next: told, .. } = peer.next().await else { panic!("it is to go") };
+            let Told::Detached { next: told, .. } = peer.next().await else {
+                panic!("expected the client to be disconnected")
+            };
             assert_eq!(told.as_deref(), next);
         }
     }
@@ -134,7 +145,7 @@ async fn deleting_needs_force_while_somebody_is_connected_and_leaves_nothing() {
     assert_eq!(topic.last_position().await.unwrap(), None);
 }
 
-/// A reader holds back no ledger by itself, and the next owner looks through them before it is back.
+/// A reader has no durable cursor, and the next owner trims ledgers before the reader can reconnect.
 #[tokio::test]
 async fn what_only_a_reader_still_needs_outlives_a_move_of_the_topic() {
     let world = World::start().await;
@@ -152,14 +163,14 @@ async fn what_only_a_reader_still_needs_outlives_a_move_of_the_topic() {
     consumer.ack(0, &sent).await;
 
     let topic = world.reload(&topic).await;
-    // With a ledger to write to, the one before is not the last any more.
+    // Open a new ledger, so that the previous one is not the last and could be trimmed.
     topic.prepare().await.unwrap();
     let entries = async || {
         serde_json::to_value(topic.internal_stats().await.unwrap()).unwrap()["numberOfEntries"].clone()
     };
     assert_eq!(entries().await, 3);
     world.clock.advance(READERS_BACK);
-    until("what everybody has read goes", async || entries().await == 0).await;
+    until("the fully read entries are trimmed", async || entries().await == 0).await;
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Topics over three real bookies, seen from where a connection sits.
+//! Tests topics on three real bookies, through the interface that a connection uses.
 
 mod cleaning;
 mod compaction;

@@ -19,7 +19,7 @@ async fn with_small_ledgers() -> World {
     world
 }
 
-/// Publishes at the topic's own time.
+/// Publishes messages whose publish time is the topic's current time.
 async fn send_now(world: &World, producer: &mut Peer, texts: &[&str]) {
     for text in texts {
         let metadata = api::MessageMetadata { publish_time: world.clock.unix_ms(), ..Default::default() };
@@ -50,12 +50,12 @@ async fn messages_expire_within_a_second_of_their_time_and_younger_ones_stay() {
     send_now(&world, &mut producer, &["young"]).await;
     assert_eq!(backlog(&topic, "s").await, 25);
     world.clock.advance(MINUTE / 2 + Duration::from_secs(1));
-    until("the old ones expire", || async { backlog(&topic, "s").await == 1 }).await;
+    until("the old messages expire", || async { backlog(&topic, "s").await == 1 }).await;
     assert_eq!(topic.stats().await.unwrap().subscriptions["s"].total_msg_expired, 24);
     world.clock.advance(Duration::from_secs(1));
-    until("their ledgers go", || async { ledgers(&topic).await <= 2 }).await;
+    until("the expired ledgers are deleted", || async { ledgers(&topic).await <= 2 }).await;
     world.clock.advance(MINUTE / 2);
-    until("the young one expires", || async { backlog(&topic, "s").await == 0 }).await;
+    until("the newer message expires", || async { backlog(&topic, "s").await == 0 }).await;
     let topic = world.reload(&topic).await;
     assert_eq!(backlog(&topic, "s").await, 0);
 }
@@ -94,14 +94,14 @@ async fn what_a_subscription_is_set_back_to_expires_no_sooner_than_what_is_publi
     let mut producer = Peer::producing(&topic).await;
     send_now(&world, &mut producer, &["a", "b"]).await;
     world.clock.advance(MINUTE * 2);
-    until("they expire", || async { backlog(&topic, "s").await == 0 }).await;
+    until("the messages expire", || async { backlog(&topic, "s").await == 0 }).await;
     topic.reset_cursor("s", SeekTarget::Id(StartPosition::Earliest)).await.unwrap();
     world.clock.advance(MINUTE / 2);
     let mut consumer = Peer::consuming(&topic, SubscriptionType::Shared).await;
     assert_eq!(consumer.texts(2).await, ["a", "b"]);
     assert_eq!(backlog(&topic, "s").await, 2);
     world.clock.advance(MINUTE);
-    until("they expire again", || async { backlog(&topic, "s").await == 0 }).await;
+    until("the messages expire again", || async { backlog(&topic, "s").await == 0 }).await;
 }
 
 #[tokio::test]
@@ -119,7 +119,7 @@ async fn consumed_ledgers_stay_for_as_long_as_retention_says_and_go_without_any_
     world.clock.advance(MINUTE / 2);
     assert!(ledgers(&topic).await >= 4);
     world.clock.advance(MINUTE);
-    until("the consumed ledgers go", || async { ledgers(&topic).await <= 1 }).await;
+    until("the consumed ledgers are deleted", || async { ledgers(&topic).await <= 1 }).await;
 }
 
 #[tokio::test]
@@ -131,12 +131,12 @@ async fn the_ledger_in_use_gives_way_when_it_is_old() {
     world.clock.advance(MlConfig::default().max_ledger_age);
     let entries = || async { topic.internal_stats().await.unwrap().number_of_entries };
     let gone = || async { entries().await == 0 && ledgers(&topic).await == 1 };
-    until("the consumed entry goes with its ledger", gone).await;
+    until("the consumed entry is deleted with its ledger", gone).await;
     let next = producer.send_all(["y"]).await[0];
     assert!(next.ledger_id > first.ledger_id && next.entry_id.0 == 0);
 }
 
-/// It kept its last ledger for as long as nothing was published.
+/// Regression test: a topic kept its last ledger for as long as nothing was published.
 #[tokio::test]
 async fn a_topic_that_is_consumed_and_left_alone_gives_its_space_back_and_its_producer_goes_on() {
     let world = World::start().await;
@@ -147,7 +147,7 @@ async fn a_topic_that_is_consumed_and_left_alone_gives_its_space_back_and_its_pr
     let mut consumer = Peer::consuming(&topic, SubscriptionType::Shared).await;
     consumer.message().await;
     consumer.ack(0, &[last]).await;
-    until("the space comes back", || async {
+    until("the storage is freed", || async {
         world.clock.advance(Duration::from_secs(1));
         topic.stats().await.unwrap().storage_size == 0
     })
@@ -158,7 +158,8 @@ async fn a_topic_that_is_consumed_and_left_alone_gives_its_space_back_and_its_pr
     assert_eq!(consumer.texts(2).await, ["next", "and next"]);
 }
 
-/// Nothing expired behind a message from the future, and one from the past was never delivered.
+/// Regression test: a message with a future timestamp blocked the expiry of later ones, and a message with an
+/// old timestamp was never delivered.
 #[tokio::test]
 async fn a_producer_whose_clock_is_wrong_neither_holds_up_expiry_nor_loses_messages() {
     let world = World::start().await;
@@ -172,7 +173,7 @@ async fn a_producer_whose_clock_is_wrong_neither_holds_up_expiry_nor_loses_messa
     producer.receipts(1).await;
     send_now(&world, &mut producer, &["right"]).await;
     world.clock.advance(MINUTE + Duration::from_secs(1));
-    until("both expire", || async {
+    until("both messages expire", || async {
         world.clock.advance(Duration::from_secs(1));
         backlog(&topic, "s").await == 0
     })
@@ -204,7 +205,7 @@ async fn a_backlog_over_its_quota_sends_producers_away_until_it_is_consumed() {
         topic.skip_all("s").await.unwrap();
         world.clock.advance(Duration::from_secs(1));
         let back = || async { topic.add_producer(producer.add_producer(0)).await.is_ok() };
-        until("producers are let in again", back).await;
+        until("producers are accepted again", back).await;
     }
 }
 
@@ -221,20 +222,20 @@ async fn eviction_drops_the_oldest_of_a_backlog_by_size_or_by_age() {
         send_now(&world, &mut producer, &[&"x".repeat(1_000)]).await;
     }
     world.clock.advance(Duration::from_secs(1));
-    until("the oldest are dropped", || async { (7..10).contains(&backlog(&topic, "s").await) }).await;
+    until("the oldest entries are evicted", || async { (7..10).contains(&backlog(&topic, "s").await) }).await;
 
     let age_quota = Some(AgeQuota { age: MINUTE, action });
     topic.set_policies(TopicPolicies { age_quota, ..Default::default() });
     world.clock.advance(MINUTE * 2);
-    // A look that was under way saw the old time; the next one comes a second later.
-    until("all are too old", || async {
+    // A check that was in progress used the old time. The next check starts a second later.
+    until("all entries are evicted by age", || async {
         world.clock.advance(Duration::from_secs(1));
         backlog(&topic, "s").await == 0
     })
     .await;
 }
 
-/// Producers were kept away for ever, or not at all.
+/// Regression test: the age quota blocked producers either forever or not at all.
 #[tokio::test]
 async fn an_age_quota_counts_once_its_time_has_come_and_until_it_is_raised_or_taken_back() {
     let world = World::start().await;
@@ -244,7 +245,7 @@ async fn an_age_quota_counts_once_its_time_has_come_and_until_it_is_raised_or_ta
         topic.set_policies(TopicPolicies { age_quota, ..Default::default() });
     };
     let let_in = async |wanted: bool| {
-        until("producers are let in, or kept away", || async {
+        until("producers are accepted or rejected as expected", || async {
             world.clock.advance(Duration::from_secs(1));
             topic.add_producer(Peer::new(&topic).add_producer(0)).await.is_ok() == wanted
         })
@@ -252,7 +253,7 @@ async fn an_age_quota_counts_once_its_time_has_come_and_until_it_is_raised_or_ta
     };
     topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
     send_now(&world, &mut Peer::producing(&topic).await, &["x"]).await;
-    // It is young when it is looked at first.
+    // The entry is within the quota at the first check.
     set(Some(MINUTE * 2));
     let_in(true).await;
     let_in(false).await;
@@ -326,7 +327,8 @@ async fn properties_are_kept_and_the_brokers_own_are_not_theirs() {
     assert_eq!(topic.properties().await.unwrap(), [("owner".to_owned(), "me".to_owned())].into());
 }
 
-/// Whoever replaces a bookie later goes by the ledger's record, so the groups must be in it from the beginning.
+/// Re-replication chooses bookies from the ledger's metadata, so the bookie groups must be in it from the
+/// start.
 #[tokio::test]
 async fn a_topics_ledgers_carry_the_bookie_groups_of_its_namespace() {
     let mut world = with_small_ledgers().await;
@@ -335,7 +337,7 @@ async fn a_topics_ledgers_carry_the_bookie_groups_of_its_namespace() {
     world.env.policies = Arc::new(Fixed(policies));
     let topic = world.topic().await;
     let mut producer = Peer::producing(&topic).await;
-    // Of the last ledger: nobody keeps those before it.
+    // Read the last ledger's groups, because no cursor keeps the earlier ledgers.
     let isolation = async || {
         let id = topic.internal_stats().await.unwrap().ledgers.last()?.ledger_id;
         let record =

@@ -50,7 +50,7 @@ async fn names_are_made_up_and_a_taken_one_is_refused_with_its_holder() {
     let refused = topic.add_producer(named(&two, 1, 0)).await;
     let Err(TopicError::ProducerBusy { holder: Some(holder), .. }) = refused else { panic!("busy") };
     assert_eq!(holder, Holder(one.id));
-    // The same producer again: a repeated command, and a reconnect.
+    // The same producer is accepted again, both for a repeated command and for a reconnect.
     topic.add_producer(named(&one, 1, 0)).await.unwrap();
     topic.add_producer(named(&one, 1, 1)).await.unwrap();
     topic.connection_closed(one.id);
@@ -84,7 +84,7 @@ async fn exclusive_access_is_refused_waited_for_or_taken_by_force() {
     assert_eq!((waits.ready, waits.topic_epoch), (false, None));
     topic.close_producer(peers[0].producer(0)).await.unwrap();
     let Told::Admitted { request_id: 1_000, outcome } = peers[1].next().await else {
-        panic!("the second answer")
+        panic!("expected the second response for the waiting producer")
     };
     let admitted = outcome.unwrap();
     assert_eq!((admitted.topic_epoch, admitted.ready), (Some(1), true));
@@ -93,7 +93,7 @@ async fn exclusive_access_is_refused_waited_for_or_taken_by_force() {
     assert!(!waits.ready);
     let fencing = topic.add_producer(with(&peers[2], AccessMode::ExclusiveWithFencing)).await.unwrap();
     assert_eq!(fencing.topic_epoch, Some(2));
-    // Nothing else would answer the one that waits: Apache's Java client would hang.
+    // The waiting producer must get an error, or Apache's Java client would hang.
     let fenced = peers[3].next().await;
     let is_fenced =
         matches!(fenced, Told::Admitted { request_id: 1_000, outcome: Err(TopicError::ProducerFenced(_)) });
@@ -109,7 +109,7 @@ async fn exclusive_access_is_refused_waited_for_or_taken_by_force() {
     assert_eq!(later.topic_epoch, Some(3));
 }
 
-/// Nobody was connected any more, and nobody was let in.
+/// Regression test: no producer was connected, but the waiting producer was never admitted.
 #[tokio::test]
 async fn who_waits_for_exclusive_access_gets_it_when_the_holder_comes_back_on_another_connection() {
     for name in [TOPIC, "non-persistent://public/default/t"] {
@@ -123,12 +123,15 @@ async fn who_waits_for_exclusive_access_gets_it_when_the_holder_comes_back_on_an
         let again = AddProducer { name: Some(holder.name), epoch: 1, ..with(&new, AccessMode::Exclusive) };
         let refused = topic.add_producer(again).await;
         assert!(matches!(refused, Err(TopicError::ProducerFenced(_))), "{refused:?}");
-        let Told::Admitted { outcome, .. } = waiting.next().await else { panic!("its turn") };
+        let Told::Admitted { outcome, .. } = waiting.next().await else {
+            panic!("expected the waiting producer to be admitted")
+        };
         assert!(outcome.unwrap().ready);
     }
 }
 
-/// CLOSE_PRODUCER was all they were told, which answers no request: Go's client waited for an answer until its connection ended.
+/// Regression test: waiting producers got only CLOSE_PRODUCER, which is not a response, so the Go client
+/// waited until its connection closed.
 #[tokio::test]
 async fn who_waits_for_exclusive_access_is_answered_when_the_topic_closes() {
     for name in [TOPIC, "non-persistent://public/default/t"] {
@@ -146,13 +149,14 @@ async fn who_waits_for_exclusive_access_is_answered_when_the_topic_closes() {
     }
 }
 
-/// They were dropped, and the end of a producer that had nothing else under way was never answered.
+/// Regression test: deferred messages were dropped, and a closing producer with nothing else in flight never
+/// got a response.
 #[tokio::test]
 async fn what_the_ledger_could_not_take_at_once_is_stored_before_its_producer_is_gone() {
     let world = World::start().await;
     let topic = world.topic().await;
     let mut peer = Peer::producing(&topic).await;
-    // More than a ledger has under way.
+    // Send more than a ledger can have in flight.
     let large = "x".repeat(4 << 20);
     (0..18).for_each(|_| peer.send(&large));
     topic.close_producer(peer.producer(0)).await.unwrap();

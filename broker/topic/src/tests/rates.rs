@@ -8,7 +8,7 @@ use crate::testing::*;
 use crate::*;
 
 const TEN: Rate = Rate { messages: Some(10), bytes: None, period: Duration::from_secs(1) };
-/// One more may pass after it.
+/// A time after which a rate of ten per second allows one more message.
 const TENTH: Duration = Duration::from_millis(101);
 
 #[tokio::test]
@@ -25,7 +25,7 @@ async fn what_is_published_faster_than_policies_allow_is_stored_later_and_in_ord
         positions.extend(peer.receipts(1).await);
     }
     assert!(positions.is_sorted());
-    // Who closes the topic waits for nothing.
+    // Closing the topic stores the throttled messages without waiting for the rate.
     let topic = world.reload(&topic).await;
     let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
     assert_eq!(consumer.texts(30).await, numbers(0..30));
@@ -48,9 +48,9 @@ async fn subscriptions_are_sent_at_their_rate_and_at_that_of_all_together() {
         }
         let both = Rate { messages: Some(1), ..TEN };
         topic.set_policies(TopicPolicies { dispatch_rate: both, ..each });
-        // It has heard of them when it answers.
+        // The topic has applied the new policies by the time it responds.
         topic.subscriptions().await.unwrap();
-        // One a second, in turns.
+        // The subscriptions take turns, at one message per second.
         let mut came = [0, 0];
         for step in 1..=4 {
             world.clock.advance(Duration::from_millis(1_001));
@@ -73,7 +73,7 @@ async fn a_consumer_subscribes_no_more_often_than_policies_allow() {
     let peer = Peer::new(&topic);
     let subscribe = async |id| topic.subscribe(peer.subscribe(id, "s", SubscriptionType::Shared)).await;
     subscribe(0).await.unwrap();
-    subscribe(1).await.expect("another name");
+    subscribe(1).await.expect("a consumer with another name should have its own allowance");
     topic.close_consumer(peer.consumer(0)).await.unwrap();
     let refused = subscribe(0).await;
     assert!(matches!(refused, Err(TopicError::NotAllowed(_))), "{refused:?}");
@@ -116,7 +116,7 @@ async fn topics_of_a_resource_group_have_its_rates_together() {
     assert!(second.pending().await.is_empty());
     world.clock.advance(TENTH);
     second.receipts(1).await;
-    // The others are not held to it any more.
+    // A topic that leaves the resource group is not limited by its rates.
     other.set_policies(TopicPolicies::default());
     second.receipts(5).await;
 }

@@ -1,4 +1,4 @@
-//! Every reader stops at the topic's readable position, even if the log goes on behind it.
+//! Tests that every reader stops at the topic's readable position, even if the log continues after it.
 
 use magnetar_proto::ids::Position;
 

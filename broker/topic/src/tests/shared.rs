@@ -48,7 +48,7 @@ async fn keys_stay_with_one_consumer_and_in_order() {
     topic.subscriptions().await.unwrap();
     for peer in &mut consumers {
         let frames = peer.pending().await.len();
-        assert!(frames > 0, "every consumer has some keys");
+        assert!(frames > 0, "every consumer should get some keys");
         total += frames;
     }
     assert_eq!(total, 300);
@@ -66,8 +66,8 @@ async fn keys_stay_with_one_consumer_and_in_order() {
     }
     assert_eq!(per_key.len(), 20);
     for (key, got) in per_key {
-        assert!(got.iter().all(|(consumer, _)| *consumer == got[0].0), "key {key} has one consumer");
-        assert!(got.is_sorted_by_key(|(_, number)| *number), "key {key} is in order");
+        assert!(got.iter().all(|(consumer, _)| *consumer == got[0].0), "key {key} should go to one consumer");
+        assert!(got.is_sorted_by_key(|(_, number)| *number), "key {key} should be delivered in order");
     }
 }
 
@@ -121,12 +121,12 @@ async fn delayed_messages_come_when_they_are_due_and_hold_up_nobody() {
     assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_delayed, 2);
     world.clock.advance(Duration::from_millis(9_999));
     assert!(shared.pending().await.is_empty());
-    // Late by less than a tenth of a second.
+    // Delivery is late by less than a tenth of a second.
     world.clock.advance(Duration::from_millis(100));
     assert_eq!(shared.texts(1).await, ["soon"]);
     world.clock.advance(Duration::from_secs(10));
     assert_eq!(shared.texts(1).await, ["late"]);
     // The last delivery may have made the gauges stale, which are written once more.
     world.clock.advance(Duration::from_secs(10));
-    until("no timer but that of the ledger's age", async || world.clock.sleepers() <= 1).await;
+    until("only the timer for the ledger's age is left", async || world.clock.sleepers() <= 1).await;
 }

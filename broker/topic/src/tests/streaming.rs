@@ -1,9 +1,9 @@
-//! What is encoded once for many subscriptions is, for each of them, what it would have got alone.
+//! Tests that runs shared by many subscriptions deliver the same messages that each would get on its own.
 
 use crate::testing::*;
 use crate::*;
 
-/// Small ones, and some that are not copied.
+/// Returns the payload of message `n`. Most are small, and some are too large to be copied.
 fn text(n: u32) -> String {
     if n % 7 == 3 { format!("{n:05000}") } else { n.to_string() }
 }
@@ -41,7 +41,8 @@ async fn every_subscription_gets_all_of_it_whatever_the_others_have_done() {
         assert_eq!(of.consumers[0].available_permits, 9_700, "{name}");
     }
 
-    // One has holes and goes back, one gives back, one comes with other permits, one goes on.
+    // The four subscriptions differ: one reconnects with holes, one requests redelivery, one has other
+    // permits, and one just continues.
     first.ack(0, &[positions[10], positions[12], positions[299]]).await;
     topic.close_consumer(first.consumer(0)).await.unwrap();
     first.join(0, "first", SubscriptionType::Exclusive, 10_000).await;
@@ -84,7 +85,7 @@ async fn a_batch_acknowledged_in_part_comes_with_what_is_left_among_others_that_
     for (n, message) in again.iter().enumerate() {
         let expected: &[u64] = if n == 2 { &[0b0110] } else { &[] };
         assert_eq!(message.ack_set, expected, "{n}");
-        // The first one is counted as the one that keeps the others back.
+        // Only the first entry's redelivery count rises, because that entry blocks the others.
         assert_eq!(message.redeliveries, u32::from(n == 0), "{n}");
     }
     let permits = topic.stats().await.unwrap().subscriptions["s"].consumers[0].available_permits;

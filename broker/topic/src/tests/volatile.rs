@@ -96,7 +96,7 @@ async fn a_rate_is_held_though_nothing_is_stored() {
     assert!(producer.pending().await.is_empty());
     world.clock.advance(second);
     producer.receipts(10).await;
-    // Who closes has everything sent before.
+    // Closing the producer delivers all its throttled messages.
     topic.close_producer(producer.producer(0)).await.unwrap();
     producer.receipts(10).await;
     assert_eq!(consumer.texts(30).await, numbers(0..30));

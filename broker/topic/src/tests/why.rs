@@ -12,7 +12,7 @@ async fn because(topic: &Handle, subscription: Option<&str>) -> (bool, String) {
     (why.flowing, why.because)
 }
 
-/// The reason contains the words.
+/// Asserts that the diagnosis has the given `flowing` flag and that its reason contains the words.
 macro_rules! assert_why {
     ($topic:expr, $subscription:expr, $flowing:expr, $words:expr) => {
         let (flowing, text) = because($topic, $subscription).await;
@@ -43,7 +43,7 @@ async fn each_cause_of_silence_is_named() {
     let deliver_at_time = Some(world.clock.unix_ms() as i64 + 60_000);
     producer.send_with("later", api::MessageMetadata { deliver_at_time, ..Default::default() });
     producer.receipts(1).await;
-    assert_why!(&topic, Some("s"), false, "delayed; the first falls due at 2026-01-01T00:01:00.0");
+    assert_why!(&topic, Some("s"), false, "delayed; the first is due at 2026-01-01T00:01:00.0");
     let missing = topic.why(Some("missing")).await;
     assert!(matches!(missing, Err(TopicError::SubscriptionNotFound(_))), "{missing:?}");
     topic.terminate().await.unwrap();
@@ -63,8 +63,8 @@ async fn limits_draining_keys_and_quotas_are_named_with_who_causes_them() {
     }
     producer.receipts(3).await;
     peer.messages(2).await;
-    assert_why!(&topic, Some("s"), false, "hold as many unacknowledged messages as they may");
-    // Some other name takes the key over.
+    assert_why!(&topic, Some("s"), false, "have reached their limit of unacknowledged messages");
+    // Add consumers until one of them takes over the key.
     let mut id = 0;
     while topic.stats().await.unwrap().subscriptions["s"].draining_hashes_count == 0 {
         id += 1;
@@ -74,6 +74,6 @@ async fn limits_draining_keys_and_quotas_are_named_with_who_causes_them() {
 
     let quota = StorageQuota { bytes: 1, action: QuotaAction::HoldProducers };
     topic.set_policies(TopicPolicies { storage_quota: Some(quota), ..Default::default() });
-    until("the quota is looked at", || async { !topic.why(None).await.unwrap().flowing }).await;
+    until("the quota is checked", || async { !topic.why(None).await.unwrap().flowing }).await;
     assert_why!(&topic, None, false, "exceeds its quota of 1");
 }

@@ -1,9 +1,9 @@
-//! How old an entry is, as far as the broker can tell.
+//! Estimates when an entry was stored, without trusting its producer's clock.
 //!
-//! Entries carry the time of their producer's clock, which may be wrong. What the broker knows itself: an entry came after its
-//! ledger's predecessor was closed and before its own ledger was, and between the moments that [`Ages`] remembers. A time
-//! outside of these is no time. Pulsar does the same with the times of ledgers, and with those that its brokers may write in
-//! front of entries, which count here too.
+//! An entry carries its producer's timestamp, which may be wrong. The broker knows that the entry was stored
+//! after the previous ledger was closed, before its own ledger was closed, and between two of the samples in
+//! [`Ages`]. A timestamp outside these bounds is ignored. Pulsar does the same with ledger times and with the
+//! broker timestamps that it can prefix to entries, which are used here too.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,22 +12,26 @@ use magnetar_broker_log::managed_ledger::LedgerList;
 use magnetar_broker_message::Entry;
 use magnetar_proto::ids::Position;
 
-/// Moments remembered within the time after which entries expire: they are known that precisely when clocks are wrong.
+/// Number of time samples per expiry period. This sets the precision of expiry when producer clocks are
+/// wrong.
 const MOMENTS: u32 = 16;
 
-/// A producer's time may lie this much before the entry was stored: it may have waited at the client.
+/// Tolerance by which a producer's timestamp may precede the storage time, because the message may have
+/// waited in the client.
 const WAITED_MS: u64 = 10_000;
 
-/// When which entries became durable. Bounded: one moment older than any policy asks for, and twice [`MOMENTS`] younger ones.
+/// Samples of the times at which positions became durable. It holds at most one sample older than any policy
+/// needs, and twice [`MOMENTS`] newer ones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ages {
-    /// Ascending in both: by then, everything up to there was durable, and nothing behind it.
+    /// Pairs of position and time, ascending in both. At that time, exactly the entries up to that position
+    /// were durable.
     moments: VecDeque<(Position, u64)>,
-    /// The last one, whether it is remembered or not.
+    /// The latest sample, even if it was not added to `moments`.
     newest: Option<(Position, u64)>,
 }
 
-/// Between these an entry was stored, in ms since 1970.
+/// The earliest and latest time at which an entry can have been stored, in ms since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
     earliest: u64,
@@ -35,7 +39,8 @@ pub(crate) struct Span {
 }
 
 impl Ages {
-    /// Everything up to `up_to` is durable now. `age` is the shortest that policies ask for; `None`: none does.
+    /// Records that all entries up to `up_to` are durable at `now_ms`. `age` is the shortest age limit in the
+    /// policies; without one, no samples are kept.
     pub(crate) fn note(&mut self, up_to: Position, now_ms: u64, age: Option<Duration>) {
         let before = self.newest.replace((up_to, now_ms));
         let Some(age) = age else { return self.moments.clear() };
@@ -46,17 +51,18 @@ impl Ages {
         while self.moments.get(1).is_some_and(|(_, second)| second + age < now_ms) {
             self.moments.pop_front();
         }
-        // A clock that was set back is no reason to keep more.
+        // Bound the queue even if the clock was set back.
         while self.moments.len() > 2 * MOMENTS as usize {
             self.moments.pop_front();
         }
-        // After a pause, what came before it is not as young as what follows.
+        // Also keep the last sample before a pause, so that the entries before the pause do not look as new
+        // as those after it.
         let last = self.moments.back().map(|(up_to, _)| *up_to);
         self.moments.extend(before.filter(|(up_to, _)| last.is_none_or(|last| last < *up_to)));
         self.moments.push_back((up_to, now_ms));
     }
 
-    /// When the entry at the position, which exists, was stored.
+    /// Returns the time range in which the entry at `position` was stored. The entry must exist.
     pub(crate) fn span(&self, list: &LedgerList, position: Position, now_ms: u64) -> Span {
         let (began, closed) = list.span(position.ledger_id);
         let after = self.moments.partition_point(|(up_to, _)| *up_to < position);
@@ -70,18 +76,19 @@ impl Ages {
 }
 
 impl Span {
-    /// The time at which the entry was published, if what it says can be true.
+    /// Returns the entry's own timestamp if it is plausible for this time range.
     pub(crate) fn admits(self, entry: &Entry) -> Option<u64> {
         let claimed = entry.time_ms();
         (claimed + WAITED_MS >= self.earliest && claimed <= self.latest).then_some(claimed)
     }
 
-    /// Without a time to be believed an entry counts as young as it can be: nothing may expire before its time.
+    /// Returns the entry's timestamp if it is plausible, and otherwise the latest possible time, so that no
+    /// entry expires early.
     pub(crate) fn time_of(self, entry: &Entry) -> u64 {
         self.admits(entry).unwrap_or(self.latest)
     }
 
-    /// No entry is younger than this.
+    /// Returns the latest time at which the entry can have been stored.
     pub(crate) fn latest(self) -> u64 {
         self.latest
     }
@@ -107,7 +114,8 @@ mod tests {
         Position::new(LedgerId(ledger), EntryId(entry))
     }
 
-    /// Ledger 1 was closed after an hour, ledger 2 after two, 3 is open.
+    /// Returns a ledger list in which ledger 1 was closed after one hour, ledger 2 after two hours, and
+    /// ledger 3 is open.
     fn list() -> LedgerList {
         let closed =
             |hours| LedgerInfo::new(LedgerState::Closed { entries: 9, size: 9, closed_at_ms: hours * HOUR });
@@ -128,7 +136,7 @@ mod tests {
             (at(1, 3), HOUR / 2, HOUR / 2, "possible"),
             (at(1, 3), 9 * HOUR, HOUR, "its ledger was closed by then"),
             (at(2, 3), 5, 2 * HOUR, "its ledger did not exist yet"),
-            (at(3, 0), 9 * HOUR, 4 * HOUR, "in the future"),
+            (at(3, 0), 9 * HOUR, 4 * HOUR, "the timestamp is in the future"),
             (at(3, 0), 3 * HOUR, 3 * HOUR, "possible"),
         ];
         for (position, publish_time, expected, why) in cases {

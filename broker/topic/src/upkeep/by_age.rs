@@ -1,4 +1,4 @@
-//! Finds entries by how long they have been stored, whatever their producers' clocks say.
+//! Finds entries by their storage time, even if their producers' clocks are wrong.
 
 use std::cmp::Ordering;
 
@@ -9,12 +9,12 @@ use magnetar_proto::ids::{EntryId, Position};
 use super::age::Ages;
 use crate::error::TopicError;
 
-/// An entry whose time cannot be true is no younger than those that follow: so many of them are looked at, or fewer if they
-/// are large.
+/// Maximum number of entries that are read to date an entry whose timestamp is implausible. The entry is at
+/// least as old as those that follow it.
 const NEIGHBOURS: usize = 16;
 const NEIGHBOURS_BYTES: usize = 64 * 1024;
 
-/// A picture of a topic's ledgers, to be used beside its task.
+/// A snapshot of a topic's ledgers and time samples, for searching by age outside the topic's task.
 pub(crate) struct ByAge {
     pub list: LedgerList,
     pub reader: MlReader,
@@ -23,7 +23,7 @@ pub(crate) struct ByAge {
 }
 
 impl ByAge {
-    /// The first entry at or after `from`, and since when it has been there.
+    /// Returns the position and the estimated storage time of the first entry at or after `from`.
     pub(crate) async fn at(&self, from: Position) -> Result<Option<(Position, u64)>, TopicError> {
         let Some(last) = self.list.last_confirmed().filter(|last| from <= *last) else { return Ok(None) };
         let read = self.reader.read(from, NEIGHBOURS, NEIGHBOURS_BYTES, last).await;
@@ -36,7 +36,7 @@ impl ByAge {
         Ok(Some((first, believable.map_or(latest, |time| time.min(latest)))))
     }
 
-    /// The last entry at or after `from` that is at least `age_ms` old.
+    /// Returns the last entry at or after `from` that is at least `age_ms` old.
     pub(crate) async fn last_older(
         &self,
         from: Position,
@@ -50,10 +50,12 @@ impl ByAge {
         Ok(last.filter(|last| from <= *last))
     }
 
-    /// The first entry at or after `from` that has been there since `unix_ms` or later, and since when. `None`: all are older.
+    /// Returns the position and storage time of the first entry at or after `from` that was stored at or
+    /// after `unix_ms`. Returns `None` if all are older.
     ///
-    /// Where producers' clocks disagree by less than the broker can tell, it may be a later one of those, but then all before
-    /// it came before one that is older.
+    /// If producer clocks differ by less than the broker can detect, the result may be a later matching
+    /// entry. Even then, every entry before the result was stored no later than an entry that is older than
+    /// `unix_ms`.
     pub(crate) async fn first_since(
         &self,
         from: Position,
@@ -67,16 +69,17 @@ impl ByAge {
                 Ordering::Greater => 0,
             };
             let first = if ledger_id == from.ledger_id { from.entry_id.0 } else { 0 };
-            // Nothing in it is younger than its end.
+            // No entry is newer than the time at which its ledger was closed.
             let is_old = self.list.span(ledger_id).1.is_some_and(|closed| closed < unix_ms);
             if entries <= first || is_old {
                 continue;
             }
             let at = |n: u64| Position { ledger_id, entry_id: EntryId(n) };
-            // Invariant: the entry before `low` is older, or there is none here; the one at `high` is not, or it is the end.
+            // Invariant: the entry before `low` is older than `unix_ms` or does not exist, and the entry at
+            // `high` is not older or is the end of the ledger.
             let (mut low, mut high, mut found) = (first, entries, None);
             while low < high {
-                // The oldest one first: mostly nothing has expired.
+                // Probe the oldest entry first, because usually nothing has expired.
                 let middle = if found.is_none() && low == first { low } else { low + (high - low) / 2 };
                 match self.at(at(middle)).await? {
                     Some((_, since)) if since < unix_ms => low = middle + 1,

@@ -1,13 +1,16 @@
-//! Retention and compaction by the clock, entry by entry and whatever the size of the topic.
+//! Applies retention and compaction on time, entry by entry, whatever the size of the topic.
 //!
-//! The topic keeps a lower bound for the age of its oldest entry. When that says something may be due, a [`Review`] finds out what
-//! is, and the topic acts on it:
+//! The topic keeps a lower bound for the storage time of its oldest entry. When that bound shows that work
+//! may be due, a [`Review`] determines what is, and the topic acts on the result:
 //!
-//! - Readers by index start behind what has expired, and read the compacted ledger in place of the log that it replaces.
-//! - The log hides those entries from all other readers, as far as every durable cursor has passed them, and a trim frees them.
-//! - A compaction begins, or the compacted ledger is rewritten without its expired entries and tombstones.
+//! - Readers by index start after the expired entries, and read the compacted ledger instead of the log that
+//!   it replaces.
+//! - The log hides those entries from all other readers once every durable cursor has passed them, and a trim
+//!   frees them.
+//! - A compaction starts, or the compacted ledger is rewritten without its expired entries and tombstones.
 //!
-//! A topic is reviewed before it serves its first request, so expired entries are also unreadable if it was not in memory.
+//! A topic is reviewed before it serves its first request, so entries that expired while it was unloaded are
+//! unreadable too.
 
 use std::time::Duration;
 
@@ -24,17 +27,17 @@ use crate::error::TopicError;
 use crate::index::Locator;
 use crate::publishing::Deduplication;
 
-/// Reviews are a tenth of the retention time apart, within these bounds. Each may write the topic's record, and entries must
-/// expire within a minute.
+/// Minimum interval between retention reviews. The interval is a tenth of the retention time, clamped to this
+/// and `PAUSE_MAX`. Each review may write the topic's metadata, and entries must expire within a minute.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Requests wait at most this long for the first review.
+/// Timeout for the first retention review after a load, during which requests wait.
 const FIRST_REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
 
 static UNREVIEWED: Trouble = Trouble::new("apply retention and compaction settings");
 
-/// The outcome of a review, reported to the topic's task.
+/// The outcome of a retention review, reported to the topic's task.
 pub(crate) struct Reviewed {
     generation: u64,
     found: Result<Findings, TopicError>,
@@ -42,21 +45,25 @@ pub(crate) struct Reviewed {
 
 #[derive(Default)]
 pub(super) struct Cleaning {
-    /// Rises when the policies or the compacted ledger change. A review of an earlier generation is void.
+    /// A counter that is incremented when the policies or the compacted ledger change. A review from an
+    /// earlier generation is ignored.
     generation: u64,
-    /// The bounds below have to be taken from the list of ledgers again.
+    /// Whether `oldest_ms` and `dirty_since_ms` must be recomputed from the ledger list.
     is_stale: bool,
     is_reviewing: bool,
     needs_plan: bool,
-    /// Entries came since the last check.
+    /// Whether entries have arrived since the last check.
     has_grown: bool,
     checked_at: Option<Duration>,
     due_at: Option<Duration>,
-    /// No entry that can still expire was stored before this time, in ms since 1970. `None`: there is no such entry.
+    /// Lower bound on the storage time of the entries that can still expire, in ms since 1970. `None` if
+    /// there is no such entry.
     oldest_ms: Option<u64>,
-    /// The same for the entries that are not compacted.
+    /// Lower bound on the storage time of the uncompacted entries, in ms since 1970. `None` if there is no
+    /// such entry.
     dirty_since_ms: Option<u64>,
-    /// A subscription may keep the log from hiding all of this.
+    /// The last entry whose retention has ended. A subscription's backlog may keep the log from hiding all
+    /// entries up to it.
     expired: Option<Expired>,
 }
 
@@ -89,7 +96,8 @@ fn applies(base: &Base) -> bool {
 }
 
 impl Topic {
-    /// Runs once before the first request. If the bookies are slow, the review is repeated in the background.
+    /// Runs the first retention review, before the topic serves requests. If the bookies are slow, the review
+    /// is repeated in the background.
     pub(crate) async fn clean_at_load(&mut self) {
         let Some(review) = self.check_cleaning() else { return };
         let timeout = self.base.env.environment.clock.sleep(FIRST_REVIEW_TIMEOUT);
@@ -102,14 +110,15 @@ impl Topic {
         }
     }
 
-    /// Runs after each batch of events, and is cheap when nothing is due.
+    /// Starts a background retention review if one is due. Runs after each batch of events, and is cheap when
+    /// nothing is due.
     pub(crate) fn keep_clean(&mut self) {
         if let Some(review) = self.check_cleaning() {
             self.review_beside(review);
         }
     }
 
-    /// Readers get a new compacted ledger from now on.
+    /// Updates the retention state after the compacted ledger was replaced or deleted.
     pub(crate) fn on_compacted(&mut self) {
         if applies(&self.base) {
             self.upkeep.cleaning.generation += 1;
@@ -118,23 +127,24 @@ impl Topic {
         }
     }
 
-    /// A compaction has failed, so the next one has to be planned.
+    /// Schedules the planning of another compaction after one has failed.
     pub(crate) fn on_compaction_failed(&mut self) {
         self.upkeep.cleaning.is_stale = applies(&self.base);
     }
 
-    /// No entry that waits for compaction was stored before this time, in ms since 1970.
+    /// Returns a lower bound on the storage time of the entries that are not compacted yet, in ms since 1970.
     pub(crate) fn dirty_since_ms(&self) -> Option<u64> {
         self.upkeep.cleaning.dirty_since_ms
     }
 
     fn review_beside(&self, review: Review) {
         let (events, generation) = (self.base.events.clone(), self.upkeep.cleaning.generation);
-        // The topic may be gone by the end.
+        // The result is dropped if the topic has closed meanwhile.
         tokio::spawn(async move { events.tell(Reviewed { generation, found: review.run().await }) });
     }
 
-    /// Plans the next check, and makes it if it is due. Returns the review that has to run now.
+    /// Schedules the next retention check, and performs it if it is due. Returns a review if one must run
+    /// now.
     fn check_cleaning(&mut self) -> Option<Review> {
         if self.upkeep.cleaning.is_reviewing || !applies(&self.base) {
             return None;
@@ -221,7 +231,8 @@ impl Topic {
         log.into_iter().chain(summary.tombstone_due_ms(&rules)).min()
     }
 
-    /// Whether a topic that is not compacted any more has nothing left of that but the cursor.
+    /// Returns whether the compaction cursor can be deleted, because compaction is disabled and the compacted
+    /// ledger is empty.
     fn ends_compaction(&self) -> bool {
         let is_over = self.base.policies.cleanup().expires_compacted && !self.base.policies.compacts();
         let is_empty = self.compacted().is_none_or(|compacted| compacted.summary().bytes == Some(0));
@@ -245,7 +256,7 @@ impl Topic {
                 .filter(|_| compacts)
                 .map(|rules| (self.compacted_mark(), rules.cleanable_after_ms())),
         };
-        // Entries that come during the review set these again.
+        // Entries that arrive during the review set these bounds again.
         let cleaning = &mut self.upkeep.cleaning;
         cleaning.oldest_ms.take_if(|_| expires);
         cleaning.dirty_since_ms.take_if(|_| compacts);
@@ -304,7 +315,7 @@ impl Topic {
         if drops_tombstone || frees_space { self.compact_up_to(None).await } else { Ok(()) }
     }
 
-    /// The last entry of the log that has expired or is replaced by the compacted ledger.
+    /// Returns the last entry of the log that has expired or is replaced by the compacted ledger.
     fn unwanted(&self) -> Option<Expired> {
         let replaced =
             self.compacted().filter(|compacted| compacted.summary().replaces_log(self.base.now_ms()));
@@ -313,8 +324,8 @@ impl Topic {
         self.upkeep.cleaning.expired.max(replaced)
     }
 
-    /// Returns the last entry up to `last` that no durable cursor needs. The compaction cursor is left out: entries that it waits
-    /// for are unwanted only if they expire whether they are compacted or not.
+    /// Returns the last entry up to `last` that no durable cursor needs. The compaction cursor is ignored,
+    /// because an uncompacted entry is only passed here if it expires regardless of compaction.
     fn consumed(&self, last: Position) -> Option<Position> {
         let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
         match self.subscriptions.slowest_durable().into_iter().chain(deduplication).min() {
@@ -325,7 +336,8 @@ impl Topic {
         }
     }
 
-    /// The entries that the log and the compacted ledger can hide now and have not hidden yet, each by the last one.
+    /// Returns the last entry that can newly be hidden in the log, and the last that can newly be hidden in
+    /// the compacted ledger.
     fn releasable(&self) -> (Option<Position>, Option<Position>) {
         let list = self.base.log.ledgers();
         let log = self.unwanted().and_then(|last| self.consumed(last.position));
@@ -344,7 +356,7 @@ impl Topic {
         self.releasable() != (None, None) || log_start.is_some_and(|start| Some(start) < end_index)
     }
 
-    /// Makes unreadable what is known to have expired or to be replaced.
+    /// Hides the entries that are known to have expired or to be replaced by the compacted ledger.
     fn release(&mut self) {
         let (log, compacted) = self.releasable();
         let log_start = self.unwanted().and_then(|last| last.end_index);
@@ -366,7 +378,7 @@ impl Topic {
         }
     }
 
-    /// The log behind this mark is neither compacted nor expired.
+    /// Returns the position after which the log is neither compacted nor expired.
     fn compacted_mark(&self) -> MarkDelete {
         let earliest = self.base.log.ledgers().earliest();
         self.compacted().map_or(earliest, |compacted| earliest.max(compacted.horizon().into()))

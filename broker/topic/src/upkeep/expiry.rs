@@ -1,7 +1,7 @@
-//! How old the backlog is, and what of it has expired.
+//! Checks the age of the backlog, and expires entries that exceed the message TTL or the age quota.
 //!
-//! The oldest entries are at the bookies: a look at them runs beside the topic's task and reports to it. How long until the
-//! next look follows from what was found.
+//! The oldest entries are on bookies, so each check runs in the background and reports to the topic's task.
+//! Its result determines the time of the next check.
 
 use std::time::Duration;
 
@@ -14,30 +14,31 @@ use super::{Rooms, Upkeep};
 use crate::base::Base;
 use crate::error::TopicError;
 
-/// Looks are at least this far apart: expiry is that precise. (Delivery is exact: dispatch checks each entry.)
+/// Minimum interval between backlog age checks, which is the precision of expiry. Delivery is exact, because
+/// dispatch checks each entry.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Pause after a look that failed.
+/// Delay before a failed backlog age check is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-static UNSEEN: Trouble = Trouble::new("look at the age of a backlog");
+static UNSEEN: Trouble = Trouble::new("check the age of a backlog");
 
-/// What a look found.
+/// The result of a backlog age check.
 pub(crate) struct Looked {
-    /// The age from which on an entry counted as expired.
+    /// The expiry age that the check used.
     expiry: Option<Duration>,
     found: Result<Found, TopicError>,
 }
 
 struct Found {
-    /// The last entry before the first one that has not expired.
+    /// Position of the last expired entry.
     expired: Option<Position>,
-    /// The first one that has not, and since when it has been there. `None`: there is none.
+    /// Position and storage time of the first unexpired entry, or `None` if there is none.
     oldest: Option<(Position, u64)>,
 }
 
 impl Base {
-    /// Finds entries by how long they have been stored, beside the topic's task.
+    /// Returns a snapshot for finding entries by storage time outside the topic's task.
     pub(crate) fn by_age(&self) -> Result<ByAge, TopicError> {
         let ml = self.log.stored()?;
         let (list, ages) = (ml.ledgers().clone(), self.ages.clone());
@@ -46,7 +47,8 @@ impl Base {
 }
 
 impl Upkeep {
-    /// Entries came: if no look is planned, the first of them decides when the next one is.
+    /// Schedules a backlog age check for when newly added entries reach the shortest age limit, unless one is
+    /// already scheduled.
     pub(super) fn plan_look(&mut self, base: &Base) {
         if self.look_at.is_none()
             && let Some(age) = base.policies.shortest_age()
@@ -61,7 +63,7 @@ impl Upkeep {
         }
     }
 
-    /// Begins a look at the age of the backlog, unless what is known suffices.
+    /// Starts a background check of the backlog's age, unless the result of the last check is still valid.
     pub(super) fn look(&mut self, rooms: &mut Rooms<'_>) {
         if self.looking {
             return;
@@ -82,7 +84,7 @@ impl Upkeep {
             && at == from
             && !expired(published)
         {
-            // The quota may be another one, or its time have come.
+            // Check the age quota anyway, because it may have changed or the entry may have reached it.
             self.check_age_quota(published, rooms);
             return self.plan_after(published, rooms);
         }
@@ -91,7 +93,7 @@ impl Upkeep {
         let events = base.events.clone();
         tokio::spawn(async move {
             let found = find(&by_age, from, before).await;
-            // The topic may be gone by now.
+            // The result is dropped if the topic has closed meanwhile.
             events.tell(Looked { expiry, found });
         });
     }
@@ -111,7 +113,8 @@ impl Upkeep {
             }
         };
         if expiry != rooms.base.policies.expiry() {
-            // What was to expire may not be meant to any more.
+            // The expiry policy changed during the check, so the result may include entries that must not
+            // expire.
             return self.look_soon(rooms.base);
         }
         if let Some(last) = found.expired {
@@ -129,11 +132,12 @@ impl Upkeep {
         }
     }
 
-    /// The next look is when the entry published then has an age that matters.
+    /// Schedules the next check for when the entry published at `published` reaches the TTL or the age quota.
     fn plan_after(&mut self, published: u64, rooms: &Rooms<'_>) {
         let (now, now_ms, policies) = (rooms.base.now(), rooms.base.now_ms(), &rooms.base.policies);
         let ages = [policies.message_ttl, policies.age_quota.map(|quota| quota.age)];
-        // An age quota that is exceeded already is looked at again each time, until it is met.
+        // An age quota that is already exceeded is checked again at every interval, until the backlog is
+        // within it.
         let waits =
             ages.into_iter().flatten().map(|age| (published + millis(age) + 1).saturating_sub(now_ms));
         let wait = waits.min().map(|ms| Duration::from_millis(ms).max(LOOK_EVERY));
@@ -142,7 +146,8 @@ impl Upkeep {
     }
 }
 
-/// Finds the first entry at or after `from` that was there at or after `before`.
+/// Finds the first entry at or after `from` that was stored at or after the cutoff `before`, and the last
+/// expired entry.
 async fn find(by_age: &ByAge, from: Position, before: Option<u64>) -> Result<Found, TopicError> {
     let Some(before) = before else {
         return Ok(Found { expired: None, oldest: by_age.at(from).await? });

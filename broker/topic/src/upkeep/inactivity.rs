@@ -1,5 +1,5 @@
-//! What is unused for long goes: subscriptions by themselves; the topic when the broker, which is told that it may, deletes it
-//! with what it keeps beside it.
+//! Deletes subscriptions that have been unused for too long, and reports an inactive topic to the broker. The
+//! broker then deletes the topic and its related metadata.
 
 use std::time::Duration;
 
@@ -12,32 +12,33 @@ use crate::error::TopicError;
 use crate::policies::Keeps;
 use crate::subscription::Subscriptions;
 
-/// A topic that might not be deleted is looked at again after this time, or after what its policy says if that is longer.
+/// Minimum interval before an inactive topic that was not deleted is checked again. The policy's inactivity
+/// duration applies if it is longer.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
-/// A subscription that could not be deleted is tried again after this time.
+/// Delay before a failed deletion of an expired subscription is retried.
 const TRY_AGAIN: Duration = Duration::from_secs(60);
 
-/// Since when the topic is unused, and what was done about it.
+/// Tracks how long the topic has been unused, and when that was last reported.
 #[derive(Debug, Default)]
 pub(super) struct Inactivity {
-    /// `None` while a client is connected.
+    /// The time since which the topic has had no client, or `None` while a client is connected.
     unused_since: Option<Duration>,
-    /// The previous owner's note that the topic was unused. A client that comes ends it.
+    /// The previous owner's record of how long the topic was unused. It is cleared when a client connects.
     found: Option<Unused>,
-    /// The time of the load in ms since 1970, until clients have been given time to come back. A visit gives none: no client has
-    /// come for long.
+    /// The load time in ms since 1970, kept until the clients' grace period has been applied. A load for
+    /// maintenance has no grace period, because no client has connected for a long time.
     loaded_ms: Option<u64>,
-    /// A client has come since the topic was loaded.
+    /// Whether a client has connected since the topic was loaded.
     was_used: bool,
-    /// The broker was told last.
+    /// The last time at which the topic was found inactive and considered for deletion.
     told_at: Option<Duration>,
-    /// No subscription is looked at before.
+    /// Earliest time of the next attempt to expire subscriptions.
     expire_not_before: Duration,
 }
 
 impl Inactivity {
-    /// The state of a topic that is loaded now.
+    /// Creates the inactivity state for a topic that is being loaded.
     pub(super) fn new(base: &Base, is_visit: bool) -> Self {
         let found = base.log.stored().ok().and_then(|ml| ml.found_unused());
         Inactivity {
@@ -48,12 +49,12 @@ impl Inactivity {
         }
     }
 
-    /// A producer or consumer has come, and may leave at once.
+    /// Records that a producer or consumer has connected, even if it disconnects before the next check.
     pub(super) fn note_use(&mut self) {
         (self.unused_since, self.found, self.was_used) = (None, None, true);
     }
 
-    /// How long the topic has had no client, under earlier owners too.
+    /// Returns how long the topic has had no client, including the time under earlier owners.
     fn unused_for(&self, base: &Base) -> Option<Duration> {
         let loaded = base.now().saturating_sub(self.unused_since?);
         let noted = self.found.map_or(0, |found| base.now_ms().saturating_sub(found.since_ms));
@@ -61,8 +62,9 @@ impl Inactivity {
     }
 }
 
-/// Returns since when something counts as unused after a load, such that it has [`READERS_BACK`] left before it goes: its clients
-/// may have been kept away by an outage. It gets that time only once, or frequent loads would keep it for ever.
+/// Returns the start of a topic's or subscription's idle time, adjusted so that at least [`READERS_BACK`]
+/// remains after a load before it is deleted. Its clients may have been disconnected by an outage. The grace
+/// period is granted only once, or frequent loads would prevent deletion forever.
 pub(crate) fn with_time_to_return(unused: Unused, age: Duration, now_ms: u64) -> u64 {
     let (age_ms, back_ms) = (millis(age), millis(READERS_BACK));
     if unused.since_ms.saturating_add(age_ms) <= unused.closed_ms.saturating_add(back_ms) {
@@ -72,7 +74,8 @@ pub(crate) fn with_time_to_return(unused: Unused, age: Duration, now_ms: u64) ->
 }
 
 impl Upkeep {
-    /// When something may have been unused for long enough.
+    /// Returns the next time at which the topic or one of its subscriptions may have been unused for long
+    /// enough to be deleted.
     pub(super) fn inactivity_deadline(
         &self,
         now: Duration,
@@ -92,7 +95,8 @@ impl Upkeep {
         look.into_iter().chain(self.next_expiry(now, base, subscriptions)).min()
     }
 
-    /// Called after each batch of events; cheap when nothing is due.
+    /// Tracks whether the topic is in use, expires unused subscriptions and reports an inactive topic to the
+    /// broker. Runs after each batch of events, and is cheap when nothing is due.
     pub(super) async fn keep_active(&mut self, rooms: &mut Rooms<'_>) {
         let now = rooms.base.now();
         match rooms.is_used() {
@@ -112,7 +116,7 @@ impl Upkeep {
         if self.inactivity.unused_for(rooms.base).is_some_and(|unused| unused >= rule.after) {
             self.inactivity.told_at = Some(now);
             if self.may_go(Duration::ZERO, rooms).is_ok() {
-                // There is no receiver where topics are not deleted.
+                // The send fails on a broker that does not delete inactive topics, which is harmless.
                 let _ = rooms.base.env.unused.send(rooms.base.name.clone());
             }
         }
@@ -132,8 +136,8 @@ impl Upkeep {
         }
     }
 
-    /// Returns the note for the next owner of a topic that closes without a client. The default policy gets none: it only deletes
-    /// empty topics, and the note costs a write.
+    /// Returns the idle-time record for the next owner of a topic that closes without clients. Returns `None`
+    /// under the default policy, which deletes only empty topics and is not worth the extra write.
     pub(crate) fn unused_note(&self, rooms: &Rooms<'_>) -> Option<Unused> {
         rooms.base.policies.inactive.filter(|rule| rule.keeps != Keeps::Anything && !rooms.is_used())?;
         let closed_ms = rooms.base.now_ms();
@@ -143,11 +147,15 @@ impl Upkeep {
         })
     }
 
-    /// Whether the policies let the topic be deleted. `before`: how long it had been unused when it was loaded.
+    /// Checks that the inactive-topic policy allows deleting the topic. `before` is how long the topic had
+    /// been unused when it was loaded.
     pub(crate) fn may_go(&self, before: Duration, rooms: &Rooms<'_>) -> Result<(), TopicError> {
-        let kept = |why: &str| Err(TopicError::InUse(format!("the topic stays: {why}")));
+        let kept =
+            |why: &str| Err(TopicError::InUse(format!("the topic cannot be deleted as inactive: {why}")));
         let (base, subscriptions) = (&*rooms.base, &*rooms.subscriptions);
-        let Some(rule) = &base.policies.inactive else { return kept("its policies do not have it deleted") };
+        let Some(rule) = &base.policies.inactive else {
+            return kept("its policies do not enable the deletion of inactive topics");
+        };
         let Some(since) = self.inactivity.unused_since.filter(|_| !rooms.is_used()) else {
             return kept("it has producers or consumers connected");
         };
@@ -159,12 +167,13 @@ impl Upkeep {
             Retention { time: Some(time), .. } => unused < time,
         };
         if unused < rule.after || is_retained {
-            return kept("it was used not long ago");
+            return kept("it was used within its inactivity duration or retention time");
         }
         let list = base.log.ledgers();
         let is_marked = || base.terminated || base.log.stored().is_ok_and(|ml| !ml.properties().is_empty());
         let holds_nothing = || {
-            // Offsets that consumers have stored must keep their meaning.
+            // A topic that ever assigned offsets is kept, because the offsets that consumers have committed
+            // must stay valid.
             let has_entries = list.count_after(list.earliest()) > 0 || list.next_index() > Some(0);
             !is_marked() && rooms.publishing.deduplication().is_none() && !has_entries
         };
@@ -177,7 +186,8 @@ impl Upkeep {
         if is_free { Ok(()) } else { kept("it has subscriptions or messages") }
     }
 
-    /// When the next subscription expires, or its cursor is to record that it is unused; `now` if that is overdue.
+    /// Returns when the next subscription expires or must record that it is unused. Returns `now` if that is
+    /// overdue.
     pub(super) fn next_expiry(
         &self,
         now: Duration,
@@ -192,16 +202,16 @@ impl Upkeep {
         let Some(age) = rooms.base.policies.subscription_expiry else { return };
         let now_ms = rooms.base.now_ms();
         if let Err(error) = rooms.subscriptions.record_unused(age, now_ms).await {
-            tracing::warn!(topic = %rooms.base.name, %error, "could not record that a subscription is unused; it is retried later");
+            tracing::warn!(topic = %rooms.base.name, %error, "could not record that a subscription is unused; retrying later");
             self.inactivity.expire_not_before = rooms.base.now() + TRY_AGAIN;
         }
         for name in rooms.subscriptions.unused_for(age, rooms.base) {
             match rooms.subscriptions.delete(&name, rooms.base).await {
                 Ok(()) => {
-                    tracing::info!(topic = %rooms.base.name, subscription = %name, "no consumer for {age:?}: this subscription has expired");
+                    tracing::info!(topic = %rooms.base.name, subscription = %name, "deleted an expired subscription that had no consumer for {age:?}");
                 }
                 Err(error) => {
-                    tracing::warn!(topic = %rooms.base.name, subscription = %name, %error, "delete a subscription that has expired");
+                    tracing::warn!(topic = %rooms.base.name, subscription = %name, %error, "could not delete an expired subscription; retrying later");
                     self.inactivity.expire_not_before = rooms.base.now() + TRY_AGAIN;
                 }
             }

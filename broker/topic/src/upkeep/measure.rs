@@ -1,6 +1,7 @@
-//! What of a backlog only the ledgers know: its bytes and the age of its oldest entry.
+//! Measures the exact size and age of backlogs by reading from ledgers.
 //!
-//! The last entry before a backlog tells how many bytes lie before it, and the first one when it was published.
+//! The last entry before a backlog gives the number of bytes that precede it, and the backlog's first entry
+//! gives its publish time.
 
 use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
 
@@ -9,7 +10,8 @@ use crate::error::TopicError;
 use crate::stats::TopicStats;
 use crate::subscription::Begin;
 
-/// Makes the backlogs in the stats exact, beside the topic's task.
+/// Replaces the estimated backlog sizes in `stats` with exact ones, and adds the backlog ages. Runs outside
+/// the topic's task.
 pub(crate) async fn measure(
     stats: &mut TopicStats,
     begins: &[Begin],

@@ -1,7 +1,7 @@
-//! What a topic does by the clock: ledgers grow old and are let go, messages expire, backlogs are held to their quotas, and what
-//! is unused goes.
+//! Runs a topic's timed maintenance: trims old ledgers, expires messages, enforces backlog quotas and deletes
+//! unused subscriptions and topics.
 //!
-//! No timer runs for what cannot become due: an empty topic without policies has none.
+//! A timer runs only for work that can become due, so an empty topic without policies has none.
 
 mod age;
 mod by_age;
@@ -34,34 +34,35 @@ use super::opening::Purpose;
 use super::publishing::{Deduplication, Publishing};
 use super::subscription::Subscriptions;
 
-/// Ledgers are looked through no more often than this by the clock: what could not go now (a bookie is away) is tried
-/// again then.
+/// Minimum interval between timer-driven ledger trims. A trim that failed, for example because a bookie was
+/// unavailable, is retried after this time.
 const TIDY_EVERY: Duration = Duration::from_secs(20);
 
-/// The backlog's size is compared with its quota no more often than this.
+/// Minimum interval between checks of the backlog size against its quota.
 const QUOTA_EVERY: Duration = Duration::from_secs(1);
 
-/// What is not compacted is compared with its threshold no more often than this.
+/// Minimum interval between checks of the uncompacted bytes against the compaction threshold.
 const COMPACTION_EVERY: Duration = Duration::from_secs(10);
 
-/// Readers whose broker has gone come back within this time. What was there then is not let go before: they hold nothing back.
+/// Grace period after a load in which readers can reconnect from a failed broker. Readers have no durable
+/// cursor, so the ledgers found at the load are not trimmed during this time.
 pub const READERS_BACK: Duration = Duration::from_secs(15);
 
-/// Readers are not waited for with ledgers that are this much older than the newest closed one. A topic that is reloaded more often
-/// than [`READERS_BACK`] would keep them all.
+/// Age, relative to the newest closed ledger, beyond which ledgers are trimmed even during the readers' grace
+/// period. Otherwise a topic that is reloaded more often than [`READERS_BACK`] would keep all its ledgers.
 const RELOADED_FOR: Duration = Duration::from_secs(10 * 60);
 
 static UNSAVED: Trouble = Trouble::new("save idempotent producers before their ledgers are deleted");
 
-/// A topic that has nothing to do.
+/// The state of a topic that has no maintenance in progress or due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AtRest {
-    /// Since when the oldest entry has been there that some subscription has not acknowledged, in ms since 1970. Known only
-    /// where messages expire, or have a quota of age.
+    /// Storage time of the oldest entry that some subscription has not acknowledged, in ms since 1970. It is
+    /// known only if the topic has a message TTL or a backlog age quota.
     pub oldest_ms: Option<u64>,
 }
 
-/// The rest of the topic, of which this room takes care.
+/// Borrowed references to the parts of a topic that upkeep maintains.
 pub(super) struct Rooms<'a> {
     pub(super) base: &'a mut Base,
     pub(super) publishing: &'a mut Publishing,
@@ -70,10 +71,12 @@ pub(super) struct Rooms<'a> {
 }
 
 impl Rooms<'_> {
-    /// The lowest durable mark-delete of whatever holds ledgers back; `None` if nothing does.
+    /// Returns the lowest durable mark-delete position of all cursors that prevent trimming, or `None` if
+    /// there is none.
     pub(super) fn slowest_durable(&self) -> Option<MarkDelete> {
         let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
-        // The log is also held while the cursor that the policies ask for could not be made yet.
+        // The whole log is also kept if the policies require compaction and its cursor could not be created
+        // yet.
         let wanted = || self.base.policies.compacts().then(|| self.base.log.ledgers().earliest());
         let compaction = self.compaction.map(Compaction::durable_mark_delete).or_else(wanted);
         self.subscriptions.slowest_durable().into_iter().chain(deduplication).chain(compaction).min()
@@ -84,39 +87,40 @@ impl Rooms<'_> {
     }
 }
 
-/// When what is due.
+/// The schedule and state of a topic's timed maintenance.
 #[derive(Default)]
 pub(super) struct Upkeep {
-    /// Something changed that the times below depend on.
+    /// Whether the time of the next trim must be recomputed.
     plan_due: bool,
     tidied_at: Option<Duration>,
     tidy_at: Option<Duration>,
-    /// When the age of the backlog is to be looked at, and the look under way.
+    /// Time of the next backlog age check. `looking` is true while a check is in progress.
     look_at: Option<Duration>,
     looking: bool,
-    /// The oldest entry that some durable subscription has not acknowledged, and when it was published (ms since 1970).
+    /// Position and publish time (in ms since 1970) of the oldest entry that some durable subscription has
+    /// not acknowledged.
     oldest: Option<(Position, u64)>,
-    /// Entries or acknowledgements came since the last comparison.
+    /// Whether entries or acknowledgements have arrived since the last backlog quota check.
     quota_due: bool,
     quota_checked_at: Option<Duration>,
     breach: Option<Breach>,
-    /// Everything up to here is to go, whatever retention says.
+    /// Position up to which the log must be deleted regardless of retention.
     truncate: Option<Position>,
-    /// Entries came since what is not compacted was compared with its threshold.
+    /// Whether entries have arrived since the last check of the compaction threshold.
     compaction_due: bool,
     compaction_checked_at: Option<Duration>,
-    /// See [`READERS_BACK`].
+    /// End of the grace period for reconnecting readers; see [`READERS_BACK`].
     readers_back_at: Duration,
-    /// The last ledger that was there when the topic was loaded.
+    /// The newest ledger that existed when the topic was loaded.
     found: Option<LedgerId>,
     inactivity: Inactivity,
     cleaning: Cleaning,
-    /// No trim begins before this time, because the idempotent producers could not be saved.
+    /// Earliest time of the next trim, set after the idempotent producers could not be saved.
     trim_not_before: Option<Duration>,
 }
 
 impl Upkeep {
-    /// Of a topic that is loaded now.
+    /// Creates the maintenance state for a topic that is being loaded.
     pub(super) fn new(base: &Base, purpose: Purpose) -> Self {
         let is_visit = purpose == Purpose::Tidy;
         let pause = if is_visit { Duration::ZERO } else { READERS_BACK };
@@ -143,7 +147,7 @@ impl Upkeep {
         all.into_iter().flatten().min()
     }
 
-    /// Acts on the topic's policies from now on.
+    /// Reschedules all maintenance after the topic's policies have changed.
     pub(super) fn on_policies(&mut self, base: &Base) {
         self.look_at = base.policies.shortest_age().map(|_| base.now());
         (self.quota_due, self.quota_checked_at) = (true, None);
@@ -151,12 +155,13 @@ impl Upkeep {
         self.cleaning.on_policies(base);
     }
 
-    /// The topic has got its index, so expired entries have to be found again with theirs.
+    /// Restarts the retention review after the topic was indexed, because the expired entries must be found
+    /// again with their indexes.
     pub(super) fn on_indexed(&mut self, base: &Base) {
         self.cleaning.on_policies(base);
     }
 
-    /// The topic is not empty any more: its ledger begins to grow old, and its entries do.
+    /// Schedules the maintenance that new entries require: ledger rollover, expiry, retention and compaction.
     pub(super) fn on_entries(&mut self, base: &Base) {
         self.plan_due |= self.tidy_at.is_none();
         self.compaction_due |= base.policies.compaction_threshold.is_some();
@@ -164,17 +169,17 @@ impl Upkeep {
         self.cleaning.on_entries(base);
     }
 
-    /// A producer or consumer has come, and may leave at once.
+    /// Records that a producer or consumer has connected, even if it disconnects before the next check.
     pub(super) fn note_use(&mut self) {
         self.inactivity.note_use();
     }
 
-    /// Everything up to there is to go, whatever retention says.
+    /// Requests the deletion of the log up to `last`, regardless of retention.
     pub(super) fn truncate(&mut self, last: Position) {
         self.truncate = self.truncate.max(Some(last));
     }
 
-    /// Why producers are refused, while a quota is exceeded.
+    /// Returns the error with which producers are rejected while a backlog quota is exceeded.
     pub(super) fn breach(&self) -> Option<TopicError> {
         self.breach.map(Breach::error)
     }
@@ -184,7 +189,8 @@ impl Upkeep {
         self.compaction_due.then_some(next)
     }
 
-    /// Whether what is not compacted is to be compared with its threshold now.
+    /// Returns whether the compaction threshold is due for a check, and if so records that the check happens
+    /// now.
     pub(super) fn takes_compaction(&mut self, now: Duration) -> bool {
         let is_due = self.compaction_at().is_some_and(|at| at <= now);
         if is_due {
@@ -193,7 +199,7 @@ impl Upkeep {
         is_due
     }
 
-    /// A compaction did not come about.
+    /// Schedules another check of the compaction threshold after a compaction failed or could not start.
     pub(super) fn retry_compaction(&mut self, base: &Base) {
         self.compaction_due = base.policies.compacts();
     }
@@ -203,7 +209,7 @@ impl Upkeep {
         self.quota_due.then_some(next)
     }
 
-    /// Does what is due by the clock.
+    /// Starts the trims and backlog age checks whose time has come.
     pub(super) fn on_timer(&mut self, rooms: &mut Rooms<'_>) {
         let now = rooms.base.now();
         if self.tidy_at.is_some_and(|at| at <= now) {
@@ -216,7 +222,7 @@ impl Upkeep {
         }
     }
 
-    /// `None` while something is under way or due.
+    /// Returns the topic's idle state, or `None` while maintenance is in progress or due.
     pub(super) fn at_rest(&self, rooms: &Rooms<'_>) -> Option<AtRest> {
         let Ok(ml) = rooms.base.log.stored() else { return Some(AtRest::default()) };
         let now = rooms.base.now();
@@ -234,7 +240,7 @@ impl Upkeep {
         is_at_rest.then(|| AtRest { oldest_ms: self.oldest.map(|(_, since)| since) })
     }
 
-    /// Called after each batch of events; cheap when nothing changed.
+    /// Does the maintenance that the last batch of events requested. The call is cheap when nothing changed.
     pub(super) async fn settle(&mut self, rooms: &mut Rooms<'_>) {
         if std::mem::take(&mut rooms.base.due.look) {
             self.look_soon(rooms.base);
@@ -267,20 +273,22 @@ impl Upkeep {
         }
     }
 
-    /// Readers may yet come back for what was there when the topic was loaded.
+    /// Returns whether readers may still reconnect for ledgers that existed when the topic was loaded.
     pub(super) fn waits_for_readers(&self, base: &Base) -> bool {
         let first = base.log.ledgers().iter().next().map(|(id, _)| id);
         base.now() < self.readers_back_at && first.is_some_and(|first| Some(first) <= self.found)
     }
 
-    /// Whether no subscription, and no reader, needs the last ledger any more. What was never consumed stays for who comes.
+    /// Returns whether the durable cursors alone decide if the last ledger is needed. This is false if a
+    /// reader may still need it, or if the topic has no durable subscription, so that unconsumed entries stay
+    /// for a future consumer.
     pub(super) fn is_read_by_all(&self, rooms: &Rooms<'_>) -> bool {
         !self.waits_for_readers(rooms.base)
             && rooms.base.index_readers() == 0
             && rooms.subscriptions.are_marks_all(rooms.base.log.ledgers())
     }
 
-    /// Saves what must outlive the ledgers that may go. Returns whether a trim may follow.
+    /// Saves the idempotent producers before their ledgers are trimmed. Returns whether the trim may proceed.
     async fn prepare_trim(&mut self, rooms: &mut Rooms<'_>) -> bool {
         let Some(ml) = rooms.base.index.as_ref().and(rooms.base.log.stored().ok()) else { return true };
         let truncated = self.truncate.map(|last| last.ledger_id);
@@ -291,7 +299,7 @@ impl Upkeep {
             UNSAVED.failed(rooms.base.now(), &rooms.base.name, &error);
             self.trim_not_before = Some(rooms.base.now() + TIDY_EVERY);
         }
-        // An operator's truncation does not wait for ledgers that cannot be read.
+        // A truncation that an operator requested proceeds even if the producers could not be saved.
         let may_trim = self.trim_not_before.is_none() || truncated.is_some();
         if !may_trim {
             self.tidy_at = None;
@@ -299,7 +307,7 @@ impl Upkeep {
         may_trim
     }
 
-    /// Lets go of ledgers, and of the one in use if it is old or was left alone.
+    /// Deletes the ledgers that are not needed, including the current ledger if it is old or idle.
     fn trim(&mut self, rooms: &mut Rooms<'_>) {
         let (slowest, is_read_by_all) = (rooms.slowest_durable(), self.is_read_by_all(rooms));
         let waits = self.waits_for_readers(rooms.base) && rooms.base.log.ledgers().expired().is_none();
@@ -324,10 +332,10 @@ impl Upkeep {
     }
 }
 
-/// Entries that all connected consumers have acknowledged need not be in memory.
+/// Evicts the entries that all connected consumers have acknowledged from the tail cache.
 fn release_cache(rooms: &mut Rooms<'_>) {
     rooms.subscriptions.release_runs();
-    // Those who read by index acknowledge nothing.
+    // Readers by index never acknowledge, so the cache is kept for them.
     if rooms.base.index_readers() > 0 {
         return;
     }

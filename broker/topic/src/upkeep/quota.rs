@@ -1,4 +1,4 @@
-//! Backlog quotas: what happens when subscriptions are too far behind, by bytes or by age.
+//! Enforces the backlog quotas on size and age, by blocking producers or evicting entries.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,10 +9,11 @@ use super::{Rooms, Upkeep};
 use crate::error::TopicError;
 use crate::policies::QuotaAction;
 
-/// After an eviction this much of the quota is used, so that not every further entry causes one.
+/// Percentage of the size quota to which an eviction shrinks the backlog, so that not every further entry
+/// triggers another eviction.
 const EVICT_TO_PERCENT: u64 = 90;
 
-/// Which quota is exceeded, while it is.
+/// A backlog quota that is currently exceeded, with the measured value and the limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Breach {
     Storage { bytes: u64, limit: u64, hold: bool },
@@ -24,18 +25,20 @@ impl Breach {
         matches!(self, Breach::Storage { .. })
     }
 
-    /// What a producer is told.
+    /// Returns the error that producers get while this quota is exceeded.
     pub(super) fn error(self) -> TopicError {
         match self {
             Breach::Storage { bytes, limit, hold } => TopicError::BacklogFull {
                 message: format!(
-                    "the backlog of {bytes} bytes exceeds its quota of {limit}; let consumers catch up, or raise it"
+                    "the backlog of {bytes} bytes exceeds its quota of {limit}; let consumers catch up, or \
+                     raise the backlog quota"
                 ),
                 hold,
             },
             Breach::Age { age, limit, hold } => TopicError::BacklogFull {
                 message: format!(
-                    "the oldest message of the backlog is {} s old, and the quota is {} s; let consumers catch up, or raise it",
+                    "the oldest message of the backlog is {} s old, and the quota is {} s; let consumers \
+                     catch up, or raise the backlog quota",
                     age.as_secs(),
                     limit.as_secs()
                 ),
@@ -46,7 +49,8 @@ impl Breach {
 }
 
 impl Upkeep {
-    /// Compares the backlog with its quota in bytes, and with what is known of its age.
+    /// Enforces the backlog size quota. Also clears an exceeded age quota if the backlog is empty or that
+    /// quota was removed.
     pub(super) fn check_storage_quota(&mut self, rooms: &mut Rooms<'_>) {
         let no_age = self.oldest.is_none() || rooms.base.policies.age_quota.is_none();
         if no_age && self.breach.is_some_and(|breach| !breach.is_storage()) {
@@ -72,7 +76,8 @@ impl Upkeep {
         }
     }
 
-    /// Compares the age of the oldest entry of the backlog with its quota. What is to be evicted has been by then.
+    /// Blocks producers if the backlog's oldest entry exceeds the age quota. The eviction action needs no
+    /// work here, because expiry has already applied it.
     pub(super) fn check_age_quota(&mut self, published: u64, rooms: &mut Rooms<'_>) {
         let age = Duration::from_millis(rooms.base.now_ms().saturating_sub(published));
         match rooms.base.policies.age_quota {
@@ -90,14 +95,15 @@ impl Upkeep {
 
     fn send_producers_away(&mut self, breach: Breach, rooms: &mut Rooms<'_>) {
         if self.breach.replace(breach).is_none() {
-            tracing::warn!(topic = %rooms.base.name, ?breach, "the backlog exceeds its quota: producers are sent away");
+            tracing::warn!(topic = %rooms.base.name, ?breach, "the backlog exceeds its quota; producers are disconnected until it is within the quota \
+                 again");
             rooms.publishing.interrupt_all(&breach.error());
         }
     }
 }
 
 fn evict(last: Position, rooms: &mut Rooms<'_>) {
-    tracing::warn!(topic = %rooms.base.name, up_to = %last, "the backlog exceeds its quota: its oldest entries are dropped");
+    tracing::warn!(topic = %rooms.base.name, up_to = %last, "the backlog exceeds its quota; evicting its oldest entries");
     rooms.subscriptions.expire_up_to(last, &BTreeSet::new(), rooms.base);
     rooms.base.due.release = true;
 }

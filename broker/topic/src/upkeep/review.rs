@@ -1,4 +1,5 @@
-//! A review reads a few entries beside the topic's task, to find what has expired and what may be compacted.
+//! Runs a retention review, which reads a few entries outside the topic's task to find the entries that have
+//! expired or may be compacted.
 
 use magnetar_broker_log::managed_ledger::{MarkDelete, Retention};
 use magnetar_proto::ids::{EntryId, Position};
@@ -9,37 +10,38 @@ use crate::compaction::{Compacted, CompactedExpiry};
 use crate::error::TopicError;
 use crate::index::{Located, Locator};
 
-/// The last entry that retention has ended for.
+/// The last entry whose retention has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Expired {
     pub(super) position: Position,
-    /// The index that follows it, in an indexed topic.
+    /// The message index that follows the entry, if the topic is indexed.
     pub(super) end_index: Option<u64>,
 }
 
 pub(super) struct Review {
     pub(super) log: ByAge,
     pub(super) locator: Option<Locator>,
-    /// `None`: nothing expires.
+    /// The retention limits to apply, or `None` if this review expires nothing.
     pub(super) limits: Option<Retention>,
-    /// The result of the previous review.
+    /// The last expired entry that the previous review found.
     pub(super) expired: Option<Expired>,
-    /// No entry of the log behind this mark may expire.
+    /// The position after which no entry of the log may expire.
     pub(super) up_to: MarkDelete,
     /// The compacted ledger, if retention applies to it.
     pub(super) compacted: Option<Compacted>,
-    /// Where the part of the log begins that is not compacted, and the age at which it may be. `None`: compaction is not due.
+    /// The start of the uncompacted log, and the minimum age in ms of an entry that may be compacted. `None`
+    /// if compaction is not due.
     pub(super) dirty: Option<(MarkDelete, u64)>,
 }
 
-/// The result of a review. Times are in ms since 1970.
+/// The result of a retention review. Times are in ms since 1970.
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) expired: Option<Expired>,
-    /// When the next entry that can expire was stored.
+    /// Storage time of the next entry that can expire.
     pub(super) oldest_ms: Option<u64>,
     pub(super) compacted: Option<CompactedExpiry>,
-    /// When the first entry that is not compacted was stored.
+    /// Storage time of the first uncompacted entry.
     pub(super) dirty_since_ms: Option<u64>,
     /// The last entry that is old enough to be compacted.
     pub(super) cleanable: Option<Position>,
@@ -65,7 +67,8 @@ impl Review {
         let from = list.next_after(passed.map_or(list.earliest(), |passed| passed.max(list.earliest())));
         let (mut last, mut bytes_left) = (None, None);
         if let Some(bytes) = limits.size_bytes {
-            // The compacted ledger stands for the log up to its horizon.
+            // The compacted ledger replaces the log up to its horizon, so only later entries of the log are
+            // counted.
             let counted =
                 self.compacted.as_ref().map_or(from, |compacted| list.next_valid(compacted.horizon()));
             let (beyond, left) = self.beyond(from.max(counted), bytes).await?;
@@ -92,7 +95,8 @@ impl Review {
         Ok(())
     }
 
-    /// Finds the last entry from `from` on that at least `bytes` follow. Also returns by how much the log falls short of `bytes`.
+    /// Finds the last entry at or after `from` that is followed by at least `bytes` bytes. Also returns by
+    /// how much the log falls short of `bytes`.
     async fn beyond(&self, from: Position, mut bytes: u64) -> Result<(Option<Position>, u64), TopicError> {
         let list = &self.log.list;
         for (id, info) in list.iter().rev().take_while(|(id, _)| *id >= from.ledger_id) {

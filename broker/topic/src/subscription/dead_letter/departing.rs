@@ -1,4 +1,5 @@
-//! Entries of one subscription on their way to its dead-letter topic. A plain state machine.
+//! Tracks one subscription's entries that are being written to its dead-letter topic. This state machine does
+//! no IO.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,36 +8,36 @@ use bytes::Bytes;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::Position;
 
-/// Entries under way at a time: enough to hide the latency of a ledger.
+/// Maximum number of dead-letter writes in progress, enough to hide a ledger's write latency.
 const ENTRIES_MAX: usize = 100;
 
-/// Bytes of them; one entry more may be begun below it.
+/// Maximum bytes of dead-letter writes in progress. The last entry may exceed the limit.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// After the first failure; doubled with each further one.
+/// Backoff after the first failed write. It doubles with each further failure.
 const PAUSE: Duration = Duration::from_secs(1);
 
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// What is to be stored, and where.
+/// A dead-letter entry and the topic in which it must be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Letter {
     pub(super) topic: TopicName,
     pub(super) entry: Bytes,
-    /// What it belongs together with in its own topic, for its way back.
+    /// The original entry's routing tag, needed if the entry is returned to the dispatcher.
     pub(super) tag: Option<u32>,
 }
 
 struct Departure {
     letter: Letter,
     phase: Phase,
-    /// Before the next try, should this one fail.
+    /// The backoff to apply if the current attempt fails.
     pause: Duration,
 }
 
 enum Phase {
     Storing {
-        /// It is to go back to the consumers if this fails.
+        /// Whether the entry is returned to the consumers, instead of being retried, if this write fails.
         recalled: bool,
     },
     Failed {
@@ -44,9 +45,10 @@ enum Phase {
     },
 }
 
-/// None of these entries is acknowledged, and none is known to the dispatcher.
+/// The entries that are being moved to the dead-letter topic. None of them is acknowledged or tracked by the
+/// dispatcher.
 pub(crate) struct Departing {
-    /// Results of tries begun under another one are void.
+    /// The generation of the writes. Results that carry another token are stale and ignored.
     token: u64,
     entries: BTreeMap<Position, Departure>,
     bytes: usize,
@@ -54,7 +56,8 @@ pub(crate) struct Departing {
 }
 
 impl Departing {
-    /// `serial` is unique among all subscriptions this topic ever had since it was loaded.
+    /// Creates an empty set. `serial` must be unique among all subscriptions that the topic has had since it
+    /// was loaded.
     pub(crate) fn new(serial: u32) -> Self {
         Departing { token: u64::from(serial) << 32, entries: BTreeMap::new(), bytes: 0, last_error: None }
     }
@@ -63,7 +66,7 @@ impl Departing {
         self.token
     }
 
-    /// Forgets everything: the cursor was moved.
+    /// Forgets all entries and invalidates the pending results. The caller uses this after a seek.
     pub(crate) fn clear(&mut self) {
         *self = Departing { token: self.token + 1, ..Departing::new(0) };
     }
@@ -72,7 +75,7 @@ impl Departing {
         self.entries.len()
     }
 
-    /// Why the last try failed that did; `None` once one went well.
+    /// Returns the error of the most recent write, or `None` if it succeeded.
     pub(crate) fn last_error(&self) -> Option<&str> {
         self.last_error.as_deref()
     }
@@ -85,25 +88,26 @@ impl Departing {
         self.entries.len() >= ENTRIES_MAX || self.bytes >= BYTES_MAX
     }
 
-    /// The last try failed that came to an end.
+    /// Returns whether the most recently finished write failed.
     pub(super) fn is_failing(&self) -> bool {
         self.last_error.is_some()
     }
 
-    /// The caller stores it.
+    /// Registers a dead letter that the caller is about to write.
     pub(super) fn begin(&mut self, position: Position, letter: Letter) {
         self.bytes += letter.entry.len();
         self.entries
             .insert(position, Departure { letter, phase: Phase::Storing { recalled: false }, pause: PAUSE });
     }
 
-    /// It is durable there, or not wanted there any more.
+    /// Removes an entry whose dead letter is durable or has become unnecessary.
     pub(super) fn stored(&mut self, position: Position) {
         self.last_error = None;
         self.remove(position);
     }
 
-    /// True for the first failure since something went well.
+    /// Records a failed write and schedules its retry. Returns true if this is the first failure since the
+    /// last success.
     pub(super) fn failed(&mut self, position: Position, error: &str, now: Duration) -> bool {
         if let Some(departure) = self.entries.get_mut(&position) {
             departure.phase = Phase::Failed { again_at: now + departure.pause };
@@ -112,7 +116,7 @@ impl Departing {
         self.last_error.replace(error.to_owned()).is_none()
     }
 
-    /// When the next one is to be tried again.
+    /// Returns the time of the next retry.
     pub(crate) fn deadline(&self) -> Option<Duration> {
         let again_at = |departure: &Departure| match departure.phase {
             Phase::Storing { .. } => None,
@@ -121,7 +125,8 @@ impl Departing {
         self.entries.values().filter_map(again_at).min()
     }
 
-    /// Those to be tried again now; the caller stores them.
+    /// Returns the dead letters whose retry is due, and marks them as in progress. The caller must write
+    /// them.
     pub(super) fn take_due(&mut self, now: Duration) -> Vec<(Position, Letter)> {
         let mut due = Vec::new();
         for (position, departure) in &mut self.entries {
@@ -133,7 +138,8 @@ impl Departing {
         due
     }
 
-    /// Gives up those that are not being stored right now; the others once that fails.
+    /// Removes and returns the entries that wait for a retry. Entries whose write is in progress are marked,
+    /// so that they are abandoned if it fails.
     pub(super) fn recall(&mut self) -> Vec<(Position, Letter)> {
         let mut recalled = Vec::new();
         for (position, departure) in &mut self.entries {
@@ -146,7 +152,7 @@ impl Departing {
         recalled.into_iter().filter_map(take).collect()
     }
 
-    /// Gives up one that could not be stored, if it is recalled.
+    /// Removes and returns an entry whose write has failed, if [`Self::recall`] has marked it.
     pub(super) fn give_up(&mut self, position: Position) -> Option<Letter> {
         let departure = self.entries.get(&position)?;
         matches!(departure.phase, Phase::Storing { recalled: true }).then(|| self.remove(position)).flatten()
@@ -170,7 +176,11 @@ mod tests {
     }
 
     fn letter(bytes: usize) -> Letter {
-        Letter { topic: "d".parse().expect("a name"), entry: vec![0; bytes].into(), tag: Some(7) }
+        Letter {
+            topic: "d".parse().expect("the topic name should be valid"),
+            entry: vec![0; bytes].into(),
+            tag: Some(7),
+        }
     }
 
     const fn s(seconds: u64) -> Duration {
@@ -185,7 +195,7 @@ mod tests {
         assert!(departing.failed(at(0), "no", s(100)));
         assert_eq!(departing.deadline(), Some(s(101)));
         assert_eq!(departing.take_due(s(101)), [(at(0), letter(3))]);
-        assert!(!departing.failed(at(0), "no", s(101)), "an outage is told once");
+        assert!(!departing.failed(at(0), "no", s(101)), "only the first failure should be reported");
         assert_eq!(departing.deadline(), Some(s(103)));
         assert!(departing.holds(at(0)));
         departing.stored(at(0));
@@ -210,7 +220,7 @@ mod tests {
         departing.begin(at(0), letter(1));
         departing.begin(at(1), letter(1));
         departing.failed(at(1), "no", s(0));
-        assert_eq!(departing.give_up(at(0)), None, "nobody has recalled it");
+        assert_eq!(departing.give_up(at(0)), None, "an entry that was not recalled must not be abandoned");
         assert_eq!(departing.recall(), [(at(1), letter(1))]);
         assert!(departing.holds(at(0)));
         assert_eq!(departing.give_up(at(0)), Some(letter(1)));

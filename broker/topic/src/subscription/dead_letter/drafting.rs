@@ -1,4 +1,4 @@
-//! Builds a dead letter beside the topic's task if its entry has to be decompressed, or is large.
+//! Builds a dead letter in a background job if its entry is large or must be decompressed.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::subscription::Context;
 use crate::subscription::preparing::Job;
 use crate::subscription::state::Subscription;
 
-/// A dead letter that is being built. A subscription has one at most, and sends nothing meanwhile.
+/// A dead letter that is being built. A subscription has at most one, and sends nothing meanwhile.
 pub(crate) struct Draft {
     position: Position,
     ack_set: Vec<u64>,
@@ -21,8 +21,8 @@ pub(crate) struct Draft {
 }
 
 impl Subscription {
-    /// Returns the dead letter for the messages of `ack_set`, or `None` while it is being built. The subscription is due again
-    /// when it is ready.
+    /// Returns the dead letter for the messages in `ack_set`, or `None` while it is being built. Dispatch is
+    /// scheduled again when it is ready.
     pub(super) fn draft_letter(
         &mut self,
         entry: &Entry,

@@ -1,8 +1,10 @@
-//! The entry that a dead-letter topic gets, and the way back. No IO.
+//! Builds the entry for a dead-letter topic, and restores the original messages from it. This module does no
+//! IO.
 //!
-//! Key, payload and metadata stay as they were; added are properties under the names of Pulsar's clients (Java's
-//! `RetryMessageUtil`) and the reason. Clients see the properties of a batch's messages only, so they go there; a batch
-//! that cannot be opened (it is encrypted) carries them in the entry's own metadata.
+//! Key, payload and metadata are preserved. The dead letter adds the origin properties that Pulsar's clients
+//! use (Java's `RetryMessageUtil`) and the reason. Clients see only the properties of a batch's individual
+//! messages, so each message gets them. A batch that cannot be opened, such as an encrypted one, carries them
+//! in the entry's own metadata.
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_message::Expansion;
@@ -16,11 +18,12 @@ use prost::Message;
 
 use super::notes::{self, ORIGIN_MESSAGE_ID, REAL_SUBSCRIPTION, REAL_TOPIC, REASON, SCHEMA_VERSION};
 
-/// The limit for the bytes that are repeated in all messages of one batch: the notes in a dead letter, or the batch's metadata in a
-/// replay. Without it a small batch of many messages could grow to gigabytes.
+/// Maximum total size of the data that is repeated in every message of one batch: the origin properties in a
+/// dead letter, or the batch's metadata in a replay. Without the limit, a small batch of many messages could
+/// grow to gigabytes.
 const REPEATED_BYTES_MAX: usize = 16 << 20;
 
-/// Where a dead letter comes from.
+/// The topic, subscription and position that a dead letter comes from, and the reason for it.
 pub(super) struct Origin<'a> {
     pub(super) topic: &'a str,
     pub(super) subscription: &'a str,
@@ -29,9 +32,9 @@ pub(super) struct Origin<'a> {
     pub(super) reason: &'a str,
 }
 
-/// The entry for the dead-letter topic. Of a batch it has the messages of `ack_set` (bit set = not acknowledged), or all
-/// if that is empty. Its publish time is `now_ms`, so that it does not expire at once; its schema version becomes a note,
-/// because versions count for each topic.
+/// Builds the entry for the dead-letter topic. For a batch it contains the messages whose bit is set in
+/// `ack_set`, or all messages if that is empty. Its publish time is `now_ms`, so that it does not expire at
+/// once. Its schema version moves into a property, because schema versions are per topic.
 pub(super) fn letter(
     stored: &Bytes,
     ack_set: &[u64],
@@ -52,7 +55,7 @@ pub(super) fn letter(
     ];
     notes.extend(version.as_deref().map(|version| (SCHEMA_VERSION, version)));
     fresh(&mut metadata, now_ms);
-    // Each message gets the notes, once decoded and once encoded.
+    // Each message gets a copy of the properties, which uses memory twice: decoded and encoded.
     let notes_bytes: usize =
         notes.iter().map(|(key, value)| size_of::<KeyValue>() + 2 * (key.len() + value.len())).sum();
     let messages = messages_within(&metadata, &payload, expansion);
@@ -72,16 +75,16 @@ pub(super) fn letter(
     Ok(entry::build(&metadata, &payload))
 }
 
-/// What goes back, each with its topic.
+/// The restored messages of a dead letter, each with the topic to which it is republished.
 pub type Returned = Vec<(TopicName, Bytes)>;
 
-/// A dead letter, of ours or of a client, as it was before: one entry for each message. `None` if one of its messages does
-/// not say where it belongs.
+/// Restores the original messages from a dead letter that the broker or a client wrote, as one entry per
+/// message. Returns `None` if a message does not name its original topic.
 pub fn returned(stored: &Bytes, now_ms: u64) -> Result<Option<Returned>, String> {
     returned_within(stored, now_ms, &mut Expansion::largest())
 }
 
-/// Like [`returned`], within a limit.
+/// Restores the original messages like [`returned`], within the given decompression limit.
 pub fn returned_within(
     stored: &Bytes,
     now_ms: u64,
@@ -103,7 +106,7 @@ pub fn returned_within(
         .collect())
 }
 
-/// Opens an entry, and counts the copy that is made of it.
+/// Parses an entry, and charges its size to the decompression limit, because the entry will be copied.
 fn open(stored: &Bytes, expansion: &mut Expansion) -> Result<(MessageMetadata, Bytes), String> {
     expansion.take(stored.len()).ok_or("the entry is too large")?;
     open_within(stored, expansion)
@@ -125,7 +128,8 @@ fn fresh(metadata: &mut MessageMetadata, now_ms: u64) {
     metadata.deliver_at_time = None;
 }
 
-/// A note of an earlier death says more of where the message belongs; only the reason is new.
+/// Adds the dead-letter properties to a message. If the message was a dead letter before, its origin
+/// properties are kept and only the reason is replaced.
 fn note(properties: &mut Vec<KeyValue>, notes: &[(&str, &str)]) {
     let has_origin = properties.iter().any(|property| property.key == REAL_TOPIC);
     for (key, value) in notes {
@@ -138,7 +142,7 @@ fn note(properties: &mut Vec<KeyValue>, notes: &[(&str, &str)]) {
     }
 }
 
-/// Makes a dead letter's metadata fit for the topic that it came from, and names that.
+/// Removes the dead-letter properties, restores the schema version and returns the original topic.
 fn take_origin(metadata: &mut MessageMetadata) -> Option<TopicName> {
     let noted =
         |key| metadata.properties.iter().find(|property| property.key == key).map(|found| &found.value);
@@ -216,8 +220,9 @@ mod tests {
             schema_version: Some(Bytes::from_static(&[0, 0, 0, 0, 0, 0, 1, 2])),
             ..Default::default()
         };
-        let dead = letter(&entry::build(&before, b"payload"), &[], &origin(), 77).expect("a letter");
-        let (metadata, payload) = open(&dead).expect("an entry");
+        let dead = letter(&entry::build(&before, b"payload"), &[], &origin(), 77)
+            .expect("the dead letter should be built");
+        let (metadata, payload) = open(&dead).expect("the entry should be valid");
         assert_eq!(&payload[..], b"payload");
         let properties =
             [vec![property("own", "x")], notes(), vec![property(SCHEMA_VERSION, "258")]].concat();
@@ -225,12 +230,14 @@ mod tests {
             MessageMetadata { publish_time: 77, properties, schema_version: None, ..before.clone() };
         assert_eq!(metadata, expected);
 
-        let back = returned(&dead, 88).expect("an entry").expect("an origin");
-        let [(topic, entry)] = &back[..] else { panic!("not one: {back:?}") };
-        let (metadata, _) = open(entry).expect("an entry");
+        let back = returned(&dead, 88)
+            .expect("the entry should be valid")
+            .expect("the dead letter should name its origin");
+        let [(topic, entry)] = &back[..] else { panic!("expected one message, got {back:?}") };
+        let (metadata, _) = open(entry).expect("the entry should be valid");
         assert_eq!(topic.as_str(), TOPIC);
         assert_eq!(metadata, MessageMetadata { publish_time: 88, ..before });
-        assert_eq!(returned(entry, 99), Ok(None), "it does not say so any more");
+        assert_eq!(returned(entry, 99), Ok(None), "a restored message should have no origin properties");
     }
 
     #[test]
@@ -238,17 +245,21 @@ mod tests {
         for compression in [CompressionType::None, CompressionType::Lz4, CompressionType::Zstd] {
             let metadata =
                 MessageMetadata { compression: Some(compression as i32), ..MessageMetadata::default() };
-            let stored = closed_batch(metadata, &["a", "b", "c"].map(single)).expect("a batch");
-            let dead = letter(&stored, &[0b101], &origin(), 77).expect("a letter");
-            let (metadata, payload) = open(&dead).expect("an entry");
+            let stored =
+                closed_batch(metadata, &["a", "b", "c"].map(single)).expect("the batch should encode");
+            let dead = letter(&stored, &[0b101], &origin(), 77).expect("the dead letter should be built");
+            let (metadata, payload) = open(&dead).expect("the entry should be valid");
             assert_eq!((metadata.num_messages_in_batch, metadata.compression()), (Some(2), compression));
-            let left = messages(&metadata, &payload).expect("a batch");
+            let left = messages(&metadata, &payload).expect("the entry should be a batch");
             let texts: Vec<&[u8]> = left.iter().map(|(_, payload)| &payload[..]).collect();
             assert_eq!(texts, [b"a", b"c"]);
             assert_eq!(left[1].0.properties, [vec![property("own", "c")], notes()].concat());
 
-            let back = returned(&dead, 88).expect("an entry").expect("an origin");
-            let keys = back.iter().map(|(_, entry)| open(entry).expect("an entry").0.partition_key);
+            let back = returned(&dead, 88)
+                .expect("the entry should be valid")
+                .expect("the dead letter should name its origin");
+            let keys =
+                back.iter().map(|(_, entry)| open(entry).expect("the entry should be valid").0.partition_key);
             assert_eq!(keys.collect::<Vec<_>>(), [Some("a".to_owned()), Some("c".to_owned())]);
         }
     }
@@ -260,8 +271,9 @@ mod tests {
             encryption_keys: vec![Default::default()],
             ..Default::default()
         };
-        let dead = letter(&entry::build(&metadata, b"???"), &[0b01], &origin(), 77).expect("a letter");
-        let (metadata, payload) = open(&dead).expect("an entry");
+        let dead = letter(&entry::build(&metadata, b"???"), &[0b01], &origin(), 77)
+            .expect("the dead letter should be built");
+        let (metadata, payload) = open(&dead).expect("the entry should be valid");
         assert_eq!((metadata.num_messages_in_batch, &payload[..]), (Some(2), b"???".as_slice()));
         assert_eq!(metadata.properties, notes());
     }
@@ -270,9 +282,9 @@ mod tests {
     fn a_long_name_is_not_repeated_for_each_message_without_bound() {
         let long = "n".repeat(100_000);
         let metadata = MessageMetadata { producer_name: long.clone(), ..MessageMetadata::default() };
-        let stored = closed_batch(metadata, &vec![single("a"); 200]).expect("a batch");
+        let stored = closed_batch(metadata, &vec![single("a"); 200]).expect("the batch should encode");
         assert!(letter(&stored, &[], &Origin { subscription: &long, ..origin() }, 1).is_err());
-        let dead = letter(&stored, &[], &origin(), 1).expect("a letter");
+        let dead = letter(&stored, &[], &origin(), 1).expect("the dead letter should be built");
         assert!(returned(&dead, 1).is_err());
     }
 

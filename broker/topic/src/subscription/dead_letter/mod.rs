@@ -1,9 +1,10 @@
-//! Dead letters: a message that was given back too often is stored in another topic, then acknowledged.
+//! Moves a message that exceeded its redelivery limit to a dead-letter topic, and then acknowledges it.
 //!
-//! A dispatcher counts how often each entry was asked for again; dispatch hands an entry over the limit to
-//! [`Departing`], a plain state machine, and a task stores it elsewhere. It is acknowledged only once it is durable
-//! there: a crash in between leaves it in both topics, never in none. Counts live in memory, as Pulsar's do: a topic
-//! that is loaded anew begins to count anew. A consumer that leaves is no verdict on what it held.
+//! The dispatcher counts the redelivery requests for each entry. Dispatch passes an entry over the limit to
+//! the state machine [`Departing`], and a background task stores it in the dead-letter topic. The entry is
+//! acknowledged only once it is durable there, so a crash in between leaves it in both topics, never in
+//! neither. As in Pulsar, the counts are kept only in memory and restart when the topic is reloaded. A
+//! consumer that disconnects does not raise the counts of the entries that it held.
 
 mod departing;
 mod drafting;
@@ -26,14 +27,15 @@ use super::Context;
 use super::state::Subscription;
 use crate::request::Name;
 
-/// Stores entries in other topics, wherever those are served.
+/// A writer that stores entries in other topics, whichever broker owns them.
 pub trait StoreElsewhere: Send + Sync + 'static {
-    /// Resolves once the entry (from 0x0e01 on) is durable there and a subscription of that topic will keep it. After an
-    /// error it may be there, and may not. Ends by itself, within some seconds of what the topic takes.
+    /// Stores an entry (its bytes from the checksum magic 0x0e01 on) in `topic`. Resolves once the entry is
+    /// durable there and a subscription of that topic retains it. After an error the entry may or may not be
+    /// stored. The future has its own timeout, which allows a few seconds more than the topic needs.
     fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>>;
 }
 
-/// How an entry's departure ended.
+/// The result of an attempt to store an entry in the dead-letter topic.
 pub(crate) struct Departed {
     subscription: Name,
     token: u64,
@@ -47,19 +49,20 @@ impl Departed {
     }
 }
 
-/// What to do with an entry that is about to be sent.
+/// The dead-letter decision about an entry that is about to be sent.
 #[derive(PartialEq, Eq)]
 pub(super) enum Verdict {
     Deliver,
-    /// It is on its way to the dead-letter topic.
+    /// The entry is being moved to the dead-letter topic.
     Departs,
-    /// It is to depart, but too many are on their way, or its dead letter is still being built.
+    /// The entry must move to the dead-letter topic but has to wait, because too many writes are in progress
+    /// or its dead letter is still being built.
     Waits,
 }
 
 impl Subscription {
-    /// Entries that a request to redeliver counts against. Where one consumer receives everything in order and asks for
-    /// all of it again, that is the first one: it is what keeps the others back.
+    /// Returns the entry that a request to redeliver everything counts against on an Exclusive or Failover
+    /// subscription. That is the first unacknowledged entry, because it blocks the others.
     pub(crate) fn note_given_back(&mut self, cx: &Context<'_>) -> Vec<Position> {
         let first = self.first_position(cx.ledgers());
         self.dispatcher.acked_before(first);
@@ -87,20 +90,23 @@ impl Subscription {
             return Verdict::Deliver;
         };
         if self.departing.is_full() {
-            // Behind one that waits nothing else is sent. Where none can be stored that could be for ever.
+            // A waiting entry blocks all later ones. If dead-letter writes are failing, that could last
+            // forever, so the entry is delivered instead.
             return if self.departing.is_failing() { Verdict::Deliver } else { Verdict::Waits };
         }
-        let reason = format!("given back {redeliveries} times; the policy allows {max} redeliveries");
+        let reason =
+            format!("redelivery was requested {redeliveries} times; the policy allows {max} redeliveries");
         let Some(built) = self.draft_letter(entry, ack_set, &reason, cx) else { return Verdict::Waits };
         let entry = match built {
             Ok(entry) => entry,
             Err(error) => {
-                // A consumer may understand it; put aside without its bytes it would be lost.
-                tracing::warn!(topic = %cx.topic.name, %position, error, "could not build the dead-letter message; the original is delivered again");
+                // Deliver the original, because a consumer may still be able to process it. Acknowledging it
+                // without a dead letter would lose it.
+                tracing::warn!(topic = %cx.topic.name, %position, error, "could not build the dead-letter message; the original is redelivered");
                 return Verdict::Deliver;
             }
         };
-        tracing::info!(topic = %cx.topic.name, subscription = %self.name, %position, %target, reason, "dead letter");
+        tracing::info!(topic = %cx.topic.name, subscription = %self.name, %position, %target, reason, "moving a message to the dead-letter topic");
         self.counters.dead_letters += 1;
         self.dispatcher.acked(position);
         let letter = Letter { topic: target, entry, tag };
@@ -115,7 +121,7 @@ impl Subscription {
             (cx.topic.events.clone(), self.name.clone(), self.departing.token());
         tokio::spawn(async move {
             let result = store.await;
-            // The topic may be gone by now; its next owner finds the entry not acknowledged.
+            // If the topic has closed meanwhile, its next owner finds the entry unacknowledged.
             done.tell(Departed { subscription, token, position, result });
         });
     }
@@ -134,7 +140,7 @@ impl Subscription {
                 Some(letter) => self.take_back(vec![(position, letter)], cx.ledgers()),
                 None if self.departing.failed(position, &error, cx.now) => {
                     let topic = &cx.topic.name;
-                    tracing::warn!(%topic, subscription = %self.name, %position, error, "store a dead letter; trying again");
+                    tracing::warn!(%topic, subscription = %self.name, %position, error, "could not store a message in the dead-letter topic; retrying with backoff");
                 }
                 None => {}
             },
@@ -142,7 +148,7 @@ impl Subscription {
         self.due = true;
     }
 
-    /// Tries those again whose time has come.
+    /// Retries the failed dead-letter writes whose backoff has ended.
     pub(crate) fn retry_departures(&mut self, cx: &Context<'_>) {
         for (position, letter) in self.departing.take_due(cx.now) {
             if self.cursor.is_acked(position) {
@@ -153,7 +159,8 @@ impl Subscription {
         }
     }
 
-    /// The policy changed: what could not be stored so far goes back to the consumers, and is counted anew.
+    /// Handles a change of the dead-letter policy. Entries whose dead-letter write has failed are redelivered
+    /// to the consumers, and their counts restart.
     pub(crate) fn recall_departures(&mut self, ledgers: &LedgerList) {
         let recalled = self.departing.recall();
         self.take_back(recalled, ledgers);

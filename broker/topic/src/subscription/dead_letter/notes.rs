@@ -1,11 +1,12 @@
-//! The properties that tell where a dead letter comes from. The first three are those of Pulsar's clients.
+//! Names the message properties that record a dead letter's origin. The first three are the ones that
+//! Pulsar's clients use.
 
 pub const REAL_TOPIC: &str = "REAL_TOPIC";
 pub const REAL_SUBSCRIPTION: &str = "REAL_SUBSCRIPTION";
 pub const ORIGIN_MESSAGE_ID: &str = "ORIGIN_MESSAGE_ID";
-/// With the number of deliveries.
+/// The property that holds the reason for the dead letter, including the number of redelivery requests.
 pub const REASON: &str = "DEAD_LETTER_REASON";
-/// Of its schema in the topic that it comes from.
+/// The property that holds the message's schema version in its original topic.
 pub const SCHEMA_VERSION: &str = "ORIGIN_SCHEMA_VERSION";
 
 pub const ALL: [&str; 5] = [REAL_TOPIC, REAL_SUBSCRIPTION, ORIGIN_MESSAGE_ID, REASON, SCHEMA_VERSION];
