@@ -10,20 +10,20 @@ use magnetar_proto::ids::Position;
 use tokio::sync::mpsc;
 
 use super::base::Base;
-use super::closing::Ending;
+use super::closing::CloseRequest;
 use super::compaction::{self, Compacted, Compaction};
 use super::error::TopicError;
 use super::event::Event;
-use super::gauges::Meter;
+use super::gauges::GaugeWriter;
 use super::mailbox::{Mailbox, Message};
 use super::publishing::{DEDUPLICATION_CURSOR, Publishing};
 use super::request::{AddProducer, Name, Origin, ProducerReady, SeekTarget, Subscribe};
-use super::subscription::{Context, Stored, Subscriptions};
+use super::subscription::{Context, CursorWriteDone, Subscriptions};
 use super::timer::Timer;
-use super::upkeep::{Rooms, Upkeep};
+use super::upkeep::{TopicParts, Upkeep};
 
 /// Rate-limited log of topics that closed because of a failure. Such a topic is reloaded on demand.
-pub(super) static ENDED: Trouble = Trouble::new("keep topics open");
+pub(super) static TOPIC_FAILURES: Trouble = Trouble::new("keep topics open");
 
 /// State of a topic. Only the topic's task accesses it.
 pub(crate) struct Topic {
@@ -35,7 +35,7 @@ pub(crate) struct Topic {
     /// Lock that is held while the stored messages are counted to build the index.
     pub(super) counting: Arc<tokio::sync::Mutex<()>>,
     pub(super) upkeep: Upkeep,
-    pub(super) meter: Meter,
+    pub(super) meter: GaugeWriter,
     pub(super) loaded_ms: u64,
 }
 
@@ -89,7 +89,7 @@ pub(super) async fn run(
                     }
                 }
                 Message::HandOver(reply) => {
-                    close = Some(Ending::HandedOver(reply));
+                    close = Some(CloseRequest::HandedOver(reply));
                     break;
                 }
                 message => topic.handle(message).await,
@@ -101,7 +101,7 @@ pub(super) async fn run(
             break close;
         }
         if let Some(reason) = &topic.base.failed {
-            ENDED.failed(topic.base.now(), &topic.base.name, reason);
+            TOPIC_FAILURES.failed(topic.base.now(), &topic.base.name, reason);
             break None;
         }
     };
@@ -166,16 +166,16 @@ impl Topic {
                 subscriptions.on_read(*done, &cx);
             }
             Event::Prepared(name) => self.subscriptions.on_prepared(&name),
-            Event::Stored(Stored(name)) => self.on_stored(&name).await,
-            Event::Looked(looked) => {
-                let (upkeep, mut rooms) = self.rooms();
-                upkeep.on_looked(*looked, &mut rooms);
+            Event::CursorWriteDone(CursorWriteDone(name)) => self.on_stored(&name).await,
+            Event::AgeCheckDone(age_check) => {
+                let (upkeep, mut parts) = self.upkeep_parts();
+                upkeep.on_age_check_done(*age_check, &mut parts);
             }
-            Event::Reviewed(reviewed) => Box::pin(self.on_reviewed(*reviewed)).await,
+            Event::ReviewDone(reviewed) => Box::pin(self.on_review_done(*reviewed)).await,
             Event::Compaction(event) => self.on_compaction(*event),
-            Event::Departed(letter) => {
+            Event::DeadLetterDone(letter) => {
                 let (subscriptions, cx) = self.parts();
-                subscriptions.on_departed(*letter, &cx);
+                subscriptions.on_dead_letter_done(*letter, &cx);
                 self.base.due.release = true;
             }
         }
@@ -185,7 +185,7 @@ impl Topic {
         match event {
             MlEvent::Confirmed { up_to } => self.on_confirmed(up_to),
             MlEvent::Writable | MlEvent::RolledOver { .. } | MlEvent::Trimmable => self.base.due.trim = true,
-            MlEvent::NotWritable(_) => self.publishing.give_up_deferred(),
+            MlEvent::NotWritable(_) => self.publishing.drop_deferred(),
             MlEvent::Failed(error) => self.base.fail(&error.to_string()),
         }
         self.publishing.retry_deferred(&mut self.base);
@@ -231,8 +231,8 @@ impl Topic {
     }
 
     fn on_timer(&mut self) {
-        let (upkeep, mut rooms) = self.rooms();
-        upkeep.on_timer(&mut rooms);
+        let (upkeep, mut parts) = self.upkeep_parts();
+        upkeep.on_timer(&mut parts);
         self.publishing.retry_deferred(&mut self.base);
         let (subscriptions, cx) = self.parts();
         subscriptions.on_timer(&cx);
@@ -252,11 +252,11 @@ impl Topic {
         Box::pin(self.publishing.admit_waiting(&mut self.base)).await;
         self.deliver();
         self.subscriptions.persist_due(&self.base);
-        self.publishing.keep_deduplication(&self.base);
-        self.keep_compaction().await;
-        self.keep_clean();
-        let (upkeep, mut rooms) = self.rooms();
-        upkeep.settle(&mut rooms).await;
+        self.publishing.maintain_deduplication(&self.base);
+        self.maintain_compaction().await;
+        self.review_if_due();
+        let (upkeep, mut parts) = self.upkeep_parts();
+        upkeep.settle(&mut parts).await;
         if let Some(index) = &mut self.base.index {
             let is_compacted =
                 self.compaction.as_ref().is_some_and(|compaction| compaction.compacted().is_some());
@@ -314,13 +314,13 @@ impl Topic {
     }
 
     /// Splits the topic into its upkeep state and the parts that upkeep maintains.
-    pub(super) fn rooms(&mut self) -> (&mut Upkeep, Rooms<'_>) {
-        let rooms = Rooms {
+    pub(super) fn upkeep_parts(&mut self) -> (&mut Upkeep, TopicParts<'_>) {
+        let parts = TopicParts {
             base: &mut self.base,
             publishing: &mut self.publishing,
             subscriptions: &mut self.subscriptions,
             compaction: self.compaction.as_deref(),
         };
-        (&mut self.upkeep, rooms)
+        (&mut self.upkeep, parts)
     }
 }

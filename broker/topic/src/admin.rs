@@ -26,54 +26,54 @@ impl Handle {
     /// Returns the topic's idle state, or `None` while background work (expiry, retention, quota checks,
     /// cursor writes) is in progress or due.
     pub async fn at_rest(&self) -> Result<Option<AtRest>, TopicError> {
-        self.look(|topic| {
-            let (upkeep, rooms) = topic.rooms();
-            Ok(upkeep.at_rest(&rooms))
+        self.run_sync(|topic| {
+            let (upkeep, parts) = topic.upkeep_parts();
+            Ok(upkeep.at_rest(&parts))
         })
         .await
     }
 
     /// Returns a lower bound on the storage time of the entries that are not compacted yet, in ms since 1970.
     pub async fn dirty_since_ms(&self) -> Result<Option<u64>, TopicError> {
-        self.look(|topic| Ok(topic.dirty_since_ms())).await
+        self.run_sync(|topic| Ok(topic.dirty_since_ms())).await
     }
 
     /// Returns the topic's stats without reading from bookies. Backlog sizes are estimates, and backlog ages
     /// are omitted.
     pub async fn stats(&self) -> Result<TopicStats, TopicError> {
-        self.look(|topic| Ok(topic.stats())).await
+        self.run_sync(|topic| Ok(topic.stats())).await
     }
 
     /// Returns the topic's stats with the exact size and age of every backlog. This reads two entries per
     /// subscription from bookies, without blocking the topic.
     #[magnetar_common::boxed]
     pub async fn measured_stats(&self) -> Result<TopicStats, TopicError> {
-        let looked = self.look(|topic| {
-            let begins = topic.subscriptions.begins(&topic.base).unwrap_or_default();
+        let snapshot = self.run_sync(|topic| {
+            let backlog_starts = topic.subscriptions.backlog_starts(&topic.base).unwrap_or_default();
             let log = topic.base.log.stored().map(|ml| (ml.ledgers().clone(), ml.reader())).ok();
-            Ok((topic.stats(), begins, log, topic.base.now_ms()))
+            Ok((topic.stats(), backlog_starts, log, topic.base.now_ms()))
         });
-        let (mut stats, begins, log, now_ms) = looked.await?;
-        if let Some((list, reader)) = log.filter(|_| !begins.is_empty()) {
-            measure(&mut stats, &begins, &list, reader, now_ms).await?;
+        let (mut stats, backlog_starts, log, now_ms) = snapshot.await?;
+        if let Some((list, reader)) = log.filter(|_| !backlog_starts.is_empty()) {
+            measure(&mut stats, &backlog_starts, &list, reader, now_ms).await?;
         }
         Ok(stats)
     }
 
     pub async fn internal_stats(&self) -> Result<InternalStats, TopicError> {
-        self.look(|topic| Ok(topic.internal_stats())).await
+        self.run_sync(|topic| Ok(topic.internal_stats())).await
     }
 
     /// Returns the position of the last entry that readers may see.
     pub async fn last_position(&self) -> Result<Option<Position>, TopicError> {
-        self.look(|topic| Ok(topic.base.readable_up_to().filter(|_| topic.base.log.is_stored()))).await
+        self.run_sync(|topic| Ok(topic.base.readable_up_to().filter(|_| topic.base.log.is_stored()))).await
     }
 
     /// Explains why a subscription receives no messages or, if `subscription` is `None`, why nothing is
     /// published.
     pub async fn why(&self, subscription: Option<&str>) -> Result<Why, TopicError> {
         let subscription = subscription.map(str::to_owned);
-        self.look(move |topic| {
+        self.run_sync(move |topic| {
             topic.base.log.stored()?;
             let breach = topic.upkeep.breach();
             let (subscriptions, cx) = topic.parts();
@@ -94,12 +94,12 @@ impl Handle {
     /// given.
     pub async fn history(&self, subscription: Option<&str>) -> Result<History, TopicError> {
         let name = subscription.map(str::to_owned);
-        self.look(move |topic| topic.subscriptions.history(name.as_deref(), &topic.base)).await
+        self.run_sync(move |topic| topic.subscriptions.history(name.as_deref(), &topic.base)).await
     }
 
     /// Returns the converter for this topic's entries.
     pub async fn converter(&self) -> Result<Converter, TopicError> {
-        self.look(|topic| Ok(topic.base.converter().clone())).await
+        self.run_sync(|topic| Ok(topic.base.converter().clone())).await
     }
 
     /// Returns the entry at `position`, or `None` if there is no readable entry there.
@@ -160,7 +160,7 @@ impl Handle {
 
     /// Triggers the deletion of unneeded ledgers now, instead of at the next scheduled trim.
     pub async fn trim(&self) -> Result<(), TopicError> {
-        self.look(|topic| {
+        self.run_sync(|topic| {
             topic.base.due.trim = true;
             topic.base.log.stored().map(drop)
         })
@@ -176,12 +176,12 @@ impl Handle {
 
     /// Returns the status of the latest compaction since the topic was loaded.
     pub async fn compaction_status(&self) -> Result<CompactionStatus, TopicError> {
-        self.look(|topic| topic.base.log.stored().map(|_| topic.compaction_status())).await
+        self.run_sync(|topic| topic.base.log.stored().map(|_| topic.compaction_status())).await
     }
 
     /// Returns the topic's user-defined properties. The broker's internal properties are omitted.
     pub async fn properties(&self) -> Result<BTreeMap<String, String>, TopicError> {
-        self.look(|topic| {
+        self.run_sync(|topic| {
             let Ok(ml) = topic.base.log.stored() else { return Ok(BTreeMap::new()) };
             let shown = ml.properties().iter().filter(|(key, _)| !is_reserved(key));
             Ok(shown.map(|(key, value)| (key.clone(), value.clone())).collect())
@@ -212,7 +212,8 @@ impl Handle {
 impl Handle {
     /// Returns the names of all subscriptions, sorted.
     pub async fn subscriptions(&self) -> Result<Vec<String>, TopicError> {
-        self.look(|topic| Ok(topic.subscriptions.names().iter().map(|name| name.to_string()).collect())).await
+        self.run_sync(|topic| Ok(topic.subscriptions.names().iter().map(|name| name.to_string()).collect()))
+            .await
     }
 
     /// Creates a durable subscription, or returns `Exists` if there is one with this name. The subscription
@@ -385,7 +386,7 @@ impl Handle {
     /// Returns a snapshot of the subscription's backlog, which can be read outside the topic's task.
     pub async fn backlog(&self, subscription: &str) -> Result<Box<Backlog>, TopicError> {
         let name = subscription.to_owned();
-        self.look(move |topic| topic.subscriptions.backlog(&name, &topic.base)).await
+        self.run_sync(move |topic| topic.subscriptions.backlog(&name, &topic.base)).await
     }
 
     /// Returns the subscription's properties, after replacing them with `new` if that is given. A change is
@@ -410,7 +411,7 @@ impl Handle {
 
     /// Returns the stats of one consumer.
     pub async fn consumer_stats(&self, key: ConsumerKey) -> Result<ConsumerStats, TopicError> {
-        self.look(move |topic| topic.subscriptions.consumer_stats(key, &topic.base)).await
+        self.run_sync(move |topic| topic.subscriptions.consumer_stats(key, &topic.base)).await
     }
 }
 

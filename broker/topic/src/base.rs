@@ -16,7 +16,7 @@ use super::log::Log;
 use super::opening::TopicEnv;
 use super::request::Name;
 use super::subscription::Context;
-use super::upkeep::Ages;
+use super::upkeep::StorageTimes;
 use crate::dispatch::Limits;
 use crate::policies::TopicPolicies;
 
@@ -35,10 +35,10 @@ pub(super) struct Base {
     /// The converter for this topic's entries, created on first use; see [`Self::converter`].
     pub(super) converter: OnceLock<Converter>,
     /// Samples of the times at which entries were stored.
-    pub(super) ages: Ages,
+    pub(super) ages: StorageTimes,
     /// The channel on which background tasks report to the topic's task.
     pub(super) events: Events,
-    pub(super) due: Due,
+    pub(super) due: PendingWork,
     /// Whether the topic is terminated and accepts no more messages.
     pub(super) terminated: bool,
     /// Position from which a terminated topic contains only chunks of incomplete messages, whose last chunk
@@ -54,7 +54,7 @@ pub(super) struct Base {
 
 /// Work that one module requests from another. The actor does it after the current event.
 #[derive(Default)]
-pub(super) struct Due {
+pub(super) struct PendingWork {
     /// Whether ledgers may have become deletable, because a durable mark-delete position moved or a cursor
     /// was deleted.
     pub(super) trim: bool,
@@ -62,7 +62,7 @@ pub(super) struct Due {
     pub(super) release: bool,
     /// Whether the backlog age must be checked, because a subscription was created or moved back and may have
     /// old entries.
-    pub(super) look: bool,
+    pub(super) age_check: bool,
 }
 
 impl Base {

@@ -21,17 +21,17 @@ use super::request::CloseReason;
 /// Timeout for in-flight appends to become durable before the producers are disconnected. A healthy ledger
 /// needs milliseconds. After the timeout, clients resend to the next owner. The limit is short because
 /// shutdown must finish within seconds.
-const FINISH: Duration = Duration::from_secs(2);
+const APPEND_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for closing the cursors and the ledger. The next load recovers anything that was not written by
 /// then.
-const CLOSE: Duration = Duration::from_secs(2);
+const STORAGE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of cursors that are closed concurrently. Each writes its final state, a few KiB or less.
-const CURSORS_AT_A_TIME: usize = 16;
+const CURSOR_CLOSE_CONCURRENCY: usize = 16;
 
 /// A granted request to close the topic, with the channel on which its completion is reported.
-pub(crate) enum Ending {
+pub(crate) enum CloseRequest {
     /// The topic closes and then disconnects its clients itself.
     Closed(Reply<()>),
     /// The topic is deleted, after its deletion mark is written if one is given.
@@ -41,12 +41,12 @@ pub(crate) enum Ending {
 }
 
 /// Rate-limited log of topics that did not close cleanly. The next load recovers the missing state.
-static UNCLOSED: Trouble = Trouble::new("close topics cleanly");
+static CLOSE_FAILURES: Trouble = Trouble::new("close topics cleanly");
 
-fn tell(clock: &SharedClock, topic: &str, what: &str, closed: Result<(), impl Display>) {
+fn log_close_result(clock: &SharedClock, topic: &str, what: &str, closed: Result<(), impl Display>) {
     match closed {
-        Ok(()) => UNCLOSED.worked(),
-        Err(error) => UNCLOSED.failed(clock.now(), topic, &format_args!("{what}: {error}")),
+        Ok(()) => CLOSE_FAILURES.worked(),
+        Err(error) => CLOSE_FAILURES.failed(clock.now(), topic, &format_args!("{what}: {error}")),
     }
 }
 
@@ -58,26 +58,30 @@ impl Topic {
         reason: CloseReason,
         mark: Option<Box<Op>>,
         reply: Reply<()>,
-    ) -> Option<Ending> {
-        let (upkeep, rooms) = self.rooms();
-        let is_used = rooms.is_used();
-        let refusal = match reason {
+    ) -> Option<CloseRequest> {
+        let (upkeep, parts) = self.upkeep_parts();
+        let is_used = parts.is_used();
+        let allowed = match reason {
             CloseReason::Unused | CloseReason::Delete { force: false } if is_used => Err(TopicError::InUse(
                 "topic has producers or consumers connected (`stats` lists them); close them, or use --force"
                     .into(),
             )),
             // Unloading would restart the compaction at the next load, so a long compaction would never
             // finish.
-            CloseReason::Unused if rooms.compaction.is_some_and(Compaction::is_running) => {
+            CloseReason::Unused if parts.compaction.is_some_and(Compaction::is_running) => {
                 Err(TopicError::InUse("the topic is being compacted".into()))
             }
-            CloseReason::Inactive { before } => upkeep.may_go(before, &rooms),
+            CloseReason::Inactive { before } => upkeep.check_deletable(before, &parts),
             _ => Ok(()),
         };
-        match refusal {
+        match allowed {
             Ok(()) => Some(match reason {
-                CloseReason::Delete { .. } | CloseReason::Inactive { .. } => Ending::Deleted(mark, reply),
-                CloseReason::Unload | CloseReason::Unused | CloseReason::Shutdown => Ending::Closed(reply),
+                CloseReason::Delete { .. } | CloseReason::Inactive { .. } => {
+                    CloseRequest::Deleted(mark, reply)
+                }
+                CloseReason::Unload | CloseReason::Unused | CloseReason::Shutdown => {
+                    CloseRequest::Closed(reply)
+                }
             }),
             Err(refused) => {
                 // The send fails if the caller has stopped waiting, which is harmless.
@@ -88,14 +92,14 @@ impl Topic {
     }
 
     /// Closes the topic. `ending` is `None` if the topic failed or its last handle was dropped.
-    pub(super) async fn close(mut self, ending: Option<Ending>) {
+    pub(super) async fn close(mut self, ending: Option<CloseRequest>) {
         if self.base.failed.is_none() {
             self.finish_appends().await;
         }
-        let (upkeep, rooms) = self.rooms();
-        let is_deleted = matches!(ending, Some(Ending::Deleted(..)));
+        let (upkeep, parts) = self.upkeep_parts();
+        let is_deleted = matches!(ending, Some(CloseRequest::Deleted(..)));
         if let (Some(unused), Ok(ml)) =
-            (upkeep.unused_note(&rooms).filter(|_| !is_deleted), self.base.log.stored_mut())
+            (upkeep.unused_note(&parts).filter(|_| !is_deleted), self.base.log.stored_mut())
         {
             ml.note_unused(unused);
         }
@@ -103,11 +107,11 @@ impl Topic {
         // If the caller has stopped waiting for the reply, the clients are disconnected and look up the topic
         // again.
         match ending {
-            Some(Ending::HandedOver(reply)) => {
+            Some(CloseRequest::HandedOver(reply)) => {
                 self.close_storage().await;
                 let _ = reply.send(Ok(departed));
             }
-            Some(Ending::Deleted(mark, reply)) => {
+            Some(CloseRequest::Deleted(mark, reply)) => {
                 drop(departed);
                 if let Some(mark) = mark
                     && let Err(error) = self.write_mark(*mark).await
@@ -121,7 +125,7 @@ impl Topic {
             // Clients are disconnected only after the storage is closed, because a client that reconnected
             // earlier would have to wait anyway. Some clients also miss a command that immediately follows
             // the response to SUBSCRIBE.
-            Some(Ending::Closed(reply)) => {
+            Some(CloseRequest::Closed(reply)) => {
                 self.close_storage().await;
                 drop(departed);
                 let _ = reply.send(Ok(()));
@@ -141,9 +145,9 @@ impl Topic {
         Departed::new(clients)
     }
 
-    /// Waits up to [`FINISH`] for the accepted messages to become durable and get their receipts.
+    /// Waits up to [`APPEND_DRAIN_TIMEOUT`] for the accepted messages to become durable and get their receipts.
     pub(super) async fn finish_appends(&mut self) {
-        let limit = self.base.env.environment.clock.sleep(FINISH);
+        let limit = self.base.env.environment.clock.sleep(APPEND_DRAIN_TIMEOUT);
         // Lift the publish rate limit, so that throttled messages are stored now.
         self.publishing.set_rate(Default::default(), Vec::new());
         self.publishing.retry_deferred(&mut self.base);
@@ -155,7 +159,7 @@ impl Topic {
         if !is_done {
             let error =
                 "in-flight messages did not become durable before the timeout; producers will resend them";
-            UNCLOSED.failed(self.base.now(), &self.base.name, &error);
+            CLOSE_FAILURES.failed(self.base.now(), &self.base.name, &error);
         }
         self.set_rates();
     }
@@ -163,8 +167,8 @@ impl Topic {
     /// Closes the cursors and the ledger. Failures are only logged: the next load recovers the ledger, and
     /// clients repeat unconfirmed acknowledgements.
     async fn close_storage(mut self) {
-        let (upkeep, rooms) = self.rooms();
-        let read_by_all = rooms.slowest_durable().filter(|_| upkeep.is_read_by_all(&rooms));
+        let (upkeep, parts) = self.upkeep_parts();
+        let read_by_all = parts.slowest_durable().filter(|_| upkeep.is_read_by_all(&parts));
         // Closing deletes the current ledger only if it is the topic's only ledger.
         let read_by_all = read_by_all.filter(|slowest| {
             let ml = self.base.log.stored().ok().filter(|ml| ml.ledgers().len() == 1);
@@ -176,9 +180,9 @@ impl Topic {
         let Topic { base, publishing, subscriptions, compaction, .. } = self;
         let Log::Stored(ml) = base.log else { return };
         let (clock, name, has_failed) = (base.env.environment.clock, base.name, base.failed.is_some());
-        let cursors = stream::iter(subscriptions.close()).buffer_unordered(CURSORS_AT_A_TIME);
+        let cursors = stream::iter(subscriptions.close()).buffer_unordered(CURSOR_CLOSE_CONCURRENCY);
         let cursors = cursors.for_each(|(subscription, closed)| {
-            tell(&clock, &name, &subscription, closed);
+            log_close_result(&clock, &name, &subscription, closed);
             std::future::ready(())
         });
         let deduplication = publishing.close_deduplication(ml.ledgers());
@@ -191,17 +195,17 @@ impl Topic {
         let ledgers = async { if has_failed { Ok(()) } else { ml.close_read(read_by_all).await } };
         let rest = async {
             let (deduplication, compaction, ledgers) = join3(deduplication, compaction, ledgers).await;
-            tell(&clock, &name, "deduplication", deduplication);
-            tell(&clock, &name, "compaction", compaction);
-            tell(&clock, &name, "the ledgers", ledgers);
+            log_close_result(&clock, &name, "deduplication", deduplication);
+            log_close_result(&clock, &name, "compaction", compaction);
+            log_close_result(&clock, &name, "the ledgers", ledgers);
         };
         // The cursors and the ledger are closed concurrently. Their writes are independent, and a crash
         // between them is safe.
         tokio::select! {
             biased;
             _ = join(cursors, rest) => {}
-            () = clock.sleep(CLOSE) => {
-                UNCLOSED.failed(clock.now(), &name, &"the cursors and ledgers did not close before the timeout; the next load recovers them");
+            () = clock.sleep(STORAGE_CLOSE_TIMEOUT) => {
+                CLOSE_FAILURES.failed(clock.now(), &name, &"the cursors and ledgers did not close before the timeout; the next load recovers them");
             }
         }
     }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use super::client::{Attached, Client};
 
 /// A producer or consumer that was removed from its topic and has not been notified yet.
-pub(crate) struct Leaving {
+pub(crate) struct RemovedClient {
     pub attached: Attached,
     pub client: Arc<dyn Client>,
 }
 
-impl Leaving {
+impl RemovedClient {
     /// Notifies the client that it must reconnect, to the broker `next` if one is given, and otherwise after
     /// a new lookup.
-    pub(crate) fn send_away(&self, next: Option<&str>) {
+    pub(crate) fn disconnect(&self, next: Option<&str>) {
         self.client.detach(self.attached, next);
     }
 }
@@ -22,10 +22,10 @@ impl Leaving {
 /// Anything that they send meanwhile is dropped, and they resend it after reconnecting. Dropping this value
 /// makes them look up the topic again.
 #[derive(Default)]
-pub struct Departed(Vec<Leaving>);
+pub struct Departed(Vec<RemovedClient>);
 
 impl Departed {
-    pub(crate) fn new(clients: Vec<Leaving>) -> Self {
+    pub(crate) fn new(clients: Vec<RemovedClient>) -> Self {
         Self(clients)
     }
 
@@ -37,13 +37,13 @@ impl Departed {
     /// Redirects the clients to the topic's new broker.
     pub fn send_to(mut self, broker_url: &str) {
         for client in std::mem::take(&mut self.0) {
-            client.send_away(Some(broker_url));
+            client.disconnect(Some(broker_url));
         }
     }
 }
 
 impl Drop for Departed {
     fn drop(&mut self) {
-        self.0.iter().for_each(|client| client.send_away(None));
+        self.0.iter().for_each(|client| client.disconnect(None));
     }
 }

@@ -8,19 +8,19 @@ use tokio::sync::mpsc;
 use super::compaction;
 use super::delivery::ReadDone;
 use super::request::Name;
-use super::subscription::{DeadLetter, Stored};
-use super::upkeep::{Looked, Reviewed};
+use super::subscription::{CursorWriteDone, DeadLetterDone};
+use super::upkeep::{AgeCheckDone, ReviewDone};
 
 /// A result reported by a background task. The number of queued events is bounded by the work that may be in
 /// progress: one backlog age check, one retention review and two compaction steps per topic, and two reads,
 /// one preparation job, one cursor write and 100 dead letters per subscription.
 pub(super) enum Event {
     Read(Box<ReadDone>),
-    Stored(Stored),
-    Looked(Box<Looked>),
-    Reviewed(Box<Reviewed>),
+    CursorWriteDone(CursorWriteDone),
+    AgeCheckDone(Box<AgeCheckDone>),
+    ReviewDone(Box<ReviewDone>),
     Compaction(Box<compaction::Event>),
-    Departed(Box<DeadLetter>),
+    DeadLetterDone(Box<DeadLetterDone>),
     /// The job that prepares entries for this subscription has finished.
     Prepared(Name),
 }
@@ -38,7 +38,7 @@ impl Events {
     }
 
     /// Sends an event to the topic's task. Returns false if the topic has closed.
-    pub(super) fn tell(&self, event: impl Into<Event>) -> bool {
+    pub(super) fn send(&self, event: impl Into<Event>) -> bool {
         self.0.send(event.into()).is_ok()
     }
 }
@@ -49,21 +49,21 @@ impl From<ReadDone> for Event {
     }
 }
 
-impl From<Stored> for Event {
-    fn from(stored: Stored) -> Event {
-        Event::Stored(stored)
+impl From<CursorWriteDone> for Event {
+    fn from(stored: CursorWriteDone) -> Event {
+        Event::CursorWriteDone(stored)
     }
 }
 
-impl From<Looked> for Event {
-    fn from(looked: Looked) -> Event {
-        Event::Looked(Box::new(looked))
+impl From<AgeCheckDone> for Event {
+    fn from(age_check: AgeCheckDone) -> Event {
+        Event::AgeCheckDone(Box::new(age_check))
     }
 }
 
-impl From<Reviewed> for Event {
-    fn from(reviewed: Reviewed) -> Event {
-        Event::Reviewed(Box::new(reviewed))
+impl From<ReviewDone> for Event {
+    fn from(reviewed: ReviewDone) -> Event {
+        Event::ReviewDone(Box::new(reviewed))
     }
 }
 
@@ -73,8 +73,8 @@ impl From<compaction::Event> for Event {
     }
 }
 
-impl From<DeadLetter> for Event {
-    fn from(departed: DeadLetter) -> Event {
-        Event::Departed(Box::new(departed))
+impl From<DeadLetterDone> for Event {
+    fn from(done: DeadLetterDone) -> Event {
+        Event::DeadLetterDone(Box::new(done))
     }
 }

@@ -51,57 +51,57 @@ pub(super) struct Sample {
 }
 
 /// State that a topic shares with its handles.
-pub(super) struct Label {
+pub(super) struct SharedStatus {
     pub(super) name: Arc<str>,
     /// Whether the topic is terminated. The topic sets this before it replies to the terminate request.
     pub(super) is_terminated: AtomicBool,
-    written: Mutex<Written>,
+    written: Mutex<GaugeSnapshot>,
 }
 
 #[derive(Default)]
-struct Written {
+struct GaugeSnapshot {
     gauges: Gauges,
     at: Duration,
     is_stale: bool,
 }
 
-impl Label {
+impl SharedStatus {
     pub(super) fn new(name: Arc<str>) -> Arc<Self> {
-        Arc::new(Label { name, is_terminated: AtomicBool::new(false), written: Mutex::default() })
+        Arc::new(SharedStatus { name, is_terminated: AtomicBool::new(false), written: Mutex::default() })
     }
 
     /// Returns the gauges, and whether they are stale.
     pub(super) fn read(&self, now: Duration) -> (Gauges, bool) {
-        let Written { gauges, at, is_stale } = *self.written();
-        let left = fading(now.saturating_sub(at));
+        let GaugeSnapshot { gauges, at, is_stale } = *self.written();
+        let left = decay_factor(now.saturating_sub(at));
         (Gauges { rate_in: gauges.rate_in * left, rate_out: gauges.rate_out * left, ..gauges }, is_stale)
     }
 
-    fn written(&self) -> MutexGuard<'_, Written> {
+    fn written(&self) -> MutexGuard<'_, GaugeSnapshot> {
         self.written.lock()
     }
 }
 
 /// Returns the factor by which a rate decays during `time` without messages.
-fn fading(time: Duration) -> f32 {
+fn decay_factor(time: Duration) -> f32 {
     (-time.div_duration_f32(PERIOD)).exp()
 }
 
 /// The writer of a topic's gauges, owned by the topic's task.
-pub(super) struct Meter {
-    label: Arc<Label>,
+pub(super) struct GaugeWriter {
+    status: Arc<SharedStatus>,
     last: Sample,
     /// Time of the next write of the gauges. It is set only while they are stale.
     due: Option<Duration>,
 }
 
-impl Meter {
-    pub(super) fn new(label: Arc<Label>) -> Self {
-        Meter { label, last: Sample::default(), due: None }
+impl GaugeWriter {
+    pub(super) fn new(status: Arc<SharedStatus>) -> Self {
+        GaugeWriter { status, last: Sample::default(), due: None }
     }
 
     pub(super) fn set_terminated(&self, is_terminated: bool) {
-        self.label.is_terminated.store(is_terminated, Ordering::SeqCst);
+        self.status.is_terminated.store(is_terminated, Ordering::SeqCst);
     }
 
     pub(super) fn deadline(&self) -> Option<Duration> {
@@ -115,13 +115,13 @@ impl Meter {
         due: Option<Duration>,
         time_of: impl FnOnce(Position) -> u64,
     ) -> Gauges {
-        let mut written = self.label.written();
+        let mut written = self.status.written();
         let elapsed = now.saturating_sub(written.at);
         // After an idle time, the new messages have only just arrived. Otherwise they are spread over the
         // elapsed time.
         let spread = if self.due.is_some() { elapsed } else { Duration::ZERO }.max(Duration::from_millis(1));
         let rate = |before: f32, more: u64| {
-            before * fading(elapsed) + more as f32 * (1.0 - fading(spread)) / spread.as_secs_f32()
+            before * decay_factor(elapsed) + more as f32 * (1.0 - decay_factor(spread)) / spread.as_secs_f32()
         };
         let gauges = Gauges {
             rate_in: rate(written.gauges.rate_in, sample.messages_in.saturating_sub(self.last.messages_in)),
@@ -136,7 +136,7 @@ impl Meter {
             },
             ..sample.gauges
         };
-        *written = Written { gauges, at: now, is_stale: due.is_some() };
+        *written = GaugeSnapshot { gauges, at: now, is_stale: due.is_some() };
         (self.last, self.due) = (sample, due);
         gauges
     }
@@ -185,13 +185,13 @@ mod tests {
     #[test]
     fn a_steady_rate_is_found_however_often_it_is_written_and_fades_without_a_write() {
         for step in [1, 5] {
-            let label = Label::new("t".into());
-            let mut meter = Meter::new(Arc::clone(&label));
+            let status = SharedStatus::new("t".into());
+            let mut meter = GaugeWriter::new(Arc::clone(&status));
             for second in (0..=60).step_by(step) {
                 let sample = Sample { messages_in: 100 * second, ..Sample::default() };
                 meter.write(sample, Duration::from_secs(second), Some(Duration::MAX), |_| 0);
             }
-            let rate = |second| label.read(Duration::from_secs(second)).0.rate_in.round();
+            let rate = |second| status.read(Duration::from_secs(second)).0.rate_in.round();
             assert_eq!([60, 65, 120].map(rate), [100.0, 37.0, 0.0]);
         }
     }

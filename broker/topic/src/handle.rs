@@ -15,8 +15,8 @@ use super::actor::Topic;
 use super::client::ConnectionId;
 use super::departed::Departed;
 use super::error::TopicError;
-use super::gauges::{Gauges, Label};
-use super::mailbox::{LetIn, Message, Reply, Request, Sender};
+use super::gauges::{Gauges, SharedStatus};
+use super::mailbox::{AdmissionReply, Message, Reply, Request, Sender};
 use super::request::{
     Acks, AddProducer, CloseReason, ConsumerKey, Origin, ProducerKey, ProducerReady, Publish, Subscribe,
 };
@@ -35,40 +35,40 @@ use crate::policies::TopicPolicies;
 /// again.
 #[derive(Clone)]
 pub struct Handle {
-    label: Arc<Label>,
+    status: Arc<SharedStatus>,
     mailbox: Sender,
 }
 
 impl Handle {
-    pub(super) fn new(label: Arc<Label>, mailbox: Sender) -> Self {
-        Handle { label, mailbox }
+    pub(super) fn new(status: Arc<SharedStatus>, mailbox: Sender) -> Self {
+        Handle { status, mailbox }
     }
 
     /// Returns the handle of a topic whose task never runs. Dropping the second value ends the topic.
     #[cfg(any(test, feature = "testing"))]
     pub fn of_nobody(name: &str) -> (Self, impl Send + use<>) {
         let (sender, mailbox) = super::mailbox::mailbox();
-        (Handle::new(Label::new(name.into()), sender), mailbox)
+        (Handle::new(SharedStatus::new(name.into()), sender), mailbox)
     }
 
     /// Returns the topic's full name.
     pub fn name(&self) -> &str {
-        &self.label.name
+        &self.status.name
     }
 
     /// Returns the gauges as last written, and whether [`Self::gauges`] may have newer values. Does not wake
     /// the topic's task.
     pub fn last_gauges(&self, now: Duration) -> (Gauges, bool) {
-        self.label.read(now)
+        self.status.read(now)
     }
 
     pub async fn gauges(&self) -> Result<Gauges, TopicError> {
-        self.look(|topic| Ok(topic.write_gauges(topic.meter.deadline()))).await
+        self.run_sync(|topic| Ok(topic.write_gauges(topic.meter.deadline()))).await
     }
 
     /// Returns whether the topic is terminated. Does not wake the topic's task.
     pub fn is_terminated(&self) -> bool {
-        self.label.is_terminated.load(Ordering::SeqCst)
+        self.status.is_terminated.load(Ordering::SeqCst)
     }
 
     /// Returns whether the topic's task has ended or is about to end. If so, the caller must load the topic
@@ -128,7 +128,7 @@ impl Handle {
     }
 
     /// Runs a synchronous closure in the topic's task, like [`Self::run`].
-    pub(super) async fn look<T: Send + 'static>(
+    pub(super) async fn run_sync<T: Send + 'static>(
         &self,
         request: impl FnOnce(&mut Topic) -> Result<T, TopicError> + Send + 'static,
     ) -> Result<T, TopicError> {
@@ -147,7 +147,8 @@ impl Handle {
         mut request: AddProducer,
     ) -> Result<ProducerReady, TopicError> {
         let welcome = std::mem::take(&mut request.welcome);
-        self.ask(|reply| Message::AddProducer(Box::new(request), origin, LetIn { welcome, reply })).await
+        self.ask(|reply| Message::AddProducer(Box::new(request), origin, AdmissionReply { welcome, reply }))
+            .await
     }
 
     /// Appends an entry. The producer's client gets the receipt once the entry is durable, in call order.
@@ -171,7 +172,7 @@ impl Handle {
     /// Registers a consumer, creating the subscription durably first where needed. No message is sent before `flow`.
     pub async fn subscribe(&self, mut request: Subscribe) -> Result<(), TopicError> {
         let welcome = std::mem::take(&mut request.welcome);
-        self.ask(|reply| Message::Subscribe(Box::new(request), LetIn { welcome, reply })).await
+        self.ask(|reply| Message::Subscribe(Box::new(request), AdmissionReply { welcome, reply })).await
     }
 
     /// Grants a consumer more permits, counted in messages.

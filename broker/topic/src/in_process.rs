@@ -38,14 +38,14 @@ pub enum Told {
 pub struct InProcess {
     topic: Handle,
     client: Arc<Sender>,
-    told: mpsc::UnboundedReceiver<Told>,
+    event: mpsc::UnboundedReceiver<Told>,
 }
 
 struct Sender {
     connection: ConnectionId,
     /// The address and client version that stats show.
     names: [String; 2],
-    on_told: Box<dyn Fn(Told) + Send + Sync>,
+    on_event: Box<dyn Fn(Told) + Send + Sync>,
     queued_bytes: AtomicUsize,
     /// Whether the topic found the queue full and is waiting for a `writable` notification.
     is_awaited: AtomicBool,
@@ -53,11 +53,11 @@ struct Sender {
 
 impl InProcess {
     pub fn new(topic: Handle, connection: ConnectionId) -> Self {
-        let (sender, told) = mpsc::unbounded_channel();
+        let (sender, event) = mpsc::unbounded_channel();
         // The send fails if the receiver was dropped and the topic has not handled the disconnect yet.
         let client =
-            Sender::new(connection, ["broker".into(), String::new()], move |told| drop(sender.send(told)));
-        InProcess { topic, client, told }
+            Sender::new(connection, ["broker".into(), String::new()], move |event| drop(sender.send(event)));
+        InProcess { topic, client, event }
     }
 
     pub fn topic(&self) -> &Handle {
@@ -75,24 +75,24 @@ impl InProcess {
 
     /// Waits for the topic's next event. Cancel-safe.
     pub async fn next(&mut self) -> Told {
-        let told =
-            self.told.recv().await.expect("the channel stays open because the connection owns a sender");
-        self.took(&told);
-        told
+        let event =
+            self.event.recv().await.expect("the channel stays open because the connection owns a sender");
+        self.on_received(&event);
+        event
     }
 
     /// Returns the topic's next event if one is already queued.
     pub fn try_next(&mut self) -> Option<Told> {
-        let told = self.told.try_recv().ok()?;
-        self.took(&told);
-        Some(told)
+        let event = self.event.try_recv().ok()?;
+        self.on_received(&event);
+        Some(event)
     }
 
-    fn took(&self, told: &Told) {
-        let Told::Delivered(delivery) = told else { return };
+    fn on_received(&self, event: &Told) {
+        let Told::Delivered(delivery) = event else { return };
         let before = self.client.queued_bytes.fetch_sub(delivery.bytes.len(), Ordering::SeqCst);
-        let has_room = before - delivery.bytes.len() < QUEUED_BYTES_MAX / 2;
-        if has_room && self.client.is_awaited.swap(false, Ordering::SeqCst) {
+        let has_capacity = before - delivery.bytes.len() < QUEUED_BYTES_MAX / 2;
+        if has_capacity && self.client.is_awaited.swap(false, Ordering::SeqCst) {
             self.topic.writable(self.client.connection);
         }
     }
@@ -110,23 +110,23 @@ pub fn client_with_callback(
     connection: ConnectionId,
     address: String,
     version: String,
-    on_told: impl Fn(Told) + Send + Sync + 'static,
+    on_event: impl Fn(Told) + Send + Sync + 'static,
 ) -> Arc<dyn Client> {
-    Sender::new(connection, [address, version], on_told)
+    Sender::new(connection, [address, version], on_event)
 }
 
 impl Sender {
     fn new(
         connection: ConnectionId,
         names: [String; 2],
-        on_told: impl Fn(Told) + Send + Sync + 'static,
+        on_event: impl Fn(Told) + Send + Sync + 'static,
     ) -> Arc<Self> {
         let (queued_bytes, is_awaited) = Default::default();
-        Arc::new(Sender { connection, names, on_told: Box::new(on_told), queued_bytes, is_awaited })
+        Arc::new(Sender { connection, names, on_event: Box::new(on_event), queued_bytes, is_awaited })
     }
 
-    fn tell(&self, told: Told) {
-        (self.on_told)(told);
+    fn emit(&self, event: Told) {
+        (self.on_event)(event);
     }
 }
 
@@ -144,24 +144,24 @@ impl Client for Sender {
     }
 
     fn receipt(&self, receipt: Receipt) {
-        self.tell(Told::Receipt(receipt));
+        self.emit(Told::Receipt(receipt));
     }
 
     fn refuse(&self, producer_id: u64, sequence_id: u64, error: &TopicError) {
-        self.tell(Told::Refused { producer_id, sequence_id, error: error.clone() });
+        self.emit(Told::Refused { producer_id, sequence_id, error: error.clone() });
     }
 
     fn admit(&self, request_id: u64, outcome: Result<ProducerReady, TopicError>) {
-        self.tell(Told::Admitted { request_id, outcome });
+        self.emit(Told::Admitted { request_id, outcome });
     }
 
     fn acknowledged(&self, consumer_id: u64, request_id: u64, outcome: Result<(), AckError>) {
-        self.tell(Told::Acknowledged { consumer_id, request_id, outcome });
+        self.emit(Told::Acknowledged { consumer_id, request_id, outcome });
     }
 
     fn takes_more(&self) -> bool {
-        let has_room = || self.queued_bytes.load(Ordering::SeqCst) < QUEUED_BYTES_MAX;
-        if has_room() {
+        let has_capacity = || self.queued_bytes.load(Ordering::SeqCst) < QUEUED_BYTES_MAX;
+        if has_capacity() {
             return true;
         }
         self.is_awaited.store(true, Ordering::SeqCst);
@@ -171,7 +171,7 @@ impl Client for Sender {
 
     fn deliver(&self, delivery: Delivery) {
         self.queued_bytes.fetch_add(delivery.bytes.len(), Ordering::SeqCst);
-        self.tell(Told::Delivered(delivery));
+        self.emit(Told::Delivered(delivery));
     }
 
     fn runs(&self) -> Option<&dyn TakesRuns> {
@@ -179,15 +179,15 @@ impl Client for Sender {
     }
 
     fn set_active(&self, consumer_id: u64, is_active: bool) {
-        self.tell(Told::Active { consumer_id, is_active });
+        self.emit(Told::Active { consumer_id, is_active });
     }
 
     fn reached_end(&self, consumer_id: u64) {
-        self.tell(Told::ReachedEnd { consumer_id });
+        self.emit(Told::ReachedEnd { consumer_id });
     }
 
     fn detach(&self, attached: Attached, next: Option<&str>) {
-        self.tell(Told::Detached { attached, next: next.map(str::to_owned) });
+        self.emit(Told::Detached { attached, next: next.map(str::to_owned) });
     }
 }
 

@@ -13,12 +13,12 @@ use super::error::TopicError;
 /// which fails for a non-persistent topic.
 pub(super) enum Log {
     Stored(Box<ManagedLedger>),
-    Nothing(Passing),
+    Nothing(NonPersistentLog),
 }
 
 /// The log of a non-persistent topic. It gives each entry a position in a dummy ledger, which is valid only
 /// during delivery.
-pub(super) struct Passing {
+pub(super) struct NonPersistentLog {
     list: LedgerList,
     next: EntryId,
     /// Position of the last appended entry, until its confirmation has been reported.
@@ -29,7 +29,7 @@ impl Log {
     pub(super) fn nothing() -> Self {
         let mut list = LedgerList::default();
         list.push_open(LedgerId(0));
-        Log::Nothing(Passing { list, next: EntryId::ZERO, unreported: None })
+        Log::Nothing(NonPersistentLog { list, next: EntryId::ZERO, unreported: None })
     }
 
     pub(super) fn is_stored(&self) -> bool {

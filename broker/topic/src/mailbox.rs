@@ -23,15 +23,15 @@ pub(crate) type Reply<T> = oneshot::Sender<Result<T, TopicError>>;
 
 /// The reply to a request that adds a producer or consumer. On success the client is notified first, before
 /// the caller resumes.
-pub(crate) struct LetIn<T> {
+pub(crate) struct AdmissionReply<T> {
     pub(crate) welcome: Welcome<T>,
     pub(crate) reply: Reply<T>,
 }
 
-impl<T> LetIn<T> {
+impl<T> AdmissionReply<T> {
     pub(crate) fn answer(self, outcome: Result<T, TopicError>) {
         if let Ok(ready) = &outcome {
-            self.welcome.say(ready);
+            self.welcome.notify(ready);
         }
         // The send fails if the caller has stopped waiting, which is harmless.
         drop(self.reply.send(outcome));
@@ -45,9 +45,9 @@ pub(crate) enum Message {
     Redeliver(ConsumerKey, Vec<Position>, Option<u64>),
     ConnectionClosed(ConnectionId),
     Writable(ConnectionId),
-    AddProducer(Box<AddProducer>, Origin, LetIn<ProducerReady>),
+    AddProducer(Box<AddProducer>, Origin, AdmissionReply<ProducerReady>),
     CloseProducer(ProducerKey, Reply<()>),
-    Subscribe(Box<Subscribe>, LetIn<()>),
+    Subscribe(Box<Subscribe>, AdmissionReply<()>),
     CloseConsumer(ConsumerKey, Reply<()>),
     Request(Request),
     Policies(Box<TopicPolicies>),
@@ -67,7 +67,7 @@ const QUEUED_MAX: usize = 10_000;
 
 /// Maximum number of messages taken from a lane before receipts, dispatch and timers run again. Handling them
 /// takes a few hundred microseconds.
-const BATCH: usize = 256;
+const BATCH_MESSAGES_MAX: usize = 256;
 
 /// Creates a mailbox with two lanes. Consumer commands without a reply (flow, acknowledge, redeliver)
 /// overtake all other messages and are never overtaken. Otherwise a flood of publishes would delay a
@@ -80,7 +80,7 @@ pub(crate) fn mailbox() -> (Sender, Mailbox) {
         consumers: from_consumers,
         others: from_others,
         batch: Vec::new(),
-        owed: 0,
+        consumer_messages_first: 0,
         shared: shared.clone(),
     };
     (Sender { consumers, others, shared }, mailbox)
@@ -120,21 +120,21 @@ pub(crate) struct Mailbox {
     batch: Vec<Message>,
     /// Number of consumer messages that must be handled before `batch`, because they were already queued when
     /// it was taken.
-    owed: usize,
+    consumer_messages_first: usize,
     shared: Arc<Shared>,
 }
 
 #[derive(Default)]
 struct Shared {
-    consumers: Queued,
-    others: Queued,
+    consumers: LaneState,
+    others: LaneState,
     closed: AtomicBool,
     is_limited: AtomicBool,
 }
 
 /// The backpressure state of one lane.
 #[derive(Default)]
-struct Queued {
+struct LaneState {
     /// Number of messages sent and not yet taken by the actor.
     messages: AtomicUsize,
     /// Whether the [`Gate`] has paused this lane.
@@ -146,7 +146,7 @@ impl Sender {
     /// Queues a message. If the topic has closed, the message is dropped; the topic has already notified its
     /// producers and consumers.
     pub(crate) fn send(&self, message: Message) {
-        let (lane, queued) = match message.is_of_consumer() {
+        let (lane, queued) = match message.is_from_consumer() {
             true => (&self.consumers, &self.shared.consumers),
             false => (&self.others, &self.shared.others),
         };
@@ -201,35 +201,35 @@ impl Mailbox {
     /// handles were dropped. Cancel-safe.
     ///
     /// Each sender's messages keep their order, except that consumer messages may overtake the others.
-    pub(crate) async fn take(&mut self, into: &mut Vec<Message>) -> Option<Taken> {
+    pub(crate) async fn take(&mut self, into: &mut Vec<Message>) -> Option<BatchInfo> {
         if self.batch.is_empty() {
             tokio::select! {
                 biased;
-                others = self.others.recv_many(&mut self.batch, BATCH) => {
+                others = self.others.recv_many(&mut self.batch, BATCH_MESSAGES_MAX) => {
                     if others == 0 {
                         return None;
                     }
-                    self.owed = self.consumers.len();
+                    self.consumer_messages_first = self.consumers.len();
                 }
                 // Both lanes close together, and the branch above detects that first.
-                consumers = self.consumers.recv_many(into, BATCH) => {
+                consumers = self.consumers.recv_many(into, BATCH_MESSAGES_MAX) => {
                     self.shared.consumers.took(consumers);
-                    return Some(Taken { is_flooded: consumers == BATCH });
+                    return Some(BatchInfo { is_flooded: consumers == BATCH_MESSAGES_MAX });
                 }
             }
         }
         let before = into.len();
-        into.extend((0..BATCH).map_while(|_| self.consumers.try_recv().ok()));
+        into.extend((0..BATCH_MESSAGES_MAX).map_while(|_| self.consumers.try_recv().ok()));
         let consumers = into.len() - before;
         self.shared.consumers.took(consumers);
-        self.owed = self.owed.saturating_sub(consumers);
-        if self.owed > 0 && consumers == BATCH {
-            return Some(Taken { is_flooded: true });
+        self.consumer_messages_first = self.consumer_messages_first.saturating_sub(consumers);
+        if self.consumer_messages_first > 0 && consumers == BATCH_MESSAGES_MAX {
+            return Some(BatchInfo { is_flooded: true });
         }
         let others = self.batch.len();
         self.shared.others.took(others);
         into.append(&mut self.batch);
-        Some(Taken { is_flooded: consumers.max(others) == BATCH })
+        Some(BatchInfo { is_flooded: consumers.max(others) == BATCH_MESSAGES_MAX })
     }
 
     pub(crate) fn gate(&self) -> Gate {
@@ -243,12 +243,12 @@ impl Mailbox {
 }
 
 /// The result of taking a batch from the mailbox.
-pub(crate) struct Taken {
+pub(crate) struct BatchInfo {
     /// Whether the batch was full, so that more messages are probably queued.
     pub(crate) is_flooded: bool,
 }
 
-impl Queued {
+impl LaneState {
     fn is_full(&self) -> bool {
         self.messages.load(Ordering::Acquire) >= QUEUED_MAX || self.held.load(Ordering::Acquire)
     }
@@ -263,7 +263,7 @@ impl Queued {
 }
 
 impl Message {
-    fn is_of_consumer(&self) -> bool {
+    fn is_from_consumer(&self) -> bool {
         matches!(self, Message::Flow(..) | Message::Ack(..) | Message::Redeliver(..) | Message::Writable(_))
     }
 }
@@ -325,11 +325,11 @@ mod tests {
         let gate = mailbox.gate();
         gate.hold(true);
         sender.ready(true).await;
-        let room = sender.ready(false);
-        tokio::pin!(room);
-        assert!(room.as_mut().now_or_never().is_none());
+        let ready = sender.ready(false);
+        tokio::pin!(ready);
+        assert!(ready.as_mut().now_or_never().is_none());
         gate.hold(false);
-        room.await;
+        ready.await;
     }
 
     #[tokio::test]
@@ -337,14 +337,14 @@ mod tests {
         let (sender, mut mailbox) = mailbox();
         (0..QUEUED_MAX as u64).for_each(|n| sender.send(closed(n)));
         sender.ready(true).await;
-        let room = sender.ready(false);
-        tokio::pin!(room);
+        let ready = sender.ready(false);
+        tokio::pin!(ready);
         tokio::select! {
             biased;
-            () = &mut room => panic!("the full lane must not be ready"),
+            () = &mut ready => panic!("the full lane must not be ready"),
             () = std::future::ready(()) => {}
         }
         mailbox.take(&mut Vec::new()).await.unwrap();
-        room.await;
+        ready.await;
     }
 }

@@ -11,13 +11,13 @@ use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::{Domain, TopicName};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::actor::{ENDED, Topic, run};
-use super::base::{Base, Due};
+use super::actor::{TOPIC_FAILURES, Topic, run};
+use super::base::{Base, PendingWork};
 use super::compaction;
 use super::delivery::{TailBudget, TailCache};
 use super::error::TopicError;
 use super::event::Events;
-use super::gauges::{Label, Meter};
+use super::gauges::{GaugeWriter, SharedStatus};
 use super::handle::Handle;
 use super::log::Log;
 use super::mailbox::mailbox;
@@ -25,7 +25,7 @@ use super::publishing::{DEDUPLICATION_CURSOR, ProducerNames, Publishing};
 use super::rates::ResourceGroups;
 use super::request::Name;
 use super::subscription::{StoreElsewhere, Subscriptions, take_over_cursors};
-use super::upkeep::{Ages, Upkeep};
+use super::upkeep::{StorageTimes, Upkeep};
 use crate::dispatch::Limits;
 use crate::policies::{PolicySource, TopicPolicies};
 
@@ -146,19 +146,19 @@ pub async fn open_if(
         log,
         index: None,
         converter: std::sync::OnceLock::new(),
-        ages: Ages::default(),
+        ages: StorageTimes::default(),
         events,
         // The previous owner may have stopped before it finished trimming.
-        due: Due { trim: true, ..Due::default() },
+        due: PendingWork { trim: true, ..PendingWork::default() },
         failed: None,
         #[cfg(test)]
         readable_max: None,
         quorums: env.config.quorums,
         env,
     };
-    let label = Label::new(base.name.clone());
+    let status = SharedStatus::new(base.name.clone());
     let mut topic = Topic {
-        meter: Meter::new(Arc::clone(&label)),
+        meter: GaugeWriter::new(Arc::clone(&status)),
         publishing: Publishing::new(&base, mailbox.gate()),
         subscriptions: Subscriptions::new(&base),
         compaction: None,
@@ -173,8 +173,8 @@ pub async fn open_if(
     Box::pin(topic.recover_index()).await?;
     Box::pin(topic.base.find_cut_off()).await;
     topic.write_gauges(None);
-    let handle = Handle::new(label, sender);
-    ENDED.worked();
+    let handle = Handle::new(status, sender);
+    TOPIC_FAILURES.worked();
     tokio::spawn(run(topic, mailbox, reported));
     Ok(handle)
 }

@@ -13,7 +13,7 @@ impl Topic {
     pub(super) fn set_policies(&mut self, policies: TopicPolicies) {
         let base = &mut self.base;
         let policies =
-            if base.log.is_stored() { with_timely_snapshots(policies) } else { of_passing(policies) };
+            if base.log.is_stored() { with_timely_snapshots(policies) } else { for_non_persistent(policies) };
         if base.policies == policies {
             return;
         }
@@ -70,7 +70,7 @@ fn with_timely_snapshots(mut policies: TopicPolicies) -> TopicPolicies {
 }
 
 /// Disables the policies that do not apply to a non-persistent topic.
-fn of_passing(policies: TopicPolicies) -> TopicPolicies {
+fn for_non_persistent(policies: TopicPolicies) -> TopicPolicies {
     TopicPolicies {
         retention: Retention::NONE,
         message_ttl: None,

@@ -51,18 +51,18 @@ impl AccessMode {
 /// A callback that sends the success response to a new producer or consumer. The topic calls it before it
 /// sends anything else to that client. Some clients register a consumer only on SUCCESS, so they would ignore
 /// an earlier CLOSE_CONSUMER and wait forever.
-pub struct Welcome<T>(Option<Box<Say<T>>>);
+pub struct Welcome<T>(Option<Box<Callback<T>>>);
 
-type Say<T> = dyn FnOnce(&T) + Send + Sync;
+type Callback<T> = dyn FnOnce(&T) + Send + Sync;
 
 impl<T> Welcome<T> {
     pub fn new(answer: impl FnOnce(&T) + Send + Sync + 'static) -> Self {
         Welcome(Some(Box::new(answer)))
     }
 
-    pub(crate) fn say(self, answer: &T) {
-        if let Some(say) = self.0 {
-            say(answer);
+    pub(crate) fn notify(self, answer: &T) {
+        if let Some(notify) = self.0 {
+            notify(answer);
         }
     }
 }

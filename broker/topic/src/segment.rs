@@ -14,7 +14,7 @@ use crate::policies::{AutoScale, Traffic};
 const RATE_MS_MIN: f64 = 10_000.0;
 
 /// Time that the producers of a sealed segment get to close by themselves before they are disconnected.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(2);
+const PRODUCER_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Handle {
     /// Terminates the segment but delays disconnecting its producers, so that they learn of the change from
@@ -28,7 +28,7 @@ impl Handle {
                 topic.terminate().await?;
                 let clock = Arc::clone(&topic.base.env.environment.clock);
                 tokio::spawn(async move {
-                    clock.sleep(CLOSE_PATIENCE).await;
+                    clock.sleep(PRODUCER_CLOSE_TIMEOUT).await;
                     // An error means that the topic has closed, which has already disconnected its producers.
                     let _ = handle.terminate().await;
                 });
@@ -41,7 +41,7 @@ impl Handle {
 
     /// Returns the segment's current traffic, and its auto-scale policy if one is set.
     pub async fn traffic(&self) -> Result<(Traffic, Option<Arc<AutoScale>>), TopicError> {
-        self.look(|topic| {
+        self.run_sync(|topic| {
             let stats = topic.stats();
             let age_ms = topic.base.now_ms().saturating_sub(topic.loaded_ms) as f64;
             let rate = |measured: f64| (measured * (age_ms / RATE_MS_MIN).min(1.0)) as u64;
@@ -78,13 +78,13 @@ impl Handle {
     /// acknowledged nothing since it connected.
     pub async fn silent_for(&self, subscription: &str) -> Result<Option<Duration>, TopicError> {
         let name = subscription.to_owned();
-        self.look(move |topic| Ok(topic.subscriptions.silent_for(&name, &topic.base))).await
+        self.run_sync(move |topic| Ok(topic.subscriptions.silent_for(&name, &topic.base))).await
     }
 
     /// Returns whether the segment is terminated and no subscription or reader needs any of its entries. A
     /// compacted segment is always needed.
     pub async fn is_spent(&self) -> Result<bool, TopicError> {
-        self.look(|topic| {
+        self.run_sync(|topic| {
             let (base, is_read) = (&topic.base, topic.subscriptions.are_all_at_end(&topic.base));
             Ok(base.terminated
                 && is_read

@@ -20,14 +20,14 @@ use crate::policies::{Fixed, TopicPolicies};
 use crate::*;
 
 /// Timeout for an event that a test expects. The test fails if it expires.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub const TOPIC: &str = "persistent://public/default/t";
 
 /// A dead-letter writer that always fails, for tests that have no other topic.
-struct Nowhere;
+struct NoOtherTopics;
 
-impl StoreElsewhere for Nowhere {
+impl StoreElsewhere for NoOtherTopics {
     fn store(
         &self,
         topic: magnetar_common::topic_name::TopicName,
@@ -64,7 +64,7 @@ impl World {
             tail_budget: Arc::new(TailBudget::new(1 << 30)),
             read_budget: Arc::new(TailBudget::new(1 << 30)),
             compactions: Arc::new(tokio::sync::Semaphore::new(1)),
-            elsewhere: Arc::new(Nowhere),
+            elsewhere: Arc::new(NoOtherTopics),
             groups: Arc::default(),
             unused: tokio::sync::mpsc::unbounded_channel().0,
         };
@@ -104,7 +104,7 @@ pub async fn until<F: Future<Output = bool>>(what: &str, mut wanted: impl FnMut(
             tokio::task::yield_now().await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, waiting).await.is_ok(), "timed out waiting until {what}");
+    assert!(tokio::time::timeout(TIMEOUT, waiting).await.is_ok(), "timed out waiting until {what}");
 }
 
 /// A simulated client connection to one topic.
@@ -113,7 +113,7 @@ pub struct Peer {
     pub topic: Handle,
     pub id: ConnectionId,
     /// Events that were set aside while the peer waited for a different event.
-    heard: VecDeque<Told>,
+    buffered: VecDeque<Told>,
     sent: u64,
 }
 
@@ -133,7 +133,7 @@ impl Peer {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let id = ConnectionId(NEXT.fetch_add(1, Ordering::Relaxed));
         let connection = InProcess::new(topic.clone(), id);
-        Peer { connection, topic: topic.clone(), id, heard: VecDeque::new(), sent: 0 }
+        Peer { connection, topic: topic.clone(), id, buffered: VecDeque::new(), sent: 0 }
     }
 
     pub fn producer(&self, producer_id: u64) -> ProducerKey {
@@ -250,11 +250,11 @@ impl Peer {
     }
 
     pub async fn next(&mut self) -> Told {
-        if let Some(heard) = self.heard.pop_front() {
-            return heard;
+        if let Some(buffered) = self.buffered.pop_front() {
+            return buffered;
         }
-        let told = tokio::time::timeout(PATIENCE, self.connection.next()).await;
-        told.expect("the topic should send an event before the timeout")
+        let event = tokio::time::timeout(TIMEOUT, self.connection.next()).await;
+        event.expect("the topic should send an event before the timeout")
     }
 
     /// Waits for the next message delivered to any of this peer's consumers.
@@ -288,8 +288,8 @@ impl Peer {
     }
 
     pub fn pending_now(&mut self) -> Vec<Told> {
-        let heard = std::mem::take(&mut self.heard);
-        heard.into_iter().chain(std::iter::from_fn(|| self.connection.try_next())).collect()
+        let buffered = std::mem::take(&mut self.buffered);
+        buffered.into_iter().chain(std::iter::from_fn(|| self.connection.try_next())).collect()
     }
 
     /// Acknowledges the entries and waits until the acknowledgement is durable.
@@ -304,8 +304,8 @@ impl Peer {
             match self.next().await {
                 Told::Acknowledged { consumer_id, request_id, outcome } => {
                     assert_eq!((consumer_id, request_id), (consumer, 7));
-                    others.append(&mut self.heard);
-                    self.heard = others;
+                    others.append(&mut self.buffered);
+                    self.buffered = others;
                     return outcome;
                 }
                 other => others.push_back(other),

@@ -66,11 +66,11 @@ impl Handle {
     /// Returns the topic's timeline. Reads three entries, outside the topic's task.
     #[magnetar_common::boxed]
     pub async fn timeline(&self) -> Result<Timeline, TopicError> {
-        let looked = self.look(|topic| {
+        let snapshot = self.run_sync(|topic| {
             let lanes = topic.subscriptions.lanes(topic.base.log.ledgers(), LANES_MAX);
             Ok((topic.subscriptions.history(None, &topic.base)?, lanes, topic.base.policies.retention))
         });
-        let (history, lanes, retention) = looked.await?;
+        let (history, lanes, retention) = snapshot.await?;
         let list = history.ledgers();
         let (entries, mut times) = (list.count_after(list.earliest()), Vec::new());
         for position in

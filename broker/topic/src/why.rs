@@ -25,7 +25,7 @@ pub(super) fn flowing(because: impl Into<String>) -> Reason {
     Reason { flowing: true, because: because.into() }
 }
 
-pub(super) fn stands(because: impl Into<String>) -> Reason {
+pub(super) fn stalled(because: impl Into<String>) -> Reason {
     Reason { flowing: false, because: because.into() }
 }
 

@@ -12,7 +12,7 @@ use magnetar_proto::pulsar::stamp::Stamp;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
-use super::entry::{self, Stored};
+use super::entry::{self, CompactedEntry};
 use super::summary::Summary;
 use crate::error::TopicError;
 
@@ -22,7 +22,7 @@ const ENDS_MAX: usize = 64;
 
 /// Maximum batch size for which a bit set of the remaining messages is built. A larger batch can only have
 /// got its `compacted_batch_indexes` from its producer, and the bit set could take 256 MiB.
-const THINNED_MESSAGES_MAX: usize = 1 << 24;
+const BIT_SET_MESSAGES_MAX: usize = 1 << 24;
 
 /// A compacted ledger, which replaces the topic's entries up to its horizon. Cheap to clone.
 #[derive(Clone)]
@@ -46,7 +46,7 @@ struct Inner {
 
 /// The last message in a compacted ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Last {
+pub(crate) struct LastMessage {
     pub position: Position,
     /// Index of the message in its batch, or -1 if the entry is not a batch.
     pub batch_index: i32,
@@ -199,7 +199,7 @@ impl Compacted {
         first: u64,
         max_entries: usize,
         max_bytes: usize,
-    ) -> Result<Vec<Stored>, LedgerError> {
+    ) -> Result<Vec<CompactedEntry>, LedgerError> {
         let reader = self.reader().await?;
         let Some(last) = reader.last_entry().filter(|last| first <= last.0) else { return Ok(Vec::new()) };
         let last = last.0.min(first.saturating_add(max_entries as u64 - 1));
@@ -228,13 +228,13 @@ impl Compacted {
     }
 
     /// Returns the last message, or `None` if all messages were compacted away or have expired.
-    pub(crate) async fn last(&self) -> Result<Option<Last>, TopicError> {
+    pub(crate) async fn last(&self) -> Result<Option<LastMessage>, TopicError> {
         let unreadable = |error: LedgerError| TopicError::Persistence(error.to_string());
         let reader = self.reader().await.map_err(unreadable)?;
         let Some(entry) = reader.last_entry() else { return Ok(None) };
         let read = self.read_entries(entry.0, 1, 1).await.map_err(unreadable)?;
         let last = read.last().filter(|(position, _)| Some(*position) > self.expired());
-        Ok(last.map(|(position, bytes)| Last { position: *position, batch_index: last_index(bytes) }))
+        Ok(last.map(|(position, bytes)| LastMessage { position: *position, batch_index: last_index(bytes) }))
     }
 
     /// Returns the compacted ledger's entry id of the first entry at or after a topic position.
@@ -254,7 +254,7 @@ impl Compacted {
                 reader.read(EntryId(middle), EntryId(middle), 1).await.inspect_err(|_| self.forget())?;
             let (id, stored) =
                 read.into_iter().next().ok_or(LedgerError::NoSuchEntry(reader.id(), EntryId(middle)))?;
-            let Stored { position, bytes, .. } = self.decode(id, stored)?;
+            let CompactedEntry { position, bytes, .. } = self.decode(id, stored)?;
             match is_before(position, bytes) {
                 true => low = middle + 1,
                 false => high = middle,
@@ -263,7 +263,7 @@ impl Compacted {
         Ok(low)
     }
 
-    fn decode(&self, id: EntryId, stored: Bytes) -> Result<Stored, LedgerError> {
+    fn decode(&self, id: EntryId, stored: Bytes) -> Result<CompactedEntry, LedgerError> {
         entry::decode(stored).map_err(|reason| LedgerError::Unreadable {
             ledger: self.0.ledger,
             entry: id,
@@ -321,11 +321,11 @@ fn last_index(headers_and_payload: &Bytes) -> i32 {
 /// Returns a bit set of the messages of a batch that survived compaction, or `None` if compaction left the
 /// batch unchanged. Without this ack set, the C++ client and the clients built on it deliver removed messages
 /// as empty ones.
-pub(crate) fn left_of(headers_and_payload: &Bytes) -> Option<Vec<u64>> {
+pub(crate) fn surviving_messages(headers_and_payload: &Bytes) -> Option<Vec<u64>> {
     let metadata = batch(headers_and_payload).filter(|found| !found.compacted_batch_indexes.is_empty())?;
     let count = usize::try_from(metadata.num_messages_in_batch())
         .ok()
-        .filter(|count| *count <= THINNED_MESSAGES_MAX)?;
+        .filter(|count| *count <= BIT_SET_MESSAGES_MAX)?;
     let mut left = vec![0; count.div_ceil(64)];
     for index in metadata.compacted_batch_indexes {
         let index = usize::try_from(index).ok()?;

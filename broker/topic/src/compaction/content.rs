@@ -34,20 +34,20 @@ pub(super) struct Chunk {
 
 pub(super) struct Batch {
     metadata: MessageMetadata,
-    pub(super) messages: Vec<InBatch>,
+    pub(super) messages: Vec<BatchMessage>,
     /// The original bytes if the entry is a Kafka batch. The fields above are converted from them, which
     /// loses details.
     kafka: Option<Bytes>,
 }
 
-pub(super) struct InBatch {
+pub(super) struct BatchMessage {
     metadata: SingleMessageMetadata,
     payload: Bytes,
     /// A binary Kafka key, encoded so that it cannot collide with a text key.
     binary_key: Option<String>,
 }
 
-impl InBatch {
+impl BatchMessage {
     /// Returns whether an earlier compaction removed this message.
     pub(super) fn is_gone(&self) -> bool {
         self.metadata.compacted_out()
@@ -63,7 +63,7 @@ impl InBatch {
 }
 
 /// Parses an entry's headers and payload, which follow the broker's entry metadata.
-pub(super) fn look(headers_and_payload: &Bytes, expansion: &mut Expansion) -> Content {
+pub(super) fn parse_content(headers_and_payload: &Bytes, expansion: &mut Expansion) -> Content {
     let Ok((metadata, payload)) = open_within(headers_and_payload, expansion) else { return Content::Opaque };
     if metadata.marker_type.is_some() {
         return Content::Marker;
@@ -128,7 +128,7 @@ fn opened(
         let binary_key = binary.map(|key| format!("\0{key}"));
         // Only Kafka treats an empty payload as a value. For Pulsar it is a tombstone.
         metadata.null_value = metadata.null_value.filter(|is_null| *is_null || is_kafka);
-        InBatch { metadata, payload, binary_key }
+        BatchMessage { metadata, payload, binary_key }
     };
     let messages = messages.into_iter().map(in_batch).collect();
     Some(Batch { metadata, messages, kafka })

@@ -12,7 +12,7 @@ use magnetar_proto::pulsar::api::MessageIdData;
 use prost::Message;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Stored {
+pub(super) struct CompactedEntry {
     pub(super) position: Position,
     /// The headers and the payload, preceded by the broker's stamp if the entry has one.
     pub(super) bytes: Bytes,
@@ -21,7 +21,7 @@ pub(super) struct Stored {
 }
 
 /// Encodes an entry of a compacted ledger into a new buffer.
-pub(super) fn encode(stored: &Stored, partition: Option<i32>) -> Bytes {
+pub(super) fn encode(stored: &CompactedEntry, partition: Option<i32>) -> Bytes {
     let (id, headers_and_payload) = (id(stored.position, partition), &stored.bytes);
     let id_len = id.encoded_len();
     let mut out =
@@ -56,12 +56,12 @@ pub(super) fn id(position: Position, partition: Option<i32>) -> MessageIdData {
 }
 
 /// Decodes an entry of a compacted ledger without copying its headers and payload.
-pub(super) fn decode(mut entry: Bytes) -> Result<Stored, String> {
+pub(super) fn decode(mut entry: Bytes) -> Result<CompactedEntry, String> {
     let id = take(&mut entry, "id")?;
     let id = MessageIdData::decode(id).map_err(|error| format!("a message's id: {error}"))?;
     let position = Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id));
     let bytes = take(&mut entry, "message")?;
-    Ok(Stored { position, bytes, compacted_ms: entry.try_get_u64().ok() })
+    Ok(CompactedEntry { position, bytes, compacted_ms: entry.try_get_u64().ok() })
 }
 
 fn take(entry: &mut Bytes, what: &str) -> Result<Bytes, String> {
@@ -81,12 +81,13 @@ mod tests {
     #[test]
     fn an_entry_has_the_bytes_that_pulsar_writes() {
         let position = Position::new(LedgerId(300), EntryId(7));
-        let stored = Stored { position, bytes: Bytes::from_static(b"\x0e\x01abc"), compacted_ms: None };
+        let stored =
+            CompactedEntry { position, bytes: Bytes::from_static(b"\x0e\x01abc"), compacted_ms: None };
         let encoded = encode(&stored, None);
         // The id encodes ledgerId (field 1) as 300 and entryId (field 2) as 7.
         assert_eq!(&encoded[..], b"\x00\x00\x00\x05\x08\xac\x02\x10\x07\x00\x00\x00\x05\x0e\x01abc");
         assert_eq!(decode(encoded), Ok(stored.clone()));
-        let tombstone = Stored { compacted_ms: Some(5), ..stored };
+        let tombstone = CompactedEntry { compacted_ms: Some(5), ..stored };
         assert_eq!(decode(encode(&tombstone, Some(3))), Ok(tombstone));
     }
 

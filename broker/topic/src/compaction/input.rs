@@ -9,10 +9,10 @@ use magnetar_proto::pulsar::entry::headers_and_payload;
 use magnetar_proto::pulsar::stamp::Stamp;
 
 use super::compacted::Compacted;
-use super::entry::Stored;
+use super::entry::CompactedEntry;
 use super::job::{Job, JobError};
 use crate::delivery::after;
-use crate::index::Located;
+use crate::index::EntryIndex;
 
 /// Maximum number of entries per read. `READ_BYTES` limits their size.
 const READ_ENTRIES: usize = 1_000;
@@ -24,7 +24,7 @@ pub(super) struct Input<'a> {
     from: Position,
     last: Option<Position>,
     /// Position and end index of the last entry read from the log, if the topic is indexed.
-    pub(super) located: Option<Located>,
+    pub(super) located: Option<EntryIndex>,
 }
 
 impl<'a> Input<'a> {
@@ -34,7 +34,7 @@ impl<'a> Input<'a> {
     }
 
     /// Returns the next unexpired entries, including the broker's stamps, or `None` at the end.
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<Stored>>, JobError> {
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<CompactedEntry>>, JobError> {
         if self.job.stop.load(Ordering::Relaxed) {
             return Err(JobError::Closed);
         }
@@ -60,7 +60,7 @@ impl<'a> Input<'a> {
         for (position, stored) in read {
             let bytes = self.stamped(position, stored).await?;
             if Some(position) > self.job.expired {
-                entries.push(Stored { position, bytes, compacted_ms: None });
+                entries.push(CompactedEntry { position, bytes, compacted_ms: None });
             }
         }
         Ok(Some(entries))
@@ -71,7 +71,7 @@ impl<'a> Input<'a> {
     async fn stamped(&mut self, position: Position, stored: Bytes) -> Result<Bytes, JobError> {
         let plain = headers_and_payload(&stored).map_err(|error| JobError::Entry(position, error))?;
         if let Some(index) = Stamp::of(&stored).and_then(|stamp| stamp.time_max_ms.and(stamp.index)) {
-            self.located = Some(Located { position, end_index: index + 1 });
+            self.located = Some(EntryIndex { position, end_index: index + 1 });
             return Ok(stored);
         }
         let Some(locator) = &self.job.locator else { return Ok(plain) };
@@ -80,7 +80,7 @@ impl<'a> Input<'a> {
             Some(known) => known.end_index + u64::from(entry.summary.num_messages),
             None => locator.locate(position, None).await?.end_index,
         };
-        self.located = Some(Located { position, end_index });
+        self.located = Some(EntryIndex { position, end_index });
         if entry.bytes.is_empty() {
             return Ok(plain);
         }

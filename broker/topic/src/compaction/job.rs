@@ -16,18 +16,18 @@ use magnetar_proto::pulsar::entry::EntryError;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::compacted::Compacted;
-use super::content::look;
-use super::entry::{self, Stored};
+use super::content::parse_content;
+use super::entry::{self, CompactedEntry};
 use super::input::Input;
-use super::newest::{Newest, TooManyKeys};
+use super::newest::{KeyTable, TooManyKeys};
 use super::options::is_of_same_topic;
 use super::summary::Summary;
-use super::thinning::Thinning;
+use super::thinning::EntryCompactor;
 use crate::converter::Converter;
 use crate::error::TopicError;
 use crate::event::Events;
 use crate::index::Locator;
-use crate::upkeep::Ages;
+use crate::upkeep::StorageTimes;
 
 /// Maximum bytes of unconfirmed writes to the new ledger. This is enough to keep the bookies busy.
 const WRITE_AHEAD_BYTES: usize = 4 << 20;
@@ -39,22 +39,22 @@ pub(super) const KEYS_BYTES_MAX: usize = 256 << 20;
 /// A progress report from a compaction job to the topic's task. `serial` identifies the job.
 pub(crate) struct Event {
     pub(super) serial: u64,
-    pub(super) what: What,
+    pub(super) progress: JobProgress,
 }
 
-pub(super) enum What {
+pub(super) enum JobProgress {
     /// Asks the topic to record the new ledger as a leftover, so that it is deleted after a crash. The job
     /// sends this before and after it creates the ledger, and each time waits for `go`.
     Began {
         ledger: LedgerId,
         go: oneshot::Sender<()>,
     },
-    Ended(Result<Box<Finished>, String>),
+    Ended(Result<Box<JobOutput>, String>),
 }
 
 /// The result of a successful compaction.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Finished {
+pub(super) struct JobOutput {
     pub(super) ledger: LedgerId,
     pub(super) horizon: Position,
     pub(super) removed: u64,
@@ -105,7 +105,7 @@ pub(super) struct Job {
     pub(super) replaces_log_at_ms: Option<u64>,
     /// Finds the message index of an entry. `None` if the topic is not indexed.
     pub(super) locator: Option<Locator>,
-    pub(super) ages: Ages,
+    pub(super) ages: StorageTimes,
     /// Creation time of the job, in ms since 1970.
     pub(super) now_ms: u64,
     pub(super) partition: Option<i32>,
@@ -125,15 +125,15 @@ impl Job {
     pub(super) async fn run(self) {
         let result = self.compact().await;
         let ledger = result.as_ref().ok().map(|done| done.ledger);
-        let told = self.tell(What::Ended(result.map(Box::new).map_err(|error| error.to_string())));
-        if let (Err(JobError::Closed), Some(ledger)) = (told, ledger) {
+        let sent = self.report(JobProgress::Ended(result.map(Box::new).map_err(|error| error.to_string())));
+        if let (Err(JobError::Closed), Some(ledger)) = (sent, ledger) {
             self.discard(ledger).await;
         }
     }
 
-    fn tell(&self, what: What) -> Result<(), JobError> {
-        let told = self.events.tell(Event { serial: self.serial, what });
-        told.then_some(()).ok_or(JobError::Closed)
+    fn report(&self, progress: JobProgress) -> Result<(), JobError> {
+        let sent = self.events.send(Event { serial: self.serial, progress });
+        sent.then_some(()).ok_or(JobError::Closed)
     }
 
     /// Deletes the ledger of an abandoned compaction. If that fails, the cursor still lists the ledger as a
@@ -145,7 +145,7 @@ impl Job {
         }
     }
 
-    async fn compact(&self) -> Result<Finished, JobError> {
+    async fn compact(&self) -> Result<JobOutput, JobError> {
         let _slot = self.slots.acquire().await.map_err(|_| JobError::Closed)?;
         let began = self.clock.now();
         for leftover in &self.leftovers {
@@ -156,7 +156,7 @@ impl Job {
         match self.fill(ledger, &newest).await {
             Ok((removed, summary)) => {
                 let took = self.clock.now().saturating_sub(began);
-                Ok(Finished { ledger, horizon: self.to, removed, summary, took })
+                Ok(JobOutput { ledger, horizon: self.to, removed, summary, took })
             }
             Err(error) => {
                 self.discard(ledger).await;
@@ -168,7 +168,7 @@ impl Job {
     /// Creates and writes the new ledger. The ledger is recorded in the cursor before it is created, so that
     /// a crash cannot leak it. It is recorded again afterwards, so that an owner that was fenced in between
     /// notices while it can still delete the ledger.
-    async fn fill(&self, ledger: LedgerId, newest: &Arc<Newest>) -> Result<(u64, Summary), JobError> {
+    async fn fill(&self, ledger: LedgerId, newest: &Arc<KeyTable>) -> Result<(u64, Summary), JobError> {
         self.record(ledger).await?;
         let created = self.client.create_as(ledger, self.options.clone()).await?;
         let mut writer = created.ok_or(JobError::IdTaken(ledger))?;
@@ -180,24 +180,26 @@ impl Job {
 
     async fn record(&self, ledger: LedgerId) -> Result<(), JobError> {
         let (go, gone) = oneshot::channel();
-        self.tell(What::Began { ledger, go })?;
+        self.report(JobProgress::Began { ledger, go })?;
         gone.await.map_err(|_| JobError::Closed)
     }
 
-    async fn find_newest(&self) -> Result<Newest, JobError> {
-        let mut newest = Newest::new(self.keys_bytes_max);
+    async fn find_newest(&self) -> Result<KeyTable, JobError> {
+        let mut newest = KeyTable::new(self.keys_bytes_max);
         newest.keeps_last = self.locator.is_some();
         let mut input = Input::new(self);
         while let Some(entries) = input.next().await? {
             let mut entries = VecDeque::from(entries);
             while !entries.is_empty() {
-                let open = |stored: &Stored, expansion: &mut Expansion| look(&stored.bytes, expansion);
+                let open = |stored: &CompactedEntry, expansion: &mut Expansion| {
+                    parse_content(&stored.bytes, expansion)
+                };
                 for (stored, content) in
                     self.converter.run_some(&mut entries, open).await.map_err(JobError::Worker)?
                 {
                     newest.keeps_tombstones =
                         self.keeps_tombstones_of(stored.compacted_ms.unwrap_or(self.now_ms));
-                    newest.see(stored.position, &content)?;
+                    newest.observe(stored.position, &content)?;
                     tokio::task::consume_budget().await;
                 }
             }
@@ -211,30 +213,32 @@ impl Job {
 
     /// Writes the surviving messages. Returns the number of removed messages and the summary of the new
     /// ledger.
-    async fn write(&self, newest: &Arc<Newest>, writer: &mut Writer) -> Result<(u64, Summary), JobError> {
+    async fn write(&self, newest: &Arc<KeyTable>, writer: &mut Writer) -> Result<(u64, Summary), JobError> {
         let (mut removed, mut time_max_ms, mut tombstone_ms) = (0, 0, None);
         // The retention of new tombstones starts now, because readers see the ledger only after it is
         // written.
         let written_ms = self.clock.unix_ms();
         let mut input = Input::new(self);
-        let rule = Thinning {
+        let rule = EntryCompactor {
             newest: Arc::clone(newest),
             needs_tombstones: self.tombstones_ms > 0,
             needs_times: self.locator.is_some(),
         };
-        let thin = move |stored: &Stored, expansion: &mut Expansion| rule.apply(stored, expansion);
+        let thin = move |stored: &CompactedEntry, expansion: &mut Expansion| rule.apply(stored, expansion);
         while let Some(entries) = input.next().await? {
             let mut entries = VecDeque::from(entries);
             while !entries.is_empty() {
                 let thinned = self.converter.run_some(&mut entries, thin.clone()).await;
-                for (Stored { position, compacted_ms, .. }, thinned) in thinned.map_err(JobError::Worker)? {
+                for (CompactedEntry { position, compacted_ms, .. }, thinned) in
+                    thinned.map_err(JobError::Worker)?
+                {
                     removed += thinned.removed;
                     let Some(bytes) = thinned.bytes else { continue };
                     let compacted_ms = thinned.has_tombstone.then(|| compacted_ms.unwrap_or(written_ms));
                     let waiting = compacted_ms.filter(|time| self.keeps_tombstones_of(*time));
                     tombstone_ms = waiting.into_iter().chain(tombstone_ms).min();
                     time_max_ms = thinned.time_max_ms.max(time_max_ms);
-                    let stored = Stored { position, bytes, compacted_ms };
+                    let stored = CompactedEntry { position, bytes, compacted_ms };
                     append(writer, entry::encode(&stored, self.partition)).await?;
                 }
             }

@@ -12,9 +12,9 @@ use magnetar_ledger::{Client, LedgerOptions};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 
 use super::compacted::Compacted;
-use super::job::{self, Event, Finished, Job, KEYS_BYTES_MAX, What};
+use super::job::{self, Event, Job, JobOutput, JobProgress, KEYS_BYTES_MAX};
 use super::options::options;
-use super::state::{CURSOR, Compaction, CompactionState, CompactionStatus, Running, Stage};
+use super::state::{CURSOR, Compaction, CompactionState, CompactionStatus, RunningJob, Stage};
 use super::summary::Summary;
 use crate::actor::Topic;
 use crate::delivery::after;
@@ -97,7 +97,7 @@ impl Topic {
         let (mark, summary) = (cursor.mark_delete(), Summary::of(&cursor));
         let mut compaction = Compaction::new(cursor, Durability::new(store, mark));
         compaction.compacted = ledger.zip(mark.position()).map(|(id, at)| self.compacted_at(id, at, summary));
-        leftovers.iter().for_each(|ledger| self.delete_beside(*ledger));
+        leftovers.iter().for_each(|ledger| self.spawn_delete(*ledger));
         compaction.leftovers = leftovers;
         self.compaction = Some(Box::new(compaction));
     }
@@ -120,7 +120,7 @@ impl Topic {
         };
         ml.note_property(EXPIRED_PROPERTY, Some(last.to_string()));
         compaction.compacted.iter().for_each(|compacted| compacted.expire(last));
-        if let Some(Running { stage: Stage::Publishing { next, .. }, .. }) = &compaction.running {
+        if let Some(RunningJob { stage: Stage::Publishing { next, .. }, .. }) = &compaction.running {
             next.expire(last);
         }
     }
@@ -134,7 +134,7 @@ impl Topic {
 
     /// Deletes a compacted ledger in the background. If that fails, the cursor still lists the ledger as a
     /// leftover.
-    fn delete_beside(&self, ledger: LedgerId) {
+    fn spawn_delete(&self, ledger: LedgerId) {
         let (client, topic) = (self.base.env.managed_ledgers.ledgers.clone(), self.base.name.clone());
         let of = self.compacted_options();
         tokio::spawn(async move {
@@ -170,7 +170,7 @@ impl Topic {
 
     /// Starts a compaction of all durable entries that are older than the minimum compaction lag.
     pub(crate) async fn compact(&mut self) -> Result<(), TopicError> {
-        let log = self.base.by_age()?;
+        let log = self.base.age_search()?;
         let lag_ms = self.base.policies.cleanup().compaction.map_or(0, |rules| rules.lag_ms_min);
         let to = log.last_older(log.list.next_after(log.list.earliest()), lag_ms).await?;
         if log.list.last_confirmed().is_some() {
@@ -249,25 +249,25 @@ impl Topic {
         };
         let (serial, stop) = (job.serial, Arc::clone(&job.stop));
         tokio::spawn(job.run());
-        compaction.running = Some(Running { serial, stop, stage: Stage::Reading });
+        compaction.running = Some(RunningJob { serial, stop, stage: Stage::Reading });
         Ok(())
     }
 
-    pub(crate) fn on_compaction(&mut self, Event { serial, what }: Event) {
+    pub(crate) fn on_compaction(&mut self, Event { serial, progress }: Event) {
         let (now, now_ms) = (self.base.now(), self.base.now_ms());
         let compaction = self.compaction.as_deref_mut();
         let ours = |compaction: &&mut Compaction| {
             compaction.running.as_ref().is_some_and(|running| running.serial == serial)
         };
         let Some(compaction) = compaction.filter(ours) else { return };
-        match what {
-            What::Began { ledger, go } => {
+        match progress {
+            JobProgress::Began { ledger, go } => {
                 compaction.leftovers = vec![ledger];
                 let version = compaction.name(compaction.compacted.clone(), now);
                 compaction.at(Stage::Recording { version, go });
             }
-            What::Ended(Ok(done)) => self.publish_compacted(*done, now),
-            What::Ended(Err(error)) => {
+            JobProgress::Ended(Ok(done)) => self.publish_compacted(*done, now),
+            JobProgress::Ended(Err(error)) => {
                 tracing::warn!(topic = %self.base.name, error, "compaction failed; the topic's data is unchanged");
                 compaction.running = None;
                 self.upkeep.retry_compaction(&self.base);
@@ -279,7 +279,7 @@ impl Topic {
     }
 
     /// Records the new compacted ledger in the cursor, and lists the previous one as a leftover.
-    fn publish_compacted(&mut self, done: Finished, now: Duration) {
+    fn publish_compacted(&mut self, done: JobOutput, now: Duration) {
         let next = self.compacted_at(done.ledger, done.horizon, done.summary);
         let list = self.base.log.ledgers();
         let Some(compaction) = self.compaction.as_deref_mut() else { return };
@@ -314,7 +314,7 @@ impl Topic {
                 compaction.counts.last_compaction_succeed_timestamp = now_ms;
                 let former = compaction.compacted.replace(next);
                 if let Some(former) = former {
-                    self.delete_beside(former.ledger());
+                    self.spawn_delete(former.ledger());
                 }
                 self.subscriptions.wake();
                 self.on_compacted();
@@ -325,7 +325,7 @@ impl Topic {
 
     /// Starts a due write of the compaction cursor, and starts a compaction if the policies require one. Runs
     /// after each batch of events.
-    pub(crate) async fn keep_compaction(&mut self) {
+    pub(crate) async fn maintain_compaction(&mut self) {
         let now = self.base.now();
         if let Some(compaction) = self.compaction.as_deref_mut() {
             compaction.durability.write_if_due(
@@ -335,7 +335,7 @@ impl Topic {
                 now,
             );
         }
-        if !self.base.policies.compacts() || !self.upkeep.takes_compaction(now) {
+        if !self.base.policies.compacts() || !self.upkeep.take_compaction_check(now) {
             return;
         }
         let begun = match Box::pin(self.ensure_compaction()).await {
@@ -402,7 +402,7 @@ impl Topic {
         compaction.name(None, Duration::ZERO);
         compaction.durability.persist_now(&compaction.cursor).await?;
         let leftovers = compaction.leftovers.clone();
-        leftovers.into_iter().for_each(|ledger| self.delete_beside(ledger));
+        leftovers.into_iter().for_each(|ledger| self.spawn_delete(ledger));
         self.on_compacted();
         Ok(())
     }

@@ -32,7 +32,7 @@ mod state;
 mod summary;
 mod thinning;
 
-pub(crate) use compacted::{Compacted, CompactedExpiry, left_of};
+pub(crate) use compacted::{Compacted, CompactedExpiry, surviving_messages};
 pub(crate) use job::Event;
 pub(crate) use state::Compaction;
 pub use state::{CURSOR, CompactionState, CompactionStatus};

@@ -10,8 +10,8 @@ use magnetar_proto::pulsar::api::{CompressionType, EncryptionKeys, MessageMetada
 use magnetar_proto::pulsar::{batch, entry};
 use proptest::prelude::*;
 
-use super::content::look;
-use super::newest::{Kept, Newest, TooManyKeys};
+use super::content::parse_content;
+use super::newest::{KeyTable, RetainedPart, TooManyKeys};
 
 type Log = Vec<(Position, Bytes)>;
 
@@ -99,17 +99,17 @@ fn log_of(entries: &[Entry], first: u64) -> Log {
 }
 
 fn compact(log: &Log) -> Log {
-    let mut newest = Newest::new(1 << 20);
+    let mut newest = KeyTable::new(1 << 20);
     log.iter().for_each(|(position, bytes)| {
-        newest.see(*position, &look(bytes, &mut Expansion::largest())).unwrap()
+        newest.observe(*position, &parse_content(bytes, &mut Expansion::largest())).unwrap()
     });
     let keep = |(position, bytes): &(Position, Bytes)| match newest
-        .keep(*position, look(bytes, &mut Expansion::largest()))
+        .keep(*position, parse_content(bytes, &mut Expansion::largest()))
         .0
     {
-        Kept::Nothing => None,
-        Kept::Whole => Some((*position, bytes.clone())),
-        Kept::Part(part) => Some((*position, part)),
+        RetainedPart::Nothing => None,
+        RetainedPart::Whole => Some((*position, bytes.clone())),
+        RetainedPart::Part(part) => Some((*position, part)),
     };
     log.iter().filter_map(keep).collect()
 }
@@ -190,12 +190,12 @@ proptest! {
         prop_assert_eq!(table(&compacted), table(&log));
         // The encrypted batch may contain any key, so the last message of each key after it must survive,
         // even a tombstone.
-        let last_word = |log: &Log| -> BTreeMap<String, Bytes> {
+        let last_payloads = |log: &Log| -> BTreeMap<String, Bytes> {
             delivered(log).into_iter().filter_map(|(_, _, key, payload)| Some((key?, payload))).collect()
         };
-        let behind = last_word(&log_of(&after, 0));
-        let said = last_word(&compacted);
-        prop_assert!(behind.iter().all(|(key, word)| said.get(key) == Some(word)), "{:?} {:?}", behind, said);
+        let behind = last_payloads(&log_of(&after, 0));
+        let compacted_payloads = last_payloads(&compacted);
+        prop_assert!(behind.iter().all(|(key, word)| compacted_payloads.get(key) == Some(word)), "{:?} {:?}", behind, compacted_payloads);
     }
 }
 
@@ -238,15 +238,18 @@ fn a_message_in_chunks_stays_or_goes_as_a_whole() {
 
 #[test]
 fn more_keys_than_fit_are_refused_with_their_number() {
-    let mut newest = Newest::new(1_000);
-    let see = |newest: &mut Newest, n: u8| {
+    let mut newest = KeyTable::new(1_000);
+    let observe = |newest: &mut KeyTable, n: u8| {
         let bytes = encode(&Entry::Single(Message { key: Some(n), value: Some(1) }));
-        newest
-            .see(Position::new(LedgerId(1), EntryId(u64::from(n))), &look(&bytes, &mut Expansion::largest()))
+        newest.observe(
+            Position::new(LedgerId(1), EntryId(u64::from(n))),
+            &parse_content(&bytes, &mut Expansion::largest()),
+        )
     };
-    let refused =
-        (0..=255).find_map(|n| see(&mut newest, n).err()).expect("the keys should exceed the memory limit");
+    let refused = (0..=255)
+        .find_map(|n| observe(&mut newest, n).err())
+        .expect("the keys should exceed the memory limit");
     assert_eq!(refused, TooManyKeys { keys: 9, bytes_max: 1_000 });
-    let known = (0..9).all(|n| see(&mut newest, n).is_ok());
+    let known = (0..9).all(|n| observe(&mut newest, n).is_ok());
     assert!(known, "a known key must need no more memory");
 }

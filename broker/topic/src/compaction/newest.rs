@@ -21,7 +21,7 @@ enum Place {
 
 /// The part of an entry that survives compaction.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Kept {
+pub(super) enum RetainedPart {
     Nothing,
     Whole,
     /// A rebuilt batch that contains only some of the messages.
@@ -42,7 +42,7 @@ pub(super) struct TooManyKeys {
 
 /// The table of each key's newest message. Messages without a key are dropped, as in Pulsar 3.2 and later. An
 /// entry that cannot be parsed is kept. So is every later tombstone, because its key may be in that entry.
-pub(super) struct Newest {
+pub(super) struct KeyTable {
     places: HashMap<Box<[u8]>, Place>,
     /// Ids of the chunked messages whose last chunk has not been seen yet.
     unfinished: HashSet<Box<[u8]>>,
@@ -57,10 +57,10 @@ pub(super) struct Newest {
     last: Option<Place>,
 }
 
-impl Newest {
+impl KeyTable {
     /// Creates an empty table whose keys may use up to `bytes_max` of memory.
     pub(super) fn new(bytes_max: usize) -> Self {
-        Newest {
+        KeyTable {
             places: HashMap::new(),
             unfinished: HashSet::new(),
             bytes: 0,
@@ -73,11 +73,11 @@ impl Newest {
     }
 
     /// Records an entry during the first pass. The caller passes every entry once, in order.
-    pub(super) fn see(&mut self, position: Position, content: &Content) -> Result<(), TooManyKeys> {
+    pub(super) fn observe(&mut self, position: Position, content: &Content) -> Result<(), TooManyKeys> {
         match content {
             Content::Marker => {}
             Content::Opaque => self.opaque_seen = true,
-            Content::Single(single) => self.see_single(position, single)?,
+            Content::Single(single) => self.observe_single(position, single)?,
             Content::Batch(batch) => {
                 for (message, index) in batch.messages.iter().zip(0..).filter(|(m, _)| !m.is_gone()) {
                     self.last = Some(Place::InBatch(position, index));
@@ -90,7 +90,7 @@ impl Newest {
         Ok(())
     }
 
-    fn see_single(&mut self, position: Position, single: &Single) -> Result<(), TooManyKeys> {
+    fn observe_single(&mut self, position: Position, single: &Single) -> Result<(), TooManyKeys> {
         self.last = Some(Place::Entry(position)).filter(|_| single.chunk.is_none());
         let Some(key) = single.key.as_deref() else { return Ok(()) };
         match &single.chunk {
@@ -103,7 +103,7 @@ impl Newest {
             }
             Some(chunk) => {
                 if !self.unfinished.contains(&chunk.whole) {
-                    self.take_room(cost(&chunk.whole))?;
+                    self.reserve(cost(&chunk.whole))?;
                     self.unfinished.insert(chunk.whole.clone());
                 }
                 Ok(())
@@ -127,17 +127,17 @@ impl Newest {
             Some(known) => {
                 self.bytes -= chunks_cost(known);
                 *known = place;
-                self.take_room(added)
+                self.reserve(added)
             }
             None => {
-                self.take_room(added + cost(key.as_bytes()))?;
+                self.reserve(added + cost(key.as_bytes()))?;
                 self.places.insert(key.as_bytes().into(), place);
                 Ok(())
             }
         }
     }
 
-    fn take_room(&mut self, bytes: usize) -> Result<(), TooManyKeys> {
+    fn reserve(&mut self, bytes: usize) -> Result<(), TooManyKeys> {
         if self.bytes + bytes > self.bytes_max {
             return Err(TooManyKeys { keys: self.places.len(), bytes_max: self.bytes_max });
         }
@@ -146,12 +146,12 @@ impl Newest {
     }
 
     /// Filters an entry during the second pass. Returns the part to keep and the number of removed messages.
-    pub(super) fn keep(&self, position: Position, content: Content) -> (Kept, u64) {
+    pub(super) fn keep(&self, position: Position, content: Content) -> (RetainedPart, u64) {
         match content {
-            Content::Marker => (Kept::Nothing, 0),
-            Content::Opaque => (Kept::Whole, 0),
-            Content::Single(single) if self.keeps_single(position, &single) => (Kept::Whole, 0),
-            Content::Single(_) => (Kept::Nothing, 1),
+            Content::Marker => (RetainedPart::Nothing, 0),
+            Content::Opaque => (RetainedPart::Whole, 0),
+            Content::Single(single) if self.keeps_single(position, &single) => (RetainedPart::Whole, 0),
+            Content::Single(_) => (RetainedPart::Nothing, 1),
             Content::Batch(batch) => self.keep_batch(position, batch),
         }
     }
@@ -175,7 +175,7 @@ impl Newest {
         }
     }
 
-    fn keep_batch(&self, position: Position, batch: Batch) -> (Kept, u64) {
+    fn keep_batch(&self, position: Position, batch: Batch) -> (RetainedPart, u64) {
         let left = batch.messages.iter().zip(0..).filter(|(message, _)| !message.is_gone());
         let (mut kept, mut gone) = (Vec::new(), 0);
         for (message, index) in left {
@@ -187,11 +187,11 @@ impl Newest {
             }
         }
         match (kept.is_empty(), gone) {
-            (true, _) => (Kept::Nothing, gone),
-            (false, 0) => (Kept::Whole, 0),
+            (true, _) => (RetainedPart::Nothing, gone),
+            (false, 0) => (RetainedPart::Whole, 0),
             (false, _) => match batch.with_only(&kept) {
-                Some(part) => (Kept::Part(part), gone),
-                None => (Kept::Whole, 0),
+                Some(part) => (RetainedPart::Part(part), gone),
+                None => (RetainedPart::Whole, 0),
             },
         }
     }

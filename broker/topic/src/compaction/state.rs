@@ -66,13 +66,13 @@ pub(crate) struct Compaction {
     pub(super) compacted: Option<Compacted>,
     /// Obsolete compacted ledgers, and the one that is being written. There are at most three.
     pub(super) leftovers: Vec<LedgerId>,
-    pub(super) running: Option<Running>,
+    pub(super) running: Option<RunningJob>,
     pub(super) next_serial: u64,
     pub(super) last: CompactionStatus,
     pub(super) counts: CompactionStats,
 }
 
-pub(super) struct Running {
+pub(super) struct RunningJob {
     /// The job's serial number. Events with another number come from an earlier job and are ignored.
     pub(super) serial: u64,
     /// Flag that cancels the job. A cancelled job deletes the ledger that it has written.

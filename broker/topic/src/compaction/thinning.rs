@@ -8,22 +8,22 @@ use magnetar_broker_message::conversion;
 use magnetar_broker_message::entry::parse;
 use magnetar_broker_message::expansion::Expansion;
 
-use super::content::look;
-use super::entry::{self, Stored};
-use super::newest::{Kept, Newest};
+use super::content::parse_content;
+use super::entry::{self, CompactedEntry};
+use super::newest::{KeyTable, RetainedPart};
 
 #[derive(Clone)]
-pub(super) struct Thinning {
-    pub(super) newest: Arc<Newest>,
-    /// Whether the job needs [`Thinned::has_tombstone`], because tombstones are retained for a time.
+pub(super) struct EntryCompactor {
+    pub(super) newest: Arc<KeyTable>,
+    /// Whether the job needs [`CompactorOutput::has_tombstone`], because tombstones are retained for a time.
     pub(super) needs_tombstones: bool,
-    /// Whether the job needs [`Thinned::time_max_ms`], because the topic is indexed.
+    /// Whether the job needs [`CompactorOutput::time_max_ms`], because the topic is indexed.
     pub(super) needs_times: bool,
 }
 
 /// The part of an entry that survives compaction.
 #[derive(Default)]
-pub(super) struct Thinned {
+pub(super) struct CompactorOutput {
     /// The surviving bytes, or `None` if the whole entry is removed.
     pub(super) bytes: Option<Bytes>,
     /// The number of removed messages.
@@ -33,28 +33,28 @@ pub(super) struct Thinned {
     pub(super) time_max_ms: i64,
 }
 
-impl Thinning {
-    pub(super) fn apply(&self, stored: &Stored, expansion: &mut Expansion) -> Thinned {
-        let content = look(&stored.bytes, expansion);
+impl EntryCompactor {
+    pub(super) fn apply(&self, stored: &CompactedEntry, expansion: &mut Expansion) -> CompactorOutput {
+        let content = parse_content(&stored.bytes, expansion);
         if expansion.needs_retry() {
-            return Thinned::default();
+            return CompactorOutput::default();
         }
         let had_tombstone = self.needs_tombstones && content.has_tombstone();
         let (kept, removed) = self.newest.keep(stored.position, content);
         let bytes = match kept {
-            Kept::Nothing => return Thinned { removed, ..Thinned::default() },
-            Kept::Whole => stored.bytes.clone(),
-            Kept::Part(part) => [entry::stamp_of(&stored.bytes), &part].concat().into(),
+            RetainedPart::Nothing => return CompactorOutput { removed, ..CompactorOutput::default() },
+            RetainedPart::Whole => stored.bytes.clone(),
+            RetainedPart::Part(part) => [entry::stamp_of(&stored.bytes), &part].concat().into(),
         };
         // These steps decompress about as much as the first one did. They use their own limit, so that their
         // results do not depend on how much the first step used.
-        let has_tombstone = had_tombstone && look(&bytes, &mut Expansion::largest()).has_tombstone();
+        let has_tombstone = had_tombstone && parse_content(&bytes, &mut Expansion::largest()).has_tombstone();
         let mut time_max_ms = 0;
         if self.needs_times {
             let times =
                 conversion::timestamps(&parse(stored.position, bytes.clone()), &mut Expansion::largest());
             time_max_ms = times.into_iter().map(|(_, time)| time).fold(0, i64::max);
         }
-        Thinned { bytes: Some(bytes), removed, has_tombstone, time_max_ms }
+        CompactorOutput { bytes: Some(bytes), removed, has_tombstone, time_max_ms }
     }
 }

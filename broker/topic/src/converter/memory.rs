@@ -32,8 +32,8 @@ const GUARANTEED_BYTES: usize = 256 << 10;
 /// Maximum size of an ordinary converted entry. A larger one is charged to the pool for large entries.
 const SMALL_BYTES_MAX: usize = 8 << 20;
 
-/// Memory overhead of a cached entry: [`Held`], and its slots in the map and the queue.
-const HELD_BYTES: usize = 320;
+/// Memory overhead of a cached entry: [`ConvertedEntry`], and its slots in the map and the queue.
+const ENTRY_OVERHEAD_BYTES: usize = 320;
 
 /// Identifies a converted entry within its topic.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -79,7 +79,7 @@ pub(super) struct Account {
 /// Recently converted entries that are cached for other readers, oldest first.
 #[derive(Default)]
 struct Recent {
-    entries: VecDeque<Arc<Held>>,
+    entries: VecDeque<Arc<ConvertedEntry>>,
     bytes: usize,
 }
 
@@ -89,10 +89,10 @@ pub(super) struct Cache {
     entries: Arc<Entries>,
 }
 
-type Entries = Mutex<HashMap<Key, Weak<Held>>>;
+type Entries = Mutex<HashMap<Key, Weak<ConvertedEntry>>>;
 
 /// A converted entry. Dropping it releases its memory charge.
-struct Held {
+struct ConvertedEntry {
     bytes: Bytes,
     cost: usize,
     size: Size,
@@ -102,7 +102,7 @@ struct Held {
 }
 
 /// A reader's reference to a converted entry, which keeps the entry charged to its tenant.
-struct Lease(Arc<Held>);
+struct Lease(Arc<ConvertedEntry>);
 
 impl AsRef<[u8]> for Lease {
     fn as_ref(&self) -> &[u8] {
@@ -144,7 +144,7 @@ impl Pools {
     }
 
     /// Evicts the cached entries of all tenants if the pool is full.
-    fn relieve(&self, size: Size) {
+    fn evict_if_full(&self, size: Size) {
         if self.is_full(size) {
             for account in self.accounts() {
                 let recent = std::mem::take(&mut *account.recent[size as usize].lock());
@@ -162,13 +162,13 @@ impl Account {
 
     /// Evicts cached entries until a job of this size may start. Returns false if readers hold too much
     /// memory for that.
-    pub(super) fn make_room(&self, size: Size) -> bool {
+    pub(super) fn make_capacity(&self, size: Size) -> bool {
         // A large job needs memory in both pools, because its result may be small.
-        self.make_room_in(Size::Small) && (size == Size::Small || self.make_room_in(Size::Large))
+        self.make_capacity_in(Size::Small) && (size == Size::Small || self.make_capacity_in(Size::Large))
     }
 
-    fn make_room_in(&self, size: Size) -> bool {
-        self.pools.relieve(size);
+    fn make_capacity_in(&self, size: Size) -> bool {
+        self.pools.evict_if_full(size);
         loop {
             let held = *self.held[size as usize].lock();
             let is_guaranteed = size == Size::Small && held < GUARANTEED_BYTES;
@@ -209,9 +209,9 @@ impl Account {
 
     /// Caches the entry for other readers. The cache uses at most half of the tenant's share, unless this
     /// entry alone is larger.
-    fn keep(&self, held: Arc<Held>) {
+    fn keep(&self, held: Arc<ConvertedEntry>) {
         let size = held.size;
-        self.pools.relieve(size);
+        self.pools.evict_if_full(size);
         let mut dropped = Vec::new();
         let mut recent = self.recent[size as usize].lock();
         // Tenants that wait for a full pool are woken only when an entry is dropped, so a full pool must not
@@ -235,7 +235,7 @@ impl Account {
 }
 
 impl Recent {
-    fn pop(&mut self) -> Option<Arc<Held>> {
+    fn pop(&mut self) -> Option<Arc<ConvertedEntry>> {
         self.entries.pop_front().inspect(|held| self.bytes -= held.cost)
     }
 }
@@ -256,11 +256,11 @@ impl Cache {
             Ok(own) => (own.capacity(), own.freeze()),
             Err(shared) => (shared.len(), shared),
         };
-        let cost = capacity + HELD_BYTES;
+        let cost = capacity + ENTRY_OVERHEAD_BYTES;
         let size = if cost > SMALL_BYTES_MAX { Size::Large } else { Size::Small };
         self.account.change(size, |held| held + cost);
         let (entries, account) = (Arc::clone(&self.entries), Arc::clone(&self.account));
-        let held = Arc::new(Held { bytes, cost, size, key, entries, account });
+        let held = Arc::new(ConvertedEntry { bytes, cost, size, key, entries, account });
         self.entries.lock().insert(key, Arc::downgrade(&held));
         self.account.keep(Arc::clone(&held));
         self.account.changed.notify_waiters();
@@ -275,7 +275,7 @@ impl Drop for Cache {
         }
         for recent in &self.account.recent {
             let mut recent = recent.lock();
-            let is_own = |held: &Arc<Held>| Arc::ptr_eq(&held.entries, &self.entries);
+            let is_own = |held: &Arc<ConvertedEntry>| Arc::ptr_eq(&held.entries, &self.entries);
             let own: VecDeque<_>;
             (own, recent.entries) = std::mem::take(&mut recent.entries).into_iter().partition(is_own);
             recent.bytes -= own.iter().map(|held| held.cost).sum::<usize>();
@@ -284,7 +284,7 @@ impl Drop for Cache {
     }
 }
 
-impl Drop for Held {
+impl Drop for ConvertedEntry {
     fn drop(&mut self) {
         let mut entries = self.entries.lock();
         // The entry may have been converted again since its last reference was dropped.

@@ -47,9 +47,9 @@ struct Tenant {
 
 /// Converts the entries of one topic. Clones share the converted entries.
 #[derive(Clone)]
-pub struct Converter(Arc<OfTopic>);
+pub struct Converter(Arc<TopicState>);
 
-struct OfTopic {
+struct TopicState {
     tenant: Arc<Tenant>,
     cache: Cache,
     /// Lock that is held during a conversion, so that a second reader of the same entry waits and finds it in
@@ -76,7 +76,7 @@ impl Converters {
             tenant
         });
         let cache = Cache::new(Arc::clone(&tenant.account));
-        Converter(Arc::new(OfTopic { tenant, cache, converting: Arc::default() }))
+        Converter(Arc::new(TopicState { tenant, cache, converting: Arc::default() }))
     }
 }
 
@@ -122,7 +122,7 @@ impl Converter {
             if !ready.is_empty() {
                 return Ok(ready);
             }
-            if !account.make_room(size) {
+            if !account.make_capacity(size) {
                 tokio::select! {
                     biased;
                     () = &mut timeout => return Ok(Vec::new()),
@@ -135,7 +135,7 @@ impl Converter {
             }
             let turn = lanes.turn(size).await;
             // Check again, because the conversions ahead in the queue may have used up the memory.
-            if !account.make_room(size) {
+            if !account.make_capacity(size) {
                 continue;
             }
             let converter = self.clone();

@@ -16,9 +16,9 @@ const READ_ENTRIES: usize = 200;
 const READ_BYTES: usize = 4 << 20;
 
 /// Maximum number of individually acknowledged entries that a scan skips, which takes about a second. The
-/// scan yields after every `PASSED_AT_ONCE` entries.
-const PASSED_MAX: usize = 20_000_000;
-const PASSED_AT_ONCE: usize = 10_000;
+/// scan yields after every `SKIPPED_PER_YIELD` entries.
+const SKIPPED_MAX: usize = 20_000_000;
+const SKIPPED_PER_YIELD: usize = 10_000;
 
 pub struct Backlog {
     reader: MlReader,
@@ -26,7 +26,7 @@ pub struct Backlog {
     ledgers: LedgerList,
     readable_up_to: Option<Position>,
     next: Position,
-    passed: usize,
+    skipped: usize,
     converter: Converter,
     /// Entries before `next` that have been read and not yet converted.
     unconverted: Vec<Entry>,
@@ -47,7 +47,7 @@ impl Backlog {
             ledgers,
             readable_up_to,
             next,
-            passed: 0,
+            skipped: 0,
             converter,
             unconverted: Vec::new(),
         }
@@ -61,7 +61,7 @@ impl Backlog {
 
     /// Returns whether the scan stopped early because it had to skip too many acknowledged entries.
     pub fn was_left(&self) -> bool {
-        self.passed >= PASSED_MAX
+        self.skipped >= SKIPPED_MAX
     }
 
     /// Returns the next unacknowledged entries in order. Returns none at the end of the backlog, or if the
@@ -78,10 +78,10 @@ impl Backlog {
     async fn read(&mut self) -> Result<Vec<Entry>, TopicError> {
         let Some(last) = self.readable_up_to else { return Ok(Vec::new()) };
         loop {
-            while self.next <= last && self.cursor.is_acked(self.next) && self.passed < PASSED_MAX {
+            while self.next <= last && self.cursor.is_acked(self.next) && self.skipped < SKIPPED_MAX {
                 self.next = self.ledgers.next_valid(self.next);
-                self.passed += 1;
-                if self.passed.is_multiple_of(PASSED_AT_ONCE) {
+                self.skipped += 1;
+                if self.skipped.is_multiple_of(SKIPPED_PER_YIELD) {
                     tokio::task::yield_now().await;
                 }
             }

@@ -26,7 +26,7 @@ impl<'a> Finder<'a> {
     }
 
     /// Creates a finder over a snapshot of the ledger list, for use outside the topic's task.
-    pub(crate) fn beside(list: &'a LedgerList, reader: MlReader) -> Self {
+    pub(crate) fn from_snapshot(list: &'a LedgerList, reader: MlReader) -> Self {
         Finder { list, cache: None, reader }
     }
 

@@ -116,6 +116,6 @@ impl History {
     }
 
     fn finder(&self) -> Finder<'_> {
-        Finder::beside(&self.ledgers, self.reader.clone())
+        Finder::from_snapshot(&self.ledgers, self.reader.clone())
     }
 }

@@ -29,9 +29,9 @@ const ENTRIES_MAX: usize = 1_000;
 const SCARCE_BYTES: usize = 32 * 1024;
 
 /// Delay before a failed read is retried. The ledger client has already tried every bookie when a read fails.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-static UNREAD: Trouble = Trouble::new("read entries for a subscription");
+static READ_FAILURES: Trouble = Trouble::new("read entries for a subscription");
 
 /// The result that a read task reports to the topic's task.
 pub(crate) struct ReadDone {
@@ -84,7 +84,7 @@ pub(crate) struct Source {
 }
 
 /// The result of looking up the next entry at or after a position.
-pub(crate) enum Ahead {
+pub(crate) enum ReadAhead {
     Entry(Entry),
     /// There is no entry up to and including this position.
     NothingUpTo(Position),
@@ -213,13 +213,13 @@ impl Reads {
 
     /// Returns the next entry at or after `position`, and starts a read if needed. `position` must not
     /// decrease between two calls of `clear`.
-    pub(crate) fn ahead(&mut self, position: Position, source: &Source) -> Ahead {
+    pub(crate) fn ahead(&mut self, position: Position, source: &Source) -> ReadAhead {
         self.pass(position);
         if let Some((from, up_to)) = self.nothing
             && from <= position
             && position <= up_to
         {
-            return Ahead::NothingUpTo(up_to);
+            return ReadAhead::NothingUpTo(up_to);
         }
         let next = self.ahead.back().map_or(position, |last| after(last.position));
         let bytes_max = self.ahead_charge.allowed(source.bytes_max / 2);
@@ -227,8 +227,8 @@ impl Reads {
             self.read_ahead(next, bytes_max, source);
         }
         match self.ahead.front() {
-            Some(entry) => Ahead::Entry(entry.clone()),
-            None => Ahead::Wait,
+            Some(entry) => ReadAhead::Entry(entry.clone()),
+            None => ReadAhead::Wait,
         }
     }
 
@@ -246,7 +246,7 @@ impl Reads {
             let mut result = result.map(parse_all);
             let slack = result.as_mut().ok().and_then(|entries| detach_sparse(entries));
             // The result is dropped if the topic has closed meanwhile.
-            done.tell(ReadDone { subscription, token, missing: None, from, up_to, result, slack });
+            done.send(ReadDone { subscription, token, missing: None, from, up_to, result, slack });
         });
     }
 
@@ -286,7 +286,7 @@ impl Reads {
                 Err(error) => (Vec::new(), Err(error)),
             };
             let slack = result.as_mut().ok().and_then(|entries| detach_sparse(entries));
-            done.tell(ReadDone { subscription, token, missing: Some(missing), from, up_to, result, slack });
+            done.send(ReadDone { subscription, token, missing: Some(missing), from, up_to, result, slack });
         });
     }
 
@@ -301,12 +301,12 @@ impl Reads {
         }
         let entries = match done.result {
             Ok(entries) => {
-                UNREAD.worked();
+                READ_FAILURES.worked();
                 entries
             }
             Err(error) => {
-                UNREAD.failed(now, &self.subscription, &error);
-                self.retry_at = Some(now + RETRY_AFTER);
+                READ_FAILURES.failed(now, &self.subscription, &error);
+                self.retry_at = Some(now + RETRY_DELAY);
                 return Vec::new();
             }
         };

@@ -32,7 +32,7 @@ const ADDRESSEES_MAX: usize = 8;
 
 /// A subscription's request for a run that it is ready to send.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct RunRequest {
     pub from: Position,
     pub to: Addressee,
     /// Number of messages that may be sent. The last entry may exceed it.
@@ -61,7 +61,7 @@ struct Sum {
 }
 
 /// A slice of a run that is sent in one delivery.
-pub(crate) struct Piece {
+pub(crate) struct RunSlice {
     pub encoded: Encoded,
     /// The range of entries to send, as indexes into `encoded`.
     pub entries: Range<usize>,
@@ -75,13 +75,18 @@ impl Run {
     /// Encodes a run from the requested entry up to the entry that reaches `messages_max` messages. Returns
     /// `None` if the first entry is not cached, is too old or is a marker. An entry that needs the converter
     /// also ends the run, because a cached run would keep it charged to its tenant.
-    fn make(wanted: &Wanted, messages_max: u64, cache: &TailCache, client: &dyn TakesRuns) -> Option<Run> {
-        let (mut room, mut messages) = (RUN_BYTES, 0);
+    fn make(
+        wanted: &RunRequest,
+        messages_max: u64,
+        cache: &TailCache,
+        client: &dyn TakesRuns,
+    ) -> Option<Run> {
+        let (mut bytes_left, mut messages) = (RUN_BYTES, 0);
         let entries = cache.run_from(wanted.from).map_while(|entry| {
             let is_plain = entry.summary.marker_type.is_none() && entry.time_ms() >= wanted.expired_before_ms;
-            let entry =
-                (is_plain && room > 0 && messages < messages_max).then(|| Form::Pulsar.inline(entry))??;
-            room = room.saturating_sub(HEADER_BYTES + entry.bytes.len());
+            let entry = (is_plain && bytes_left > 0 && messages < messages_max)
+                .then(|| Form::Pulsar.inline(entry))??;
+            bytes_left = bytes_left.saturating_sub(HEADER_BYTES + entry.bytes.len());
             messages += u64::from(entry.summary.num_messages);
             Some(entry)
         });
@@ -114,12 +119,12 @@ impl Run {
 
     /// Returns the slice from `first` up to the entry that uses up the permits. Returns `None` if `first` is
     /// not in this run.
-    pub(crate) fn piece(&self, first: Position, permits: u64) -> Option<Piece> {
+    pub(crate) fn piece(&self, first: Position, permits: u64) -> Option<RunSlice> {
         let start = self.index(first)?;
         let before = start.checked_sub(1).map_or(Sum::default(), |last| self.sums[last]);
         let within = self.sums[start..].partition_point(|sum| sum.messages - before.messages < permits);
         let last = (start + within).min(self.sums.len() - 1);
-        Some(Piece {
+        Some(RunSlice {
             encoded: self.encoded.clone(),
             entries: start..last + 1,
             messages: self.sums[last].messages - before.messages,
@@ -158,7 +163,7 @@ impl Runs {
     /// memory than the connection's queue does, and encoding it costs no more than sending it.
     pub(crate) fn at(
         &mut self,
-        wanted: &Wanted,
+        wanted: &RunRequest,
         cache: &TailCache,
         client: &dyn TakesRuns,
     ) -> Option<Arc<Run>> {
@@ -273,8 +278,8 @@ mod tests {
         Arc::new(TailBudget::new(usize::MAX))
     }
 
-    fn wanted(from: u64, to: Addressee) -> Wanted {
-        Wanted { from: at(from), to, permits: u64::MAX, expired_before_ms: 0 }
+    fn wanted(from: u64, to: Addressee) -> RunRequest {
+        RunRequest { from: at(from), to, permits: u64::MAX, expired_before_ms: 0 }
     }
 
     fn run(first: u64, cache: &TailCache) -> Option<Run> {
@@ -311,11 +316,11 @@ mod tests {
         let mut runs = Runs::new(Arc::clone(&budget));
         let first = runs.at(&wanted(0, to(3)), &cache, &Places).unwrap();
         let second =
-            runs.at(&Wanted { from: after(first.last()), ..wanted(0, to(3)) }, &cache, &Places).unwrap();
+            runs.at(&RunRequest { from: after(first.last()), ..wanted(0, to(3)) }, &cache, &Places).unwrap();
         assert!(Arc::ptr_eq(&first, &runs.at(&wanted(5, to(3)), &cache, &Places).unwrap()));
         assert!(Arc::ptr_eq(
             &second,
-            &runs.at(&Wanted { from: second.last(), ..wanted(0, to(3)) }, &cache, &Places).unwrap()
+            &runs.at(&RunRequest { from: second.last(), ..wanted(0, to(3)) }, &cache, &Places).unwrap()
         ));
         let other = to(4);
         assert!(!Arc::ptr_eq(&first, &runs.at(&wanted(5, other), &cache, &Places).unwrap()));
@@ -325,7 +330,7 @@ mod tests {
         runs.release(Some(second.first));
         assert!(Arc::ptr_eq(
             &second,
-            &runs.at(&Wanted { from: second.first, ..wanted(0, to(3)) }, &cache, &Places).unwrap()
+            &runs.at(&RunRequest { from: second.first, ..wanted(0, to(3)) }, &cache, &Places).unwrap()
         ));
         // A run for a lagging subscription is not cached, so that cached runs never overlap.
         let behind = runs.at(&wanted(5, to(3)), &cache, &Places).unwrap();
@@ -356,7 +361,7 @@ mod tests {
     fn a_run_that_is_not_kept_has_no_more_entries_than_are_sent_from_it() {
         let cache = cache(&[100; 1_000], None);
         let mut runs = Runs::new(budget());
-        let few = |from| Wanted { permits: 5, ..wanted(from, to(3)) };
+        let few = |from| RunRequest { permits: 5, ..wanted(from, to(3)) };
         let kept = runs.at(&few(10), &cache, &Places).unwrap();
         assert!(
             kept.sums.len() > 100,
@@ -383,7 +388,7 @@ mod tests {
             cache.push(Entry::new(at(n), bytes, summary));
         }
         let make = |from| {
-            let wanted = Wanted { expired_before_ms: 7, ..wanted(from, to(3)) };
+            let wanted = RunRequest { expired_before_ms: 7, ..wanted(from, to(3)) };
             Run::make(&wanted, u64::MAX, &cache, &Places).map(|run| (run.last(), run.oldest_ms))
         };
         assert_eq!([make(0), make(3), make(4)], [Some((at(2), 7)), None, Some((at(4), 9))]);

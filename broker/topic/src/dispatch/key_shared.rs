@@ -13,7 +13,7 @@ use magnetar_proto::ids::Position;
 
 use super::buckets::Buckets;
 use super::members::Members;
-use super::pending::Held;
+use super::pending::PendingEntry;
 use super::pool::Pool;
 use super::ring::Ring;
 pub use super::sticky::STICKY_RANGE;
@@ -119,13 +119,13 @@ impl KeyShared {
             Owners::Buckets(buckets) => buckets.remove(id),
         }
         let released = self.pool.take_back(id, None, false);
-        self.landed(&released);
+        self.remove_in_flight(&released);
         self.pool.members.remove(id);
         Vec::new()
     }
 
     /// Removes entries that no consumer holds any more from the in-flight counts of their slots.
-    fn landed(&mut self, released: &[Held]) {
+    fn remove_in_flight(&mut self, released: &[PendingEntry]) {
         for slot in released.iter().filter_map(|held| held.tag) {
             if let Some((_, n)) = self.in_flight.get_mut(&slot) {
                 *n -= 1;
@@ -138,18 +138,18 @@ impl KeyShared {
 
     pub(super) fn acked(&mut self, position: Position) {
         if let Some(held) = self.pool.acked(position) {
-            self.landed(&[held]);
+            self.remove_in_flight(&[held]);
         }
     }
 
     pub(super) fn acked_up_to(&mut self, last: Position) {
         let released = self.pool.acked_up_to(last);
-        self.landed(&released);
+        self.remove_in_flight(&released);
     }
 
     pub(super) fn redeliver(&mut self, id: ConsumerId, positions: Option<&[Position]>) -> Vec<Action> {
         let released = self.pool.take_back(id, positions, true);
-        self.landed(&released);
+        self.remove_in_flight(&released);
         Vec::new()
     }
 
@@ -181,14 +181,14 @@ impl KeyShared {
         }
         // Readiness is cached per slot, because many entries share few slots and a slot's readiness does not
         // change within one pass.
-        let mut fate: HashMap<u32, bool> = HashMap::new();
+        let mut is_ready: HashMap<u32, bool> = HashMap::new();
         let candidates: Vec<Position> = self
             .pool
             .replay
             .iter()
             .filter(|(_, slot)| {
                 let slot = slot.unwrap_or(0);
-                *fate.entry(slot).or_insert_with(|| self.ready(slot).is_some())
+                *is_ready.entry(slot).or_insert_with(|| self.ready(slot).is_some())
             })
             .map(|(position, _)| position)
             .take(self.pool.limits.replay_batch)

@@ -9,7 +9,7 @@ use super::ConsumerId;
 
 /// An unacknowledged entry and the consumer that holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Held {
+pub(crate) struct PendingEntry {
     pub consumer: ConsumerId,
     /// Number of unacknowledged messages in the entry.
     pub messages: u32,
@@ -20,26 +20,26 @@ pub(crate) struct Held {
 /// on unacknowledged messages bound the size.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
-    entries: BTreeMap<Position, Held>,
+    entries: BTreeMap<Position, PendingEntry>,
     of_consumer: HashMap<ConsumerId, BTreeSet<Position>>,
 }
 
 impl Pending {
-    pub(crate) fn insert(&mut self, position: Position, held: Held) {
+    pub(crate) fn insert(&mut self, position: Position, held: PendingEntry) {
         self.of_consumer.entry(held.consumer).or_default().insert(position);
         let before = self.entries.insert(position, held);
         debug_assert!(before.is_none(), "an entry must not be sent while a consumer holds it");
     }
 
-    pub(crate) fn get(&self, position: Position) -> Option<&Held> {
+    pub(crate) fn get(&self, position: Position) -> Option<&PendingEntry> {
         self.entries.get(&position)
     }
 
-    pub(crate) fn get_mut(&mut self, position: Position) -> Option<&mut Held> {
+    pub(crate) fn get_mut(&mut self, position: Position) -> Option<&mut PendingEntry> {
         self.entries.get_mut(&position)
     }
 
-    pub(crate) fn remove(&mut self, position: Position) -> Option<Held> {
+    pub(crate) fn remove(&mut self, position: Position) -> Option<PendingEntry> {
         let held = self.entries.remove(&position)?;
         if let Some(set) = self.of_consumer.get_mut(&held.consumer) {
             set.remove(&position);

@@ -5,7 +5,7 @@ use hashbrown::HashMap;
 use magnetar_proto::ids::Position;
 
 use super::members::Members;
-use super::pending::{Held, Pending};
+use super::pending::{Pending, PendingEntry};
 use super::replay::Replay;
 use super::{ConsumerId, EntryInfo, Limits, Offer};
 
@@ -52,7 +52,7 @@ impl Pool {
     /// Marks the entry as pending at the consumer, and deducts the consumer's permits.
     pub(crate) fn assign(&mut self, consumer: ConsumerId, entry: &EntryInfo, tag: Option<u32>) -> Offer {
         self.replay.remove(entry.position);
-        self.pending.insert(entry.position, Held { consumer, messages: entry.messages, tag });
+        self.pending.insert(entry.position, PendingEntry { consumer, messages: entry.messages, tag });
         self.unacked = self.unacked.saturating_add(entry.messages);
         if self.unacked >= self.limits.unacked_per_subscription {
             self.blocked = true;
@@ -91,14 +91,14 @@ impl Pool {
     }
 
     /// Removes an entry from the pending set if a consumer holds it, and lowers the unacknowledged counts.
-    fn release(&mut self, position: Position) -> Option<Held> {
+    fn release(&mut self, position: Position) -> Option<PendingEntry> {
         let held = self.pending.remove(position)?;
         self.lower(held.consumer, held.messages);
         Some(held)
     }
 
     /// Forgets an acknowledged entry. Returns its pending state if a consumer held it.
-    pub(crate) fn acked(&mut self, position: Position) -> Option<Held> {
+    pub(crate) fn acked(&mut self, position: Position) -> Option<PendingEntry> {
         self.redeliveries.remove(&position);
         self.replay.remove(position);
         self.release(position)
@@ -113,7 +113,7 @@ impl Pool {
     }
 
     /// Forgets all entries up to `last`. Returns the pending state of each one that a consumer held.
-    pub(crate) fn acked_up_to(&mut self, last: Position) -> Vec<Held> {
+    pub(crate) fn acked_up_to(&mut self, last: Position) -> Vec<PendingEntry> {
         self.replay.remove_up_to(last);
         self.redeliveries.retain(|p, _| *p > last);
         self.pending.up_to(last).into_iter().filter_map(|p| self.release(p)).collect()
@@ -126,7 +126,7 @@ impl Pool {
         consumer: ConsumerId,
         positions: Option<&[Position]>,
         count: bool,
-    ) -> Vec<Held> {
+    ) -> Vec<PendingEntry> {
         let positions = match positions {
             Some(some) => some.to_vec(),
             None => self.pending.of(consumer),

@@ -142,8 +142,8 @@ impl SingleActive {
         self.resume_at = (displaced && self.active.is_some()).then(|| now + FAILOVER_DELAY);
         let mut actions = Vec::new();
         if !self.is_exclusive() {
-            let told = self.members.as_slice().iter().filter(|m| !self.newcomers.contains_key(&m.id));
-            actions.extend(told.map(|m| self.notice(m.id)));
+            let notified = self.members.as_slice().iter().filter(|m| !self.newcomers.contains_key(&m.id));
+            actions.extend(notified.map(|m| self.notice(m.id)));
         }
         actions.push(Action::Rewind);
         actions

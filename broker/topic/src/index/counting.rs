@@ -15,7 +15,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::idempotence::Producers;
-use super::stretch::{READ_BYTES, READ_ENTRIES, Stretch};
+use super::ledger_view::{LedgerView, READ_BYTES, READ_ENTRIES};
 use super::{Bounds, Index, Locator, saved};
 use crate::actor::Topic;
 use crate::base::Base;
@@ -26,21 +26,21 @@ use crate::rates::Counter;
 
 /// Maximum bytes that are counted while the topic's task is blocked. More are counted in the background,
 /// followed by the entries that arrived meanwhile.
-const AT_ONCE_BYTES: u64 = 4 << 20;
+const INLINE_COUNT_BYTES_MAX: u64 = 4 << 20;
 
 /// Maximum number of counting rounds. Producers may write as fast as the counting reads, so the last round
 /// blocks the topic until everything is counted.
 const ROUNDS: usize = 8;
 
 /// The index ranges of the fully counted ledgers, each numbered from 0.
-type Counted = BTreeMap<LedgerId, Indexes>;
+type LedgerIndexes = BTreeMap<LedgerId, Indexes>;
 
 impl Handle {
     /// Indexes the topic if necessary, and returns a watch of its index bounds that is updated until the
     /// topic closes. Returns `NotReady` while another caller is indexing. Cancel-safe: indexing continues.
     #[magnetar_common::boxed]
     pub async fn index(&self) -> Result<watch::Receiver<Bounds>, TopicError> {
-        let known = self.look(|topic| match &topic.base.index {
+        let known = self.run_sync(|topic| match &topic.base.index {
             Some(index) => Ok(Ok(index.bounds.subscribe())),
             None => Ok(Err(Arc::clone(&topic.counting).try_lock_owned())),
         });
@@ -58,7 +58,7 @@ impl Handle {
     }
 
     async fn count(&self) -> Result<watch::Receiver<Bounds>, TopicError> {
-        let (mut counted, mut round) = (Counted::new(), 0);
+        let (mut counted, mut round) = (LedgerIndexes::new(), 0);
         loop {
             round += 1;
             let known = counted.clone();
@@ -68,8 +68,8 @@ impl Handle {
             };
             // Errors are ignored here, because the ledger may have been deleted. The last round reports any
             // error that persists.
-            for stretch in left {
-                counted.extend(stretch.count().await.map(|indexes| (stretch.id, indexes)));
+            for view in left {
+                counted.extend(view.count().await.map(|indexes| (view.id, indexes)));
             }
         }
     }
@@ -87,16 +87,16 @@ impl Topic {
             )
         };
         let _turn = Arc::clone(&self.counting).try_lock_owned().map_err(busy)?;
-        self.begin_index(Counted::new(), true).await.map(drop)
+        self.begin_index(LedgerIndexes::new(), true).await.map(drop)
     }
 
     /// Indexes the topic, or returns the uncounted ledgers if they are too large to count inline. First
     /// closes the current ledger, so that no ledger is only partly stamped.
     async fn begin_index(
         &mut self,
-        mut counted: Counted,
+        mut counted: LedgerIndexes,
         is_last: bool,
-    ) -> Result<Result<watch::Receiver<Bounds>, Vec<Stretch>>, TopicError> {
+    ) -> Result<Result<watch::Receiver<Bounds>, Vec<LedgerView>>, TopicError> {
         self.base.log.stored()?;
         self.finish_appends().await;
         if !self.publishing.is_settled() {
@@ -109,14 +109,13 @@ impl Topic {
             ml.close_ledger().await.map_err(not_ready)?;
         }
         let left = ml.uncounted().into_iter().filter(|id| !counted.contains_key(id));
-        let left: Vec<_> = left.filter_map(|id| Stretch::of(ml, id)).collect();
-        let bytes: u64 =
-            left.iter().filter_map(|stretch| Some(ml.ledgers().get(stretch.id)?.closed_size())).sum();
-        if bytes > AT_ONCE_BYTES && !is_last {
+        let left: Vec<_> = left.filter_map(|id| LedgerView::of(ml, id)).collect();
+        let bytes: u64 = left.iter().filter_map(|view| Some(ml.ledgers().get(view.id)?.closed_size())).sum();
+        if bytes > INLINE_COUNT_BYTES_MAX && !is_last {
             return Ok(Err(left));
         }
-        for stretch in left {
-            counted.insert(stretch.id, stretch.count().await?);
+        for view in left {
+            counted.insert(view.id, view.count().await?);
         }
         if let Err(error) = record(ml, &counted).await {
             // The ledger list is now indexed but the topic is not, so the topic must be reloaded.
@@ -138,14 +137,14 @@ impl Topic {
     pub(crate) async fn recover_index(&mut self) -> Result<(), TopicError> {
         let Ok(ml) = self.base.log.stored_mut() else { return Ok(()) };
         let Some(mut next) = ml.ledgers().next_index() else { return Ok(()) };
-        let mut found = Counted::new();
-        for stretch in Vec::from_iter(ml.uncounted().into_iter().filter_map(|id| Stretch::of(ml, id))) {
-            let indexes = match stretch.stamped().await?.filter(|indexes| indexes.first >= next) {
+        let mut found = LedgerIndexes::new();
+        for view in Vec::from_iter(ml.uncounted().into_iter().filter_map(|id| LedgerView::of(ml, id))) {
+            let indexes = match view.stamped().await?.filter(|indexes| indexes.first >= next) {
                 Some(stamped) => stamped,
-                None => stretch.count().await?,
+                None => view.count().await?,
             };
             next = placed(indexes, next).end;
-            found.insert(stretch.id, indexes);
+            found.insert(view.id, indexes);
         }
         if !found.is_empty() {
             record(ml, &found).await?;
@@ -179,7 +178,7 @@ fn placed(indexes: Indexes, next: u64) -> Indexes {
     if indexes.is_stamped { indexes } else { Indexes { first: next, end: next + indexes.end, ..indexes } }
 }
 
-async fn record(ml: &mut ManagedLedger, found: &Counted) -> Result<(), TopicError> {
+async fn record(ml: &mut ManagedLedger, found: &LedgerIndexes) -> Result<(), TopicError> {
     let mut next = ml.ledgers().next_index().unwrap_or(0);
     let place = |id| {
         let indexes = placed(found[&id], next);
@@ -206,7 +205,7 @@ impl Base {
         // Ignore an outdated saved state. A broker version that does not maintain it may have deleted batches
         // that followed it.
         let (saved_at, mut producers) = saved::read(ml).filter(|(at, _)| *at >= first).unwrap_or_default();
-        index.snapshot_at = newest_snapshot(Stretch::at(ml, u64::MAX)).await?;
+        index.snapshot_at = newest_snapshot(LedgerView::at(ml, u64::MAX)).await?;
         if let Some(at) = index.snapshot_at {
             let from = if at >= first { at } else { saved_at };
             index.since_snapshot = replay(behind(ml, from), from, &mut producers).await?;
@@ -216,34 +215,34 @@ impl Base {
     }
 }
 
-async fn newest_snapshot(last: Option<(Stretch, Indexes)>) -> Result<Option<u64>, TopicError> {
+async fn newest_snapshot(last: Option<(LedgerView, Indexes)>) -> Result<Option<u64>, TopicError> {
     let Some((last, indexes)) = last else { return Ok(None) };
     let stamp = last.stamp(last.last()).await?.filter(|_| indexes.is_stamped);
     Ok(stamp.and_then(|(first, stamp)| first.checked_sub(stamp.since_snapshot?)))
 }
 
 /// Returns the ledgers that contain index `from` or later indexes.
-fn behind(ml: &ManagedLedger, from: u64) -> Vec<(Stretch, Indexes)> {
+fn behind(ml: &ManagedLedger, from: u64) -> Vec<(LedgerView, Indexes)> {
     let indexed = ml.ledgers().iter().filter_map(|(id, info)| Some((id, info.indexes?)));
     let reaching = indexed.filter(|(_, indexes)| indexes.end > from);
-    reaching.filter_map(|(id, indexes)| Some((Stretch::of(ml, id)?, indexes))).collect()
+    reaching.filter_map(|(id, indexes)| Some((LedgerView::of(ml, id)?, indexes))).collect()
 }
 
 /// Replays the log into `producers` from index `from`, or from the oldest retained entry. Returns the number
 /// of entries and bytes read.
 async fn replay(
-    ledgers: Vec<(Stretch, Indexes)>,
+    ledgers: Vec<(LedgerView, Indexes)>,
     from: u64,
     producers: &mut Producers,
 ) -> Result<(usize, usize), TopicError> {
     let (mut entries, mut bytes) = (0, 0);
-    for (stretch, indexes) in ledgers {
+    for (view, indexes) in ledgers {
         let mut at = match indexes.first < from {
-            true => stretch.find(from, indexes, None).await?.position,
-            false => stretch.position(0),
+            true => view.find(from, indexes, None).await?.position,
+            false => view.position(0),
         };
-        while at <= stretch.last() {
-            for (position, stored) in stretch.read_stored(at, READ_ENTRIES, READ_BYTES).await? {
+        while at <= view.last() {
+            for (position, stored) in view.read_stored(at, READ_ENTRIES, READ_BYTES).await? {
                 (at, entries, bytes) = (after(position), entries + 1, bytes + stored.len());
                 if let Some(stamp) = Stamp::of(&stored).filter(|stamp| stamp.since_snapshot == Some(0)) {
                     let damaged = |error| {

@@ -87,7 +87,7 @@ impl Producers {
     pub(super) fn note(&mut self, header: &Header, index: u64, now_ms: u64) {
         let Some(sequence) = header.sequence else { return };
         if self.by_id.len() >= PRODUCERS_MAX && !self.by_id.contains_key(&sequence.producer_id) {
-            self.make_room();
+            self.evict_oldest();
         }
         let known = self.by_id.entry(sequence.producer_id).or_default();
         let kept = if known.epoch == i32::from(sequence.epoch) { BATCHES_KEPT - 1 } else { 0 };
@@ -97,7 +97,7 @@ impl Producers {
     }
 
     /// Evicts the least recently active eighth of the producers, so that evictions are rare.
-    fn make_room(&mut self) {
+    fn evict_oldest(&mut self) {
         let last_index = |producer: &Producer| producer.batches.last().map(|batch| batch.index);
         let mut indexes = Vec::from_iter(self.by_id.values().map(last_index));
         let (_, &mut oldest_kept, _) = indexes.select_nth_unstable(PRODUCERS_MAX / 8);

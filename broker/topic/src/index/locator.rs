@@ -3,13 +3,13 @@
 use magnetar_broker_log::managed_ledger::{LedgerList, ManagedLedger, MlReader};
 use magnetar_proto::ids::Position;
 
-use super::stretch::{Point, Stretch};
+use super::ledger_view::{IndexedPosition, LedgerView};
 use crate::delivery::after;
 use crate::error::TopicError;
 
 /// An entry's position, and the index that follows its last message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Located {
+pub(crate) struct EntryIndex {
     pub(crate) position: Position,
     pub(crate) end_index: u64,
 }
@@ -36,25 +36,26 @@ impl Locator {
     pub(crate) async fn locate(
         &self,
         position: Position,
-        known: Option<Located>,
-    ) -> Result<Located, TopicError> {
+        known: Option<EntryIndex>,
+    ) -> Result<EntryIndex, TopicError> {
         let (id, gone) =
             (position.ledger_id, || TopicError::Persistence(format!("entry {position} has no index")));
         let info = self.list.get(id).ok_or_else(gone)?;
         let indexes = info.indexes.ok_or_else(gone)?;
-        let stretch = Stretch::within(&self.list, self.reader.clone(), id).ok_or_else(gone)?;
+        let view = LedgerView::within(&self.list, self.reader.clone(), id).ok_or_else(gone)?;
         let end_index = if info.entries() == Some(position.entry_id.0 + 1) {
             indexes.end
         } else if indexes.is_stamped {
-            stretch.stamp(position).await?.and_then(|(_, stamp)| stamp.index).ok_or_else(gone)? + 1
+            view.stamp(position).await?.and_then(|(_, stamp)| stamp.index).ok_or_else(gone)? + 1
         } else {
-            let from =
-                match known.filter(|known| known.position.ledger_id == id && known.position <= position) {
-                    Some(known) => Point { position: after(known.position), index: known.end_index },
-                    None => Point { position: stretch.position(0), index: indexes.first },
-                };
-            stretch.count_through(from, position).await?
+            let from = match known
+                .filter(|known| known.position.ledger_id == id && known.position <= position)
+            {
+                Some(known) => IndexedPosition { position: after(known.position), index: known.end_index },
+                None => IndexedPosition { position: view.position(0), index: indexes.first },
+            };
+            view.count_through(from, position).await?
         };
-        Ok(Located { position, end_index })
+        Ok(EntryIndex { position, end_index })
     }
 }

@@ -7,11 +7,11 @@
 
 mod counting;
 mod idempotence;
+mod ledger_view;
 mod locator;
 mod reader;
 mod saved;
 mod search;
-mod stretch;
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ use tokio::sync::watch;
 
 use idempotence::Producers;
 pub use idempotence::SequenceError;
-pub(crate) use locator::{Located, Locator};
+pub(crate) use locator::{EntryIndex, Locator};
 pub use reader::{IndexReader, Read};
 
 use super::rates::Counter;

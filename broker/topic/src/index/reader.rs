@@ -10,7 +10,7 @@ use magnetar_broker_message::entry::parse;
 use magnetar_proto::ids::Position;
 use tokio::sync::watch;
 
-use super::stretch::{Point, READ_ENTRIES, Stretch};
+use super::ledger_view::{IndexedPosition, LedgerView, READ_ENTRIES};
 use super::{Bounds, Index, START_PROPERTY};
 use crate::actor::Topic;
 use crate::compaction::Compacted;
@@ -25,7 +25,7 @@ pub struct IndexReader {
     bounds: watch::Receiver<Bounds>,
     /// Positions and indexes of the entries read last and of the next entry. A read that continues from one
     /// of them needs no search.
-    recent: Vec<Point>,
+    recent: Vec<IndexedPosition>,
     /// The topic's converter, fetched on first use.
     converter: Option<Converter>,
     _place: Arc<()>,
@@ -44,12 +44,12 @@ pub enum Read {
 
 /// The message and byte limits of one read. The last entry may exceed them.
 #[derive(Clone, Copy)]
-struct Amount {
+struct ReadLimit {
     messages: u64,
     bytes: usize,
 }
 
-impl Amount {
+impl ReadLimit {
     fn of(mut self, entries: impl IntoIterator<Item = Entry>) -> Vec<Entry> {
         let fits = |entry: &Entry| {
             let fits = self.messages > 0 && self.bytes > 0;
@@ -67,9 +67,9 @@ impl Amount {
 
 enum Plan {
     Done(Read),
-    Ledger(Stretch, Indexes, Amount),
+    Ledger(LedgerView, Indexes, ReadLimit),
     /// Read from the compacted ledger, up to the index at which the log starts.
-    Compacted(Compacted, u64, Amount),
+    Compacted(Compacted, u64, ReadLimit),
 }
 
 impl Handle {
@@ -77,7 +77,7 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn index_reader(&self) -> Result<IndexReader, TopicError> {
         let bounds = self.index().await?;
-        let place = self.look(|topic| {
+        let place = self.run_sync(|topic| {
             topic.upkeep.note_use();
             Ok(Arc::clone(&topic.index()?.readers))
         });
@@ -122,7 +122,7 @@ impl IndexReader {
 
     /// Charges the dispatch rate for the extra bytes that format conversion added to delivered entries.
     pub async fn count_expansion(&self, bytes: usize) -> Result<(), TopicError> {
-        self.topic.look(move |topic| topic.delivered((0, bytes))).await
+        self.topic.run_sync(move |topic| topic.delivered((0, bytes))).await
     }
 
     /// Returns the converter of the topic's entries. Cancel-safe.
@@ -141,12 +141,15 @@ impl IndexReader {
         is_delivery: bool,
     ) -> Result<Read, TopicError> {
         let (entries, amount) = loop {
-            from = match self.topic.look(move |topic| topic.plan(from, bytes_max.max(1), is_delivery)).await?
+            from = match self
+                .topic
+                .run_sync(move |topic| topic.plan(from, bytes_max.max(1), is_delivery))
+                .await?
             {
                 Plan::Done(Read::Gap(end)) => end,
                 Plan::Done(read) => return Ok(read),
-                Plan::Ledger(stretch, indexes, amount) => {
-                    break (self.read_ledger(&stretch, indexes, from, amount).await?, amount);
+                Plan::Ledger(view, indexes, amount) => {
+                    break (self.read_ledger(&view, indexes, from, amount).await?, amount);
                 }
                 Plan::Compacted(compacted, end, amount) => {
                     let read = compacted.read_from_index(from, amount.entries(), amount.bytes).await;
@@ -169,28 +172,27 @@ impl IndexReader {
         let entries = amount.of(entries.into_iter().take_while(|entry| entry.index < end));
         if is_delivery {
             let delivered = totals(&entries);
-            self.topic.look(move |topic| topic.delivered(delivered)).await?;
+            self.topic.run_sync(move |topic| topic.delivered(delivered)).await?;
         }
         Ok(Read::Entries(entries))
     }
 
     async fn read_ledger(
         &mut self,
-        stretch: &Stretch,
+        view: &LedgerView,
         indexes: Indexes,
         from: u64,
-        amount: Amount,
+        amount: ReadLimit,
     ) -> Result<Vec<Entry>, TopicError> {
         let before = self.recent.partition_point(|point| point.index <= from);
-        let known =
-            self.recent[..before].last().copied().filter(|point| point.position.ledger_id == stretch.id);
+        let known = self.recent[..before].last().copied().filter(|point| point.position.ledger_id == view.id);
         let point = match known {
             Some(point) if point.index == from || before < self.recent.len() => point,
-            _ if from == indexes.first => Point { position: stretch.position(0), index: from },
-            known => stretch.find(from, indexes, known).await?,
+            _ if from == indexes.first => IndexedPosition { position: view.position(0), index: from },
+            known => view.find(from, indexes, known).await?,
         };
-        let entries = stretch.read(point, amount.entries(), amount.bytes).await?;
-        self.recent = [point].into_iter().chain(entries.iter().map(Point::after)).collect();
+        let entries = view.read(point, amount.entries(), amount.bytes).await?;
+        self.recent = [point].into_iter().chain(entries.iter().map(IndexedPosition::after)).collect();
         Ok(entries)
     }
 }
@@ -225,7 +227,7 @@ impl Topic {
                 "the message at offset {from} was deleted during the read"
             )));
         }
-        let mut amount = Amount { messages: u64::MAX, bytes: bytes_max };
+        let mut amount = ReadLimit { messages: u64::MAX, bytes: bytes_max };
         let rate = self.subscriptions.rate();
         if is_delivery && rate.is_limited() {
             let allowed = rate.allows(self.base.now());
@@ -233,7 +235,7 @@ impl Topic {
                 return Ok(Plan::Done(Read::Wait(rate.opens_at())));
             }
             amount =
-                Amount { messages: allowed.messages, bytes: allowed.bytes.min(bytes_max as u64) as usize };
+                ReadLimit { messages: allowed.messages, bytes: allowed.bytes.min(bytes_max as u64) as usize };
         }
         let is_in_log = from >= self.index()?.log_start;
         let cached = amount.of(self.base.cache.at_index(from).take_while(|_| is_in_log).cloned());
@@ -243,8 +245,8 @@ impl Topic {
             }
             return Ok(Plan::Done(Read::Entries(cached)));
         }
-        Ok(match (Stretch::at(self.base.log.stored()?, from).filter(|_| is_in_log), self.compacted()) {
-            (Some((stretch, indexes)), _) if from < indexes.end => Plan::Ledger(stretch, indexes, amount),
+        Ok(match (LedgerView::at(self.base.log.stored()?, from).filter(|_| is_in_log), self.compacted()) {
+            (Some((view, indexes)), _) if from < indexes.end => Plan::Ledger(view, indexes, amount),
             (None, Some(compacted)) => Plan::Compacted(compacted, self.log_from(from + 1)?, amount),
             _ => Plan::Done(Read::Gap(self.log_from(from + 1)?)),
         })

@@ -10,8 +10,8 @@ use magnetar_broker_log::managed_ledger::Indexes;
 use magnetar_broker_message::conversion;
 
 use super::Bounds;
+use super::ledger_view::{LedgerView, READ_BYTES};
 use super::reader::{IndexReader, Read};
-use super::stretch::{READ_BYTES, Stretch};
 use crate::actor::Topic;
 use crate::error::TopicError;
 
@@ -23,14 +23,14 @@ const FIRST_READ_BYTES: usize = 16 << 10;
 const UNCHECKED_BYTES: u64 = 8 << 20;
 
 /// The index and the timestamp of a record.
-type Found = (u64, i64);
+type RecordTime = (u64, i64);
 
 /// The timestamp hints that the topic has in memory for one search.
-struct Notes {
+struct SearchHints {
     /// The first index that is read from the log.
     log_start: u64,
     /// The first ledger whose maximum timestamp is at or after the requested time.
-    ledger: Option<(Stretch, Indexes)>,
+    ledger: Option<(LedgerView, Indexes)>,
     /// Whether the compacted ledger has a record at or after the requested time, or `None` if that is
     /// unknown.
     is_in_compacted: Option<bool>,
@@ -43,23 +43,23 @@ struct Notes {
 impl IndexReader {
     /// Finds the first record whose timestamp is at or after `unix_ms`. Cancel-safe.
     #[magnetar_common::boxed]
-    pub async fn first_since(&mut self, unix_ms: u64) -> Result<Option<Found>, TopicError> {
+    pub async fn first_since(&mut self, unix_ms: u64) -> Result<Option<RecordTime>, TopicError> {
         let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
-        let notes = self.topic().look(move |topic| topic.notes(unix_ms)).await?;
-        let mut from = match notes.ledger {
-            Some((stretch, indexes)) if indexes.is_stamped => {
-                stretch.search(|stamp| stamp.time_max_ms >= Some(unix_ms)).await?.index
+        let hints = self.topic().run_sync(move |topic| topic.hints(unix_ms)).await?;
+        let mut from = match hints.ledger {
+            Some((view, indexes)) if indexes.is_stamped => {
+                view.search(|stamp| stamp.time_max_ms >= Some(unix_ms)).await?.index
             }
             Some((_, indexes)) => indexes.first,
             None => end,
         };
-        if from.saturating_sub(notes.unchecked) < notes.exact_from {
-            from = from.saturating_sub(notes.unchecked);
+        if from.saturating_sub(hints.unchecked) < hints.exact_from {
+            from = from.saturating_sub(hints.unchecked);
         }
-        let has_compacted = notes.is_in_compacted.unwrap_or(from <= notes.log_start);
-        let compacted = start..if has_compacted { notes.log_start } else { start };
+        let has_compacted = hints.is_in_compacted.unwrap_or(from <= hints.log_start);
+        let compacted = start..if has_compacted { hints.log_start } else { start };
         let mut found = None;
-        for range in [compacted, from.max(notes.log_start).max(start)..end] {
+        for range in [compacted, from.max(hints.log_start).max(start)..end] {
             let first = |(index, time)| {
                 found = Some((index, time)).filter(|_| time >= unix_ms.cast_signed());
                 if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -74,14 +74,14 @@ impl IndexReader {
 
     /// Finds the record with the highest timestamp, or the first of several. Cancel-safe.
     #[magnetar_common::boxed]
-    pub async fn latest(&mut self) -> Result<Option<Found>, TopicError> {
+    pub async fn latest(&mut self) -> Result<Option<RecordTime>, TopicError> {
         let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
-        let noted = self.topic().look(|topic| Ok((topic.time_max_ms(), topic.notes(0)?)));
-        let (time_max_ms, notes) = noted.await?;
+        let noted = self.topic().run_sync(|topic| Ok((topic.time_max_ms(), topic.hints(0)?)));
+        let (time_max_ms, hints) = noted.await?;
         let mut found = self.first_since(time_max_ms).await?;
         let rest = match found {
-            Some((index, _)) if index < notes.exact_from => {
-                index..end.min(index.saturating_add(notes.unchecked))
+            Some((index, _)) if index < hints.exact_from => {
+                index..end.min(index.saturating_add(hints.unchecked))
             }
             Some(_) => return Ok(found),
             // The record with that timestamp was deleted, or a batch header overstated it, so everything must
@@ -102,7 +102,7 @@ impl IndexReader {
     async fn scan(
         &mut self,
         range: Range<u64>,
-        mut visit: impl FnMut(Found) -> ControlFlow<()>,
+        mut visit: impl FnMut(RecordTime) -> ControlFlow<()>,
     ) -> Result<(), TopicError> {
         let (mut from, mut bytes_max) = (range.start, FIRST_READ_BYTES);
         while from < range.end {
@@ -134,16 +134,16 @@ impl Topic {
             .unwrap_or(0)
     }
 
-    fn notes(&mut self, unix_ms: u64) -> Result<Notes, TopicError> {
+    fn hints(&mut self, unix_ms: u64) -> Result<SearchHints, TopicError> {
         let (log_start, exact_from) = (self.log_from(0)?, self.index()?.exact_times_from);
         let ml = self.base.log.stored()?;
         let indexed = || ml.ledgers().iter().filter_map(|(id, info)| Some((id, info.indexes?)));
         let found = indexed().find(|(_, indexes)| indexes.end > log_start && indexes.time_max_ms >= unix_ms);
         let messages: u64 = indexed().map(|(_, indexes)| indexes.end - indexes.first).sum();
         let compacted_max_ms = self.compacted().map(|compacted| compacted.summary().time_max_ms);
-        Ok(Notes {
+        Ok(SearchHints {
             log_start,
-            ledger: found.and_then(|(id, indexes)| Some((Stretch::of(ml, id)?, indexes))),
+            ledger: found.and_then(|(id, indexes)| Some((LedgerView::of(ml, id)?, indexes))),
             is_in_compacted: compacted_max_ms.map_or(Some(false), |max| max.map(|max| max >= unix_ms)),
             exact_from,
             unchecked: (messages.saturating_mul(UNCHECKED_BYTES) / ml.size_bytes().max(1)).max(1),

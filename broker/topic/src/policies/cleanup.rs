@@ -36,7 +36,7 @@ pub const MB: u64 = 1 << 20;
 
 /// Default minimum age of an entry before automatic compaction includes it. A consumer that lags by less gets
 /// every value of a key. Shorter `segment.ms` or `max.compaction.lag.ms` settings lower it.
-const SETTLED_MS: u64 = 15_000;
+const CLEANABLE_AGE_MS: u64 = 15_000;
 
 const MILLION: u128 = 1_000_000;
 
@@ -114,7 +114,7 @@ impl CompactionRules {
     /// Returns the minimum age of the entries that an automatic compaction includes. Younger entries are
     /// excluded, as Kafka excludes its active segment.
     pub(crate) fn cleanable_after_ms(&self) -> u64 {
-        SETTLED_MS.min(self.segment_ms).min(self.lag_ms_max).max(self.lag_ms_min)
+        CLEANABLE_AGE_MS.min(self.segment_ms).min(self.lag_ms_max).max(self.lag_ms_min)
     }
 
     /// Returns when the uncompacted part is due for compaction if it does not grow, in ms since 1970.

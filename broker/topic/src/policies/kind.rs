@@ -79,25 +79,23 @@ impl Kind {
             Kind::List => "a JSON array",
             Kind::Object => "a JSON object",
             Kind::Retention => {
-                r#"{"retentionTimeInMinutes": 10, "retentionSizeInMB": -1}: -1 is no limit, and 0 for one of them alone keeps nothing"#
+                r#"{"retentionTimeInMinutes": 10, "retentionSizeInMB": -1}: -1 means unlimited, and either both values are 0 or neither is"#
             }
             Kind::Persistence => {
-                r#"{"bookkeeperEnsemble": 3, "bookkeeperWriteQuorum": 3, "bookkeeperAckQuorum": 2}, none of them larger than the one before"#
+                r#"{"bookkeeperEnsemble": 3, "bookkeeperWriteQuorum": 3, "bookkeeperAckQuorum": 2}, with 0 < ack quorum <= write quorum <= ensemble"#
             }
-            Kind::Rate => {
-                r#"whole numbers, as {"dispatchThrottlingRateInMsg": 100, "ratePeriodInSecond": 1}"#
-            }
-            Kind::EntryFilters => r#"{"entryFilterNames": "properties"}: the only filter there is"#,
+            Kind::Rate => r#"integers, as in {"dispatchThrottlingRateInMsg": 100, "ratePeriodInSecond": 1}"#,
+            Kind::EntryFilters => r#"{"entryFilterNames": "properties"}, which is the only supported filter"#,
             Kind::Inactive => {
                 r#"{"deleteWhileInactive": true, "maxInactiveDurationSeconds": 60, "inactiveTopicDeleteMode": "delete_when_no_subscriptions" or "delete_when_subscriptions_caught_up"}"#
             }
             Kind::Clusters => r#"the name of one cluster, as in ["standalone"]"#,
             Kind::AutoScale => {
-                r#"{"enabled": true, "maxSegments": 64, "splitMsgRateInThreshold": 10000, …}: known fields, numbers from 0, and minSegments no more than maxSegments"#
+                r#"{"enabled": true, "maxSegments": 64, "splitMsgRateInThreshold": 10000, …}: only known fields, non-negative numbers, and minSegments at most maxSegments"#
             }
-            Kind::Switch => "true, false, or an empty body (meaning true)",
+            Kind::Switch => "true or false (an empty body means true)",
             Kind::DeadLetters => {
-                r#"{"maxRedeliverCount": 3}, with "deadLetterTopic" if it is not to be {topic}-{subscription}-DLQ"#
+                r#"{"maxRedeliverCount": 3}, optionally with "deadLetterTopic", which defaults to {topic}-{subscription}-DLQ"#
             }
         }
     }

@@ -17,7 +17,7 @@ use super::Publishing;
 use super::encryption::Encryption;
 use super::identity::Identity;
 use super::interruption::Interruption;
-use super::sequences::{Sending, Verdict};
+use super::sequences::{SendInfo, Verdict};
 use crate::base::Base;
 use crate::client::{Client, Receipt};
 use crate::error::TopicError;
@@ -27,7 +27,7 @@ use crate::request::{ProducerKey, Publish};
 use crate::upkeep::millis;
 
 /// The dummy position in the receipts of a non-persistent topic.
-const NOWHERE: Position = Position::new(LedgerId(0), EntryId(0));
+const NON_PERSISTENT_POSITION: Position = Position::new(LedgerId(0), EntryId(0));
 
 /// A published message that waits to become durable and get its receipt.
 pub(super) struct InFlight {
@@ -54,15 +54,15 @@ enum Kind {
     /// An appended entry, with its identity if deduplication tracks it.
     Entry(Option<Identity>),
     /// A duplicate. Nothing was appended, and its receipt is sent after that of the entry at its position.
-    Repeated,
+    Duplicate,
 }
 
 /// Distinguishes a message that has just arrived from one that was deferred.
 #[derive(PartialEq, Eq)]
-enum Sent {
+enum Arrival {
     Now,
     /// The message was deferred, because the log or the rate limit could not accept it at once.
-    Before,
+    Deferred,
 }
 
 /// Maximum bytes of throttled messages that a topic buffers before connections stop reading. This is more
@@ -72,21 +72,21 @@ const AHEAD_BYTES_MAX: usize = 2 << 20;
 impl Publishing {
     pub(crate) fn publish(&mut self, publish: Publish, base: &mut Base) {
         if self.deferred.is_empty() {
-            self.waits_for_rate = !self.may_publish(base.now());
-            if !self.waits_for_rate {
-                return self.append(publish, Sent::Now, base);
+            self.is_throttled = !self.may_publish(base.now());
+            if !self.is_throttled {
+                return self.append(publish, Arrival::Now, base);
             }
         }
         if self.producers.get(publish.key).is_some_and(|producer| producer.closing.is_none()) {
             self.deferred_bytes += cost(&publish);
             self.deferred.push_back(publish);
-            self.keep_gate();
+            self.update_gate();
         }
     }
 
     /// Pauses or resumes publishing connections. A rate-limited topic pauses them while its deferred messages
     /// exceed [`AHEAD_BYTES_MAX`] or the broker's publish budget is low.
-    pub(super) fn keep_gate(&self) {
+    pub(super) fn update_gate(&self) {
         let is_ahead = |last: &Publish| self.deferred_bytes > AHEAD_BYTES_MAX || last.ticket.is_of_scarce();
         self.gate.hold(self.throttle.is_limited() && self.deferred.back().is_some_and(is_ahead));
     }
@@ -100,8 +100,8 @@ impl Publishing {
         if self.deferred.is_empty() {
             return;
         }
-        self.waits_for_rate = !self.may_publish(base.now());
-        if self.waits_for_rate {
+        self.is_throttled = !self.may_publish(base.now());
+        if self.is_throttled {
             return;
         }
         let waiting = std::mem::take(&mut self.deferred);
@@ -109,10 +109,10 @@ impl Publishing {
         let closing: HashSet<_> = waiting.iter().map(|publish| publish.key).filter(closing).collect();
         for publish in waiting {
             if self.deferred.is_empty() {
-                self.waits_for_rate = !self.may_publish(base.now());
+                self.is_throttled = !self.may_publish(base.now());
             }
-            match self.deferred.is_empty() && !self.waits_for_rate {
-                true => self.append(publish, Sent::Before, base),
+            match self.deferred.is_empty() && !self.is_throttled {
+                true => self.append(publish, Arrival::Deferred, base),
                 false => self.deferred.push_back(publish),
             }
         }
@@ -120,7 +120,7 @@ impl Publishing {
         // reconnect under the same key.
         self.deferred.retain(|publish| self.producers.get(publish.key).is_some());
         self.deferred_bytes = self.deferred.iter().map(cost).sum();
-        self.keep_gate();
+        self.update_gate();
         closing.into_iter().for_each(|key| self.finish_closing(key, base));
     }
 
@@ -128,34 +128,34 @@ impl Publishing {
     fn append_deferred_of(&mut self, key: ProducerKey, base: &mut Base) {
         let (own, others): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut self.deferred).into_iter().partition(|publish| publish.key == key);
-        own.into_iter().for_each(|publish| self.append(publish, Sent::Before, base));
+        own.into_iter().for_each(|publish| self.append(publish, Arrival::Deferred, base));
         self.deferred = others;
         self.deferred_bytes = self.deferred.iter().map(cost).sum();
-        self.keep_gate();
+        self.update_gate();
     }
 
     /// Drops the deferred messages and disconnects the producers, because no ledger can be opened for now.
     /// The producers reconnect and resend once there is one.
-    pub(crate) fn give_up_deferred(&mut self) {
+    pub(crate) fn drop_deferred(&mut self) {
         if !self.deferred.is_empty() {
             self.deferred.clear();
             self.deferred_bytes = 0;
-            self.keep_gate();
-            self.send_away(&TopicError::NotReady(
+            self.update_gate();
+            self.disconnect(&TopicError::NotReady(
                 "no ledger can be opened for writing; check that enough bookies are writable".into(),
             ));
             self.producer_left = true;
         }
     }
 
-    fn append(&mut self, mut publish: Publish, sent: Sent, base: &mut Base) {
+    fn append(&mut self, mut publish: Publish, arrival: Arrival, base: &mut Base) {
         let Some(producer) = self.producers.get_mut(publish.key) else { return };
         // Ignore messages that arrive after CLOSE_PRODUCER. Messages that were deferred before it are still
         // stored.
-        if (sent == Sent::Now && producer.closing.is_some()) || producer.interruption.is_some() {
+        if (arrival == Arrival::Now && producer.closing.is_some()) || producer.interruption.is_some() {
             return;
         }
-        let Checked { summary, batch, repeats } = match check(&publish, producer.encryption, base) {
+        let ValidatedMessage { summary, batch, repeats } = match check(&publish, producer.encryption, base) {
             Ok(checked) => checked,
             // Send no response. The producer of a sealed segment keeps the message pending until it closes or
             // is disconnected.
@@ -169,16 +169,16 @@ impl Publishing {
             }
         };
         let send =
-            Sending { producer: &producer.name, sequence_id: publish.sequence_id, client: producer.traits };
+            SendInfo { producer: &producer.name, sequence_id: publish.sequence_id, client: producer.traits };
         let verdict = match &self.deduplication {
             _ if repeats.is_some() => Verdict::Duplicate,
-            Some(known) => known.sequences.judge(&send, &publish.headers_and_payload, &summary),
+            Some(known) => known.sequences.classify(&send, &publish.headers_and_payload, &summary),
             None => Verdict::Store(publish.headers_and_payload.clone(), None),
         };
         let (position, index, kind) = match verdict {
             Verdict::Duplicate => match self.in_flight.back() {
-                Some(last) => (last.position, repeats, Kind::Repeated),
-                None => return producer.client.receipt(repeated(&publish, repeats)),
+                Some(last) => (last.position, repeats, Kind::Duplicate),
+                None => return producer.client.receipt(duplicate_receipt(&publish, repeats)),
             },
             Verdict::Store(entry, identity) => match store(&entry, &summary, batch.as_ref(), base) {
                 Ok((position, index)) => {
@@ -237,7 +237,7 @@ impl Publishing {
             entry.receipt(base.log.is_stored());
             let counted = match entry.kind {
                 Kind::Entry(counted) => counted,
-                Kind::Repeated => {
+                Kind::Duplicate => {
                     self.settle(entry.producer, entry.serial, base);
                     continue;
                 }
@@ -343,7 +343,7 @@ fn store(
 }
 
 /// The parsed metadata of a message that passed validation.
-struct Checked {
+struct ValidatedMessage {
     summary: Summary,
     /// The batch header, if the message is a Kafka batch.
     batch: Option<Header>,
@@ -352,7 +352,7 @@ struct Checked {
 }
 
 /// Validates a message against the topic's state and policies, and parses its metadata.
-fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<Checked, TopicError> {
+fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<ValidatedMessage, TopicError> {
     if base.terminated {
         return Err(TopicError::Terminated);
     }
@@ -366,7 +366,7 @@ fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<Check
         let header = Header::read(&publish.headers_and_payload)
             .map_err(|error| TopicError::Invalid(error.to_string()))?;
         let repeats = index.check(&header).map_err(TopicError::Sequence)?;
-        return Ok(Checked {
+        return Ok(ValidatedMessage {
             summary: conversion::summary(&header, base.now_ms()),
             batch: Some(header),
             repeats,
@@ -398,7 +398,7 @@ fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<Check
             return Err(TopicError::NotAllowed(text));
         }
     }
-    Ok(Checked { summary, batch: None, repeats: None })
+    Ok(ValidatedMessage { summary, batch: None, repeats: None })
 }
 
 pub(super) fn cost(publish: &Publish) -> usize {
@@ -409,7 +409,7 @@ impl InFlight {
     /// Sends the receipt for this message. A non-persistent topic reports the same dummy position for every
     /// message.
     fn receipt(&self, is_stored: bool) {
-        let position = if is_stored { self.position } else { NOWHERE };
+        let position = if is_stored { self.position } else { NON_PERSISTENT_POSITION };
         self.client.receipt(Receipt {
             producer_id: self.producer.producer_id,
             sequence_id: self.sequence_id,
@@ -420,7 +420,7 @@ impl InFlight {
     }
 }
 
-fn repeated(publish: &Publish, index: Option<u64>) -> Receipt {
+fn duplicate_receipt(publish: &Publish, index: Option<u64>) -> Receipt {
     Receipt {
         producer_id: publish.key.producer_id,
         sequence_id: publish.sequence_id,

@@ -216,14 +216,14 @@ impl Publishing {
     }
 
     /// Takes a snapshot of the deduplication table if one is due, and starts writing it.
-    pub(crate) fn keep_deduplication(&mut self, base: &Base) {
+    pub(crate) fn maintain_deduplication(&mut self, base: &Base) {
         let (now, now_ms) = (base.now(), base.now_ms());
         let Some(deduplication) = &mut self.deduplication else { return };
         let due = deduplication.entries >= ENTRIES_PER_SNAPSHOT
             || deduplication.snapshot_at.is_some_and(|at| at <= now);
         if due {
             let producers = &self.producers;
-            deduplication.sequences.forget_silent(now_ms, |name| producers.is_connected(name));
+            deduplication.sequences.evict_idle(now_ms, |name| producers.is_connected(name));
             deduplication.take_snapshot(base.log.ledgers());
             deduplication.durability.changed(None, now);
         }

@@ -51,7 +51,7 @@ impl Publishing {
         producer.interruption.get_or_insert(interruption);
         self.deferred.retain(|publish| publish.key != key);
         self.deferred_bytes = self.deferred.iter().map(cost).sum();
-        self.keep_gate();
+        self.update_gate();
         self.finish_interruption(key);
     }
 
@@ -68,7 +68,7 @@ impl Publishing {
         match producer.closing.take() {
             // The send fails if the connection has closed meanwhile, which is harmless.
             Some(reply) => drop(reply.send(Ok(()))),
-            None => producer.leaving().send_away(None),
+            None => producer.removed_client().disconnect(None),
         }
     }
 }

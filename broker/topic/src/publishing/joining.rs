@@ -63,7 +63,7 @@ impl Publishing {
             Admission::Fence { topic_epoch } => {
                 // No other producer may store anything once the new one has exclusive access. The
                 // disconnected producers reconnect, and are then rejected for their old epoch.
-                self.send_away(&TopicError::ProducerFenced(
+                self.disconnect(&TopicError::ProducerFenced(
                     "another producer took exclusive access to the topic with ExclusiveWithFencing".into(),
                 ));
                 self.join_exclusive(producer, topic_epoch, base).await

@@ -26,15 +26,15 @@ use producers::{Producer, Producers};
 
 use super::base::Base;
 use super::client::ConnectionId;
-use super::departed::Leaving;
+use super::departed::RemovedClient;
 use super::error::TopicError;
 use super::gauges::Sample;
 use super::mailbox::Gate;
-use super::rates::{Counter, Shared, Throttle};
+use super::rates::{Counter, SharedThrottle, Throttle};
 use super::request::Publish;
 use super::stats::{PublisherStats, TopicStats};
 use super::timestamp::iso8601;
-use super::why::{Reason, Why, flowing, stands};
+use super::why::{Reason, Why, flowing, stalled};
 use crate::policies::Rate;
 
 pub(super) struct Publishing {
@@ -48,7 +48,7 @@ pub(super) struct Publishing {
     /// Memory used by the messages in [`Self::deferred`].
     deferred_bytes: usize,
     /// Whether the first deferred message is waiting for [`Self::throttle`].
-    waits_for_rate: bool,
+    is_throttled: bool,
     gate: Gate,
     throttle: Throttle,
     /// The deduplication state, or `None` if deduplication is disabled.
@@ -68,7 +68,7 @@ impl Publishing {
             in_flight: VecDeque::new(),
             deferred: VecDeque::new(),
             deferred_bytes: 0,
-            waits_for_rate: false,
+            is_throttled: false,
             gate,
             throttle: Throttle::default(),
             deduplication: None,
@@ -81,7 +81,7 @@ impl Publishing {
     }
 
     /// Sets the topic's own publish rate limit, and the limits that it shares with other topics.
-    pub(super) fn set_rate(&mut self, rate: Rate, shared: Vec<Shared>) {
+    pub(super) fn set_rate(&mut self, rate: Rate, shared: Vec<SharedThrottle>) {
         self.throttle.set(rate);
         self.throttle.share(shared);
         self.gate.set_limited(self.throttle.is_limited());
@@ -96,7 +96,7 @@ impl Publishing {
     /// do.
     pub(super) fn deadline(&self) -> Option<Duration> {
         let opens_at = Some(self.throttle.opens_at());
-        let waiting = opens_at.filter(|_| self.waits_for_rate && !self.deferred.is_empty());
+        let waiting = opens_at.filter(|_| self.is_throttled && !self.deferred.is_empty());
         waiting.into_iter().chain(self.deduplication.as_ref().and_then(Deduplication::deadline)).min()
     }
 
@@ -110,21 +110,21 @@ impl Publishing {
 
     /// Disconnects all producers, so that they reconnect. Producers that wait for exclusive access get
     /// `error`.
-    pub(super) fn send_away(&mut self, error: &TopicError) {
-        self.take_clients(error).iter().for_each(|client| client.send_away(None));
+    pub(super) fn disconnect(&mut self, error: &TopicError) {
+        self.take_clients(error).iter().for_each(|client| client.disconnect(None));
     }
 
     /// Disconnects all producers because the topic is terminated. Until this is called, their messages to a
     /// terminated topic get no response.
     pub(super) fn end(&mut self) {
-        self.send_away(&TopicError::Terminated);
+        self.disconnect(&TopicError::Terminated);
     }
 
     /// Removes all producers. Producers that wait for exclusive access get `error`; the connected ones are
     /// returned without being notified.
-    pub(super) fn take_clients(&mut self, error: &TopicError) -> Vec<Leaving> {
+    pub(super) fn take_clients(&mut self, error: &TopicError) -> Vec<RemovedClient> {
         self.producers.refuse_waiting(error);
-        self.producers.take_all().iter().map(Producer::leaving).collect()
+        self.producers.take_all().iter().map(Producer::removed_client).collect()
     }
 
     pub(super) fn describe(&mut self, stats: &mut TopicStats, now: Duration) {
@@ -134,7 +134,7 @@ impl Publishing {
         stats.average_msg_size = self.incoming.average_size();
         stats.msg_chunk_published = self.chunks_published;
         stats.waiting_publishers = self.producers.waiting_len() as u32;
-        if self.waits_for_rate && !self.deferred.is_empty() {
+        if self.is_throttled && !self.deferred.is_empty() {
             stats.throttled.push(format!("publishing by {}", self.throttle.tightest("publishRate")));
         }
         stats.topic_epoch = self.producers.topic_epoch;
@@ -145,7 +145,7 @@ impl Publishing {
     pub(super) fn sample(&self, sample: &mut Sample) {
         sample.messages_in = self.incoming.messages;
         sample.gauges.producers = self.producers.len() as u32;
-        sample.gauges.is_throttled |= self.waits_for_rate && !self.deferred.is_empty();
+        sample.gauges.is_throttled |= self.is_throttled && !self.deferred.is_empty();
     }
 
     /// Returns the number of entries stored since the topic was loaded, and the number in flight.
@@ -157,24 +157,24 @@ impl Publishing {
     pub(super) fn why(&self, base: &Base, breach: Option<TopicError>) -> Result<Why, TopicError> {
         let (ml, bookies, deferred) = (base.log.stored()?, self.in_flight.len(), self.deferred.len());
         let Reason { flowing, because } = if base.terminated {
-            stands("the topic was terminated and accepts no more messages")
+            stalled("the topic was terminated and accepts no more messages")
         } else if let Some(breach) = breach {
-            stands(breach.to_string())
+            stalled(breach.to_string())
         } else if ml.lacks_bookies() {
-            stands("no ledger can be opened for writing, because too few bookies are writable")
+            stalled("no ledger can be opened for writing, because too few bookies are writable")
         } else if self.producers.is_empty() {
-            stands(Why::NO_PRODUCER)
+            stalled(Why::NO_PRODUCER)
         } else if self.throttle.is_limited() && deferred > 0 {
-            stands(format!("{deferred} messages are throttled by the publish rate policy"))
+            stalled(format!("{deferred} messages are throttled by the publish rate policy"))
         } else if deferred > 0 {
-            stands(format!(
+            stalled(format!(
                 "{deferred} messages are waiting for a new ledger to open, and {bookies} are waiting for \
                  bookies to confirm them"
             ))
         } else if bookies > 0 {
             flowing(format!("{bookies} messages are being written to the bookies"))
         } else if self.producers.waiting_len() > 0 && self.last_publish_ms == 0 {
-            stands(
+            stalled(
                 "producers are waiting for exclusive access, and the producer that holds it has sent \
                  nothing yet",
             )

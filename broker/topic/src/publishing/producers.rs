@@ -13,7 +13,7 @@ use super::interruption::Interruption;
 use super::joining::stored_epoch;
 use super::progress::ClientTraits;
 use crate::client::{Attached, Client, ConnectionId};
-use crate::departed::Leaving;
+use crate::departed::RemovedClient;
 use crate::error::{Holder, TopicError};
 use crate::mailbox::Reply;
 use crate::rates::Counter;
@@ -112,8 +112,8 @@ impl Producer {
     }
 
     /// Returns the handle with which this producer is notified of its disconnection.
-    pub(super) fn leaving(&self) -> Leaving {
-        Leaving { attached: Attached::Producer(self.key.producer_id), client: Arc::clone(&self.client) }
+    pub(super) fn removed_client(&self) -> RemovedClient {
+        RemovedClient { attached: Attached::Producer(self.key.producer_id), client: Arc::clone(&self.client) }
     }
 
     pub(super) fn request_id(&self) -> u64 {
@@ -141,10 +141,10 @@ impl Producers {
         {
             return Ok(Admission::Known(new.key));
         }
-        self.replace_older_self(new)?;
+        self.replace_stale_instance(new)?;
         if self.connected.len() >= PRODUCERS_MAX {
             return Err(busy(
-                "the topic has too many producers connected; the limit is {PRODUCERS_MAX}".into(),
+                format!("the topic has too many producers connected; the limit is {PRODUCERS_MAX}"),
                 None,
             ));
         }
@@ -182,7 +182,7 @@ impl Producers {
         }
     }
 
-    fn replace_older_self(&mut self, new: &Producer) -> Result<(), TopicError> {
+    fn replace_stale_instance(&mut self, new: &Producer) -> Result<(), TopicError> {
         let named = self.by_name.get(&new.name).copied();
         for key in named.into_iter().chain([new.key]) {
             let Some(old) = self.connected.get(&key) else { continue };

@@ -13,12 +13,12 @@ pub(crate) struct Counter {
     pub bytes: u64,
     /// Start of the previous window. The rate spans this window and the current one, so that it is never
     /// based on a few milliseconds.
-    previous: Mark,
-    current: Mark,
+    previous: WindowStart,
+    current: WindowStart,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Mark {
+struct WindowStart {
     at: Duration,
     messages: u64,
     bytes: u64,
@@ -26,7 +26,7 @@ struct Mark {
 
 impl Counter {
     pub(crate) fn new(now: Duration) -> Self {
-        let start = Mark { at: now, ..Mark::default() };
+        let start = WindowStart { at: now, ..WindowStart::default() };
         Counter { messages: 0, bytes: 0, previous: start, current: start }
     }
 
@@ -39,7 +39,7 @@ impl Counter {
     pub(crate) fn per_second(&mut self, now: Duration) -> (f64, f64) {
         if now.saturating_sub(self.current.at) >= WINDOW {
             self.previous = self.current;
-            self.current = Mark { at: now, messages: self.messages, bytes: self.bytes };
+            self.current = WindowStart { at: now, messages: self.messages, bytes: self.bytes };
         }
         let seconds = now.saturating_sub(self.previous.at).as_secs_f64();
         if seconds < 0.001 {

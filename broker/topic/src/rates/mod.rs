@@ -8,4 +8,4 @@ mod throttle;
 pub(super) use counter::Counter;
 pub use quota::PublishQuota;
 pub use resource_groups::ResourceGroups;
-pub(super) use throttle::{Allowance, Shared, Throttle};
+pub(super) use throttle::{Allowance, SharedThrottle, Throttle};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::throttle::Shared;
+use super::throttle::SharedThrottle;
 use crate::policies::ResourceGroup;
 
 /// The rate limiters of the resource groups that this broker's loaded topics belong to.
@@ -15,8 +15,8 @@ pub struct ResourceGroups(Mutex<HashMap<String, Group>>);
 /// The publish and dispatch rate limiters that the topics of one resource group share.
 #[derive(Clone)]
 pub(crate) struct Group {
-    pub(crate) publishing: Shared,
-    pub(crate) delivering: Shared,
+    pub(crate) publishing: SharedThrottle,
+    pub(crate) delivering: SharedThrottle,
 }
 
 impl ResourceGroups {
@@ -27,8 +27,8 @@ impl ResourceGroups {
         // Drop the groups that no loaded topic uses.
         groups.retain(|name, held| *name == group.name || held.publishing.is_held());
         let held = groups.entry(group.name.clone()).or_insert_with_key(|name| Group {
-            publishing: Shared::named(name),
-            delivering: Shared::named(name),
+            publishing: SharedThrottle::named(name),
+            delivering: SharedThrottle::named(name),
         });
         held.publishing.set(group.publish);
         held.delivering.set(group.dispatch);

@@ -46,15 +46,15 @@ pub(crate) struct Throttle {
     rate: Rate,
     messages: Option<RateLimiter>,
     bytes: Option<RateLimiter>,
-    shared: Vec<Shared>,
+    shared: Vec<SharedThrottle>,
 }
 
 /// A rate limiter that all topics of a resource group share. Clones refer to the same limiter.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Shared(Arc<Mutex<Common>>);
+pub(crate) struct SharedThrottle(Arc<Mutex<GroupLimiter>>);
 
 #[derive(Debug)]
-struct Common {
+struct GroupLimiter {
     /// Name of the resource group.
     name: String,
     throttle: Throttle,
@@ -62,22 +62,25 @@ struct Common {
     /// brokers get the rest.
     rate: Rate,
     part: f64,
-    /// Messages and bytes counted since `asked_at`, which is the time of the last call of [`Shared::used`] or
+    /// Messages and bytes counted since `measured_since`, which is the time of the last call of [`SharedThrottle::used`] or
     /// of the first use.
     spent: (u64, u64),
-    asked_at: Option<Duration>,
+    measured_since: Option<Duration>,
 }
 
-impl Default for Common {
+impl Default for GroupLimiter {
     fn default() -> Self {
         let (throttle, rate) = (Throttle::default(), Rate::default());
-        Common { name: String::new(), throttle, rate, part: 1.0, spent: (0, 0), asked_at: None }
+        GroupLimiter { name: String::new(), throttle, rate, part: 1.0, spent: (0, 0), measured_since: None }
     }
 }
 
-impl Shared {
+impl SharedThrottle {
     pub(crate) fn named(name: &str) -> Self {
-        Shared(Arc::new(Mutex::new(Common { name: name.to_owned(), ..Common::default() })))
+        SharedThrottle(Arc::new(Mutex::new(GroupLimiter {
+            name: name.to_owned(),
+            ..GroupLimiter::default()
+        })))
     }
 
     /// Sets the group's rate for all topics that share this limiter.
@@ -100,7 +103,7 @@ impl Shared {
     pub(crate) fn used(&self, now: Duration) -> f64 {
         let mut common = self.lock();
         let (messages, bytes) = std::mem::take(&mut common.spent);
-        let since = common.asked_at.replace(now).unwrap_or(now);
+        let since = common.measured_since.replace(now).unwrap_or(now);
         let periods = now.saturating_sub(since).max(STEP).as_secs_f64()
             / common.rate.period.as_secs_f64().max(f64::MIN_POSITIVE);
         let part = |spent: u64, limit: Option<u64>| limit.map_or(0.0, |limit| spent as f64 / limit as f64);
@@ -113,7 +116,7 @@ impl Shared {
         Arc::strong_count(&self.0) > 1
     }
 
-    fn lock(&self) -> MutexGuard<'_, Common> {
+    fn lock(&self) -> MutexGuard<'_, GroupLimiter> {
         self.0.lock()
     }
 }
@@ -139,7 +142,7 @@ impl Throttle {
     }
 
     /// Replaces the shared limiters that apply in addition to this throttle's own rate.
-    pub(crate) fn share(&mut self, shared: Vec<Shared>) {
+    pub(crate) fn share(&mut self, shared: Vec<SharedThrottle>) {
         self.shared = shared;
     }
 
@@ -162,7 +165,7 @@ impl Throttle {
         for shared in &self.shared {
             let mut common = shared.lock();
             common.throttle.spend(messages, bytes, now);
-            common.asked_at.get_or_insert(now);
+            common.measured_since.get_or_insert(now);
             common.spent = (common.spent.0 + messages, common.spent.1 + bytes);
         }
     }
@@ -170,7 +173,8 @@ impl Throttle {
     /// Returns the name of the limit that delays traffic longest: `own`, or the name of a resource group.
     pub(crate) fn tightest(&self, own: &str) -> String {
         let opens_at = self.opens_at();
-        let group = self.shared.iter().map(Shared::lock).find(|group| group.throttle.opens_at() >= opens_at);
+        let group =
+            self.shared.iter().map(SharedThrottle::lock).find(|group| group.throttle.opens_at() >= opens_at);
         group.map_or_else(|| own.to_owned(), |group| group.name.clone())
     }
 
@@ -232,7 +236,7 @@ mod tests {
 
     #[test]
     fn those_who_share_a_rate_get_no_more_than_it_together() {
-        let shared = Shared::default();
+        let shared = SharedThrottle::default();
         shared.set(Rate { messages: Some(10), bytes: None, period: SECOND });
         let mut all: [Throttle; 2] = Default::default();
         all[1].set(Rate { messages: Some(3), bytes: None, period: SECOND });
@@ -246,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_part_of_a_shared_rate_is_held_and_its_use_is_told() {
-        let (shared, mut one) = (Shared::default(), Throttle::default());
+        let (shared, mut one) = (SharedThrottle::default(), Throttle::default());
         shared.set(Rate { messages: Some(100), bytes: None, period: SECOND });
         one.share(vec![shared.clone()]);
         one.spend(100, 0, SECOND * 100);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::{Attached, Client, Delivery};
-use crate::delivery::Piece;
-use crate::departed::Leaving;
+use crate::delivery::RunSlice;
+use crate::departed::RemovedClient;
 use crate::dispatch::ConsumerId;
 use crate::rates::Counter;
 use crate::request::{ConsumerKey, Name, Subscribe};
@@ -29,7 +29,7 @@ pub(super) struct Consumer {
     pub last_consumed_ms: u64,
     pub last_flow_ms: u64,
     /// Whether the consumer has been notified that it reached the end of a terminated topic.
-    pub told_end: bool,
+    pub is_notified_of_end: bool,
 }
 
 impl Consumer {
@@ -50,7 +50,7 @@ impl Consumer {
             last_acked_ms: 0,
             last_consumed_ms: 0,
             last_flow_ms: 0,
-            told_end: false,
+            is_notified_of_end: false,
         }
     }
 
@@ -67,15 +67,15 @@ impl Consumer {
     }
 
     /// Updates the counters for a run of entries that was sent in one delivery.
-    pub(super) fn delivered(&mut self, piece: &Piece, now_ms: u64) {
+    pub(super) fn delivered(&mut self, piece: &RunSlice, now_ms: u64) {
         self.out.add(piece.messages, piece.bytes);
         self.entries_out += piece.entries.len() as u64;
         self.last_consumed_ms = now_ms;
     }
 
     /// Returns the handle with which this consumer is notified of its disconnection.
-    pub(super) fn leaving(&self) -> Leaving {
-        Leaving { attached: Attached::Consumer(self.key.consumer_id), client: Arc::clone(&self.client) }
+    pub(super) fn removed_client(&self) -> RemovedClient {
+        RemovedClient { attached: Attached::Consumer(self.key.consumer_id), client: Arc::clone(&self.client) }
     }
 
     pub(super) fn send_active(&self, is_active: bool) {
@@ -84,7 +84,7 @@ impl Consumer {
 
     /// Notifies the consumer that it has reached the end of a terminated topic, at most once.
     pub(super) fn send_end_of_topic(&mut self) {
-        if !std::mem::replace(&mut self.told_end, true) {
+        if !std::mem::replace(&mut self.is_notified_of_end, true) {
             self.client.reached_end(self.key.consumer_id);
         }
     }

@@ -11,20 +11,20 @@ use super::state::{Subscription, tag};
 use super::{Context, Subscriptions};
 use crate::client::{Addressee, Delivery};
 use crate::compaction;
-use crate::delivery::{Ahead, Runs, Source, Wanted, after, expired_before_ms};
+use crate::delivery::{ReadAhead, RunRequest, Runs, Source, after, expired_before_ms};
 use crate::dispatch::{ConsumerId, EntryInfo, Offer, Routing, STICKY_RANGE, Want};
 use crate::rates::Throttle;
 use crate::request::SubscriptionType;
 
 /// Size of the replay set at which no more due delayed entries are moved into it. They use less memory in the
 /// delay heap.
-pub(super) const REPLAY_PULL: usize = 1_000;
+pub(super) const DELAYED_REPLAY_MAX: usize = 1_000;
 
 /// The result of trying to dispatch one entry.
 #[derive(PartialEq, Eq)]
 enum Outcome {
     /// The entry was sent, held back, delayed or acknowledged, so dispatch can move on.
-    Taken,
+    Handled,
     /// No consumer can receive the entry now, or it is still being converted or filtered.
     Refused,
 }
@@ -82,7 +82,7 @@ impl Subscription {
     /// the topic allow.
     fn dispatch(&mut self, cx: &Context<'_>, runs: &mut Runs, shared: &mut Throttle) {
         (self.due, self.resumes_at) = (false, None);
-        self.pass_cut_off(cx);
+        self.skip_cut_off(cx);
         if self.consumers.is_empty() {
             self.preparation = None;
             self.is_blocked = true;
@@ -140,14 +140,14 @@ impl Subscription {
         for entry in cx.topic.cache.run_from(first).filter(|entry| !self.cursor.is_acked(entry.position)) {
             self.counters.dropped.add(u64::from(entry.summary.num_messages), entry.bytes.len());
         }
-        self.pass_over(last, cx.ledgers());
+        self.skip_through(last, cx.ledgers());
         self.due = false;
     }
 
     /// Moves due delayed entries to the replay set. It moves a limited number at a time, because millions may
     /// become due together.
     fn pull_due(&mut self, cx: &Context<'_>) {
-        while self.dispatcher.replay_len() < REPLAY_PULL
+        while self.dispatcher.replay_len() < DELAYED_REPLAY_MAX
             && let Some((position, tag)) = self.delayed.pop_due(cx.now_ms)
         {
             if !self.cursor.is_acked(position) {
@@ -176,7 +176,7 @@ impl Subscription {
                 self.reads.read_replay(positions[n..].iter().filter(missing).copied().collect(), source);
                 return progress;
             };
-            if self.give(&entry, cx) == Outcome::Refused {
+            if self.dispatch_entry(&entry, cx) == Outcome::Refused {
                 return progress;
             }
             self.reads.forget(position);
@@ -220,15 +220,15 @@ impl Subscription {
             {
                 Some(entry) => entry.clone(),
                 None => match self.reads.ahead(self.read_position, source) {
-                    Ahead::Entry(entry) => entry,
-                    Ahead::Wait => return progress,
-                    Ahead::NothingUpTo(last) => {
+                    ReadAhead::Entry(entry) => entry,
+                    ReadAhead::Wait => return progress,
+                    ReadAhead::NothingUpTo(last) => {
                         self.read_position = after(last);
                         continue;
                     }
                 },
             };
-            if entry.position > source.up_to || self.give(&entry, cx) == Outcome::Refused {
+            if entry.position > source.up_to || self.dispatch_entry(&entry, cx) == Outcome::Refused {
                 return progress;
             }
             self.read_position = after(entry.position);
@@ -243,7 +243,7 @@ impl Subscription {
     fn stream(&mut self, up_to: Position, cx: &Context<'_>, runs: &mut Runs) -> bool {
         let from = self.read_position;
         let is_filtered = self.has_filter(cx) || !self.key_shared.ranges.is_empty();
-        if self.read_compacted || is_filtered || self.departing.len() > 0 {
+        if self.read_compacted || is_filtered || self.dead_letters.len() > 0 {
             return false;
         }
         let expired_before_ms = self.expired_before_ms(cx);
@@ -263,7 +263,7 @@ impl Subscription {
         }
         let (form, consumer_id) = (taker.form(), consumer.key.consumer_id);
         let to = Addressee { form, consumer_id, epoch: consumer.epoch, partition: cx.topic.partition };
-        let wanted = Wanted { from, to, permits, expired_before_ms };
+        let wanted = RunRequest { from, to, permits, expired_before_ms };
         let Some(run) = runs.at(&wanted, &cx.topic.cache, taker) else { return false };
         let is_old = run.oldest_ms < expired_before_ms;
         let Some(piece) = run.piece(from, permits).filter(|piece| !is_old && piece.last <= up_to) else {
@@ -289,20 +289,20 @@ impl Subscription {
     /// Dispatches the next entry of the compacted ledger. Returns false if no progress is possible now.
     fn dispatch_compacted(&mut self, compacted: &Source, cx: &Context<'_>) -> bool {
         let (end, entry) = match self.reads.ahead(self.read_position, compacted) {
-            Ahead::Wait => return false,
-            Ahead::NothingUpTo(last) => (after(last), None),
-            Ahead::Entry(entry) => (entry.position, Some(entry)),
+            ReadAhead::Wait => return false,
+            ReadAhead::NothingUpTo(last) => (after(last), None),
+            ReadAhead::Entry(entry) => (entry.position, Some(entry)),
         };
-        self.pass_compacted_out(end, cx);
+        self.skip_compacted_out(end, cx);
         let Some(entry) = entry else {
             self.read_position = end;
             return true;
         };
         let is_due = !self.cursor.is_acked(entry.position);
-        if self.give(&entry, cx) == Outcome::Refused {
+        if self.dispatch_entry(&entry, cx) == Outcome::Refused {
             return false;
         }
-        self.given_before_all |= is_due && cx.ledgers().is_before_all(entry.position.ledger_id);
+        self.has_sent_compacted_only |= is_due && cx.ledgers().is_before_all(entry.position.ledger_id);
         self.read_position = after(entry.position);
         true
     }
@@ -311,10 +311,10 @@ impl Subscription {
     /// moved back can be before them.
     fn skip_expired(&mut self, last: Position, cx: &Context<'_>) {
         if self.read_compacted {
-            self.pass_compacted_out(after(last), cx);
+            self.skip_compacted_out(after(last), cx);
             self.read_position = after(last);
         } else {
-            self.pass_over(last, cx.ledgers());
+            self.skip_through(last, cx.ledgers());
         }
         if let Some(durability) = &mut self.durability {
             durability.changed(None, cx.now);
@@ -323,11 +323,11 @@ impl Subscription {
 
     /// Acknowledges the positions from the read position up to `end`. Compaction has removed their entries,
     /// so no consumer will ever acknowledge them.
-    fn pass_compacted_out(&mut self, end: Position, cx: &Context<'_>) {
+    fn skip_compacted_out(&mut self, end: Position, cx: &Context<'_>) {
         if cx.ledgers().is_before_all(end.ledger_id) {
             return;
         }
-        if !self.given_before_all {
+        if !self.has_sent_compacted_only {
             self.cursor.wait_before_all(false, cx.ledgers());
         }
         if !cx.ledgers().is_before_all(self.cursor.mark_delete().ledger_id) {
@@ -335,20 +335,20 @@ impl Subscription {
         }
     }
 
-    fn give(&mut self, entry: &Entry, cx: &Context<'_>) -> Outcome {
+    fn dispatch_entry(&mut self, entry: &Entry, cx: &Context<'_>) -> Outcome {
         let position = entry.position;
         if self.cursor.is_acked(position) {
-            return Outcome::Taken;
+            return Outcome::Handled;
         }
         if entry.summary.marker_type.is_some() {
             self.ack_entry(position, cx);
-            return Outcome::Taken;
+            return Outcome::Handled;
         }
         if !self.read_compacted && self.has_expired(entry, cx) {
             self.counters.expired.add(u64::from(entry.summary.num_messages), entry.bytes.len());
             self.counters.last_expire_ms = cx.now_ms;
             self.ack_entry(position, cx);
-            return Outcome::Taken;
+            return Outcome::Handled;
         }
         if !self.is_of_wanted_keys(entry) {
             // A reader acknowledges entries outside its hash ranges. A durable subscription leaves them for
@@ -356,7 +356,7 @@ impl Subscription {
             if self.durability.is_none() {
                 self.ack_entry(position, cx);
             }
-            return Outcome::Taken;
+            return Outcome::Handled;
         }
         let is_converted = entry.format == Format::Kafka;
         let Some(Prepared { entry, is_rejected }) = self.prepare(entry, cx) else { return Outcome::Refused };
@@ -365,7 +365,7 @@ impl Subscription {
             Some(true) => {
                 self.counters.rejected += u64::from(entry.summary.num_messages);
                 self.ack_entry(position, cx);
-                return Outcome::Taken;
+                return Outcome::Handled;
             }
             Some(false) => self.counters.accepted += u64::from(entry.summary.num_messages),
             None => {}
@@ -383,21 +383,21 @@ impl Subscription {
             // since been set back.
             self.dispatcher.acked(position);
             self.delayed.push(at, position, tag, cx.now_ms);
-            return Outcome::Taken;
+            return Outcome::Handled;
         }
         let mut ack_set = self.cursor.ack_set_of(position).unwrap_or_default();
         if self.read_compacted
-            && let Some(left) = compaction::left_of(&entry.bytes)
+            && let Some(left) = compaction::surviving_messages(&entry.bytes)
         {
             ack_set = both(ack_set, left);
             if ack_set.iter().all(|word| *word == 0) {
                 self.ack_entry(position, cx);
-                return Outcome::Taken;
+                return Outcome::Handled;
             }
         }
-        match self.judge(entry, tag, &ack_set, cx) {
+        match self.check_dead_letter(entry, tag, &ack_set, cx) {
             Verdict::Deliver => {}
-            Verdict::Departs => return Outcome::Taken,
+            Verdict::DeadLettered => return Outcome::Handled,
             Verdict::Waits => return Outcome::Refused,
         }
         let messages = match ack_set.is_empty() {
@@ -408,7 +408,7 @@ impl Subscription {
         let info = EntryInfo { position, messages: messages.max(1), tag, last_chunk };
         match self.dispatcher.offer(&info) {
             Offer::Refused => Outcome::Refused,
-            Offer::Held => Outcome::Taken,
+            Offer::Held => Outcome::Handled,
             Offer::Send { consumer, redelivery_count } => {
                 self.send(consumer, entry, redelivery_count, ack_set, info.messages, cx);
                 if is_converted {
@@ -417,7 +417,7 @@ impl Subscription {
                     self.counters.expanded_bytes += expanded;
                     self.allowance.spend(0, expanded);
                 }
-                Outcome::Taken
+                Outcome::Handled
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! One write is in progress at a time, and changes made meanwhile go into the next one. An acknowledgement
 //! whose client waits for a response is written at once; others are written at most once per
-//! [`PERSIST_EVERY`]. A large write delays the next one, so that a cursor with a million holes cannot
+//! [`PERSIST_INTERVAL`]. A large write delays the next one, so that a cursor with a million holes cannot
 //! monopolise the bookies.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,30 +18,30 @@ use crate::client::{AckError, Client};
 use crate::error::TopicError;
 use crate::event::Events;
 use crate::request::Name;
-use crate::upkeep::with_time_to_return;
+use crate::upkeep::with_grace_period;
 
 /// Delay before acknowledgements without a waiting client are persisted. A crash within this time loses them,
 /// and their messages are redelivered.
-const PERSIST_EVERY: Duration = Duration::from_millis(100);
+const PERSIST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum rate at which one cursor writes to bookies, in bytes per second.
 const BYTES_PER_SECOND: u64 = 32 << 20;
 
 /// Minimum interval after a cursor write to the metadata store. When no bookie is available, all cursors
 /// write there at the same time.
-const HEAD_EVERY: Duration = Duration::from_secs(1);
+const METADATA_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay before a failed cursor write is retried.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Timeout after which a client that waits for its acknowledgement to become durable gets an error. It is
 /// well below the clients' request timeout.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
-static UNWRITTEN: Trouble = Trouble::new("make acknowledgements durable");
+static WRITE_FAILURES: Trouble = Trouble::new("make acknowledgements durable");
 
 /// The event that the write of the named cursor has finished, successfully or not.
-pub(crate) struct Stored(pub Name);
+pub(crate) struct CursorWriteDone(pub Name);
 
 /// A client that waits for its acknowledgement to become durable. Dropping the waiter sends the client an
 /// error, because some clients block, and do not even reconnect, until they get a response.
@@ -109,7 +109,7 @@ pub(crate) struct Durability {
 fn pause_after(written: Written) -> Duration {
     match written {
         Written::Ledger(bytes) => Duration::from_millis(bytes as u64 * 1_000 / BYTES_PER_SECOND),
-        Written::Head => HEAD_EVERY,
+        Written::Head => METADATA_WRITE_INTERVAL,
     }
 }
 
@@ -144,9 +144,9 @@ impl Durability {
         self.last_active_ms = now_ms;
     }
 
-    pub(crate) fn give_time_to_return(&mut self, age: Duration, now_ms: u64) {
+    pub(crate) fn apply_grace_period(&mut self, age: Duration, now_ms: u64) {
         let unused = Unused { since_ms: self.last_active_ms, closed_ms: self.taken_at_ms };
-        self.last_active_ms = with_time_to_return(unused, age, now_ms);
+        self.last_active_ms = with_grace_period(unused, age, now_ms);
     }
 
     pub(crate) fn is_recorded_as_unused(&self) -> bool {
@@ -185,7 +185,7 @@ impl Durability {
                 self.due = Some(now);
             }
             None => {
-                self.due.get_or_insert(now + PERSIST_EVERY);
+                self.due.get_or_insert(now + PERSIST_INTERVAL);
             }
         }
     }
@@ -209,7 +209,7 @@ impl Durability {
 
     pub(crate) fn deadline(&self) -> Option<Duration> {
         let write = self.due.filter(|_| self.write.is_none()).map(|due| due.max(self.not_before));
-        let overdue = self.waiters.front().map(|(_, since, _)| *since + PATIENCE);
+        let overdue = self.waiters.front().map(|(_, since, _)| *since + ACK_TIMEOUT);
         write.into_iter().chain(overdue).min()
     }
 
@@ -225,7 +225,7 @@ impl Durability {
         self.write = Some(tokio::spawn(async move {
             let result = store.persist(snapshot).await;
             // The event is dropped if the topic has closed meanwhile.
-            events.tell(Stored(name));
+            events.send(CursorWriteDone(name));
             (store, result)
         }));
     }
@@ -252,12 +252,12 @@ impl Durability {
             Err(error) if error.is_final() => Err(TopicError::Persistence(error.to_string())),
             Err(error) => {
                 let whose = self.store.as_ref().map_or("", CursorStore::key);
-                UNWRITTEN.failed(now, whose, &error);
+                WRITE_FAILURES.failed(now, whose, &error);
                 if matches!(error, CursorError::TooLarge { .. }) {
                     self.refuse(&error.to_string());
                 }
                 self.last_error = Some(error.to_string());
-                self.due = Some(now + RETRY_AFTER);
+                self.due = Some(now + RETRY_DELAY);
                 Ok(false)
             }
         }
@@ -266,11 +266,11 @@ impl Durability {
     /// Sends an error to the clients that have waited too long. Their acknowledgements stay applied in
     /// memory, may already be durable, and are still retried. A client that acknowledges again waits again.
     pub(crate) fn refuse_overdue(&mut self, now: Duration) {
-        while self.waiters.front().is_some_and(|(_, since, _)| *since + PATIENCE <= now) {
+        while self.waiters.front().is_some_and(|(_, since, _)| *since + ACK_TIMEOUT <= now) {
             let Some((.., waiter)) = self.waiters.pop_front() else { return };
             let reason = self.last_error.as_deref().unwrap_or("the bookies have not responded yet");
             let text = format!(
-                "the acknowledgement was not confirmed as durable within {PATIENCE:?}: {reason}; \
+                "the acknowledgement was not confirmed as durable within {ACK_TIMEOUT:?}: {reason}; \
                  acknowledge the message again"
             );
             waiter.answer(Err(AckError::NotDurable(text)));
@@ -278,7 +278,7 @@ impl Durability {
     }
 
     fn written(&mut self) {
-        UNWRITTEN.worked();
+        WRITE_FAILURES.worked();
         self.last_error = None;
         (self.durable, self.durable_mark) = (self.writing, self.writing_mark);
         self.answer(&Ok(()));

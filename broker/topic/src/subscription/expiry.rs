@@ -16,7 +16,7 @@ use crate::upkeep::millis;
 
 /// Divisor of the subscription expiry time. After that fraction of the time, a cursor records that it is
 /// unused, so that a crash does not restart the countdown. Consumers that reconnect sooner cause no write.
-const RECORDED_AFTER_PART: u32 = 8;
+const UNUSED_RECORD_DIVISOR: u32 = 8;
 
 impl Subscriptions {
     fn durable(&self) -> impl Iterator<Item = &Subscription> {
@@ -32,32 +32,32 @@ impl Subscriptions {
     /// backlog is still exempt from expiry after a seek.
     pub(crate) fn first_unacked(&self, base: &Base) -> Option<Position> {
         let (list, now_ms) = (base.log.ledgers(), base.now_ms());
-        let expiring = self.durable().filter(|s| s.spared_until(base) <= now_ms);
+        let expiring = self.durable().filter(|s| s.exempt_until_ms(base) <= now_ms);
         let first = expiring.map(|s| list.next_after(s.cursor.mark_delete())).min()?;
         list.last_confirmed().filter(|last| first <= *last).map(|_| first)
     }
 
     /// Returns the next time at which a recently created or moved subscription stops being exempt from
     /// backlog expiry.
-    pub(crate) fn next_spared(&self, base: &Base) -> Option<Duration> {
+    pub(crate) fn next_exemption_end(&self, base: &Base) -> Option<Duration> {
         let now_ms = base.now_ms();
-        let until = self.durable().map(|s| s.spared_until(base)).filter(|until| *until > now_ms).min()?;
+        let until = self.durable().map(|s| s.exempt_until_ms(base)).filter(|until| *until > now_ms).min()?;
         Some(base.now() + Duration::from_millis(until - now_ms))
     }
 
     /// Returns the subscriptions whose backlog is exempt from expiry, because they were created or moved
     /// recently.
-    pub(crate) fn spared(&self, base: &Base) -> BTreeSet<Name> {
+    pub(crate) fn exempt(&self, base: &Base) -> BTreeSet<Name> {
         let now_ms = base.now_ms();
-        let spared = self.by_name.values().filter(|s| s.spared_until(base) > now_ms);
-        spared.map(|s| s.name.clone()).collect()
+        let exempt = self.by_name.values().filter(|s| s.exempt_until_ms(base) > now_ms);
+        exempt.map(|s| s.name.clone()).collect()
     }
 
-    /// Acknowledges all entries up to `last` for every durable subscription that is not in `spared`.
-    pub(crate) fn expire_up_to(&mut self, last: Position, spared: &BTreeSet<Name>, base: &Base) {
-        let expiring = |s: &&mut Subscription| s.durability.is_some() && !spared.contains(&s.name);
+    /// Acknowledges all entries up to `last` for every durable subscription that is not in `exempt`.
+    pub(crate) fn expire_up_to(&mut self, last: Position, exempt: &BTreeSet<Name>, base: &Base) {
+        let expiring = |s: &&mut Subscription| s.durability.is_some() && !exempt.contains(&s.name);
         for subscription in self.by_name.values_mut().filter(expiring) {
-            let expired = subscription.pass_over(last, base.log.ledgers());
+            let expired = subscription.skip_through(last, base.log.ledgers());
             if expired == 0 {
                 continue;
             }
@@ -76,7 +76,7 @@ impl Subscriptions {
         let left = |subscription: &Subscription| {
             let unused = Duration::from_millis(now_ms.saturating_sub(subscription.unused_since_ms()?));
             let is_recorded = subscription.durability.as_ref()?.is_recorded_as_unused();
-            Some(now + if is_recorded { age } else { age / RECORDED_AFTER_PART }.saturating_sub(unused))
+            Some(now + if is_recorded { age } else { age / UNUSED_RECORD_DIVISOR }.saturating_sub(unused))
         };
         self.durable().filter_map(left).min()
     }
@@ -87,7 +87,7 @@ impl Subscriptions {
         for subscription in self.by_name.values_mut() {
             let Some(since_ms) = subscription.unused_since_ms() else { continue };
             let is_due =
-                (millis(age / RECORDED_AFTER_PART)..millis(age)).contains(&now_ms.saturating_sub(since_ms));
+                (millis(age / UNUSED_RECORD_DIVISOR)..millis(age)).contains(&now_ms.saturating_sub(since_ms));
             if let Some(durability) =
                 subscription.durability.as_mut().filter(|found| is_due && !found.is_recorded_as_unused())
             {
@@ -108,9 +108,9 @@ impl Subscriptions {
     }
 
     /// Gives consumers a grace period to reconnect after a load, before their subscriptions expire at `age`.
-    pub(crate) fn give_time_to_return(&mut self, age: Duration, now_ms: u64) {
+    pub(crate) fn apply_grace_period(&mut self, age: Duration, now_ms: u64) {
         let all = self.by_name.values_mut().filter_map(|subscription| subscription.durability.as_mut());
-        all.for_each(|durability| durability.give_time_to_return(age, now_ms));
+        all.for_each(|durability| durability.apply_grace_period(age, now_ms));
     }
 
     /// Returns the durable subscriptions that have had no consumer for at least `age`.
@@ -132,12 +132,12 @@ impl Subscriptions {
 impl Subscription {
     /// Returns the time until which this subscription's backlog cannot expire, in ms since 1970. After a
     /// creation or seek, old entries get a full TTL.
-    fn spared_until(&self, base: &Base) -> u64 {
+    fn exempt_until_ms(&self, base: &Base) -> u64 {
         base.policies.expiry().map_or(0, |age| self.set_at_ms.saturating_add(millis(age)))
     }
 
     /// Acknowledges all entries up to `last`, and returns by how many entries the backlog shrank.
-    pub(super) fn pass_over(&mut self, last: Position, list: &LedgerList) -> u64 {
+    pub(super) fn skip_through(&mut self, last: Position, list: &LedgerList) -> u64 {
         let before = self.backlog(list);
         self.cursor.ack_cumulative(last, None, list);
         self.dispatcher.acked_up_to(last);

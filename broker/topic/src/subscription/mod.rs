@@ -1,13 +1,13 @@
 //! Manages a topic's subscriptions and their consumers: dispatches entries and records acknowledgements.
 
 mod ack;
-mod changing;
+mod admin;
 mod consumer;
 mod dead_letter;
 mod delayed;
 mod dispatching;
 mod durability;
-mod ending;
+mod end_of_topic;
 mod expiry;
 mod filter;
 mod name;
@@ -27,22 +27,22 @@ use hashbrown::HashMap;
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_proto::ids::Position;
 
-pub(super) use dead_letter::Departed as DeadLetter;
+pub(super) use dead_letter::DeadLetterDone;
 pub use dead_letter::{Returned, StoreElsewhere, notes as dead_letter_notes, returned, returned_within};
 pub use durability::AckWaiter;
-pub(super) use durability::{Durability, Stored};
+pub(super) use durability::{CursorWriteDone, Durability};
 pub(super) use filter::{filters, rejects};
 pub use name::check_subscription_name;
 use state::Subscription;
-pub(super) use stats::Begin;
+pub(super) use stats::BacklogStart;
 pub(super) use storing::{take_over_cursors, take_up_cursor};
 pub use usage::ConsumerUsage;
 
 use super::base::Base;
 use super::client::{Attached, ConnectionId};
 use super::delivery::{ReadDone, Runs, Source};
-use super::departed::Leaving;
-use super::rates::{Shared, Throttle};
+use super::departed::RemovedClient;
+use super::rates::{SharedThrottle, Throttle};
 use super::request::{ConsumerKey, Name};
 use crate::dispatch::ConsumerId;
 use crate::policies::Rate;
@@ -97,7 +97,7 @@ impl Subscriptions {
     }
 
     /// Sets the topic's own dispatch rate limit, and the limits that it shares with other topics.
-    pub(super) fn set_rate(&mut self, rate: Rate, shared: Vec<Shared>) {
+    pub(super) fn set_rate(&mut self, rate: Rate, shared: Vec<SharedThrottle>) {
         self.throttle.set(rate);
         self.throttle.share(shared);
     }
@@ -116,7 +116,7 @@ impl Subscriptions {
             subscription.dispatcher.set_limits(limits);
             subscription.throttle.set(base.policies.subscription_dispatch_rate);
             if other_dead_letters {
-                subscription.recall_departures(list);
+                subscription.recall_dead_letters(list);
             }
             subscription.due = true;
         }
@@ -206,9 +206,9 @@ impl Subscriptions {
         }
     }
 
-    pub(super) fn on_departed(&mut self, letter: DeadLetter, cx: &Context<'_>) {
+    pub(super) fn on_dead_letter_done(&mut self, letter: DeadLetterDone, cx: &Context<'_>) {
         if let Some(subscription) = self.by_name.get_mut(letter.subscription()) {
-            subscription.on_departed(letter, cx);
+            subscription.on_dead_letter_done(letter, cx);
         }
     }
 
@@ -221,7 +221,8 @@ impl Subscriptions {
     /// Runs the subscriptions' timed work that is due, and removes readers that did not reconnect after a
     /// seek.
     pub(super) fn on_timer(&mut self, cx: &Context<'_>) {
-        self.by_name.retain_active(|subscription| subscription.forsaken_at.is_none_or(|at| cx.now < at));
+        self.by_name
+            .retain_active(|subscription| subscription.reconnect_deadline.is_none_or(|at| cx.now < at));
         for subscription in self.by_name.active_mut() {
             if subscription.deadline(cx.now, cx.now_ms).is_some_and(|at| at <= cx.now) {
                 subscription.on_timer(cx);
@@ -235,11 +236,11 @@ impl Subscriptions {
         if let Some(subscription) = self.by_name.get_mut(&name) {
             subscription.remove_consumer(id, cx);
         }
-        self.drop_if_forsaken(&name);
+        self.remove_if_abandoned(&name);
     }
 
     /// Removes a non-durable subscription if it has no consumers.
-    fn drop_if_forsaken(&mut self, name: &Name) {
+    fn remove_if_abandoned(&mut self, name: &Name) {
         if self.by_name.get(name).is_some_and(|s| s.durability.is_none() && s.consumers.is_empty()) {
             self.by_name.remove(name);
         }
@@ -247,23 +248,23 @@ impl Subscriptions {
 
     /// Removes all consumers of a subscription and notifies them to reconnect.
     fn disconnect_consumers(&mut self, name: &str, cx: &Context<'_>) {
-        self.take_consumers(name, cx).iter().for_each(|client| client.send_away(None));
+        self.take_consumers(name, cx).iter().for_each(|client| client.disconnect(None));
     }
 
     /// Removes the consumers of all subscriptions and returns them, without notifying them yet.
-    pub(super) fn take_clients(&mut self, cx: &Context<'_>) -> Vec<Leaving> {
+    pub(super) fn take_clients(&mut self, cx: &Context<'_>) -> Vec<RemovedClient> {
         self.names().iter().flat_map(|name| self.take_consumers(name, cx)).collect()
     }
 
     /// Removes all consumers of one subscription and returns them, without notifying them yet.
-    fn take_consumers(&mut self, name: &str, cx: &Context<'_>) -> Vec<Leaving> {
+    fn take_consumers(&mut self, name: &str, cx: &Context<'_>) -> Vec<RemovedClient> {
         let Some(subscription) = self.by_name.get_mut(name) else { return Vec::new() };
-        let clients: Vec<Leaving> =
-            subscription.consumers.values().map(consumer::Consumer::leaving).collect();
+        let clients: Vec<RemovedClient> =
+            subscription.consumers.values().map(consumer::Consumer::removed_client).collect();
         for id in subscription.consumers.keys().copied().collect::<Vec<_>>() {
             subscription.remove_consumer(id, cx);
         }
-        for Leaving { attached, client } in &clients {
+        for RemovedClient { attached, client } in &clients {
             if let Attached::Consumer(consumer_id) = *attached {
                 self.consumers.remove(&ConsumerKey { connection: client.connection(), consumer_id });
             }
@@ -278,7 +279,7 @@ impl Subscriptions {
 
     /// Returns whether the durable cursors alone determine which entries are needed: at least one exists, and
     /// no non-durable subscription has a backlog.
-    pub(super) fn are_marks_all(&self, list: &LedgerList) -> bool {
+    pub(super) fn durable_cursors_cover_all(&self, list: &LedgerList) -> bool {
         let is_behind = |s: &Subscription| s.durability.is_none() && s.backlog(list) > 0;
         let mut all = self.by_name.values();
         all.clone().any(|s| s.durability.is_some()) && !all.any(is_behind)
@@ -286,7 +287,7 @@ impl Subscriptions {
 
     /// Returns the lowest mark-delete position of the subscriptions that have consumers, or `None` if no
     /// consumer is connected. Other subscriptions read from bookies when their consumers return.
-    pub(super) fn acknowledged_by_present(&mut self) -> Option<MarkDelete> {
+    pub(super) fn slowest_connected_mark(&mut self) -> Option<MarkDelete> {
         self.by_name.slowest().mark_delete
     }
 

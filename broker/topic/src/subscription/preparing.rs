@@ -35,9 +35,9 @@ const JOB_BYTES: usize = 1 << 20;
 /// so it is filtered inline, and accepted if it exceeds this limit.
 const NON_PERSISTENT_BYTES: usize = 1 << 20;
 
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-static FAILED: Trouble = Trouble::new("decompress entries for a subscription");
+static JOB_FAILURES: Trouble = Trouble::new("decompress entries for a subscription");
 
 type Arguments = BTreeMap<String, String>;
 
@@ -83,16 +83,16 @@ impl<T: Send + 'static> Job<T> {
         let task = tokio::spawn(async move {
             match work.await {
                 Ok(result) => {
-                    FAILED.worked();
+                    JOB_FAILURES.worked();
                     drop(sender.send(result));
                 }
                 Err(error) => {
-                    FAILED.failed(clock.now(), &subscription, &error);
-                    clock.sleep(RETRY_AFTER).await;
+                    JOB_FAILURES.failed(clock.now(), &subscription, &error);
+                    clock.sleep(RETRY_DELAY).await;
                     drop(sender);
                 }
             }
-            events.tell(Event::Prepared(subscription));
+            events.send(Event::Prepared(subscription));
         });
         Job { task: task.abort_handle(), result }
     }

@@ -15,7 +15,7 @@ use crate::request::{SeekTarget, StartPosition};
 
 /// How long a non-durable subscription is kept for its reader to reconnect after a seek. Clients normally
 /// retry within a second.
-const RETURN_WITHIN: Duration = Duration::from_secs(60);
+const SEEK_RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Subscriptions {
     /// Returns whether the subscription reads the compacted ledger instead of the log.
@@ -56,7 +56,7 @@ impl Subscriptions {
         };
         subscription.cursor = cursor;
         subscription.dispatcher = dispatcher(subscription.kind, &subscription.key_shared, base);
-        subscription.departing.clear();
+        subscription.dead_letters.clear();
         subscription.set_at_ms = base.now_ms();
         subscription.rewind(base.log.ledgers());
         if let Some(durability) = &mut subscription.durability {
@@ -64,9 +64,9 @@ impl Subscriptions {
         } else {
             // A non-durable subscription normally ends with its last consumer, but this consumer is about to
             // reconnect.
-            subscription.forsaken_at = Some(base.now() + RETURN_WITHIN);
+            subscription.reconnect_deadline = Some(base.now() + SEEK_RECONNECT_TIMEOUT);
         }
-        (base.due.look, base.due.trim) = (true, true);
+        (base.due.age_check, base.due.trim) = (true, true);
         Ok(())
     }
 }

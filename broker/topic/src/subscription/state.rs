@@ -11,9 +11,9 @@ use magnetar_proto::pulsar::message::Summary;
 
 use super::Context;
 use super::consumer::Consumer;
-use super::dead_letter::Departing;
+use super::dead_letter::DeadLetterQueue;
 use super::delayed::Delayed;
-use super::dispatching::REPLAY_PULL;
+use super::dispatching::DELAYED_REPLAY_MAX;
 use super::durability::Durability;
 use super::preparing::Preparation;
 use crate::base::Base;
@@ -82,19 +82,19 @@ pub(super) struct Subscription {
     /// The conversion and filter state. `None` until an entry has needed a background job.
     pub(super) preparation: Option<Box<Preparation>>,
     pub(super) delayed: Delayed,
-    pub(super) departing: Departing,
+    pub(super) dead_letters: DeadLetterQueue,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) counters: Counters,
     /// The time at which a non-durable subscription is removed if its consumers do not reconnect after a
     /// seek.
-    pub(super) forsaken_at: Option<Duration>,
+    pub(super) reconnect_deadline: Option<Duration>,
     /// Time of the subscription's creation or last seek, in ms since 1970, or 0 if neither happened since the
     /// topic was loaded.
     pub(super) set_at_ms: u64,
     /// The subscription's initial mark-delete position, if it was created since the topic was loaded.
     pub(super) began_at: Option<MarkDelete>,
     /// Whether an entry that exists only in the compacted ledger was dispatched since the last rewind.
-    pub(super) given_before_all: bool,
+    pub(super) has_sent_compacted_only: bool,
     /// Whether dispatch must run, because an event may have unblocked it.
     pub(super) due: bool,
     /// Whether the last dispatch found that no consumer can receive anything, so that new entries would make
@@ -155,7 +155,7 @@ impl Subscription {
     /// caller must replace or empty it, unless nothing was read yet.
     pub(super) fn rewind(&mut self, ledgers: &LedgerList) {
         self.cursor.wait_before_all(self.read_compacted, ledgers);
-        self.given_before_all = false;
+        self.has_sent_compacted_only = false;
         self.read_position = self.first_position(ledgers);
         self.reads.clear();
         self.preparation = None;
@@ -218,7 +218,7 @@ impl Subscription {
         let ids = match (ids, self.dispatcher.tracks_entries()) {
             ([], true) => None,
             ([], false) => {
-                first = self.note_given_back(cx);
+                first = self.redelivery_target(cx);
                 Some(first.as_slice())
             }
             (ids, _) => Some(ids),
@@ -252,16 +252,17 @@ impl Subscription {
         // the dispatch.
         let pulled = !self.consumers.is_empty()
             && self.resumes_at.is_none()
-            && self.dispatcher.replay_len() < REPLAY_PULL;
+            && self.dispatcher.replay_len() < DELAYED_REPLAY_MAX;
         let delayed = self.delayed.next_due().filter(|_| pulled).map(|at| {
             let wait = u64::try_from(at).unwrap_or(0).saturating_sub(now_ms);
             now + Duration::from_millis(wait)
         });
         let durability = self.durability.as_ref().and_then(Durability::deadline);
-        let departing = self.departing.deadline();
+        let dead_letters = self.dead_letters.deadline();
         let dispatcher = self.dispatcher.deadline();
         let reads = self.reads.deadline();
-        let all = [delayed, durability, dispatcher, reads, departing, self.forsaken_at, self.resumes_at];
+        let all =
+            [delayed, durability, dispatcher, reads, dead_letters, self.reconnect_deadline, self.resumes_at];
         all.into_iter().flatten().min()
     }
 
@@ -272,7 +273,7 @@ impl Subscription {
             self.apply(actions, cx.ledgers());
         }
         self.reads.on_timer(cx.now);
-        self.retry_departures(cx);
+        self.retry_dead_letters(cx);
         self.due = true;
     }
 }

@@ -24,7 +24,7 @@ use crate::timestamp::iso8601;
 const RANGES_SHOWN: usize = 1_000;
 
 /// The start of a subscription's backlog, used to measure the backlog's size and age.
-pub(crate) struct Begin {
+pub(crate) struct BacklogStart {
     pub(crate) subscription: Name,
     /// Position of the first unacknowledged entry.
     pub(crate) first: Position,
@@ -111,12 +111,12 @@ impl Subscriptions {
     }
 
     /// Returns the start of every non-empty backlog.
-    pub(crate) fn begins(&self, base: &Base) -> Result<Vec<Begin>, TopicError> {
+    pub(crate) fn backlog_starts(&self, base: &Base) -> Result<Vec<BacklogStart>, TopicError> {
         let (ml, list) = (base.log.stored()?, base.log.ledgers());
         let begin = |subscription: &Subscription| {
             let mark = subscription.cursor.mark_delete();
             let (first, around) = (list.next_after(mark), ml.bytes_around(mark));
-            let begin = Begin { subscription: subscription.name.clone(), first, around };
+            let begin = BacklogStart { subscription: subscription.name.clone(), first, around };
             (subscription.backlog(list) > 0).then_some(begin)
         };
         Ok(self.by_name.values().filter_map(begin).collect())

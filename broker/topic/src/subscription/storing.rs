@@ -16,7 +16,7 @@ use crate::request::{Name, SubscriptionType};
 
 /// Maximum number of cursors that are taken over concurrently when a topic is opened. Each may need a ledger
 /// recovery.
-const RECOVERED_AT_A_TIME: usize = 16;
+const CURSOR_RECOVERY_CONCURRENCY: usize = 16;
 
 impl Subscriptions {
     /// Restores a subscription from an earlier owner's cursor.
@@ -102,7 +102,7 @@ pub(crate) fn take_over_cursors(
         .boxed()
     };
     let taking: Vec<_> = cursors.into_iter().map(take_over).collect();
-    stream::iter(taking).buffered(RECOVERED_AT_A_TIME).try_collect().boxed()
+    stream::iter(taking).buffered(CURSOR_RECOVERY_CONCURRENCY).try_collect().boxed()
 }
 
 /// Takes over a cursor that did not exist when the topic was opened. Either this owner created it and never

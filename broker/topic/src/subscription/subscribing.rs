@@ -10,7 +10,7 @@ use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_proto::ids::{LedgerId, Position};
 
 use super::consumer::Consumer;
-use super::dead_letter::Departing;
+use super::dead_letter::DeadLetterQueue;
 use super::delayed::Delayed;
 use super::durability::Durability;
 use super::name::check_subscription_name;
@@ -66,7 +66,7 @@ impl Subscriptions {
         self.record_use(&name).await?;
         let joined = self.join(&name, request, base);
         if joined.is_err() {
-            self.drop_if_forsaken(&name);
+            self.remove_if_abandoned(&name);
         }
         joined
     }
@@ -172,7 +172,7 @@ impl Subscriptions {
         base: &mut Base,
     ) -> Result<(), TopicError> {
         self.check_subscription_limit(0, base)?;
-        self.has_room()?;
+        self.check_hard_limit()?;
         let cursor = Cursor::new(mark);
         let (env, config, ml) = (&base.env.managed_ledgers, &base.env.config, base.log.stored()?.name());
         let created = CursorStore::create(env, config, ml, name, cursor.snapshot(), properties.clone());
@@ -202,7 +202,7 @@ impl Subscriptions {
         self.check_subscription_limit(self.outside.subscriptions, base)
     }
 
-    fn has_room(&self) -> Result<(), TopicError> {
+    fn check_hard_limit(&self) -> Result<(), TopicError> {
         if self.by_name.len() >= SUBSCRIPTIONS_MAX {
             return Err(TopicError::NotAllowed("the topic has too many subscriptions; delete some".into()));
         }
@@ -218,7 +218,7 @@ impl Subscriptions {
         kind: SubscriptionType,
         base: &mut Base,
     ) -> Result<(), TopicError> {
-        self.has_room()?;
+        self.check_hard_limit()?;
         self.next_serial += 1;
         let key_shared = KeySharedPolicy::default();
         let mut throttle = Throttle::default();
@@ -237,12 +237,12 @@ impl Subscriptions {
             preparation: None,
             reads: Reads::new(name.clone(), self.next_serial, &base.env.read_budget),
             delayed: Delayed::default(),
-            departing: Departing::new(self.next_serial),
+            dead_letters: DeadLetterQueue::new(self.next_serial),
             properties,
             counters: Counters::new(base.now()),
-            forsaken_at: None,
+            reconnect_deadline: None,
             set_at_ms: base.now_ms(),
-            given_before_all: false,
+            has_sent_compacted_only: false,
             due: false,
             is_blocked: false,
             throttle,
@@ -250,7 +250,7 @@ impl Subscriptions {
             resumes_at: None,
         };
         self.by_name.insert(subscription);
-        base.due.look = true;
+        base.due.age_check = true;
         Ok(())
     }
 
@@ -310,7 +310,7 @@ impl Subscriptions {
         }
         self.consumers.insert(request.key, (name.clone(), id));
         subscription.consumers.insert(id, Consumer::new(id, consumer_name, request, now, now_ms));
-        subscription.forsaken_at = None;
+        subscription.reconnect_deadline = None;
         subscription.note_active(now_ms);
         subscription.apply(actions, list);
         Ok(())

@@ -27,7 +27,7 @@ impl Handle {
     /// Sets the subscriptions and consumers that coordinators manage for this topic. Later subscribe and
     /// create requests count them against the topic's limits.
     pub async fn set_outside_usage(&self, usage: ConsumerUsage) -> Result<(), TopicError> {
-        self.look(move |topic| {
+        self.run_sync(move |topic| {
             topic.subscriptions.outside = usage;
             Ok(())
         })

@@ -8,10 +8,10 @@ use super::{Context, Subscriptions};
 use crate::dispatch::{ConsumerId, MemberState, WaitsFor};
 use crate::error::TopicError;
 use crate::timestamp::iso8601;
-use crate::why::{Reason, Why, flowing, stands};
+use crate::why::{Reason, Why, flowing, stalled};
 
 /// Time since the last acknowledgement within which consumers count as actively processing.
-const AT_WORK_MS: u64 = 1_000;
+const RECENT_ACK_MS: u64 = 1_000;
 
 impl Subscriptions {
     /// Explains why the named subscription receives no messages. `breach` is the error of an exceeded backlog
@@ -25,7 +25,7 @@ impl Subscriptions {
         let found = self.by_name.get(name);
         let found = found.ok_or_else(|| TopicError::SubscriptionNotFound(name.to_owned()))?;
         let Reason { flowing, because } = match (found.backlog(cx.ledgers()), breach) {
-            (0, Some(breach)) => stands(format!("nothing can be published: {breach}")),
+            (0, Some(breach)) => stalled(format!("nothing can be published: {breach}")),
             (0, None) => found.why_without_backlog(cx),
             _ => found.why(cx),
         };
@@ -38,19 +38,19 @@ impl Subscription {
     fn why_without_backlog(&self, cx: &Context<'_>) -> Reason {
         let (list, counters) = (cx.ledgers(), &self.counters);
         if cx.topic.terminated {
-            return stands("the topic was terminated, and the subscription has reached its end");
+            return stalled("the topic was terminated, and the subscription has reached its end");
         }
         if list.last_confirmed().is_none() {
             return flowing("the topic is empty: there is nothing to deliver");
         }
         if counters.last_expire_ms > counters.last_consumed_ms && counters.expired.messages > 0 {
             let expired = counters.expired.messages;
-            return stands(format!(
+            return stalled(format!(
                 "{expired} entries expired before they were acknowledged; check the message TTL"
             ));
         }
         if counters.rejected > 0 && counters.out.messages == 0 {
-            return stands(
+            return stalled(
                 "the subscription's filter has rejected every message; check the subscription's properties",
             );
         }
@@ -70,7 +70,7 @@ impl Subscription {
             stored => format!("`reset-cursor -m earliest` delivers the {stored} older entries"),
         };
         match self.began_at == Some(self.cursor.mark_delete()) {
-            true => stands(format!("{}, and none was published since; {older}", Why::LATE)),
+            true => stalled(format!("{}, and none was published since; {older}", Why::LATE)),
             // The subscription's initial position is not persisted, so the exact cause is unknown after a
             // reload.
             false => flowing(format!(
@@ -96,17 +96,17 @@ impl Subscription {
     /// those that block only some entries.
     fn why(&self, cx: &Context<'_>) -> Reason {
         if self.consumers.is_empty() {
-            return stands(format!("no consumer is connected; {} entries wait", self.backlog(cx.ledgers())));
+            return stalled(format!("no consumer is connected; {} entries wait", self.backlog(cx.ledgers())));
         }
         if let Some(at) = self.dispatcher.resumes_at() {
             let ms = at.saturating_sub(cx.now).as_millis();
-            return stands(format!(
+            return stalled(format!(
                 "the active consumer changed; delivery resumes in {ms} ms, so that the previous consumer's \
                  acknowledgements can arrive"
             ));
         }
         if self.resumes_at.is_some() {
-            return stands("delivery is throttled by a dispatch rate policy");
+            return stalled("delivery is throttled by a dispatch rate policy");
         }
         self.why_of_consumers().or_else(|| self.why_of_entries(cx)).unwrap_or_else(|| {
             flowing("delivery is in progress: messages are available, and a consumer has permits")
@@ -115,7 +115,7 @@ impl Subscription {
 
     fn why_of_consumers(&self) -> Option<Reason> {
         if let (total, true) = self.dispatcher.unacked_total() {
-            return Some(stands(format!(
+            return Some(stalled(format!(
                 "the subscription has reached its limit with {total} unacknowledged messages; delivery \
                  resumes when half of them are acknowledged"
             )));
@@ -130,7 +130,7 @@ impl Subscription {
         let count = |wanted: fn(&MemberState) -> bool| receivers().filter(|s| wanted(s)).count();
         let (permits, blocked, slow) =
             (count(|s| s.permits <= 0), count(|s| s.blocked), count(|s| !s.writable));
-        Some(stands(if blocked == number {
+        Some(stalled(if blocked == number {
             format!("all {number} consumers have reached their limit of unacknowledged messages")
         } else if slow == number {
             format!(
@@ -153,7 +153,7 @@ impl Subscription {
     fn why_of_entries(&self, cx: &Context<'_>) -> Option<Reason> {
         if let Some(at) = self.reads.deadline() {
             let ms = at.saturating_sub(cx.now).as_millis();
-            return Some(stands(format!("entries could not be read from the bookies; retrying in {ms} ms")));
+            return Some(stalled(format!("entries could not be read from the bookies; retrying in {ms} ms")));
         }
         if self.reads.pending() != (false, false) {
             return Some(flowing("entries are being read from the bookies"));
@@ -165,10 +165,10 @@ impl Subscription {
             ));
         }
         let unread = cx.topic.is_readable(self.read_position);
-        if let Some(error) = self.departing.last_error() {
-            return Some(stands(format!(
+        if let Some(error) = self.dead_letters.last_error() {
+            return Some(stalled(format!(
                 "{} dead letters could not be stored: {error}",
-                self.departing.len()
+                self.dead_letters.len()
             )));
         }
         let waiting = self.dispatcher.waiting();
@@ -182,7 +182,7 @@ impl Subscription {
                 true => "; so many are held back that no further entries are read",
                 false => "",
             };
-            return Some(stands(format!("{entries} entries wait {}{more}", self.describe(*what))));
+            return Some(stalled(format!("{entries} entries wait {}{more}", self.describe(*what))));
         }
         if unread {
             return None;
@@ -192,14 +192,14 @@ impl Subscription {
             format!("{delayed} entries are delayed; the first is due at {}", iso8601(due.unsigned_abs()))
         });
         Some(match (self.backlog(cx.ledgers()).saturating_sub(delayed), due) {
-            (0, Some(due)) => stands(format!("all {due}")),
+            (0, Some(due)) => stalled(format!("all {due}")),
             (held, Some(due)) => {
-                stands(format!("{due}; the other {held} were delivered and are not acknowledged"))
+                stalled(format!("{due}; the other {held} were delivered and are not acknowledged"))
             }
-            _ if cx.now_ms < self.counters.last_acked_ms + AT_WORK_MS => {
+            _ if cx.now_ms < self.counters.last_acked_ms + RECENT_ACK_MS => {
                 flowing("every message was delivered, and the consumers are acknowledging them")
             }
-            _ => stands("every message was delivered to the consumers and is not acknowledged yet"),
+            _ => stalled("every message was delivered to the consumers and is not acknowledged yet"),
         })
     }
 
@@ -238,7 +238,7 @@ impl Subscription {
             "readPosition": self.read_position.to_string(),
             "acknowledgedRanges": holes,
             "delayedEntries": self.delayed.len(),
-            "departingDeadLetters": self.departing.len(),
+            "departingDeadLetters": self.dead_letters.len(),
             "replayEntries": self.dispatcher.replay_len(),
             "unackedMessages": self.dispatcher.unacked_total().0,
             "activeConsumer": active.map(|consumer| consumer.name.to_string()),

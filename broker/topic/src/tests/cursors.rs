@@ -263,7 +263,7 @@ async fn administrators_skip_expire_peek_and_reset() {
 
 /// Gives the world a metadata store that can lose responses. The returned store counts down the transactions
 /// that still get a response.
-fn forgetful(world: &mut World, applies: bool) -> Arc<Lost> {
+fn with_failing_store(world: &mut World, applies: bool) -> Arc<Lost> {
     let store = Arc::clone(&world.env.managed_ledgers.metadata);
     let lost = Arc::new(Lost { store, left: AtomicUsize::new(usize::MAX), applies });
     world.env.managed_ledgers.metadata = lost.clone();
@@ -275,7 +275,7 @@ fn forgetful(world: &mut World, applies: bool) -> Arc<Lost> {
 #[tokio::test]
 async fn a_subscription_whose_making_was_not_answered_is_there_at_the_next_try() {
     let mut world = World::start().await;
-    let lost = forgetful(&mut world, true);
+    let lost = with_failing_store(&mut world, true);
     let topic = world.topic().await;
     Peer::producing(&topic).await.send_all(numbers(0..3)).await;
     lost.left.store(0, Ordering::Release);
@@ -293,7 +293,7 @@ async fn a_subscription_whose_making_was_not_answered_is_there_at_the_next_try()
 async fn a_subscription_that_could_not_be_deleted_is_there_still_and_can_be_deleted_again() {
     for by_consumer in [false, true] {
         let mut world = World::start().await;
-        let lost = forgetful(&mut world, false);
+        let lost = with_failing_store(&mut world, false);
         let topic = world.topic().await;
         let mut peer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
         let sent = Peer::producing(&topic).await.send_all(numbers(0..2)).await;
@@ -320,7 +320,7 @@ async fn a_subscription_that_could_not_be_deleted_is_there_still_and_can_be_dele
 #[tokio::test]
 async fn a_subscription_whose_deletion_was_not_answered_is_gone() {
     let mut world = World::start().await;
-    let lost = forgetful(&mut world, true);
+    let lost = with_failing_store(&mut world, true);
     let topic = world.topic().await;
     let peer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
     lost.left.store(0, Ordering::Release);
@@ -364,8 +364,9 @@ async fn an_acknowledgement_that_comes_too_late_is_answered_with_an_error() {
     let acks = Acks { cumulative: false, entries: whole(&sent) };
     topic.ack(peer.consumer(0), acks, Some(peer.waiter(0, 8)));
     let answers = peer.pending_now();
-    let is_refusal = |told: &Told| matches!(told, Told::Acknowledged { request_id: 8, outcome: Err(_), .. });
-    assert!(answers.iter().any(is_refusal), "{answers:?}");
+    let is_rejected =
+        |event: &Told| matches!(event, Told::Acknowledged { request_id: 8, outcome: Err(_), .. });
+    assert!(answers.iter().any(is_rejected), "{answers:?}");
 }
 
 /// Regression test: the acknowledgement, and its client, waited for as long as the bookies were unavailable.
@@ -429,8 +430,8 @@ async fn answer(world: &World, peer: &mut Peer, position: Position, pause: Durat
     peer.topic.ack(peer.consumer(0), acks, Some(peer.waiter(0, 7)));
     let answered = async {
         loop {
-            for told in peer.pending().await {
-                if let Told::Acknowledged { outcome, .. } = told {
+            for event in peer.pending().await {
+                if let Told::Acknowledged { outcome, .. } = event {
                     return outcome;
                 }
             }

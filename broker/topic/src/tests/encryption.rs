@@ -19,8 +19,8 @@ async fn an_open_unencrypted_producer_gets_its_receipts_and_is_closed_when_encry
     topic.set_policies(required());
     producer.send("after");
     let stored = producer.receipt().await.position;
-    let told = producer.next().await;
-    assert!(matches!(told, Told::Detached { attached: Attached::Producer(0), .. }), "{told:?}");
+    let event = producer.next().await;
+    assert!(matches!(event, Told::Detached { attached: Attached::Producer(0), .. }), "{event:?}");
     assert_eq!(topic.last_position().await.unwrap(), stored);
 }
 
@@ -35,8 +35,11 @@ async fn an_unencrypted_producer_that_waits_for_exclusive_access_is_refused_when
     let request = AddProducer { access_mode: AccessMode::WaitForExclusive, ..waiting.add_producer(0) };
     assert!(!topic.add_producer(request).await.unwrap().ready);
     topic.set_policies(required());
-    let told = waiting.pending().await;
-    assert!(matches!(told[..], [Told::Admitted { outcome: Err(TopicError::NotAllowed(_)), .. }]), "{told:?}");
+    let event = waiting.pending().await;
+    assert!(
+        matches!(event[..], [Told::Admitted { outcome: Err(TopicError::NotAllowed(_)), .. }]),
+        "{event:?}"
+    );
 }
 
 #[tokio::test]
@@ -47,8 +50,8 @@ async fn a_producer_that_declares_encryption_cannot_store_plaintext() {
     let mut producer = Peer::new(&topic);
     topic.add_producer(AddProducer { encrypted: true, ..producer.add_producer(0) }).await.unwrap();
     producer.send("plain");
-    let told = producer.next().await;
-    assert!(matches!(told, Told::Refused { error: TopicError::NotAllowed(_), .. }), "{told:?}");
+    let event = producer.next().await;
+    assert!(matches!(event, Told::Refused { error: TopicError::NotAllowed(_), .. }), "{event:?}");
     let encrypted = api::MessageMetadata { encryption_keys: vec![Default::default()], ..Default::default() };
     producer.send_with("cipher", encrypted);
     producer.receipts(1).await;

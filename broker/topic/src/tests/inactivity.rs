@@ -50,7 +50,7 @@ fn stays(outcome: Result<(), TopicError>) -> bool {
 #[tokio::test]
 async fn a_topic_that_nobody_has_used_for_long_tells_so_and_may_be_deleted() {
     let mut world = World::start().await;
-    let (unused, mut told) = mpsc::unbounded_channel();
+    let (unused, mut reported) = mpsc::unbounded_channel();
     world.env.unused = unused;
     let topic = world.topic().await;
     assert!(stays(delete(&topic, Duration::ZERO).await), "a topic that was just loaded must be kept");
@@ -60,7 +60,7 @@ async fn a_topic_that_nobody_has_used_for_long_tells_so_and_may_be_deleted() {
     world.clock.advance(MINUTE * 3 / 4);
     assert!(stays(delete(&topic, MINUTE * 60).await), "a topic that was used since its load must be kept");
     world.clock.advance(MINUTE / 4);
-    assert_eq!(told.recv().await.as_deref(), Some(topic.name()));
+    assert_eq!(reported.recv().await.as_deref(), Some(topic.name()));
     delete(&topic, Duration::ZERO).await.unwrap();
     topic.closed().await;
 }

@@ -59,13 +59,16 @@ async fn who_is_let_in_is_told_so_before_being_sent_away() {
             topic.close(CloseReason::Unload)
         );
         assert!(subscribed.is_ok() && added.is_ok() && closed.is_ok());
-        let told = peer.pending_now();
+        let events = peer.pending_now();
         let answered = |id| {
-            told.iter()
-                .position(|told| matches!(told, Told::Acknowledged { request_id, .. } if *request_id == id))
+            events
+                .iter()
+                .position(|event| matches!(event, Told::Acknowledged { request_id, .. } if *request_id == id))
         };
         let sent_away = |whom| {
-            told.iter().position(|told| matches!(told, Told::Detached { attached, .. } if *attached == whom))
+            events
+                .iter()
+                .position(|event| matches!(event, Told::Detached { attached, .. } if *attached == whom))
         };
         assert!(answered(1).expect("told") < sent_away(Attached::Consumer(0)).expect("told"));
         assert!(answered(2).expect("told") < sent_away(Attached::Producer(0)).expect("told"));
@@ -83,7 +86,7 @@ async fn clients_of_a_topic_that_moves_hear_of_it_when_they_can_go_there() {
         let departed = topic.hand_over().await;
         topic.closed().await;
         assert!(departed.has_producers());
-        let is_close = |told: &Told| matches!(told, Told::Detached { .. });
+        let is_close = |event: &Told| matches!(event, Told::Detached { .. });
         assert!(
             !producer.pending_now().iter().any(is_close),
             "the producer was disconnected before the next owner was known"
@@ -97,10 +100,10 @@ async fn clients_of_a_topic_that_moves_hear_of_it_when_they_can_go_there() {
             None => drop(departed),
         }
         for peer in [&mut producer, &mut consumer] {
-            let Told::Detached { next: told, .. } = peer.next().await else {
+            let Told::Detached { next: url, .. } = peer.next().await else {
                 panic!("expected the client to be disconnected")
             };
-            assert_eq!(told.as_deref(), next);
+            assert_eq!(url.as_deref(), next);
         }
     }
 }

@@ -143,9 +143,9 @@ async fn who_waits_for_exclusive_access_is_answered_when_the_topic_closes() {
         topic.add_producer(with(&waiting, AccessMode::WaitForExclusive)).await.unwrap();
         topic.close(CloseReason::Unload).await.unwrap();
         let answer = waiting.next().await;
-        let is_refusal =
+        let is_rejected =
             matches!(answer, Told::Admitted { request_id: 1_000, outcome: Err(TopicError::NotReady(_)) });
-        assert!(is_refusal, "{answer:?}");
+        assert!(is_rejected, "{answer:?}");
     }
 }
 
@@ -184,8 +184,8 @@ async fn a_topic_taken_over_by_another_owner_never_receipts_again() {
     peer.send_all(["before"]).await;
     let new = world.topic().await;
     peer.send("zombie");
-    let told = peer.next().await;
-    assert!(matches!(told, Told::Detached { attached: Attached::Producer(0), next: None }), "{told:?}");
+    let event = peer.next().await;
+    assert!(matches!(event, Told::Detached { attached: Attached::Producer(0), next: None }), "{event:?}");
     old.closed().await;
     assert!(old.is_closed());
 
@@ -210,8 +210,8 @@ async fn unreadable_metadata_is_refused_and_the_topic_lives_on() {
         ticket: ByteBudget::new(64).try_acquire(1).unwrap(),
     });
     let refused = peer.next().await;
-    let is_refusal = matches!(refused, Told::Refused { sequence_id: 5, error: TopicError::Invalid(_), .. });
-    assert!(is_refusal, "{refused:?}");
+    let is_rejected = matches!(refused, Told::Refused { sequence_id: 5, error: TopicError::Invalid(_), .. });
+    assert!(is_rejected, "{refused:?}");
     peer.send_all(["fine"]).await;
 }
 

@@ -6,7 +6,7 @@ use crate::testing::*;
 use crate::*;
 
 async fn hold_back(topic: &Handle, readable_max: Option<Position>) {
-    let held = topic.look(move |topic| {
+    let held = topic.run_sync(move |topic| {
         topic.base.readable_max = readable_max;
         topic.subscriptions.wake();
         Ok(())

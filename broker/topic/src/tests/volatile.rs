@@ -48,11 +48,11 @@ async fn keys_keep_their_consumer_and_a_failover_subscription_its_active_one() {
     producer.receipts(40).await;
     let mut counts = Vec::new();
     for peer in &mut peers {
-        let told = peer.pending().await;
+        let event = peer.pending().await;
         let of = |low: u64, high: u64| {
             let is_of =
-                |told: &&Told| matches!(told, Told::Delivered(m) if (low..high).contains(&m.consumer_id));
-            told.iter().filter(is_of).count()
+                |event: &&Told| matches!(event, Told::Delivered(m) if (low..high).contains(&m.consumer_id));
+            event.iter().filter(is_of).count()
         };
         counts.push((of(0, 10), of(10, 20)));
     }

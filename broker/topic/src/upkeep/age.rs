@@ -2,7 +2,7 @@
 //!
 //! An entry carries its producer's timestamp, which may be wrong. The broker knows that the entry was stored
 //! after the previous ledger was closed, before its own ledger was closed, and between two of the samples in
-//! [`Ages`]. A timestamp outside these bounds is ignored. Pulsar does the same with ledger times and with the
+//! [`StorageTimes`]. A timestamp outside these bounds is ignored. Pulsar does the same with ledger times and with the
 //! broker timestamps that it can prefix to entries, which are used here too.
 
 use std::collections::VecDeque;
@@ -14,20 +14,20 @@ use magnetar_proto::ids::Position;
 
 /// Number of time samples per expiry period. This sets the precision of expiry when producer clocks are
 /// wrong.
-const MOMENTS: u32 = 16;
+const SAMPLES_PER_PERIOD: u32 = 16;
 
 /// Tolerance by which a producer's timestamp may precede the storage time, because the message may have
 /// waited in the client.
-const WAITED_MS: u64 = 10_000;
+const CLIENT_DELAY_TOLERANCE_MS: u64 = 10_000;
 
 /// Samples of the times at which positions became durable. It holds at most one sample older than any policy
-/// needs, and twice [`MOMENTS`] newer ones.
+/// needs, and twice [`SAMPLES_PER_PERIOD`] newer ones.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ages {
+pub(crate) struct StorageTimes {
     /// Pairs of position and time, ascending in both. At that time, exactly the entries up to that position
     /// were durable.
-    moments: VecDeque<(Position, u64)>,
-    /// The latest sample, even if it was not added to `moments`.
+    samples: VecDeque<(Position, u64)>,
+    /// The latest sample, even if it was not added to `samples`.
     newest: Option<(Position, u64)>,
 }
 
@@ -38,38 +38,38 @@ pub(crate) struct Span {
     latest: u64,
 }
 
-impl Ages {
+impl StorageTimes {
     /// Records that all entries up to `up_to` are durable at `now_ms`. `age` is the shortest age limit in the
     /// policies; without one, no samples are kept.
     pub(crate) fn note(&mut self, up_to: Position, now_ms: u64, age: Option<Duration>) {
         let before = self.newest.replace((up_to, now_ms));
-        let Some(age) = age else { return self.moments.clear() };
-        let (age, step) = (millis(age), millis(age / MOMENTS));
-        if self.moments.back().is_some_and(|(_, last)| now_ms < last + step) {
+        let Some(age) = age else { return self.samples.clear() };
+        let (age, step) = (millis(age), millis(age / SAMPLES_PER_PERIOD));
+        if self.samples.back().is_some_and(|(_, last)| now_ms < last + step) {
             return;
         }
-        while self.moments.get(1).is_some_and(|(_, second)| second + age < now_ms) {
-            self.moments.pop_front();
+        while self.samples.get(1).is_some_and(|(_, second)| second + age < now_ms) {
+            self.samples.pop_front();
         }
         // Bound the queue even if the clock was set back.
-        while self.moments.len() > 2 * MOMENTS as usize {
-            self.moments.pop_front();
+        while self.samples.len() > 2 * SAMPLES_PER_PERIOD as usize {
+            self.samples.pop_front();
         }
         // Also keep the last sample before a pause, so that the entries before the pause do not look as new
         // as those after it.
-        let last = self.moments.back().map(|(up_to, _)| *up_to);
-        self.moments.extend(before.filter(|(up_to, _)| last.is_none_or(|last| last < *up_to)));
-        self.moments.push_back((up_to, now_ms));
+        let last = self.samples.back().map(|(up_to, _)| *up_to);
+        self.samples.extend(before.filter(|(up_to, _)| last.is_none_or(|last| last < *up_to)));
+        self.samples.push_back((up_to, now_ms));
     }
 
     /// Returns the time range in which the entry at `position` was stored. The entry must exist.
     pub(crate) fn span(&self, list: &LedgerList, position: Position, now_ms: u64) -> Span {
         let (began, closed) = list.span(position.ledger_id);
-        let after = self.moments.partition_point(|(up_to, _)| *up_to < position);
-        let before = after.checked_sub(1).and_then(|before| self.moments.get(before));
+        let after = self.samples.partition_point(|(up_to, _)| *up_to < position);
+        let before = after.checked_sub(1).and_then(|before| self.samples.get(before));
         let earliest = before.map_or(began, |(_, at)| began.max(*at));
         let newest = self.newest.filter(|(up_to, _)| position <= *up_to);
-        let latest = self.moments.get(after).copied().or(newest).map_or(now_ms, |(_, at)| at);
+        let latest = self.samples.get(after).copied().or(newest).map_or(now_ms, |(_, at)| at);
         let latest = latest.min(closed.unwrap_or(now_ms));
         Span { earliest: earliest.min(latest), latest }
     }
@@ -77,15 +77,15 @@ impl Ages {
 
 impl Span {
     /// Returns the entry's own timestamp if it is plausible for this time range.
-    pub(crate) fn admits(self, entry: &Entry) -> Option<u64> {
+    pub(crate) fn plausible_time(self, entry: &Entry) -> Option<u64> {
         let claimed = entry.time_ms();
-        (claimed + WAITED_MS >= self.earliest && claimed <= self.latest).then_some(claimed)
+        (claimed + CLIENT_DELAY_TOLERANCE_MS >= self.earliest && claimed <= self.latest).then_some(claimed)
     }
 
     /// Returns the entry's timestamp if it is plausible, and otherwise the latest possible time, so that no
     /// entry expires early.
     pub(crate) fn time_of(self, entry: &Entry) -> u64 {
-        self.admits(entry).unwrap_or(self.latest)
+        self.plausible_time(entry).unwrap_or(self.latest)
     }
 
     /// Returns the latest time at which the entry can have been stored.
@@ -123,7 +123,7 @@ mod tests {
         LedgerList::new(BTreeMap::from(ledgers))
     }
 
-    fn claimed(ages: &Ages, position: Position, publish_time: u64) -> u64 {
+    fn claimed(ages: &StorageTimes, position: Position, publish_time: u64) -> u64 {
         let summary = Summary { publish_time, ..Summary::default() };
         let entry = Entry::new(position, Default::default(), summary.into());
         ages.span(&list(), position, 4 * HOUR).time_of(&entry)
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_time_counts_only_if_the_ledgers_allow_it() {
-        let ages = Ages::default();
+        let ages = StorageTimes::default();
         let cases = [
             (at(1, 3), HOUR / 2, HOUR / 2, "possible"),
             (at(1, 3), 9 * HOUR, HOUR, "its ledger was closed by then"),
@@ -146,17 +146,17 @@ mod tests {
 
     #[test]
     fn what_this_broker_stored_itself_it_knows_better() {
-        let mut ages = Ages::default();
+        let mut ages = StorageTimes::default();
         let age = Some(Duration::from_millis(HOUR));
         for minute in 0..60 {
             ages.note(at(3, minute), 3 * HOUR + minute * 60_000, age);
         }
-        assert!(ages.moments.len() <= 2 * MOMENTS as usize + 2, "{}", ages.moments.len());
+        assert!(ages.samples.len() <= 2 * SAMPLES_PER_PERIOD as usize + 2, "{}", ages.samples.len());
         for publish_time in [5, 9 * HOUR] {
             let time = claimed(&ages, at(3, 30), publish_time);
             assert!(time.abs_diff(3 * HOUR + HOUR / 2) <= HOUR / 15, "{time}");
         }
         ages.note(at(3, 60), 4 * HOUR, None);
-        assert!(ages.moments.is_empty());
+        assert!(ages.samples.is_empty());
     }
 }

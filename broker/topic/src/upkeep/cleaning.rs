@@ -19,7 +19,7 @@ use magnetar_broker_log::trouble::Trouble;
 use magnetar_proto::ids::Position;
 
 use super::age::millis;
-use super::review::{Expired, Findings, Review};
+use super::review::{ExpiryBoundary, Findings, Review};
 use crate::actor::Topic;
 use crate::base::Base;
 use crate::compaction::{Compacted, Compaction, Summary};
@@ -28,17 +28,17 @@ use crate::index::Locator;
 use crate::publishing::Deduplication;
 
 /// Minimum interval between retention reviews. The interval is a tenth of the retention time, clamped to this
-/// and `PAUSE_MAX`. Each review may write the topic's metadata, and entries must expire within a minute.
-const PAUSE_MIN: Duration = Duration::from_secs(10);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// and `REVIEW_INTERVAL_MAX`. Each review may write the topic's metadata, and entries must expire within a minute.
+const REVIEW_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Timeout for the first retention review after a load, during which requests wait.
 const FIRST_REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
 
-static UNREVIEWED: Trouble = Trouble::new("apply retention and compaction settings");
+static REVIEW_FAILURES: Trouble = Trouble::new("apply retention and compaction settings");
 
 /// The outcome of a retention review, reported to the topic's task.
-pub(crate) struct Reviewed {
+pub(crate) struct ReviewDone {
     generation: u64,
     found: Result<Findings, TopicError>,
 }
@@ -64,7 +64,7 @@ pub(super) struct Cleaning {
     dirty_since_ms: Option<u64>,
     /// The last entry whose retention has ended. A subscription's backlog may keep the log from hiding all
     /// entries up to it.
-    expired: Option<Expired>,
+    expired: Option<ExpiryBoundary>,
 }
 
 impl Cleaning {
@@ -104,17 +104,17 @@ impl Topic {
         tokio::select! {
             biased;
             found = review.run() => {
-                self.on_reviewed(Reviewed { generation: self.upkeep.cleaning.generation, found }).await;
+                self.on_review_done(ReviewDone { generation: self.upkeep.cleaning.generation, found }).await;
             }
-            () = timeout => self.review_beside(review),
+            () = timeout => self.spawn_review(review),
         }
     }
 
     /// Starts a background retention review if one is due. Runs after each batch of events, and is cheap when
     /// nothing is due.
-    pub(crate) fn keep_clean(&mut self) {
+    pub(crate) fn review_if_due(&mut self) {
         if let Some(review) = self.check_cleaning() {
-            self.review_beside(review);
+            self.spawn_review(review);
         }
     }
 
@@ -137,10 +137,10 @@ impl Topic {
         self.upkeep.cleaning.dirty_since_ms
     }
 
-    fn review_beside(&self, review: Review) {
+    fn spawn_review(&self, review: Review) {
         let (events, generation) = (self.base.events.clone(), self.upkeep.cleaning.generation);
         // The result is dropped if the topic has closed meanwhile.
-        tokio::spawn(async move { events.tell(Reviewed { generation, found: review.run().await }) });
+        tokio::spawn(async move { events.send(ReviewDone { generation, found: review.run().await }) });
     }
 
     /// Schedules the next retention check, and performs it if it is due. Returns a review if one must run
@@ -189,7 +189,9 @@ impl Topic {
     fn plan_cleaning(&mut self) {
         let (now, now_ms, cleaning) = (self.base.now(), self.base.now_ms(), &self.upkeep.cleaning);
         let retention = self.base.policies.retention;
-        let pause = retention.time.map_or(PAUSE_MAX, |time| (time / 10).clamp(PAUSE_MIN, PAUSE_MAX));
+        let pause = retention
+            .time
+            .map_or(REVIEW_INTERVAL_MAX, |time| (time / 10).clamp(REVIEW_INTERVAL_MIN, REVIEW_INTERVAL_MAX));
         let at = |due_ms: Option<u64>, pause: Duration| {
             let due = now + Duration::from_millis(due_ms?.saturating_sub(now_ms));
             Some(cleaning.checked_at.map_or(due, |checked| due.max(checked + pause)))
@@ -200,8 +202,8 @@ impl Topic {
             at(self.expiry_due_ms(), pause),
             at((cleaning.has_grown && retention.size_bytes.is_some()).then_some(0), pause),
             at(self.can_release().then_some(0).or(replaces_ms), pause),
-            at(self.compaction_due_ms(), PAUSE_MIN),
-            at((cleaning.has_grown && has_rules || self.ends_compaction()).then_some(0), PAUSE_MIN),
+            at(self.compaction_due_ms(), REVIEW_INTERVAL_MIN),
+            at((cleaning.has_grown && has_rules || self.ends_compaction()).then_some(0), REVIEW_INTERVAL_MIN),
         ];
         self.upkeep.cleaning.due_at = deadlines.into_iter().flatten().min();
     }
@@ -245,7 +247,7 @@ impl Topic {
         let waits_for_compaction =
             !cleanup.expires_compacted && (policies.compacts() || self.compaction.is_some());
         let review = Review {
-            log: self.base.by_age().ok()?,
+            log: self.base.age_search().ok()?,
             locator: Locator::new(ml),
             limits: policies.retention_limits().filter(|_| expires),
             expired: self.upkeep.cleaning.expired,
@@ -264,7 +266,7 @@ impl Topic {
         Some(review)
     }
 
-    pub(crate) async fn on_reviewed(&mut self, Reviewed { generation, found }: Reviewed) {
+    pub(crate) async fn on_review_done(&mut self, ReviewDone { generation, found }: ReviewDone) {
         let cleaning = &mut self.upkeep.cleaning;
         (cleaning.is_reviewing, cleaning.needs_plan) = (false, true);
         if generation != cleaning.generation {
@@ -275,9 +277,9 @@ impl Topic {
             Err(error) => Err(error),
         };
         match outcome {
-            Ok(()) => UNREVIEWED.worked(),
+            Ok(()) => REVIEW_FAILURES.worked(),
             Err(error) => {
-                UNREVIEWED.failed(self.base.now(), &self.base.name, &error);
+                REVIEW_FAILURES.failed(self.base.now(), &self.base.name, &error);
                 self.upkeep.cleaning.is_stale = true;
             }
         }
@@ -316,11 +318,11 @@ impl Topic {
     }
 
     /// Returns the last entry of the log that has expired or is replaced by the compacted ledger.
-    fn unwanted(&self) -> Option<Expired> {
+    fn unwanted(&self) -> Option<ExpiryBoundary> {
         let replaced =
             self.compacted().filter(|compacted| compacted.summary().replaces_log(self.base.now_ms()));
-        let replaced =
-            replaced.map(|found| Expired { position: found.horizon(), end_index: found.summary().end_index });
+        let replaced = replaced
+            .map(|found| ExpiryBoundary { position: found.horizon(), end_index: found.summary().end_index });
         self.upkeep.cleaning.expired.max(replaced)
     }
 

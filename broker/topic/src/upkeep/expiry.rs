@@ -9,28 +9,28 @@ use magnetar_broker_log::trouble::Trouble;
 use magnetar_proto::ids::Position;
 
 use super::age::millis;
-use super::by_age::ByAge;
-use super::{Rooms, Upkeep};
+use super::age_search::AgeSearch;
+use super::{TopicParts, Upkeep};
 use crate::base::Base;
 use crate::error::TopicError;
 
 /// Minimum interval between backlog age checks, which is the precision of expiry. Delivery is exact, because
 /// dispatch checks each entry.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay before a failed backlog age check is retried.
-const RETRY_AFTER: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-static UNSEEN: Trouble = Trouble::new("check the age of a backlog");
+static AGE_CHECK_FAILURES: Trouble = Trouble::new("check the age of a backlog");
 
 /// The result of a backlog age check.
-pub(crate) struct Looked {
+pub(crate) struct AgeCheckDone {
     /// The expiry age that the check used.
     expiry: Option<Duration>,
-    found: Result<Found, TopicError>,
+    found: Result<BacklogAge, TopicError>,
 }
 
-struct Found {
+struct BacklogAge {
     /// Position of the last expired entry.
     expired: Option<Position>,
     /// Position and storage time of the first unexpired entry, or `None` if there is none.
@@ -39,43 +39,43 @@ struct Found {
 
 impl Base {
     /// Returns a snapshot for finding entries by storage time outside the topic's task.
-    pub(crate) fn by_age(&self) -> Result<ByAge, TopicError> {
+    pub(crate) fn age_search(&self) -> Result<AgeSearch, TopicError> {
         let ml = self.log.stored()?;
         let (list, ages) = (ml.ledgers().clone(), self.ages.clone());
-        Ok(ByAge { list, reader: ml.reader(), ages, now_ms: self.now_ms() })
+        Ok(AgeSearch { list, reader: ml.reader(), ages, now_ms: self.now_ms() })
     }
 }
 
 impl Upkeep {
     /// Schedules a backlog age check for when newly added entries reach the shortest age limit, unless one is
     /// already scheduled.
-    pub(super) fn plan_look(&mut self, base: &Base) {
-        if self.look_at.is_none()
+    pub(super) fn schedule_age_check(&mut self, base: &Base) {
+        if self.age_check_at.is_none()
             && let Some(age) = base.policies.shortest_age()
         {
-            self.look_at = Some(base.now() + age.max(LOOK_EVERY));
+            self.age_check_at = Some(base.now() + age.max(AGE_CHECK_INTERVAL));
         }
     }
 
-    pub(super) fn look_soon(&mut self, base: &Base) {
+    pub(super) fn check_age_soon(&mut self, base: &Base) {
         if base.policies.shortest_age().is_some() {
-            self.look_at = Some(base.now());
+            self.age_check_at = Some(base.now());
         }
     }
 
     /// Starts a background check of the backlog's age, unless the result of the last check is still valid.
-    pub(super) fn look(&mut self, rooms: &mut Rooms<'_>) {
-        if self.looking {
+    pub(super) fn check_age(&mut self, parts: &mut TopicParts<'_>) {
+        if self.is_checking_age {
             return;
         }
-        self.look_at = None;
-        let base = &*rooms.base;
+        self.age_check_at = None;
+        let base = &*parts.base;
         let first =
-            rooms.subscriptions.first_unacked(base).filter(|_| base.policies.shortest_age().is_some());
-        let (Some(from), Ok(by_age)) = (first, base.by_age()) else {
+            parts.subscriptions.first_unacked(base).filter(|_| base.policies.shortest_age().is_some());
+        let (Some(from), Ok(age_search)) = (first, base.age_search()) else {
             self.oldest = None;
             self.quota_due = true;
-            self.look_at = rooms.subscriptions.next_spared(base);
+            self.age_check_at = parts.subscriptions.next_exemption_end(base);
             return;
         };
         let (now_ms, expiry) = (base.now_ms(), base.policies.expiry());
@@ -85,78 +85,82 @@ impl Upkeep {
             && !expired(published)
         {
             // Check the age quota anyway, because it may have changed or the entry may have reached it.
-            self.check_age_quota(published, rooms);
-            return self.plan_after(published, rooms);
+            self.check_age_quota(published, parts);
+            return self.plan_after(published, parts);
         }
-        self.looking = true;
+        self.is_checking_age = true;
         let before = expiry.map(|age| now_ms.saturating_sub(millis(age)));
         let events = base.events.clone();
         tokio::spawn(async move {
-            let found = find(&by_age, from, before).await;
+            let found = find(&age_search, from, before).await;
             // The result is dropped if the topic has closed meanwhile.
-            events.tell(Looked { expiry, found });
+            events.send(AgeCheckDone { expiry, found });
         });
     }
 
-    pub(crate) fn on_looked(&mut self, Looked { expiry, found }: Looked, rooms: &mut Rooms<'_>) {
-        self.looking = false;
+    pub(crate) fn on_age_check_done(
+        &mut self,
+        AgeCheckDone { expiry, found }: AgeCheckDone,
+        parts: &mut TopicParts<'_>,
+    ) {
+        self.is_checking_age = false;
         let found = match found {
             Ok(found) => {
-                UNSEEN.worked();
+                AGE_CHECK_FAILURES.worked();
                 found
             }
             Err(error) => {
-                let now = rooms.base.now();
-                UNSEEN.failed(now, &rooms.base.name, &error);
-                self.look_at = Some(now + RETRY_AFTER);
+                let now = parts.base.now();
+                AGE_CHECK_FAILURES.failed(now, &parts.base.name, &error);
+                self.age_check_at = Some(now + RETRY_DELAY);
                 return;
             }
         };
-        if expiry != rooms.base.policies.expiry() {
+        if expiry != parts.base.policies.expiry() {
             // The expiry policy changed during the check, so the result may include entries that must not
             // expire.
-            return self.look_soon(rooms.base);
+            return self.check_age_soon(parts.base);
         }
         if let Some(last) = found.expired {
-            let spared = rooms.subscriptions.spared(rooms.base);
-            rooms.subscriptions.expire_up_to(last, &spared, rooms.base);
-            rooms.base.due.release = true;
+            let exempt = parts.subscriptions.exempt(parts.base);
+            parts.subscriptions.expire_up_to(last, &exempt, parts.base);
+            parts.base.due.release = true;
         }
         self.oldest = found.oldest;
         match found.oldest {
             Some((_, published)) => {
-                self.check_age_quota(published, rooms);
-                self.plan_after(published, rooms);
+                self.check_age_quota(published, parts);
+                self.plan_after(published, parts);
             }
             None => self.quota_due = true,
         }
     }
 
     /// Schedules the next check for when the entry published at `published` reaches the TTL or the age quota.
-    fn plan_after(&mut self, published: u64, rooms: &Rooms<'_>) {
-        let (now, now_ms, policies) = (rooms.base.now(), rooms.base.now_ms(), &rooms.base.policies);
+    fn plan_after(&mut self, published: u64, parts: &TopicParts<'_>) {
+        let (now, now_ms, policies) = (parts.base.now(), parts.base.now_ms(), &parts.base.policies);
         let ages = [policies.message_ttl, policies.age_quota.map(|quota| quota.age)];
         // An age quota that is already exceeded is checked again at every interval, until the backlog is
         // within it.
         let waits =
             ages.into_iter().flatten().map(|age| (published + millis(age) + 1).saturating_sub(now_ms));
-        let wait = waits.min().map(|ms| Duration::from_millis(ms).max(LOOK_EVERY));
-        let spared = rooms.subscriptions.next_spared(rooms.base);
-        self.look_at = wait.map(|wait| now + wait).into_iter().chain(spared).min();
+        let wait = waits.min().map(|ms| Duration::from_millis(ms).max(AGE_CHECK_INTERVAL));
+        let exempt = parts.subscriptions.next_exemption_end(parts.base);
+        self.age_check_at = wait.map(|wait| now + wait).into_iter().chain(exempt).min();
     }
 }
 
 /// Finds the first entry at or after `from` that was stored at or after the cutoff `before`, and the last
 /// expired entry.
-async fn find(by_age: &ByAge, from: Position, before: Option<u64>) -> Result<Found, TopicError> {
+async fn find(age_search: &AgeSearch, from: Position, before: Option<u64>) -> Result<BacklogAge, TopicError> {
     let Some(before) = before else {
-        return Ok(Found { expired: None, oldest: by_age.at(from).await? });
+        return Ok(BacklogAge { expired: None, oldest: age_search.at(from).await? });
     };
-    match by_age.first_since(from, before).await? {
+    match age_search.first_since(from, before).await? {
         Some((young, since)) => {
-            let expired = by_age.list.previous(young).filter(|last| from <= *last);
-            Ok(Found { expired, oldest: Some((young, since)) })
+            let expired = age_search.list.previous(young).filter(|last| from <= *last);
+            Ok(BacklogAge { expired, oldest: Some((young, since)) })
         }
-        None => Ok(Found { expired: by_age.list.last_confirmed(), oldest: None }),
+        None => Ok(BacklogAge { expired: age_search.list.last_confirmed(), oldest: None }),
     }
 }

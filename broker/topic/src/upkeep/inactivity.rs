@@ -6,7 +6,7 @@ use std::time::Duration;
 use magnetar_broker_log::managed_ledger::{Retention, Unused};
 
 use super::age::millis;
-use super::{READERS_BACK, Rooms, Upkeep};
+use super::{READERS_BACK, TopicParts, Upkeep};
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::policies::Keeps;
@@ -14,10 +14,10 @@ use crate::subscription::Subscriptions;
 
 /// Minimum interval before an inactive topic that was not deleted is checked again. The policy's inactivity
 /// duration applies if it is longer.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Delay before a failed deletion of an expired subscription is retried.
-const TRY_AGAIN: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Tracks how long the topic has been unused, and when that was last reported.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(super) struct Inactivity {
     /// Whether a client has connected since the topic was loaded.
     was_used: bool,
     /// The last time at which the topic was found inactive and considered for deletion.
-    told_at: Option<Duration>,
+    checked_at: Option<Duration>,
     /// Earliest time of the next attempt to expire subscriptions.
     expire_not_before: Duration,
 }
@@ -65,7 +65,7 @@ impl Inactivity {
 /// Returns the start of a topic's or subscription's idle time, adjusted so that at least [`READERS_BACK`]
 /// remains after a load before it is deleted. Its clients may have been disconnected by an outage. The grace
 /// period is granted only once, or frequent loads would prevent deletion forever.
-pub(crate) fn with_time_to_return(unused: Unused, age: Duration, now_ms: u64) -> u64 {
+pub(crate) fn with_grace_period(unused: Unused, age: Duration, now_ms: u64) -> u64 {
     let (age_ms, back_ms) = (millis(age), millis(READERS_BACK));
     if unused.since_ms.saturating_add(age_ms) <= unused.closed_ms.saturating_add(back_ms) {
         return unused.since_ms;
@@ -82,9 +82,9 @@ impl Upkeep {
         base: &Base,
         subscriptions: &Subscriptions,
     ) -> Option<Duration> {
-        let look = base.policies.inactive.as_ref().and_then(|rule| {
+        let topic_check = base.policies.inactive.as_ref().and_then(|rule| {
             let since = self.inactivity.unused_since?;
-            let again = self.inactivity.told_at.map(|at| at + LOOK_AGAIN.max(rule.after));
+            let again = self.inactivity.checked_at.map(|at| at + RECHECK_INTERVAL.max(rule.after));
             let noted = self.inactivity.found.map(|found| {
                 let due_ms = found.since_ms.saturating_add(millis(rule.after));
                 now + Duration::from_millis(due_ms.saturating_sub(base.now_ms()))
@@ -92,71 +92,71 @@ impl Upkeep {
             let due = noted.map_or(since + rule.after, |noted| noted.min(since + rule.after));
             Some(again.unwrap_or_default().max(due))
         });
-        look.into_iter().chain(self.next_expiry(now, base, subscriptions)).min()
+        topic_check.into_iter().chain(self.next_expiry(now, base, subscriptions)).min()
     }
 
     /// Tracks whether the topic is in use, expires unused subscriptions and reports an inactive topic to the
     /// broker. Runs after each batch of events, and is cheap when nothing is due.
-    pub(super) async fn keep_active(&mut self, rooms: &mut Rooms<'_>) {
-        let now = rooms.base.now();
-        match rooms.is_used() {
+    pub(super) async fn check_inactivity(&mut self, parts: &mut TopicParts<'_>) {
+        let now = parts.base.now();
+        match parts.is_used() {
             true => self.inactivity.note_use(),
             false => _ = self.inactivity.unused_since.get_or_insert(now),
         }
         if let Some(loaded_ms) = self.inactivity.loaded_ms {
-            self.give_time_to_return(loaded_ms, rooms);
+            self.apply_grace_period(loaded_ms, parts);
         }
-        if self.inactivity_deadline(now, rooms.base, rooms.subscriptions).is_none_or(|at| at > now) {
+        if self.inactivity_deadline(now, parts.base, parts.subscriptions).is_none_or(|at| at > now) {
             return;
         }
-        if self.next_expiry(now, rooms.base, rooms.subscriptions).is_some_and(|at| at <= now) {
-            Box::pin(self.expire_subscriptions(rooms)).await;
+        if self.next_expiry(now, parts.base, parts.subscriptions).is_some_and(|at| at <= now) {
+            Box::pin(self.expire_subscriptions(parts)).await;
         }
-        let Some(rule) = &rooms.base.policies.inactive else { return };
-        if self.inactivity.unused_for(rooms.base).is_some_and(|unused| unused >= rule.after) {
-            self.inactivity.told_at = Some(now);
-            if self.may_go(Duration::ZERO, rooms).is_ok() {
+        let Some(rule) = &parts.base.policies.inactive else { return };
+        if self.inactivity.unused_for(parts.base).is_some_and(|unused| unused >= rule.after) {
+            self.inactivity.checked_at = Some(now);
+            if self.check_deletable(Duration::ZERO, parts).is_ok() {
                 // The send fails on a broker that does not delete inactive topics, which is harmless.
-                let _ = rooms.base.env.unused.send(rooms.base.name.clone());
+                let _ = parts.base.env.unused.send(parts.base.name.clone());
             }
         }
     }
 
-    fn give_time_to_return(&mut self, loaded_ms: u64, rooms: &mut Rooms<'_>) {
-        let policies = &rooms.base.policies;
-        if policies.subscription_expiry.is_some() || rooms.base.now() >= self.readers_back_at {
+    fn apply_grace_period(&mut self, loaded_ms: u64, parts: &mut TopicParts<'_>) {
+        let policies = &parts.base.policies;
+        if policies.subscription_expiry.is_some() || parts.base.now() >= self.reader_grace_end {
             self.inactivity.loaded_ms = None;
         }
         if let (Some(found), Some(rule)) = (&mut self.inactivity.found, policies.inactive) {
             let age = rule.after.max(policies.retention.time.unwrap_or_default());
-            found.since_ms = with_time_to_return(*found, age, loaded_ms);
+            found.since_ms = with_grace_period(*found, age, loaded_ms);
         }
         if let Some(age) = policies.subscription_expiry {
-            rooms.subscriptions.give_time_to_return(age, loaded_ms);
+            parts.subscriptions.apply_grace_period(age, loaded_ms);
         }
     }
 
     /// Returns the idle-time record for the next owner of a topic that closes without clients. Returns `None`
     /// under the default policy, which deletes only empty topics and is not worth the extra write.
-    pub(crate) fn unused_note(&self, rooms: &Rooms<'_>) -> Option<Unused> {
-        rooms.base.policies.inactive.filter(|rule| rule.keeps != Keeps::Anything && !rooms.is_used())?;
-        let closed_ms = rooms.base.now_ms();
+    pub(crate) fn unused_note(&self, parts: &TopicParts<'_>) -> Option<Unused> {
+        parts.base.policies.inactive.filter(|rule| rule.keeps != Keeps::Anything && !parts.is_used())?;
+        let closed_ms = parts.base.now_ms();
         Some(Unused {
-            since_ms: closed_ms.saturating_sub(millis(self.inactivity.unused_for(rooms.base)?)),
+            since_ms: closed_ms.saturating_sub(millis(self.inactivity.unused_for(parts.base)?)),
             closed_ms,
         })
     }
 
     /// Checks that the inactive-topic policy allows deleting the topic. `before` is how long the topic had
     /// been unused when it was loaded.
-    pub(crate) fn may_go(&self, before: Duration, rooms: &Rooms<'_>) -> Result<(), TopicError> {
+    pub(crate) fn check_deletable(&self, before: Duration, parts: &TopicParts<'_>) -> Result<(), TopicError> {
         let kept =
             |why: &str| Err(TopicError::InUse(format!("the topic cannot be deleted as inactive: {why}")));
-        let (base, subscriptions) = (&*rooms.base, &*rooms.subscriptions);
+        let (base, subscriptions) = (&*parts.base, &*parts.subscriptions);
         let Some(rule) = &base.policies.inactive else {
             return kept("its policies do not enable the deletion of inactive topics");
         };
-        let Some(since) = self.inactivity.unused_since.filter(|_| !rooms.is_used()) else {
+        let Some(since) = self.inactivity.unused_since.filter(|_| !parts.is_used()) else {
             return kept("it has producers or consumers connected");
         };
         let before = if self.inactivity.was_used { Duration::ZERO } else { before };
@@ -175,9 +175,9 @@ impl Upkeep {
             // A topic that ever assigned offsets is kept, because the offsets that consumers have committed
             // must stay valid.
             let has_entries = list.count_after(list.earliest()) > 0 || list.next_index() > Some(0);
-            !is_marked() && rooms.publishing.deduplication().is_none() && !has_entries
+            !is_marked() && parts.publishing.deduplication().is_none() && !has_entries
         };
-        let is_alone = subscriptions.is_empty() && rooms.compaction.is_none();
+        let is_alone = subscriptions.is_empty() && parts.compaction.is_none();
         let is_free = match rule.keeps {
             Keeps::Backlogs => !subscriptions.have_backlog(list),
             Keeps::Subscriptions => is_alone,
@@ -198,21 +198,21 @@ impl Upkeep {
         Some(first.max(self.inactivity.expire_not_before))
     }
 
-    async fn expire_subscriptions(&mut self, rooms: &mut Rooms<'_>) {
-        let Some(age) = rooms.base.policies.subscription_expiry else { return };
-        let now_ms = rooms.base.now_ms();
-        if let Err(error) = rooms.subscriptions.record_unused(age, now_ms).await {
-            tracing::warn!(topic = %rooms.base.name, %error, "could not record that a subscription is unused; retrying later");
-            self.inactivity.expire_not_before = rooms.base.now() + TRY_AGAIN;
+    async fn expire_subscriptions(&mut self, parts: &mut TopicParts<'_>) {
+        let Some(age) = parts.base.policies.subscription_expiry else { return };
+        let now_ms = parts.base.now_ms();
+        if let Err(error) = parts.subscriptions.record_unused(age, now_ms).await {
+            tracing::warn!(topic = %parts.base.name, %error, "could not record that a subscription is unused; retrying later");
+            self.inactivity.expire_not_before = parts.base.now() + RETRY_DELAY;
         }
-        for name in rooms.subscriptions.unused_for(age, rooms.base) {
-            match rooms.subscriptions.delete(&name, rooms.base).await {
+        for name in parts.subscriptions.unused_for(age, parts.base) {
+            match parts.subscriptions.delete(&name, parts.base).await {
                 Ok(()) => {
-                    tracing::info!(topic = %rooms.base.name, subscription = %name, "deleted an expired subscription that had no consumer for {age:?}");
+                    tracing::info!(topic = %parts.base.name, subscription = %name, "deleted an expired subscription that had no consumer for {age:?}");
                 }
                 Err(error) => {
-                    tracing::warn!(topic = %rooms.base.name, subscription = %name, %error, "could not delete an expired subscription; retrying later");
-                    self.inactivity.expire_not_before = rooms.base.now() + TRY_AGAIN;
+                    tracing::warn!(topic = %parts.base.name, subscription = %name, %error, "could not delete an expired subscription; retrying later");
+                    self.inactivity.expire_not_before = parts.base.now() + RETRY_DELAY;
                 }
             }
         }

@@ -8,20 +8,20 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
 use crate::delivery::Finder;
 use crate::error::TopicError;
 use crate::stats::TopicStats;
-use crate::subscription::Begin;
+use crate::subscription::BacklogStart;
 
 /// Replaces the estimated backlog sizes in `stats` with exact ones, and adds the backlog ages. Runs outside
 /// the topic's task.
 pub(crate) async fn measure(
     stats: &mut TopicStats,
-    begins: &[Begin],
+    backlog_starts: &[BacklogStart],
     list: &LedgerList,
     reader: MlReader,
     now_ms: u64,
 ) -> Result<(), TopicError> {
     stats.backlog_size = 0;
-    let finder = Finder::beside(list, reader.clone());
-    for Begin { subscription, first, around: (bytes, before) } in begins {
+    let finder = Finder::from_snapshot(list, reader.clone());
+    for BacklogStart { subscription, first, around: (bytes, before) } in backlog_starts {
         let Some(one) = stats.subscriptions.get_mut(&**subscription) else { continue };
         let before = match before {
             Some(position) => reader.length_at(*position).await,

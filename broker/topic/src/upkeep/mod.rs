@@ -4,7 +4,7 @@
 //! A timer runs only for work that can become due, so an empty topic without policies has none.
 
 mod age;
-mod by_age;
+mod age_search;
 mod cleaning;
 mod expiry;
 mod inactivity;
@@ -18,14 +18,14 @@ use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_broker_log::trouble::Trouble;
 use magnetar_proto::ids::{LedgerId, Position};
 
-pub(super) use age::{Ages, millis};
+pub(super) use age::{StorageTimes, millis};
 use cleaning::Cleaning;
-pub(super) use cleaning::Reviewed;
-pub(super) use expiry::Looked;
+pub(super) use cleaning::ReviewDone;
+pub(super) use expiry::AgeCheckDone;
 use inactivity::Inactivity;
-pub(super) use inactivity::with_time_to_return;
+pub(super) use inactivity::with_grace_period;
 pub(super) use measure::measure;
-use quota::Breach;
+use quota::QuotaViolation;
 
 use super::base::Base;
 use super::compaction::Compaction;
@@ -36,13 +36,13 @@ use super::subscription::Subscriptions;
 
 /// Minimum interval between timer-driven ledger trims. A trim that failed, for example because a bookie was
 /// unavailable, is retried after this time.
-const TIDY_EVERY: Duration = Duration::from_secs(20);
+const TRIM_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Minimum interval between checks of the backlog size against its quota.
-const QUOTA_EVERY: Duration = Duration::from_secs(1);
+const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Minimum interval between checks of the uncompacted bytes against the compaction threshold.
-const COMPACTION_EVERY: Duration = Duration::from_secs(10);
+const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Grace period after a load in which readers can reconnect from a failed broker. Readers have no durable
 /// cursor, so the ledgers found at the load are not trimmed during this time.
@@ -50,9 +50,10 @@ pub const READERS_BACK: Duration = Duration::from_secs(15);
 
 /// Age, relative to the newest closed ledger, beyond which ledgers are trimmed even during the readers' grace
 /// period. Otherwise a topic that is reloaded more often than [`READERS_BACK`] would keep all its ledgers.
-const RELOADED_FOR: Duration = Duration::from_secs(10 * 60);
+const GRACE_LEDGER_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 
-static UNSAVED: Trouble = Trouble::new("save idempotent producers before their ledgers are deleted");
+static PRODUCER_SAVE_FAILURES: Trouble =
+    Trouble::new("save idempotent producers before their ledgers are deleted");
 
 /// The state of a topic that has no maintenance in progress or due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,14 +64,14 @@ pub struct AtRest {
 }
 
 /// Borrowed references to the parts of a topic that upkeep maintains.
-pub(super) struct Rooms<'a> {
+pub(super) struct TopicParts<'a> {
     pub(super) base: &'a mut Base,
     pub(super) publishing: &'a mut Publishing,
     pub(super) subscriptions: &'a mut Subscriptions,
     pub(super) compaction: Option<&'a Compaction>,
 }
 
-impl Rooms<'_> {
+impl TopicParts<'_> {
     /// Returns the lowest durable mark-delete position of all cursors that prevent trimming, or `None` if
     /// there is none.
     pub(super) fn slowest_durable(&self) -> Option<MarkDelete> {
@@ -94,23 +95,23 @@ pub(super) struct Upkeep {
     plan_due: bool,
     tidied_at: Option<Duration>,
     tidy_at: Option<Duration>,
-    /// Time of the next backlog age check. `looking` is true while a check is in progress.
-    look_at: Option<Duration>,
-    looking: bool,
+    /// Time of the next backlog age check. `is_checking_age` is true while a check is in progress.
+    age_check_at: Option<Duration>,
+    is_checking_age: bool,
     /// Position and publish time (in ms since 1970) of the oldest entry that some durable subscription has
     /// not acknowledged.
     oldest: Option<(Position, u64)>,
     /// Whether entries or acknowledgements have arrived since the last backlog quota check.
     quota_due: bool,
     quota_checked_at: Option<Duration>,
-    breach: Option<Breach>,
+    breach: Option<QuotaViolation>,
     /// Position up to which the log must be deleted regardless of retention.
     truncate: Option<Position>,
     /// Whether entries have arrived since the last check of the compaction threshold.
     compaction_due: bool,
     compaction_checked_at: Option<Duration>,
     /// End of the grace period for reconnecting readers; see [`READERS_BACK`].
-    readers_back_at: Duration,
+    reader_grace_end: Duration,
     /// The newest ledger that existed when the topic was loaded.
     found: Option<LedgerId>,
     inactivity: Inactivity,
@@ -125,7 +126,7 @@ impl Upkeep {
         let is_visit = purpose == Purpose::Tidy;
         let pause = if is_visit { Duration::ZERO } else { READERS_BACK };
         Upkeep {
-            readers_back_at: base.now() + pause,
+            reader_grace_end: base.now() + pause,
             found: base.log.stored().ok().and_then(|ml| ml.ledgers().iter().last().map(|(id, _)| id)),
             inactivity: Inactivity::new(base, is_visit),
             ..Upkeep::default()
@@ -133,11 +134,11 @@ impl Upkeep {
     }
 
     pub(super) fn deadline(&self, base: &Base, subscriptions: &Subscriptions) -> Option<Duration> {
-        let look = self.look_at.filter(|_| !self.looking);
+        let check_age = self.age_check_at.filter(|_| !self.is_checking_age);
         let inactivity = self.inactivity_deadline(base.now(), base, subscriptions);
         let all = [
             self.tidy_at,
-            look,
+            check_age,
             self.quota_at(),
             self.compaction_at(),
             inactivity,
@@ -149,7 +150,7 @@ impl Upkeep {
 
     /// Reschedules all maintenance after the topic's policies have changed.
     pub(super) fn on_policies(&mut self, base: &Base) {
-        self.look_at = base.policies.shortest_age().map(|_| base.now());
+        self.age_check_at = base.policies.shortest_age().map(|_| base.now());
         (self.quota_due, self.quota_checked_at) = (true, None);
         (self.compaction_due, self.compaction_checked_at) = (base.policies.compacts(), None);
         self.cleaning.on_policies(base);
@@ -165,7 +166,7 @@ impl Upkeep {
     pub(super) fn on_entries(&mut self, base: &Base) {
         self.plan_due |= self.tidy_at.is_none();
         self.compaction_due |= base.policies.compaction_threshold.is_some();
-        self.plan_look(base);
+        self.schedule_age_check(base);
         self.cleaning.on_entries(base);
     }
 
@@ -181,17 +182,17 @@ impl Upkeep {
 
     /// Returns the error with which producers are rejected while a backlog quota is exceeded.
     pub(super) fn breach(&self) -> Option<TopicError> {
-        self.breach.map(Breach::error)
+        self.breach.map(QuotaViolation::error)
     }
 
     fn compaction_at(&self) -> Option<Duration> {
-        let next = self.compaction_checked_at.map_or(Duration::ZERO, |at| at + COMPACTION_EVERY);
+        let next = self.compaction_checked_at.map_or(Duration::ZERO, |at| at + COMPACTION_CHECK_INTERVAL);
         self.compaction_due.then_some(next)
     }
 
     /// Returns whether the compaction threshold is due for a check, and if so records that the check happens
     /// now.
-    pub(super) fn takes_compaction(&mut self, now: Duration) -> bool {
+    pub(super) fn take_compaction_check(&mut self, now: Duration) -> bool {
         let is_due = self.compaction_at().is_some_and(|at| at <= now);
         if is_due {
             (self.compaction_due, self.compaction_checked_at) = (false, Some(now));
@@ -205,70 +206,70 @@ impl Upkeep {
     }
 
     fn quota_at(&self) -> Option<Duration> {
-        let next = self.quota_checked_at.map_or(Duration::ZERO, |at| at + QUOTA_EVERY);
+        let next = self.quota_checked_at.map_or(Duration::ZERO, |at| at + QUOTA_CHECK_INTERVAL);
         self.quota_due.then_some(next)
     }
 
     /// Starts the trims and backlog age checks whose time has come.
-    pub(super) fn on_timer(&mut self, rooms: &mut Rooms<'_>) {
-        let now = rooms.base.now();
+    pub(super) fn on_timer(&mut self, parts: &mut TopicParts<'_>) {
+        let now = parts.base.now();
         if self.tidy_at.is_some_and(|at| at <= now) {
             self.tidied_at = Some(now);
-            rooms.base.due.trim = true;
+            parts.base.due.trim = true;
         }
-        rooms.base.due.trim |= self.trim_not_before.take_if(|at| *at <= now).is_some();
-        if self.look_at.is_some_and(|at| at <= now) {
-            self.look(rooms);
+        parts.base.due.trim |= self.trim_not_before.take_if(|at| *at <= now).is_some();
+        if self.age_check_at.is_some_and(|at| at <= now) {
+            self.check_age(parts);
         }
     }
 
     /// Returns the topic's idle state, or `None` while maintenance is in progress or due.
-    pub(super) fn at_rest(&self, rooms: &Rooms<'_>) -> Option<AtRest> {
-        let Ok(ml) = rooms.base.log.stored() else { return Some(AtRest::default()) };
-        let now = rooms.base.now();
-        let is_looking = self.looking || self.look_at.is_some_and(|at| at <= now);
-        let is_due = rooms.base.due.trim || self.quota_due || self.compaction_due || self.truncate.is_some();
-        let is_compacting = rooms.compaction.is_some_and(Compaction::is_running);
-        let is_expiring = self.next_expiry(now, rooms.base, rooms.subscriptions).is_some_and(|at| at <= now);
+    pub(super) fn at_rest(&self, parts: &TopicParts<'_>) -> Option<AtRest> {
+        let Ok(ml) = parts.base.log.stored() else { return Some(AtRest::default()) };
+        let now = parts.base.now();
+        let is_age_check_pending = self.is_checking_age || self.age_check_at.is_some_and(|at| at <= now);
+        let is_due = parts.base.due.trim || self.quota_due || self.compaction_due || self.truncate.is_some();
+        let is_compacting = parts.compaction.is_some_and(Compaction::is_running);
+        let is_expiring = self.next_expiry(now, parts.base, parts.subscriptions).is_some_and(|at| at <= now);
         let is_busy = is_expiring
-            || is_looking
+            || is_age_check_pending
             || is_due
             || is_compacting
             || self.cleaning.is_busy(now)
             || !ml.is_at_rest();
-        let is_at_rest = !is_busy && rooms.subscriptions.is_settled();
+        let is_at_rest = !is_busy && parts.subscriptions.is_settled();
         is_at_rest.then(|| AtRest { oldest_ms: self.oldest.map(|(_, since)| since) })
     }
 
     /// Does the maintenance that the last batch of events requested. The call is cheap when nothing changed.
-    pub(super) async fn settle(&mut self, rooms: &mut Rooms<'_>) {
-        if std::mem::take(&mut rooms.base.due.look) {
-            self.look_soon(rooms.base);
+    pub(super) async fn settle(&mut self, parts: &mut TopicParts<'_>) {
+        if std::mem::take(&mut parts.base.due.age_check) {
+            self.check_age_soon(parts.base);
         }
-        if std::mem::take(&mut rooms.base.due.release) {
-            release_cache(rooms);
-            self.quota_due |= rooms.base.policies.storage_quota.is_some();
+        if std::mem::take(&mut parts.base.due.release) {
+            release_cache(parts);
+            self.quota_due |= parts.base.policies.storage_quota.is_some();
         }
-        if std::mem::take(&mut rooms.base.due.trim) && self.prepare_trim(rooms).await {
-            self.trim(rooms);
+        if std::mem::take(&mut parts.base.due.trim) && self.prepare_trim(parts).await {
+            self.trim(parts);
         }
-        self.plan(rooms);
-        self.keep_active(rooms).await;
+        self.plan(parts);
+        self.check_inactivity(parts).await;
     }
 
-    fn plan(&mut self, rooms: &mut Rooms<'_>) {
-        let now = rooms.base.now();
+    fn plan(&mut self, parts: &mut TopicParts<'_>) {
+        let now = parts.base.now();
         if self.quota_at().is_some_and(|at| at <= now) {
             (self.quota_due, self.quota_checked_at) = (false, Some(now));
-            self.check_storage_quota(rooms);
+            self.check_storage_quota(parts);
         }
         if std::mem::take(&mut self.plan_due)
-            && let Ok(ml) = rooms.base.log.stored()
+            && let Ok(ml) = parts.base.log.stored()
         {
-            let earliest = self.tidied_at.map_or(Duration::ZERO, |at| at + TIDY_EVERY);
-            let due = ml.tidy_deadline(rooms.slowest_durable(), self.is_read_by_all(rooms));
+            let earliest = self.tidied_at.map_or(Duration::ZERO, |at| at + TRIM_INTERVAL);
+            let due = ml.tidy_deadline(parts.slowest_durable(), self.is_read_by_all(parts));
             let due = due.map(|due| due.max(earliest));
-            let back = Some(self.readers_back_at).filter(|_| self.waits_for_readers(rooms.base));
+            let back = Some(self.reader_grace_end).filter(|_| self.waits_for_readers(parts.base));
             self.tidy_at = due.into_iter().chain(back).min();
         }
     }
@@ -276,28 +277,28 @@ impl Upkeep {
     /// Returns whether readers may still reconnect for ledgers that existed when the topic was loaded.
     pub(super) fn waits_for_readers(&self, base: &Base) -> bool {
         let first = base.log.ledgers().iter().next().map(|(id, _)| id);
-        base.now() < self.readers_back_at && first.is_some_and(|first| Some(first) <= self.found)
+        base.now() < self.reader_grace_end && first.is_some_and(|first| Some(first) <= self.found)
     }
 
     /// Returns whether the durable cursors alone decide if the last ledger is needed. This is false if a
     /// reader may still need it, or if the topic has no durable subscription, so that unconsumed entries stay
     /// for a future consumer.
-    pub(super) fn is_read_by_all(&self, rooms: &Rooms<'_>) -> bool {
-        !self.waits_for_readers(rooms.base)
-            && rooms.base.index_readers() == 0
-            && rooms.subscriptions.are_marks_all(rooms.base.log.ledgers())
+    pub(super) fn is_read_by_all(&self, parts: &TopicParts<'_>) -> bool {
+        !self.waits_for_readers(parts.base)
+            && parts.base.index_readers() == 0
+            && parts.subscriptions.durable_cursors_cover_all(parts.base.log.ledgers())
     }
 
     /// Saves the idempotent producers before their ledgers are trimmed. Returns whether the trim may proceed.
-    async fn prepare_trim(&mut self, rooms: &mut Rooms<'_>) -> bool {
-        let Some(ml) = rooms.base.index.as_ref().and(rooms.base.log.stored().ok()) else { return true };
+    async fn prepare_trim(&mut self, parts: &mut TopicParts<'_>) -> bool {
+        let Some(ml) = parts.base.index.as_ref().and(parts.base.log.stored().ok()) else { return true };
         let truncated = self.truncate.map(|last| last.ledger_id);
-        let Some(leaving) = ml.last_trimmable(rooms.slowest_durable()).max(truncated) else { return true };
+        let Some(leaving) = ml.last_trimmable(parts.slowest_durable()).max(truncated) else { return true };
         if self.trim_not_before.is_none()
-            && let Err(error) = Box::pin(rooms.base.save_producers(leaving)).await
+            && let Err(error) = Box::pin(parts.base.save_producers(leaving)).await
         {
-            UNSAVED.failed(rooms.base.now(), &rooms.base.name, &error);
-            self.trim_not_before = Some(rooms.base.now() + TIDY_EVERY);
+            PRODUCER_SAVE_FAILURES.failed(parts.base.now(), &parts.base.name, &error);
+            self.trim_not_before = Some(parts.base.now() + TRIM_INTERVAL);
         }
         // A truncation that an operator requested proceeds even if the producers could not be saved.
         let may_trim = self.trim_not_before.is_none() || truncated.is_some();
@@ -308,10 +309,10 @@ impl Upkeep {
     }
 
     /// Deletes the ledgers that are not needed, including the current ledger if it is old or idle.
-    fn trim(&mut self, rooms: &mut Rooms<'_>) {
-        let (slowest, is_read_by_all) = (rooms.slowest_durable(), self.is_read_by_all(rooms));
-        let waits = self.waits_for_readers(rooms.base) && rooms.base.log.ledgers().expired().is_none();
-        let Ok(ml) = rooms.base.log.stored_mut() else { return };
+    fn trim(&mut self, parts: &mut TopicParts<'_>) {
+        let (slowest, is_read_by_all) = (parts.slowest_durable(), self.is_read_by_all(parts));
+        let waits = self.waits_for_readers(parts.base) && parts.base.log.ledgers().expired().is_none();
+        let Ok(ml) = parts.base.log.stored_mut() else { return };
         match self.truncate {
             Some(up_to) => {
                 ml.trim_up_to(slowest, up_to);
@@ -320,7 +321,7 @@ impl Upkeep {
                     self.truncate = None;
                 }
             }
-            None if waits => _ = ml.trim_older(slowest, RELOADED_FOR),
+            None if waits => _ = ml.trim_older(slowest, GRACE_LEDGER_AGE_MAX),
             None => {
                 match slowest.filter(|_| is_read_by_all) {
                     Some(slowest) => ml.trim_all(slowest),
@@ -333,17 +334,17 @@ impl Upkeep {
 }
 
 /// Evicts the entries that all connected consumers have acknowledged from the tail cache.
-fn release_cache(rooms: &mut Rooms<'_>) {
-    rooms.subscriptions.release_runs();
+fn release_cache(parts: &mut TopicParts<'_>) {
+    parts.subscriptions.release_runs();
     // Readers by index never acknowledge, so the cache is kept for them.
-    if rooms.base.index_readers() > 0 {
+    if parts.base.index_readers() > 0 {
         return;
     }
-    let position = match rooms.subscriptions.acknowledged_by_present() {
+    let position = match parts.subscriptions.slowest_connected_mark() {
         Some(mark) => mark.position(),
-        None => rooms.base.readable_up_to(),
+        None => parts.base.readable_up_to(),
     };
     if let Some(position) = position {
-        rooms.base.cache.release(position);
+        parts.base.cache.release(position);
     }
 }

@@ -5,26 +5,26 @@ use magnetar_broker_log::managed_ledger::{MarkDelete, Retention};
 use magnetar_proto::ids::{EntryId, Position};
 
 use super::age::millis;
-use super::by_age::ByAge;
+use super::age_search::AgeSearch;
 use crate::compaction::{Compacted, CompactedExpiry};
 use crate::error::TopicError;
-use crate::index::{Located, Locator};
+use crate::index::{EntryIndex, Locator};
 
 /// The last entry whose retention has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Expired {
+pub(super) struct ExpiryBoundary {
     pub(super) position: Position,
     /// The message index that follows the entry, if the topic is indexed.
     pub(super) end_index: Option<u64>,
 }
 
 pub(super) struct Review {
-    pub(super) log: ByAge,
+    pub(super) log: AgeSearch,
     pub(super) locator: Option<Locator>,
     /// The retention limits to apply, or `None` if this review expires nothing.
     pub(super) limits: Option<Retention>,
     /// The last expired entry that the previous review found.
-    pub(super) expired: Option<Expired>,
+    pub(super) expired: Option<ExpiryBoundary>,
     /// The position after which no entry of the log may expire.
     pub(super) up_to: MarkDelete,
     /// The compacted ledger, if retention applies to it.
@@ -37,7 +37,7 @@ pub(super) struct Review {
 /// The result of a retention review. Times are in ms since 1970.
 #[derive(Default)]
 pub(super) struct Findings {
-    pub(super) expired: Option<Expired>,
+    pub(super) expired: Option<ExpiryBoundary>,
     /// Storage time of the next entry that can expire.
     pub(super) oldest_ms: Option<u64>,
     pub(super) compacted: Option<CompactedExpiry>,
@@ -83,11 +83,11 @@ impl Review {
         if let Some(position) =
             last.min(self.up_to.position()).filter(|last| from <= *last && list.holds(*last))
         {
-            found.expired = Some(Expired { position, end_index: self.end_index(position).await? });
+            found.expired = Some(ExpiryBoundary { position, end_index: self.end_index(position).await? });
         }
         if let Some(compacted) = &self.compacted {
             let expiry = compacted.expiry(before_ms, bytes_left).await?;
-            let last = expiry.last.map(|(position, end_index)| Expired { position, end_index });
+            let last = expiry.last.map(|(position, end_index)| ExpiryBoundary { position, end_index });
             found.expired = found.expired.max(last);
             found.oldest_ms = found.oldest_ms.into_iter().chain(expiry.next_ms).min();
             found.compacted = Some(expiry);
@@ -135,7 +135,7 @@ impl Review {
         let Some(locator) = &self.locator else { return Ok(None) };
         let known = self
             .expired
-            .and_then(|known| Some(Located { position: known.position, end_index: known.end_index? }));
+            .and_then(|known| Some(EntryIndex { position: known.position, end_index: known.end_index? }));
         Ok(Some(locator.locate(position, known).await?.end_index))
     }
 }

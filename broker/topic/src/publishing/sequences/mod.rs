@@ -57,7 +57,7 @@ struct Sender {
 }
 
 /// The producer name, sequence id and client properties of the SEND command that carries an entry.
-pub(super) struct Sending<'a> {
+pub(super) struct SendInfo<'a> {
     pub producer: &'a str,
     pub sequence_id: u64,
     pub client: ClientTraits,
@@ -79,7 +79,7 @@ pub(super) struct Sequences {
 }
 
 impl Sequences {
-    pub(super) fn judge(&self, send: &Sending<'_>, entry: &Bytes, summary: &Summary) -> Verdict {
+    pub(super) fn classify(&self, send: &SendInfo<'_>, entry: &Bytes, summary: &Summary) -> Verdict {
         let Some(identity) = Identity::of(entry, summary) else { return Verdict::Store(entry.clone(), None) };
         if !identity.describes_send(send.producer, send.sequence_id, summary) {
             return Verdict::Store(identity::exempt(entry), None);
@@ -201,7 +201,7 @@ impl Sequences {
 
     /// Evicts disconnected producers that have been idle for too long, and then the longest idle ones beyond
     /// the limit.
-    pub(super) fn forget_silent(&mut self, now_ms: u64, is_connected: impl Fn(&Name) -> bool) {
+    pub(super) fn evict_idle(&mut self, now_ms: u64, is_connected: impl Fn(&Name) -> bool) {
         let is_idle = |name: &Name, sender: &Sender| sender.in_flight == 0 && !is_connected(name);
         self.senders.retain(|name, sender| {
             now_ms.saturating_sub(sender.active_ms) < FORGET_AFTER_MS || !is_idle(name, sender)

@@ -104,9 +104,9 @@ struct Topic {
 impl Topic {
     /// Appends the entry unless it is a duplicate, and returns whether it was new.
     fn append(&mut self, sent: &Sent) -> bool {
-        let send = Sending { producer: &sent.producer, sequence_id: sent.sequence_id, client: self.client };
+        let send = SendInfo { producer: &sent.producer, sequence_id: sent.sequence_id, client: self.client };
         let summary = summarize_entry(&sent.entry).unwrap();
-        let Verdict::Store(stored, identity) = self.table.judge(&send, &sent.entry, &summary) else {
+        let Verdict::Store(stored, identity) = self.table.classify(&send, &sent.entry, &summary) else {
             return false;
         };
         identity.iter().for_each(|identity| self.table.push(identity, 0));
@@ -399,10 +399,10 @@ fn silent_producers_are_forgotten_but_not_those_that_are_connected() {
         let entry = single(&format!("p{n}"), 1, 1).entry;
         table.replay(&entry, &summarize_entry(&entry).unwrap(), n);
     }
-    table.forget_silent(20_000, |name| **name == *"p0");
+    table.evict_idle(20_000, |name| **name == *"p0");
     assert_eq!(table.senders.len(), PRODUCERS_MAX);
     assert!(table.stored("p0").is_some() && table.stored("p3").is_none());
-    table.forget_silent(FORGET_AFTER_MS + 20_000, |name| **name == *"p0");
+    table.evict_idle(FORGET_AFTER_MS + 20_000, |name| **name == *"p0");
     assert_eq!(table.senders.len(), 1);
 }
 

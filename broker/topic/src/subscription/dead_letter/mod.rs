@@ -1,15 +1,15 @@
 //! Moves a message that exceeded its redelivery limit to a dead-letter topic, and then acknowledges it.
 //!
 //! The dispatcher counts the redelivery requests for each entry. Dispatch passes an entry over the limit to
-//! the state machine [`Departing`], and a background task stores it in the dead-letter topic. The entry is
+//! the state machine [`DeadLetterQueue`], and a background task stores it in the dead-letter topic. The entry is
 //! acknowledged only once it is durable there, so a crash in between leaves it in both topics, never in
 //! neither. As in Pulsar, the counts are kept only in memory and restart when the topic is reloaded. A
 //! consumer that disconnects does not raise the counts of the entries that it held.
 
-mod departing;
 mod drafting;
 mod letter;
 pub mod notes;
+mod queue;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -18,10 +18,10 @@ use magnetar_broker_message::Entry;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::Position;
 
-pub(super) use departing::Departing;
-use departing::Letter;
 pub(super) use drafting::Draft;
 pub use letter::{Returned, returned, returned_within};
+use queue::DeadLetter;
+pub(super) use queue::DeadLetterQueue;
 
 use super::Context;
 use super::state::Subscription;
@@ -36,14 +36,14 @@ pub trait StoreElsewhere: Send + Sync + 'static {
 }
 
 /// The result of an attempt to store an entry in the dead-letter topic.
-pub(crate) struct Departed {
+pub(crate) struct DeadLetterDone {
     subscription: Name,
     token: u64,
     position: Position,
     result: Result<(), String>,
 }
 
-impl Departed {
+impl DeadLetterDone {
     pub(super) fn subscription(&self) -> &Name {
         &self.subscription
     }
@@ -54,7 +54,7 @@ impl Departed {
 pub(super) enum Verdict {
     Deliver,
     /// The entry is being moved to the dead-letter topic.
-    Departs,
+    DeadLettered,
     /// The entry must move to the dead-letter topic but has to wait, because too many writes are in progress
     /// or its dead letter is still being built.
     Waits,
@@ -63,14 +63,14 @@ pub(super) enum Verdict {
 impl Subscription {
     /// Returns the entry that a request to redeliver everything counts against on an Exclusive or Failover
     /// subscription. That is the first unacknowledged entry, because it blocks the others.
-    pub(crate) fn note_given_back(&mut self, cx: &Context<'_>) -> Vec<Position> {
+    pub(crate) fn redelivery_target(&mut self, cx: &Context<'_>) -> Vec<Position> {
         let first = self.first_position(cx.ledgers());
         self.dispatcher.acked_before(first);
-        let delivered = first < self.read_position && !self.departing.holds(first);
+        let delivered = first < self.read_position && !self.dead_letters.holds(first);
         delivered.then_some(first).into_iter().collect()
     }
 
-    pub(crate) fn judge(
+    pub(crate) fn check_dead_letter(
         &mut self,
         entry: &Entry,
         tag: Option<u32>,
@@ -78,8 +78,8 @@ impl Subscription {
         cx: &Context<'_>,
     ) -> Verdict {
         let position = entry.position;
-        if self.departing.holds(position) {
-            return Verdict::Departs;
+        if self.dead_letters.holds(position) {
+            return Verdict::DeadLettered;
         }
         let redeliveries = self.dispatcher.redeliveries(position);
         if redeliveries == 0 || self.read_compacted || self.durability.is_none() {
@@ -89,10 +89,10 @@ impl Subscription {
         let Some((max, target)) = limit.filter(|(max, _)| redeliveries > *max) else {
             return Verdict::Deliver;
         };
-        if self.departing.is_full() {
+        if self.dead_letters.is_full() {
             // A waiting entry blocks all later ones. If dead-letter writes are failing, that could last
             // forever, so the entry is delivered instead.
-            return if self.departing.is_failing() { Verdict::Deliver } else { Verdict::Waits };
+            return if self.dead_letters.is_failing() { Verdict::Deliver } else { Verdict::Waits };
         }
         let reason =
             format!("redelivery was requested {redeliveries} times; the policy allows {max} redeliveries");
@@ -109,36 +109,36 @@ impl Subscription {
         tracing::info!(topic = %cx.topic.name, subscription = %self.name, %position, %target, reason, "moving a message to the dead-letter topic");
         self.counters.dead_letters += 1;
         self.dispatcher.acked(position);
-        let letter = Letter { topic: target, entry, tag };
-        self.departing.begin(position, letter.clone());
+        let letter = DeadLetter { topic: target, entry, tag };
+        self.dead_letters.begin(position, letter.clone());
         self.store_elsewhere(position, letter, cx);
-        Verdict::Departs
+        Verdict::DeadLettered
     }
 
-    fn store_elsewhere(&self, position: Position, letter: Letter, cx: &Context<'_>) {
+    fn store_elsewhere(&self, position: Position, letter: DeadLetter, cx: &Context<'_>) {
         let store = cx.topic.env.elsewhere.store(letter.topic, letter.entry);
         let (done, subscription, token) =
-            (cx.topic.events.clone(), self.name.clone(), self.departing.token());
+            (cx.topic.events.clone(), self.name.clone(), self.dead_letters.token());
         tokio::spawn(async move {
             let result = store.await;
             // If the topic has closed meanwhile, its next owner finds the entry unacknowledged.
-            done.tell(Departed { subscription, token, position, result });
+            done.send(DeadLetterDone { subscription, token, position, result });
         });
     }
 
-    pub(crate) fn on_departed(&mut self, departed: Departed, cx: &Context<'_>) {
-        let position = departed.position;
-        if departed.token != self.departing.token() {
+    pub(crate) fn on_dead_letter_done(&mut self, done: DeadLetterDone, cx: &Context<'_>) {
+        let position = done.position;
+        if done.token != self.dead_letters.token() {
             return;
         }
-        match departed.result {
+        match done.result {
             Ok(()) => {
-                self.departing.stored(position);
+                self.dead_letters.stored(position);
                 self.ack_entry(position, cx);
             }
-            Err(error) => match self.departing.give_up(position) {
+            Err(error) => match self.dead_letters.abandon(position) {
                 Some(letter) => self.take_back(vec![(position, letter)], cx.ledgers()),
-                None if self.departing.failed(position, &error, cx.now) => {
+                None if self.dead_letters.failed(position, &error, cx.now) => {
                     let topic = &cx.topic.name;
                     tracing::warn!(%topic, subscription = %self.name, %position, error, "could not store a message in the dead-letter topic; retrying with backoff");
                 }
@@ -149,10 +149,10 @@ impl Subscription {
     }
 
     /// Retries the failed dead-letter writes whose backoff has ended.
-    pub(crate) fn retry_departures(&mut self, cx: &Context<'_>) {
-        for (position, letter) in self.departing.take_due(cx.now) {
+    pub(crate) fn retry_dead_letters(&mut self, cx: &Context<'_>) {
+        for (position, letter) in self.dead_letters.take_due(cx.now) {
             if self.cursor.is_acked(position) {
-                self.departing.stored(position);
+                self.dead_letters.stored(position);
             } else {
                 self.store_elsewhere(position, letter, cx);
             }
@@ -161,12 +161,12 @@ impl Subscription {
 
     /// Handles a change of the dead-letter policy. Entries whose dead-letter write has failed are redelivered
     /// to the consumers, and their counts restart.
-    pub(crate) fn recall_departures(&mut self, ledgers: &LedgerList) {
-        let recalled = self.departing.recall();
+    pub(crate) fn recall_dead_letters(&mut self, ledgers: &LedgerList) {
+        let recalled = self.dead_letters.recall();
         self.take_back(recalled, ledgers);
     }
 
-    fn take_back(&mut self, recalled: Vec<(Position, Letter)>, ledgers: &LedgerList) {
+    fn take_back(&mut self, recalled: Vec<(Position, DeadLetter)>, ledgers: &LedgerList) {
         if recalled.is_empty() {
             return;
         }

@@ -24,8 +24,8 @@ const FRESH: u64 = 200;
 
 /// Runs schedules over one kind of subscription. Seeds differ between kinds, so that no two run the same schedule.
 fn run(kind: Kind) {
-    if let Ok(told) = std::env::var("MAGNETAR_MODEL_SEED") {
-        schedule(kind, told.parse().expect("MAGNETAR_MODEL_SEED must be a number"));
+    if let Ok(seed_text) = std::env::var("MAGNETAR_MODEL_SEED") {
+        schedule(kind, seed_text.parse().expect("MAGNETAR_MODEL_SEED must be a number"));
         return;
     }
     let fixed = kind as u64 * FIXED;

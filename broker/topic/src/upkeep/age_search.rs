@@ -6,7 +6,7 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
 use magnetar_broker_message::entry::parse;
 use magnetar_proto::ids::{EntryId, Position};
 
-use super::age::Ages;
+use super::age::StorageTimes;
 use crate::error::TopicError;
 
 /// Maximum number of entries that are read to date an entry whose timestamp is implausible. The entry is at
@@ -15,14 +15,14 @@ const NEIGHBOURS: usize = 16;
 const NEIGHBOURS_BYTES: usize = 64 * 1024;
 
 /// A snapshot of a topic's ledgers and time samples, for searching by age outside the topic's task.
-pub(crate) struct ByAge {
+pub(crate) struct AgeSearch {
     pub list: LedgerList,
     pub reader: MlReader,
-    pub ages: Ages,
+    pub ages: StorageTimes,
     pub now_ms: u64,
 }
 
-impl ByAge {
+impl AgeSearch {
     /// Returns the position and the estimated storage time of the first entry at or after `from`.
     pub(crate) async fn at(&self, from: Position) -> Result<Option<(Position, u64)>, TopicError> {
         let Some(last) = self.list.last_confirmed().filter(|last| from <= *last) else { return Ok(None) };
@@ -31,7 +31,7 @@ impl ByAge {
         let Some((first, _)) = read.first() else { return Ok(None) };
         let (first, latest) = (*first, self.ages.span(&self.list, *first, self.now_ms).latest());
         let believable = read.into_iter().find_map(|(position, bytes)| {
-            self.ages.span(&self.list, position, self.now_ms).admits(&parse(position, bytes))
+            self.ages.span(&self.list, position, self.now_ms).plausible_time(&parse(position, bytes))
         });
         Ok(Some((first, believable.map_or(latest, |time| time.min(latest)))))
     }

@@ -72,7 +72,7 @@ impl Subscriptions {
     ) -> Result<u64, TopicError> {
         let subscription = self.find_mut(name)?;
         let Some(target) = target else { return Ok(0) };
-        let skipped = subscription.pass_over(target, base.log.ledgers());
+        let skipped = subscription.skip_through(target, base.log.ledgers());
         if let Some(durability) = &mut subscription.durability {
             durability.persist_now(&subscription.cursor).await?;
         }
@@ -123,7 +123,7 @@ impl Subscriptions {
         let before = base.now_ms().saturating_sub(seconds.saturating_mul(1_000));
         let list = base.log.ledgers();
         let from = list.next_after(self.find(name)?.cursor.mark_delete());
-        let target = match base.by_age()?.first_since(from, before).await? {
+        let target = match base.age_search()?.first_since(from, before).await? {
             Some((first, _)) => list.previous(first).min(base.readable_up_to()),
             None => base.readable_up_to(),
         };

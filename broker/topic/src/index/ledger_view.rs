@@ -15,15 +15,15 @@ pub(super) const READ_BYTES: usize = 1 << 20;
 
 /// An entry's position, and the index of its first message.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Point {
+pub(super) struct IndexedPosition {
     pub(super) position: Position,
     pub(super) index: u64,
 }
 
-impl Point {
+impl IndexedPosition {
     /// Returns the position and first index of the next entry in the same ledger.
-    pub(super) fn after(entry: &Entry) -> Point {
-        Point {
+    pub(super) fn after(entry: &Entry) -> IndexedPosition {
+        IndexedPosition {
             position: Position { entry_id: entry.position.entry_id.next(), ..entry.position },
             index: entry.end_index(),
         }
@@ -31,31 +31,31 @@ impl Point {
 }
 
 #[derive(Clone)]
-pub(super) struct Stretch {
+pub(super) struct LedgerView {
     pub(super) id: LedgerId,
     /// Number of durable entries in the ledger, at least one.
     entries: u64,
     reader: MlReader,
 }
 
-impl Stretch {
+impl LedgerView {
     /// Returns a reader for ledger `id`, or `None` if the ledger has no durable entry.
-    pub(super) fn of(ml: &ManagedLedger, id: LedgerId) -> Option<Stretch> {
-        Stretch::within(ml.ledgers(), ml.reader(), id)
+    pub(super) fn of(ml: &ManagedLedger, id: LedgerId) -> Option<LedgerView> {
+        LedgerView::within(ml.ledgers(), ml.reader(), id)
     }
 
     /// Returns a reader like [`Self::of`], from a snapshot of the ledger list. The reader also returns
     /// expired entries, because the index has its own start.
-    pub(super) fn within(list: &LedgerList, reader: MlReader, id: LedgerId) -> Option<Stretch> {
+    pub(super) fn within(list: &LedgerList, reader: MlReader, id: LedgerId) -> Option<LedgerView> {
         let entries = list.confirmed_count(id);
-        (entries > 0).then(|| Stretch { id, entries, reader: reader.with_expired() })
+        (entries > 0).then(|| LedgerView { id, entries, reader: reader.with_expired() })
     }
 
     /// Returns the newest ledger that starts at or before `index`, with its index range.
-    pub(super) fn at(ml: &ManagedLedger, index: u64) -> Option<(Stretch, Indexes)> {
+    pub(super) fn at(ml: &ManagedLedger, index: u64) -> Option<(LedgerView, Indexes)> {
         let mut indexed = ml.ledgers().iter().rev().filter_map(|(id, info)| Some((id, info.indexes?)));
         let (id, indexes) = indexed.find(|(_, indexes)| indexes.first <= index)?;
-        Some((Stretch::of(ml, id)?, indexes))
+        Some((LedgerView::of(ml, id)?, indexes))
     }
 
     pub(super) fn position(&self, entry: u64) -> Position {
@@ -84,14 +84,14 @@ impl Stretch {
     /// Reads and parses one or more entries, and sets the index of each.
     pub(super) async fn read(
         &self,
-        mut from: Point,
+        mut from: IndexedPosition,
         entries_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, TopicError> {
         let stored = self.read_stored(from.position, entries_max, bytes_max).await?;
         let numbered = |(position, stored)| {
             let entry = Entry { index: from.index, ..parse(position, stored) };
-            from = Point::after(&entry);
+            from = IndexedPosition::after(&entry);
             entry
         };
         Ok(stored.into_iter().map(numbered).collect())
@@ -106,7 +106,10 @@ impl Stretch {
 
     /// Binary-searches a stamped ledger for the first entry whose stamp satisfies `is_reached`, and returns
     /// the last entry if there is none. The predicate must also hold for all later entries.
-    pub(super) async fn search(&self, is_reached: impl Fn(&Stamp) -> bool) -> Result<Point, TopicError> {
+    pub(super) async fn search(
+        &self,
+        is_reached: impl Fn(&Stamp) -> bool,
+    ) -> Result<IndexedPosition, TopicError> {
         let (mut low, mut high) = (0, self.entries - 1);
         loop {
             let middle = low + (high - low) / 2;
@@ -116,7 +119,7 @@ impl Stretch {
             };
             let (index, stamp) = self.stamp(position).await?.ok_or_else(unstamped)?;
             match is_reached(&stamp) {
-                _ if low == high => return Ok(Point { position, index }),
+                _ if low == high => return Ok(IndexedPosition { position, index }),
                 true => high = middle,
                 false => low = middle + 1,
             }
@@ -129,37 +132,42 @@ impl Stretch {
         &self,
         index: u64,
         indexes: Indexes,
-        known: Option<Point>,
-    ) -> Result<Point, TopicError> {
+        known: Option<IndexedPosition>,
+    ) -> Result<IndexedPosition, TopicError> {
         if indexes.is_stamped {
             return self.search(|stamp| stamp.index >= Some(index)).await;
         }
-        let mut at = known.unwrap_or(Point { position: self.position(0), index: indexes.first });
+        let mut at = known.unwrap_or(IndexedPosition { position: self.position(0), index: indexes.first });
         loop {
             for entry in self.read(at, READ_ENTRIES, READ_BYTES).await? {
                 if entry.end_index() > index {
                     return Ok(at);
                 }
-                at = Point::after(&entry);
+                at = IndexedPosition::after(&entry);
             }
         }
     }
 
     /// Reads from a known point through `last`, and returns the index that follows that entry.
-    pub(super) async fn count_through(&self, mut at: Point, last: Position) -> Result<u64, TopicError> {
+    pub(super) async fn count_through(
+        &self,
+        mut at: IndexedPosition,
+        last: Position,
+    ) -> Result<u64, TopicError> {
         while at.position <= last {
             let left = (last.entry_id.0 - at.position.entry_id.0 + 1).min(READ_ENTRIES as u64);
-            at = self.read(at, left as usize, READ_BYTES).await?.last().map_or(at, Point::after);
+            at = self.read(at, left as usize, READ_BYTES).await?.last().map_or(at, IndexedPosition::after);
         }
         Ok(at.index)
     }
 
     /// Reads the whole ledger and returns its index range, numbered from 0.
     pub(super) async fn count(&self) -> Result<Indexes, TopicError> {
-        let (mut at, mut time_max_ms) = (Point { position: self.position(0), index: 0 }, 0);
+        let (mut at, mut time_max_ms) = (IndexedPosition { position: self.position(0), index: 0 }, 0);
         while at.position <= self.last() {
             for entry in self.read(at, READ_ENTRIES, READ_BYTES).await? {
-                (at, time_max_ms) = (Point::after(&entry), entry.summary.publish_time.max(time_max_ms));
+                (at, time_max_ms) =
+                    (IndexedPosition::after(&entry), entry.summary.publish_time.max(time_max_ms));
             }
         }
         Ok(Indexes { first: 0, end: at.index, time_max_ms, is_stamped: false })

@@ -15,24 +15,24 @@ const ENTRIES_MAX: usize = 100;
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Backoff after the first failed write. It doubles with each further failure.
-const PAUSE: Duration = Duration::from_secs(1);
+const BACKOFF_INITIAL: Duration = Duration::from_secs(1);
 
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// A dead-letter entry and the topic in which it must be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Letter {
+pub(super) struct DeadLetter {
     pub(super) topic: TopicName,
     pub(super) entry: Bytes,
     /// The original entry's routing tag, needed if the entry is returned to the dispatcher.
     pub(super) tag: Option<u32>,
 }
 
-struct Departure {
-    letter: Letter,
+struct DeadLetterWrite {
+    letter: DeadLetter,
     phase: Phase,
     /// The backoff to apply if the current attempt fails.
-    pause: Duration,
+    backoff: Duration,
 }
 
 enum Phase {
@@ -41,25 +41,30 @@ enum Phase {
         recalled: bool,
     },
     Failed {
-        again_at: Duration,
+        retry_at: Duration,
     },
 }
 
 /// The entries that are being moved to the dead-letter topic. None of them is acknowledged or tracked by the
 /// dispatcher.
-pub(crate) struct Departing {
+pub(crate) struct DeadLetterQueue {
     /// The generation of the writes. Results that carry another token are stale and ignored.
     token: u64,
-    entries: BTreeMap<Position, Departure>,
+    entries: BTreeMap<Position, DeadLetterWrite>,
     bytes: usize,
     last_error: Option<String>,
 }
 
-impl Departing {
+impl DeadLetterQueue {
     /// Creates an empty set. `serial` must be unique among all subscriptions that the topic has had since it
     /// was loaded.
     pub(crate) fn new(serial: u32) -> Self {
-        Departing { token: u64::from(serial) << 32, entries: BTreeMap::new(), bytes: 0, last_error: None }
+        DeadLetterQueue {
+            token: u64::from(serial) << 32,
+            entries: BTreeMap::new(),
+            bytes: 0,
+            last_error: None,
+        }
     }
 
     pub(super) fn token(&self) -> u64 {
@@ -68,7 +73,7 @@ impl Departing {
 
     /// Forgets all entries and invalidates the pending results. The caller uses this after a seek.
     pub(crate) fn clear(&mut self) {
-        *self = Departing { token: self.token + 1, ..Departing::new(0) };
+        *self = DeadLetterQueue { token: self.token + 1, ..DeadLetterQueue::new(0) };
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -94,10 +99,12 @@ impl Departing {
     }
 
     /// Registers a dead letter that the caller is about to write.
-    pub(super) fn begin(&mut self, position: Position, letter: Letter) {
+    pub(super) fn begin(&mut self, position: Position, letter: DeadLetter) {
         self.bytes += letter.entry.len();
-        self.entries
-            .insert(position, Departure { letter, phase: Phase::Storing { recalled: false }, pause: PAUSE });
+        self.entries.insert(
+            position,
+            DeadLetterWrite { letter, phase: Phase::Storing { recalled: false }, backoff: BACKOFF_INITIAL },
+        );
     }
 
     /// Removes an entry whose dead letter is durable or has become unnecessary.
@@ -109,30 +116,30 @@ impl Departing {
     /// Records a failed write and schedules its retry. Returns true if this is the first failure since the
     /// last success.
     pub(super) fn failed(&mut self, position: Position, error: &str, now: Duration) -> bool {
-        if let Some(departure) = self.entries.get_mut(&position) {
-            departure.phase = Phase::Failed { again_at: now + departure.pause };
-            departure.pause = (departure.pause * 2).min(PAUSE_MAX);
+        if let Some(write) = self.entries.get_mut(&position) {
+            write.phase = Phase::Failed { retry_at: now + write.backoff };
+            write.backoff = (write.backoff * 2).min(BACKOFF_MAX);
         }
         self.last_error.replace(error.to_owned()).is_none()
     }
 
     /// Returns the time of the next retry.
     pub(crate) fn deadline(&self) -> Option<Duration> {
-        let again_at = |departure: &Departure| match departure.phase {
+        let retry_at = |write: &DeadLetterWrite| match write.phase {
             Phase::Storing { .. } => None,
-            Phase::Failed { again_at } => Some(again_at),
+            Phase::Failed { retry_at } => Some(retry_at),
         };
-        self.entries.values().filter_map(again_at).min()
+        self.entries.values().filter_map(retry_at).min()
     }
 
     /// Returns the dead letters whose retry is due, and marks them as in progress. The caller must write
     /// them.
-    pub(super) fn take_due(&mut self, now: Duration) -> Vec<(Position, Letter)> {
+    pub(super) fn take_due(&mut self, now: Duration) -> Vec<(Position, DeadLetter)> {
         let mut due = Vec::new();
-        for (position, departure) in &mut self.entries {
-            if matches!(departure.phase, Phase::Failed { again_at } if again_at <= now) {
-                departure.phase = Phase::Storing { recalled: false };
-                due.push((*position, departure.letter.clone()));
+        for (position, write) in &mut self.entries {
+            if matches!(write.phase, Phase::Failed { retry_at } if retry_at <= now) {
+                write.phase = Phase::Storing { recalled: false };
+                due.push((*position, write.letter.clone()));
             }
         }
         due
@@ -140,10 +147,10 @@ impl Departing {
 
     /// Removes and returns the entries that wait for a retry. Entries whose write is in progress are marked,
     /// so that they are abandoned if it fails.
-    pub(super) fn recall(&mut self) -> Vec<(Position, Letter)> {
+    pub(super) fn recall(&mut self) -> Vec<(Position, DeadLetter)> {
         let mut recalled = Vec::new();
-        for (position, departure) in &mut self.entries {
-            match &mut departure.phase {
+        for (position, write) in &mut self.entries {
+            match &mut write.phase {
                 Phase::Failed { .. } => recalled.push(*position),
                 Phase::Storing { recalled } => *recalled = true,
             }
@@ -153,15 +160,15 @@ impl Departing {
     }
 
     /// Removes and returns an entry whose write has failed, if [`Self::recall`] has marked it.
-    pub(super) fn give_up(&mut self, position: Position) -> Option<Letter> {
-        let departure = self.entries.get(&position)?;
-        matches!(departure.phase, Phase::Storing { recalled: true }).then(|| self.remove(position)).flatten()
+    pub(super) fn abandon(&mut self, position: Position) -> Option<DeadLetter> {
+        let write = self.entries.get(&position)?;
+        matches!(write.phase, Phase::Storing { recalled: true }).then(|| self.remove(position)).flatten()
     }
 
-    fn remove(&mut self, position: Position) -> Option<Letter> {
-        let departure = self.entries.remove(&position)?;
-        self.bytes -= departure.letter.entry.len();
-        Some(departure.letter)
+    fn remove(&mut self, position: Position) -> Option<DeadLetter> {
+        let write = self.entries.remove(&position)?;
+        self.bytes -= write.letter.entry.len();
+        Some(write.letter)
     }
 }
 
@@ -175,8 +182,8 @@ mod tests {
         Position { ledger_id: LedgerId(1), entry_id: EntryId(entry) }
     }
 
-    fn letter(bytes: usize) -> Letter {
-        Letter {
+    fn letter(bytes: usize) -> DeadLetter {
+        DeadLetter {
             topic: "d".parse().expect("the topic name should be valid"),
             entry: vec![0; bytes].into(),
             tag: Some(7),
@@ -189,45 +196,48 @@ mod tests {
 
     #[test]
     fn what_fails_is_tried_again_after_ever_longer_pauses_and_is_held_meanwhile() {
-        let mut departing = Departing::new(1);
-        departing.begin(at(0), letter(3));
-        assert_eq!((departing.deadline(), departing.take_due(s(100))), (None, Vec::new()));
-        assert!(departing.failed(at(0), "no", s(100)));
-        assert_eq!(departing.deadline(), Some(s(101)));
-        assert_eq!(departing.take_due(s(101)), [(at(0), letter(3))]);
-        assert!(!departing.failed(at(0), "no", s(101)), "only the first failure should be reported");
-        assert_eq!(departing.deadline(), Some(s(103)));
-        assert!(departing.holds(at(0)));
-        departing.stored(at(0));
-        assert_eq!((departing.holds(at(0)), departing.bytes, departing.deadline()), (false, 0, None));
-        departing.begin(at(1), letter(0));
-        assert!(departing.failed(at(1), "no", s(200)));
+        let mut dead_letters = DeadLetterQueue::new(1);
+        dead_letters.begin(at(0), letter(3));
+        assert_eq!((dead_letters.deadline(), dead_letters.take_due(s(100))), (None, Vec::new()));
+        assert!(dead_letters.failed(at(0), "no", s(100)));
+        assert_eq!(dead_letters.deadline(), Some(s(101)));
+        assert_eq!(dead_letters.take_due(s(101)), [(at(0), letter(3))]);
+        assert!(!dead_letters.failed(at(0), "no", s(101)), "only the first failure should be reported");
+        assert_eq!(dead_letters.deadline(), Some(s(103)));
+        assert!(dead_letters.holds(at(0)));
+        dead_letters.stored(at(0));
+        assert_eq!(
+            (dead_letters.holds(at(0)), dead_letters.bytes, dead_letters.deadline()),
+            (false, 0, None)
+        );
+        dead_letters.begin(at(1), letter(0));
+        assert!(dead_letters.failed(at(1), "no", s(200)));
     }
 
     #[test]
     fn memory_is_bounded_by_number_and_bytes() {
-        let mut departing = Departing::new(1);
-        departing.begin(at(0), letter(BYTES_MAX));
-        assert!(departing.is_full());
-        departing.stored(at(0));
-        (0..ENTRIES_MAX as u64).for_each(|n| departing.begin(at(n), letter(0)));
-        assert!(departing.is_full());
+        let mut dead_letters = DeadLetterQueue::new(1);
+        dead_letters.begin(at(0), letter(BYTES_MAX));
+        assert!(dead_letters.is_full());
+        dead_letters.stored(at(0));
+        (0..ENTRIES_MAX as u64).for_each(|n| dead_letters.begin(at(n), letter(0)));
+        assert!(dead_letters.is_full());
     }
 
     #[test]
     fn what_is_being_stored_is_recalled_when_that_fails_and_a_move_of_the_cursor_voids_all() {
-        let mut departing = Departing::new(1);
-        departing.begin(at(0), letter(1));
-        departing.begin(at(1), letter(1));
-        departing.failed(at(1), "no", s(0));
-        assert_eq!(departing.give_up(at(0)), None, "an entry that was not recalled must not be abandoned");
-        assert_eq!(departing.recall(), [(at(1), letter(1))]);
-        assert!(departing.holds(at(0)));
-        assert_eq!(departing.give_up(at(0)), Some(letter(1)));
-        assert!(!departing.holds(at(0)));
-        departing.begin(at(0), letter(1));
-        let token = departing.token();
-        departing.clear();
-        assert!(!departing.holds(at(0)) && departing.token() != token);
+        let mut dead_letters = DeadLetterQueue::new(1);
+        dead_letters.begin(at(0), letter(1));
+        dead_letters.begin(at(1), letter(1));
+        dead_letters.failed(at(1), "no", s(0));
+        assert_eq!(dead_letters.abandon(at(0)), None, "an entry that was not recalled must not be abandoned");
+        assert_eq!(dead_letters.recall(), [(at(1), letter(1))]);
+        assert!(dead_letters.holds(at(0)));
+        assert_eq!(dead_letters.abandon(at(0)), Some(letter(1)));
+        assert!(!dead_letters.holds(at(0)));
+        dead_letters.begin(at(0), letter(1));
+        let token = dead_letters.token();
+        dead_letters.clear();
+        assert!(!dead_letters.holds(at(0)) && dead_letters.token() != token);
     }
 }

@@ -50,7 +50,7 @@ impl Subscriptions {
 
 impl Subscription {
     /// Acknowledges the chunks of the incomplete messages at the end of a terminated topic.
-    pub(super) fn pass_cut_off(&mut self, cx: &Context<'_>) {
+    pub(super) fn skip_cut_off(&mut self, cx: &Context<'_>) {
         let Some(first) = cx.topic.cut_off else { return };
         let list = cx.ledgers();
         let backwards = std::iter::successors(list.last_confirmed(), |position| list.previous(*position));
