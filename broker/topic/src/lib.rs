@@ -78,8 +78,8 @@ pub use stats::{
     PublisherStats, SubscriptionStats, TopicStats,
 };
 pub use subscription::{
-    AckWaiter, ConsumerUsage, Returned, StoreElsewhere, check_subscription_name, dead_letter_notes, returned,
-    returned_within,
+    AckWaiter, ConsumerUsage, DeadLetterError, Returned, StoreElsewhere, check_subscription_name,
+    dead_letter_notes, returned, returned_within,
 };
 pub use timeline::Timeline;
 pub use timer::Timer;

@@ -20,6 +20,15 @@ pub(super) struct CompactedEntry {
     pub(super) compacted_ms: Option<u64>,
 }
 
+/// The reason why an entry of a compacted ledger cannot be decoded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum DecodeError {
+    #[error("the entry ends in the middle of its {0}")]
+    Truncated(&'static str),
+    #[error("the entry's message id is malformed: {0}")]
+    MessageId(#[from] prost::DecodeError),
+}
+
 /// Encodes an entry of a compacted ledger into a new buffer.
 pub(super) fn encode(stored: &CompactedEntry, partition: Option<i32>) -> Bytes {
     let (id, headers_and_payload) = (id(stored.position, partition), &stored.bytes);
@@ -56,18 +65,18 @@ pub(super) fn id(position: Position, partition: Option<i32>) -> MessageIdData {
 }
 
 /// Decodes an entry of a compacted ledger without copying its headers and payload.
-pub(super) fn decode(mut entry: Bytes) -> Result<CompactedEntry, String> {
-    let id = take(&mut entry, "id")?;
-    let id = MessageIdData::decode(id).map_err(|error| format!("a message's id: {error}"))?;
+pub(super) fn decode(mut entry: Bytes) -> Result<CompactedEntry, DecodeError> {
+    let id = take(&mut entry, "message id")?;
+    let id = MessageIdData::decode(id)?;
     let position = Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id));
     let bytes = take(&mut entry, "message")?;
     Ok(CompactedEntry { position, bytes, compacted_ms: entry.try_get_u64().ok() })
 }
 
-fn take(entry: &mut Bytes, what: &str) -> Result<Bytes, String> {
-    let len = entry.try_get_u32().map_err(|_| format!("it ends inside its {what}"))? as usize;
+fn take(entry: &mut Bytes, field: &'static str) -> Result<Bytes, DecodeError> {
+    let len = entry.try_get_u32().map_err(|_| DecodeError::Truncated(field))? as usize;
     if len > entry.len() {
-        return Err(format!("it ends inside its {what}"));
+        return Err(DecodeError::Truncated(field));
     }
     Ok(entry.split_to(len))
 }

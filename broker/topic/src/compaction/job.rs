@@ -49,7 +49,7 @@ pub(super) enum JobProgress {
         ledger: LedgerId,
         go: oneshot::Sender<()>,
     },
-    Ended(Result<Box<JobOutput>, String>),
+    Ended(Result<Box<JobOutput>, Box<JobError>>),
 }
 
 /// The result of a successful compaction.
@@ -125,7 +125,7 @@ impl Job {
     pub(super) async fn run(self) {
         let result = self.compact().await;
         let ledger = result.as_ref().ok().map(|done| done.ledger);
-        let sent = self.report(JobProgress::Ended(result.map(Box::new).map_err(|error| error.to_string())));
+        let sent = self.report(JobProgress::Ended(result.map(Box::new).map_err(Box::new)));
         if let (Err(JobError::Closed), Some(ledger)) = (sent, ledger) {
             self.discard(ledger).await;
         }

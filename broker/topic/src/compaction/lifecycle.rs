@@ -268,6 +268,7 @@ impl Topic {
             }
             JobProgress::Ended(Ok(done)) => self.publish_compacted(*done, now),
             JobProgress::Ended(Err(error)) => {
+                let error = error.to_string();
                 tracing::warn!(topic = %self.base.name, error, "compaction failed; the topic's data is unchanged");
                 compaction.running = None;
                 self.upkeep.retry_compaction(&self.base);

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_broker_log::managed_ledger::MlReader;
+use magnetar_broker_log::managed_ledger::{MlError, MlReader};
 use magnetar_broker_log::trouble::Trouble;
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::entry::parse;
+use magnetar_ledger::LedgerError;
 use magnetar_proto::ids::{EntryId, Position};
 
 use super::footprint::{ENTRY_BYTES, Slack, cost, detach_sparse};
@@ -41,8 +42,17 @@ pub(crate) struct ReadDone {
     missing: Option<Vec<Position>>,
     from: Position,
     up_to: Position,
-    result: Result<Vec<Entry>, String>,
+    result: Result<Vec<Entry>, ReadError>,
     slack: Option<Slack>,
+}
+
+/// The reason why a read from bookies failed. The subscription retries in either case.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Log(#[from] MlError),
+    #[error(transparent)]
+    Compacted(#[from] LedgerError),
 }
 
 /// The storage from which a subscription reads entries.
@@ -61,14 +71,10 @@ impl Entries {
         entries_max: usize,
         bytes_max: usize,
         up_to: Position,
-    ) -> Result<Vec<(Position, Bytes)>, String> {
+    ) -> Result<Vec<(Position, Bytes)>, ReadError> {
         match self {
-            Entries::Topic(reader) => {
-                reader.read(from, entries_max, bytes_max, up_to).await.map_err(|error| error.to_string())
-            }
-            Entries::Compacted(compacted) => {
-                compacted.read(from, entries_max, bytes_max).await.map_err(|error| error.to_string())
-            }
+            Entries::Topic(reader) => Ok(reader.read(from, entries_max, bytes_max, up_to).await?),
+            Entries::Compacted(compacted) => Ok(compacted.read(from, entries_max, bytes_max).await?),
             Entries::Nothing => Ok(Vec::new()),
         }
     }
@@ -346,7 +352,7 @@ async fn read_scattered(
     reader: Entries,
     wanted: Vec<Position>,
     bytes_max: usize,
-) -> Result<(Vec<Entry>, Vec<Position>), String> {
+) -> Result<(Vec<Entry>, Vec<Position>), ReadError> {
     let (mut entries, mut missing) = (Vec::new(), Vec::new());
     let (mut at, mut bytes) = (0, 0);
     while at < wanted.len() && bytes < bytes_max {

@@ -57,7 +57,10 @@ impl Subscription {
         if acks.cumulative {
             let single = self.kind.is_single();
             if !single {
-                return Err(format!("cumulative acknowledgement on a {} subscription", self.kind.name()));
+                return Err(format!(
+                    "cumulative acknowledgement is not allowed on a {} subscription",
+                    self.kind.name()
+                ));
             }
             if let Some(acked) = entries.next().filter(exists) {
                 let before = self.backlog(cx.ledgers());
@@ -84,7 +87,7 @@ impl Subscription {
         }
         match refused {
             true => {
-                Err("too many batches are acknowledged in part; acknowledge all messages of some first"
+                Err("the subscription has too many partly acknowledged batches; fully acknowledge some of them first"
                     .into())
             }
             false => Ok(()),

@@ -28,7 +28,9 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_proto::ids::Position;
 
 pub(super) use dead_letter::DeadLetterDone;
-pub use dead_letter::{Returned, StoreElsewhere, notes as dead_letter_notes, returned, returned_within};
+pub use dead_letter::{
+    DeadLetterError, Returned, StoreElsewhere, notes as dead_letter_notes, returned, returned_within,
+};
 pub use durability::AckWaiter;
 pub(super) use durability::{CursorWriteDone, Durability};
 pub(super) use filter::{filters, rejects};

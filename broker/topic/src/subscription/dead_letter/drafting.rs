@@ -8,7 +8,7 @@ use magnetar_broker_message::expansion::Expansion;
 use magnetar_proto::ids::Position;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::letter::{Origin, letter};
+use super::letter::{DeadLetterError, Origin, letter};
 use crate::subscription::Context;
 use crate::subscription::preparing::Job;
 use crate::subscription::state::Subscription;
@@ -17,7 +17,7 @@ use crate::subscription::state::Subscription;
 pub(crate) struct Draft {
     position: Position,
     ack_set: Vec<u64>,
-    job: Job<Result<Bytes, String>>,
+    job: Job<Result<Bytes, DeadLetterError>>,
 }
 
 impl Subscription {
@@ -29,7 +29,7 @@ impl Subscription {
         ack_set: &[u64],
         reason: &str,
         cx: &Context<'_>,
-    ) -> Option<Result<Bytes, String>> {
+    ) -> Option<Result<Bytes, DeadLetterError>> {
         let position = entry.position;
         let draft = self.preparation.as_mut().and_then(|preparation| preparation.draft.take());
         if let Some(mut draft) = draft.filter(|draft| draft.position == position && draft.ack_set == ack_set)

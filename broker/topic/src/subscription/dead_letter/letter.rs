@@ -23,6 +23,23 @@ use super::notes::{self, ORIGIN_MESSAGE_ID, REAL_SUBSCRIPTION, REAL_TOPIC, REASO
 /// grow to gigabytes.
 const REPEATED_BYTES_MAX: usize = 16 << 20;
 
+/// The reason why a dead letter cannot be built, or its original messages cannot be restored.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DeadLetterError {
+    /// Copying the entry would exceed the caller's memory limit.
+    #[error("the entry is too large")]
+    TooLarge,
+    /// The entry's metadata cannot be decoded, or not within the caller's memory limit.
+    #[error("{0}")]
+    Unreadable(String),
+    /// Repeating the metadata in every message of the batch would make the result too large.
+    #[error("{bytes} bytes of metadata for each of {messages} messages exceed {REPEATED_BYTES_MAX} bytes")]
+    RepeatedMetadata { bytes: usize, messages: usize },
+    /// The batch cannot be encoded or compressed again.
+    #[error("could not re-encode the entry's batch")]
+    Encoding,
+}
+
 /// The topic, subscription and position that a dead letter comes from, and the reason for it.
 pub(super) struct Origin<'a> {
     pub(super) topic: &'a str,
@@ -41,7 +58,7 @@ pub(super) fn letter(
     origin: &Origin<'_>,
     now_ms: u64,
     expansion: &mut Expansion,
-) -> Result<Bytes, String> {
+) -> Result<Bytes, DeadLetterError> {
     let (mut metadata, payload) = open(stored, expansion)?;
     let position = origin.position;
     let id = format!("{}:{}:{}", position.ledger_id, position.entry_id, origin.partition.unwrap_or(-1));
@@ -69,7 +86,7 @@ pub(super) fn letter(
         let mut left: Vec<_> = left.filter(|(single, _)| !single.compacted_out()).collect();
         check_repeated(notes.iter().map(|(key, value)| key.len() + value.len()).sum(), left.len())?;
         left.iter_mut().for_each(|(single, _)| note(&mut single.properties, &notes));
-        return closed_batch(metadata, &left).ok_or_else(|| "its batch could not be made anew".into());
+        return closed_batch(metadata, &left).ok_or(DeadLetterError::Encoding);
     }
     note(&mut metadata.properties, &notes);
     Ok(entry::build(&metadata, &payload))
@@ -81,7 +98,7 @@ pub type Returned = Vec<(TopicName, Bytes)>;
 /// Restores the original messages from a dead letter that the broker or a client wrote, as one entry per
 /// message. Returns `None` if a message does not name its original topic.
 pub fn returned(stored: &Bytes, now_ms: u64) -> Result<Option<Returned>, String> {
-    returned_within(stored, now_ms, &mut Expansion::largest())
+    returned_within(stored, now_ms, &mut Expansion::largest()).map_err(|error| error.to_string())
 }
 
 /// Restores the original messages like [`returned`], within the given decompression limit.
@@ -89,7 +106,7 @@ pub fn returned_within(
     stored: &Bytes,
     now_ms: u64,
     expansion: &mut Expansion,
-) -> Result<Option<Returned>, String> {
+) -> Result<Option<Returned>, DeadLetterError> {
     let (mut metadata, payload) = open(stored, expansion)?;
     fresh(&mut metadata, now_ms);
     let Some(messages) = messages_within(&metadata, &payload, expansion) else {
@@ -107,16 +124,14 @@ pub fn returned_within(
 }
 
 /// Parses an entry, and charges its size to the decompression limit, because the entry will be copied.
-fn open(stored: &Bytes, expansion: &mut Expansion) -> Result<(MessageMetadata, Bytes), String> {
-    expansion.take(stored.len()).ok_or("the entry is too large")?;
-    open_within(stored, expansion)
+fn open(stored: &Bytes, expansion: &mut Expansion) -> Result<(MessageMetadata, Bytes), DeadLetterError> {
+    expansion.take(stored.len()).ok_or(DeadLetterError::TooLarge)?;
+    open_within(stored, expansion).map_err(|error| DeadLetterError::Unreadable(error.to_string()))
 }
 
-fn check_repeated(bytes: usize, messages: usize) -> Result<(), String> {
+fn check_repeated(bytes: usize, messages: usize) -> Result<(), DeadLetterError> {
     if bytes.saturating_mul(messages) > REPEATED_BYTES_MAX {
-        return Err(format!(
-            "{bytes} bytes of metadata for each of {messages} messages exceed {REPEATED_BYTES_MAX} bytes"
-        ));
+        return Err(DeadLetterError::RepeatedMetadata { bytes, messages });
     }
     Ok(())
 }
@@ -171,7 +186,12 @@ mod tests {
 
     use super::*;
 
-    fn letter(stored: &Bytes, ack_set: &[u64], origin: &Origin<'_>, now_ms: u64) -> Result<Bytes, String> {
+    fn letter(
+        stored: &Bytes,
+        ack_set: &[u64],
+        origin: &Origin<'_>,
+        now_ms: u64,
+    ) -> Result<Bytes, DeadLetterError> {
         super::letter(stored, ack_set, origin, now_ms, &mut Expansion::largest())
     }
 

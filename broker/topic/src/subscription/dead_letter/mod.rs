@@ -19,7 +19,7 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::Position;
 
 pub(super) use drafting::Draft;
-pub use letter::{Returned, returned, returned_within};
+pub use letter::{DeadLetterError, Returned, returned, returned_within};
 use queue::DeadLetter;
 pub(super) use queue::DeadLetterQueue;
 
@@ -102,7 +102,7 @@ impl Subscription {
             Err(error) => {
                 // Deliver the original, because a consumer may still be able to process it. Acknowledging it
                 // without a dead letter would lose it.
-                tracing::warn!(topic = %cx.topic.name, %position, error, "could not build the dead-letter message; the original is redelivered");
+                tracing::warn!(topic = %cx.topic.name, %position, %error, "could not build the dead-letter message; the original is redelivered");
                 return Verdict::Deliver;
             }
         };
