@@ -212,7 +212,12 @@ impl KeyShared {
         let overtakes = !replayed && !self.out_of_order && self.pool.replay.has_tag(key);
         match self.ready(key) {
             Some(owner) if !overtakes => {
-                self.in_flight.entry(key).and_modify(|(_, n)| *n += 1).or_insert((owner, 1));
+                let (holder, count) = self.in_flight.entry(key).or_insert((owner, 0));
+                assert!(
+                    self.out_of_order || *holder == owner,
+                    "only one consumer at a time may hold unacknowledged messages of a key"
+                );
+                *count += 1;
                 self.pool.assign(owner, entry, slot)
             }
             _ => self.pool.hold(entry.position, slot),

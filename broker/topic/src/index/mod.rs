@@ -194,6 +194,7 @@ impl Index {
             ),
         };
         let (position, first) = ml.append_indexed(body, messages, time_ms, prefix)?;
+        assert!(first >= self.end, "a new entry must not reuse the index of a durable message");
         if has_snapshot {
             (self.snapshot_at, self.since_snapshot) = (Some(first), (0, 0));
         }
@@ -220,6 +221,7 @@ impl Index {
         let start =
             if is_compacted { 0 } else { stored.max(self.log_start) }.max(self.deleted_before).min(self.end);
         let now = Bounds { start, end: self.end };
+        assert!(self.bounds.borrow().end <= now.end, "the end index that readers see must never decrease");
         self.bounds.send_if_modified(|known| std::mem::replace(known, now) != now);
     }
 

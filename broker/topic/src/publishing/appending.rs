@@ -149,6 +149,7 @@ impl Publishing {
     }
 
     fn append(&mut self, mut publish: Publish, arrival: Arrival, base: &mut Base) {
+        assert!(self.deferred.is_empty(), "a message must not overtake deferred messages");
         let Some(producer) = self.producers.get_mut(publish.key) else { return };
         // Ignore messages that arrive after CLOSE_PRODUCER. Messages that were deferred before it are still
         // stored.
@@ -182,6 +183,10 @@ impl Publishing {
             },
             Verdict::Store(entry, identity) => match store(&entry, &summary, batch.as_ref(), base) {
                 Ok((position, index)) => {
+                    assert!(
+                        self.in_flight.back().is_none_or(|last| last.position < position),
+                        "positions must ascend in publish order, so that receipts leave in order"
+                    );
                     if let Some((known, identity)) = self.deduplication.as_mut().zip(identity.as_ref()) {
                         known.sequences.push(identity, base.now_ms());
                     }
@@ -268,7 +273,8 @@ impl Publishing {
 
     fn settle(&mut self, key: ProducerKey, serial: u64, base: &Base) {
         let Some(producer) = self.producers.get_mut(key).filter(|p| p.serial == serial) else { return };
-        producer.in_flight = producer.in_flight.saturating_sub(1);
+        assert!(producer.in_flight > 0, "a producer must get at most one receipt for each message");
+        producer.in_flight -= 1;
         if producer.interruption.is_some() {
             self.finish_interruption(key);
         } else if producer.closing.is_some() {

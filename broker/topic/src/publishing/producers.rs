@@ -197,6 +197,11 @@ impl Producers {
     }
 
     pub(super) fn join(&mut self, mut producer: Producer) {
+        assert!(self.exclusive.is_none(), "no producer may join while another has exclusive access");
+        assert!(
+            producer.access_mode == AccessMode::Shared || self.connected.is_empty(),
+            "an exclusive producer must be the only connected producer"
+        );
         self.joined += 1;
         producer.serial = self.joined;
         if producer.access_mode != AccessMode::Shared {

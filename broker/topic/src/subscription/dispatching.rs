@@ -443,6 +443,12 @@ impl Subscription {
         cx: &Context<'_>,
     ) {
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        // A compacted ledger can outlive the log that it replaces, so its horizon bounds such reads instead.
+        assert!(
+            self.read_compacted || cx.topic.is_readable(entry.position),
+            "an entry beyond the readable position must not be dispatched"
+        );
+        debug_assert!(!self.cursor.is_acked(entry.position), "an acknowledged entry must not be dispatched");
         let delivery = Delivery {
             consumer_id: consumer.key.consumer_id,
             position: entry.position,

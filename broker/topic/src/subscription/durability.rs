@@ -278,6 +278,10 @@ impl Durability {
     }
 
     fn written(&mut self) {
+        assert!(
+            self.durable <= self.writing && self.writing <= self.version,
+            "cursor versions must become durable in order, and only after they exist"
+        );
         WRITE_FAILURES.worked();
         self.last_error = None;
         (self.durable, self.durable_mark) = (self.writing, self.writing_mark);

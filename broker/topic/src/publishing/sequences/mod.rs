@@ -108,6 +108,11 @@ impl Sequences {
         sender.stored.record(entry);
         sender.in_flight =
             sender.in_flight.checked_sub(1).expect("an entry is appended before it becomes durable");
+        // An unverified id may be too high, and a later entry that is still in flight may have corrected it.
+        assert!(
+            sender.stored.is_unverified || sender.stored.highest <= sender.pushed.highest,
+            "a stored sequence id must never exceed the pushed one"
+        );
         assert!(
             sender.in_flight > 0 || sender.stored == sender.pushed,
             "the stored progress must equal the pushed progress once no entry is in flight"

@@ -100,6 +100,7 @@ impl DeadLetterQueue {
 
     /// Registers a dead letter that the caller is about to write.
     pub(super) fn begin(&mut self, position: Position, letter: DeadLetter) {
+        assert!(!self.holds(position), "an entry must have at most one dead-letter write in progress");
         self.bytes += letter.entry.len();
         self.entries.insert(
             position,
