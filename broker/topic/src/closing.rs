@@ -205,7 +205,7 @@ impl Topic {
             biased;
             _ = join(cursors, rest) => {}
             () = clock.sleep(STORAGE_CLOSE_TIMEOUT) => {
-                CLOSE_FAILURES.failed(clock.now(), &name, &"the cursors and ledgers did not close before the timeout; the next load recovers them");
+                CLOSE_FAILURES.failed(clock.now(), &name, &"the cursors and ledgers did not close in time; the next load recovers them");
             }
         }
     }

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_consumers_send_overtakes_all_else_and_is_in_order() {
+    async fn consumer_messages_overtake_others_and_keep_their_order() {
         let (sender, mut mailbox) = mailbox();
         for n in 0..1_000 {
             sender.send(closed(n));
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_publishes_waits_while_the_topic_wants_it() {
+    async fn publishers_wait_while_the_gate_is_held() {
         let (sender, mailbox) = mailbox();
         let gate = mailbox.gate();
         gate.hold(true);
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_lane_keeps_nobody_from_the_other_one() {
+    async fn a_full_lane_does_not_block_the_other_lane() {
         let (sender, mut mailbox) = mailbox();
         (0..QUEUED_MAX as u64).for_each(|n| sender.send(closed(n)));
         sender.ready(true).await;

@@ -213,8 +213,9 @@ impl Topic {
             Some(rules) => {
                 // An earlier compaction by Pulsar's rules dropped tombstones, so the log must stay readable
                 // for their retention time.
-                let lacks_tombstones = list.first_position().is_some_and(|first| Some(first) <= horizon);
-                let at_ms = if lacks_tombstones { now_ms.saturating_add(rules.tombstones_ms) } else { 0 };
+                let is_missing_tombstones = list.first_position().is_some_and(|first| Some(first) <= horizon);
+                let at_ms =
+                    if is_missing_tombstones { now_ms.saturating_add(rules.tombstones_ms) } else { 0 };
                 (rules.tombstones_ms, replaced_ms.or(Some(at_ms)))
             }
             None if new.is_none() => (u64::MAX, replaced_ms),

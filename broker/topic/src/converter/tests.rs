@@ -102,7 +102,7 @@ async fn an_unread_answer_stays_charged_when_its_topic_is_unloaded() {
 }
 
 #[tokio::test]
-async fn cached_entries_make_room_and_go_with_their_topic() {
+async fn cached_entries_are_evicted_and_are_dropped_with_their_topic() {
     let converter = topic(&Converters::new(SHARE), "a");
     let account = Arc::clone(&converter.0.tenant.account);
     for entry_id in 0..5 {

@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_made_once_for_all_who_come_to_it_until_the_last_has_passed() {
+    fn a_run_is_encoded_once_and_cached_until_all_subscriptions_have_passed_it() {
         let (cache, budget) = (cache(&[1_000; 300], None), budget());
         let mut runs = Runs::new(Arc::clone(&budget));
         let first = runs.at(&wanted(0, to(3)), &cache, &Places).unwrap();

@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_entries_make_room() {
+    fn the_oldest_entries_are_evicted() {
         let mut cache = cache(3 * cost(&entry(at(1, 0), 900)));
         for n in 0..10 {
             cache.push(entry(at(1, n), 900));

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_silent_ones_are_forgotten_first() {
+    fn the_longest_idle_producers_are_evicted_first() {
         let (mut producers, last) = (Producers::default(), 3 * PRODUCERS_MAX as i64);
         for id in 0..=last {
             (0..5).for_each(|number| {

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_be_ignored_or_cannot_hold_is_refused() {
+    fn unknown_fields_and_inconsistent_limits_are_rejected() {
         assert!(is_auto_scale(&json!({"enabled": true, "maxDagDepth": 3, "minSegments": null})));
         let wrong = [
             json!({"maxSegment": 4}),

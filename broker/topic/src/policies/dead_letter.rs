@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_policy_is_told_apart() {
+    fn invalid_dead_letter_policies_are_detected() {
         let parse = |value: Value| serde_json::from_value::<DeadLetterPolicy>(value).is_ok();
         assert!(parse(json!({ "maxRedeliverCount": 3, "deadLetterTopic": "public/default/d" })));
         assert!(!parse(json!({ "maxRedeliverCount": -1 })));

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_nobody_uses_goes_as_its_policies_say_or_if_nobody_misses_it() {
+    fn an_inactive_topic_follows_its_policy_or_the_safe_default() {
         let none = Map::new();
         let inactive = |namespace: Value, topic: &Map<String, Value>| {
             TopicPolicies::new(&object(namespace), topic).inactive

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_shared_rate_is_held_and_its_use_is_told() {
+    fn a_fraction_of_a_shared_rate_is_enforced_and_its_usage_is_reported() {
         let (shared, mut one) = (SharedThrottle::default(), Throttle::default());
         shared.set(Rate { messages: Some(100), bytes: None, period: SECOND });
         one.share(vec![shared.clone()]);

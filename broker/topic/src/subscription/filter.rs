@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn one_message_that_is_wanted_brings_its_batch_and_one_that_cannot_be_opened_comes() {
+    fn a_batch_is_accepted_if_one_message_matches_or_it_cannot_be_opened() {
         let wanted = arguments([("filter.property.n", "2")]);
         let batched = |numbers: [&str; 2], encrypted: bool| {
             let mut plain = BytesMut::new();

@@ -199,7 +199,7 @@ impl Subscription {
             _ if cx.now_ms < self.counters.last_acked_ms + RECENT_ACK_MS => {
                 flowing("every message was delivered, and the consumers are acknowledging them")
             }
-            _ => stalled("every message was delivered to the consumers and is not acknowledged yet"),
+            _ => stalled("every message was delivered and is not acknowledged yet"),
         })
     }
 

@@ -229,7 +229,7 @@ async fn a_threshold_starts_compaction_by_itself_and_holds_the_log_until_then() 
 }
 
 #[tokio::test]
-async fn compactions_cursor_is_shown_and_whoever_deletes_it_ends_compaction_and_frees_the_log() {
+async fn deleting_the_compaction_cursor_ends_compaction_and_frees_the_log() {
     let world = with_small_ledgers().await;
     let topic = world.topic().await;
     let threshold = TopicPolicies { compaction_threshold: Some(1), ..Default::default() };

@@ -21,7 +21,7 @@ async fn an_exclusive_consumer_gets_everything_in_order() {
 /// Regression test: each consumer sent a whole run of its backlog before it noticed that the shared
 /// connection was full. With a few hundred consumers, that exceeded the connection's queue limit.
 #[tokio::test]
-async fn many_consumers_of_one_connection_keep_together_to_what_it_takes() {
+async fn consumers_of_one_connection_share_its_queue_limit() {
     const CONSUMERS: u64 = 60;
     let world = World::start().await;
     let topic = world.topic().await;
@@ -178,7 +178,7 @@ async fn redelivery_on_an_exclusive_subscription_rewinds_with_the_new_epoch() {
 }
 
 #[tokio::test]
-async fn readers_start_where_they_are_told_and_leave_nothing_behind() {
+async fn readers_start_at_the_requested_position_and_leave_no_subscription() {
     let world = World::start().await;
     let topic = world.topic().await;
     let mut producer = Peer::producing(&topic).await;

@@ -113,7 +113,7 @@ async fn what_is_left_of_a_batch_is_delivered_with_its_ack_set() {
 }
 
 #[tokio::test]
-async fn seek_sends_consumers_away_and_starts_at_the_wanted_entry() {
+async fn seek_disconnects_consumers_and_starts_at_the_requested_entry() {
     let world = World::start().await;
     let topic = world.topic().await;
     let mut producer = Peer::producing(&topic).await;
@@ -273,7 +273,7 @@ fn with_failing_store(world: &mut World, applies: bool) -> Arc<Lost> {
 /// Regression test: the subscription was unusable until the topic was reloaded, and its messages were not
 /// retained.
 #[tokio::test]
-async fn a_subscription_whose_making_was_not_answered_is_there_at_the_next_try() {
+async fn creating_a_subscription_can_be_retried_after_a_lost_response() {
     let mut world = World::start().await;
     let lost = with_failing_store(&mut world, true);
     let topic = world.topic().await;
@@ -332,7 +332,7 @@ async fn a_subscription_whose_deletion_was_not_answered_is_gone() {
 
 /// Regression test: a fenced owner took over a cursor that belonged to the new owner.
 #[tokio::test]
-async fn an_owner_that_was_overtaken_takes_no_cursor_of_its_heir() {
+async fn a_fenced_owner_does_not_take_over_a_cursor_of_the_next_owner() {
     let world = World::start().await;
     let old = world.topic().await;
     let heir = world.topic().await;
@@ -391,7 +391,7 @@ async fn an_acknowledgement_that_cannot_be_made_durable_is_answered_with_an_erro
 /// Regression test: full disks stayed full, because consumed entries could be neither acknowledged nor
 /// trimmed.
 #[tokio::test]
-async fn when_no_bookie_takes_anything_what_is_consumed_is_acknowledged_and_makes_room() {
+async fn acknowledgements_free_space_while_all_bookies_are_read_only() {
     let world = World::start().await;
     let topic = world.topic().await;
     let sent = Peer::producing(&topic).await.send_all(numbers(0..10)).await;

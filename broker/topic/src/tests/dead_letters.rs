@@ -75,7 +75,7 @@ async fn backlog(topic: &Handle) -> u64 {
 const LETTERS: &str = "persistent://public/default/t-s-DLQ";
 
 #[tokio::test]
-async fn what_is_given_back_too_often_is_stored_elsewhere_and_then_acknowledged() {
+async fn a_message_over_its_redelivery_limit_is_dead_lettered_and_then_acknowledged() {
     for kind in [SubscriptionType::Shared, SubscriptionType::KeyShared] {
         let elsewhere = Elsewhere::new(10);
         let world = world(2, &elsewhere).await;
@@ -103,7 +103,7 @@ async fn what_is_given_back_too_often_is_stored_elsewhere_and_then_acknowledged(
 }
 
 #[tokio::test]
-async fn a_letter_that_is_built_on_a_worker_thread_departs_like_any_other() {
+async fn a_dead_letter_built_on_a_worker_thread_is_stored_like_any_other() {
     for kind in [SubscriptionType::Exclusive, SubscriptionType::Shared] {
         let elsewhere = Elsewhere::new(10);
         let world = world(1, &elsewhere).await;
@@ -121,7 +121,7 @@ async fn a_letter_that_is_built_on_a_worker_thread_departs_like_any_other() {
 }
 
 #[tokio::test]
-async fn where_everything_is_asked_for_again_the_first_message_counts() {
+async fn redelivering_everything_counts_against_the_first_message() {
     for kind in [SubscriptionType::Exclusive, SubscriptionType::Failover] {
         let elsewhere = Elsewhere::new(10);
         let world = world(1, &elsewhere).await;
@@ -162,7 +162,7 @@ async fn it_is_not_acknowledged_before_it_is_stored() {
 }
 
 #[tokio::test]
-async fn a_store_that_fails_is_tried_again_and_told_and_nothing_else_waits() {
+async fn a_failed_dead_letter_write_is_retried_and_reported_without_blocking_others() {
     let elsewhere = Elsewhere::new(10);
     *elsewhere.fails.lock().unwrap() = true;
     let world = world(0, &elsewhere).await;
@@ -222,7 +222,7 @@ async fn without_the_policy_what_could_not_be_stored_is_delivered_again() {
 }
 
 #[tokio::test]
-async fn of_a_batch_only_what_is_not_acknowledged_departs() {
+async fn only_the_unacknowledged_messages_of_a_batch_are_dead_lettered() {
     let elsewhere = Elsewhere::new(10);
     let world = world(0, &elsewhere).await;
     let topic = world.topic().await;

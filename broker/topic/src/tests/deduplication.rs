@@ -27,7 +27,7 @@ async fn connect(peer: &Peer) -> i64 {
 
 /// Regression test: no producer could connect until the topic was reloaded.
 #[tokio::test]
-async fn a_table_whose_making_was_not_answered_is_there_at_the_next_try() {
+async fn creating_the_deduplication_cursor_can_be_retried_after_a_lost_response() {
     let mut world = with_deduplication().await;
     let store = Arc::clone(&world.env.managed_ledgers.metadata);
     let lost = Arc::new(Lost { store, left: AtomicUsize::new(usize::MAX), applies: true });

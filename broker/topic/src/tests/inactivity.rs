@@ -48,7 +48,7 @@ fn stays(outcome: Result<(), TopicError>) -> bool {
 }
 
 #[tokio::test]
-async fn a_topic_that_nobody_has_used_for_long_tells_so_and_may_be_deleted() {
+async fn an_inactive_topic_is_reported_and_may_be_deleted() {
     let mut world = World::start().await;
     let (unused, mut reported) = mpsc::unbounded_channel();
     world.env.unused = unused;
@@ -66,7 +66,7 @@ async fn a_topic_that_nobody_has_used_for_long_tells_so_and_may_be_deleted() {
 }
 
 #[tokio::test]
-async fn what_a_topic_holds_keeps_it_as_its_policy_says() {
+async fn the_policy_decides_which_content_prevents_deletion() {
     let world = World::start().await;
     let topic = world.topic().await;
     let mut producer = Peer::producing(&topic).await;
@@ -126,7 +126,7 @@ async fn a_consumer_that_comes_back_in_time_has_its_subscription() {
 }
 
 #[tokio::test]
-async fn an_owner_of_yesterday_deletes_nothing_of_the_next_one() {
+async fn a_fenced_owner_deletes_nothing_of_the_next_owner() {
     let world = World::start().await;
     let old = world.topic().await;
     world.clock.advance(MINUTE * 10);

@@ -6,7 +6,7 @@ use crate::testing::*;
 use crate::*;
 
 #[tokio::test]
-async fn closing_tells_everybody_and_keeps_everything() {
+async fn closing_notifies_all_clients_and_keeps_all_data() {
     let world = World::start().await;
     let topic = world.topic().await;
     let mut producer = Peer::producing(&topic).await;
@@ -36,7 +36,7 @@ async fn closing_tells_everybody_and_keeps_everything() {
 /// client does not know a consumer before its SUCCESS, so it dropped the close and then waited for messages
 /// forever.
 #[tokio::test]
-async fn who_is_let_in_is_told_so_before_being_sent_away() {
+async fn a_client_gets_its_success_response_before_it_is_disconnected() {
     for name in [TOPIC, "non-persistent://public/default/t"] {
         let world = World::start().await;
         let topic = world.named(name).await;
@@ -76,7 +76,7 @@ async fn who_is_let_in_is_told_so_before_being_sent_away() {
 }
 
 #[tokio::test]
-async fn clients_of_a_topic_that_moves_hear_of_it_when_they_can_go_there() {
+async fn clients_of_a_moving_topic_are_redirected_once_the_next_owner_is_known() {
     let world = World::start().await;
     for next in [Some("pulsar://next:6650"), None] {
         let topic = world.topic().await;
@@ -130,7 +130,7 @@ async fn a_topic_opened_for_writing_has_its_ledger_at_once() {
 }
 
 #[tokio::test]
-async fn deleting_needs_force_while_somebody_is_connected_and_leaves_nothing() {
+async fn deleting_needs_force_while_a_client_is_connected_and_leaves_nothing() {
     let world = World::start().await;
     let topic = world.topic().await;
     let mut producer = Peer::producing(&topic).await;
@@ -201,7 +201,7 @@ async fn stats_have_the_names_that_tools_read() {
 }
 
 #[tokio::test]
-async fn a_message_in_chunks_that_the_end_cuts_off_keeps_nobody_from_the_end() {
+async fn an_incomplete_chunked_message_does_not_block_the_end_of_a_terminated_topic() {
     let chunk = |uuid: &str, id| api::MessageMetadata {
         uuid: Some(uuid.into()),
         chunk_id: Some(id),

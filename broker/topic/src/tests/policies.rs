@@ -85,7 +85,7 @@ async fn a_backlog_expires_but_readers_get_all_that_is_there() {
 }
 
 #[tokio::test]
-async fn what_a_subscription_is_set_back_to_expires_no_sooner_than_what_is_published_then() {
+async fn messages_get_a_full_ttl_after_a_seek() {
     let world = World::start().await;
     let topic = world.topic().await;
     let retention = Retention { time: Some(MINUTE * 100), size_bytes: None };
@@ -105,7 +105,7 @@ async fn what_a_subscription_is_set_back_to_expires_no_sooner_than_what_is_publi
 }
 
 #[tokio::test]
-async fn consumed_ledgers_stay_for_as_long_as_retention_says_and_go_without_any_traffic() {
+async fn consumed_ledgers_are_deleted_after_their_retention_even_without_traffic() {
     let world = with_small_ledgers().await;
     let topic = world.topic().await;
     let retention = Retention { time: Some(MINUTE), size_bytes: None };
@@ -186,7 +186,7 @@ async fn a_producer_whose_clock_is_wrong_neither_holds_up_expiry_nor_loses_messa
 }
 
 #[tokio::test]
-async fn a_backlog_over_its_quota_sends_producers_away_until_it_is_consumed() {
+async fn a_backlog_over_its_quota_blocks_producers_until_it_is_consumed() {
     let world = World::start().await;
     let topic = world.topic().await;
     topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
@@ -297,7 +297,7 @@ async fn limits_hold_for_newcomers() {
 }
 
 #[tokio::test]
-async fn a_truncated_topic_is_empty_whatever_retention_says_and_goes_on() {
+async fn truncation_ignores_retention_and_the_topic_stays_usable() {
     let world = with_small_ledgers().await;
     let topic = world.topic().await;
     let retention = Retention { time: None, size_bytes: None };

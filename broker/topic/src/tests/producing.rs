@@ -111,7 +111,7 @@ async fn exclusive_access_is_refused_waited_for_or_taken_by_force() {
 
 /// Regression test: no producer was connected, but the waiting producer was never admitted.
 #[tokio::test]
-async fn who_waits_for_exclusive_access_gets_it_when_the_holder_comes_back_on_another_connection() {
+async fn a_waiting_producer_gets_exclusive_access_when_the_holder_reconnects() {
     for name in [TOPIC, "non-persistent://public/default/t"] {
         let world = World::start().await;
         let topic = world.named(name).await;
@@ -133,7 +133,7 @@ async fn who_waits_for_exclusive_access_gets_it_when_the_holder_comes_back_on_an
 /// Regression test: waiting producers got only CLOSE_PRODUCER, which is not a response, so the Go client
 /// waited until its connection closed.
 #[tokio::test]
-async fn who_waits_for_exclusive_access_is_answered_when_the_topic_closes() {
+async fn a_waiting_producer_gets_an_error_when_the_topic_closes() {
     for name in [TOPIC, "non-persistent://public/default/t"] {
         let world = World::start().await;
         let topic = world.named(name).await;
@@ -152,7 +152,7 @@ async fn who_waits_for_exclusive_access_is_answered_when_the_topic_closes() {
 /// Regression test: deferred messages were dropped, and a closing producer with nothing else in flight never
 /// got a response.
 #[tokio::test]
-async fn what_the_ledger_could_not_take_at_once_is_stored_before_its_producer_is_gone() {
+async fn deferred_messages_are_stored_before_their_producer_closes() {
     let world = World::start().await;
     let topic = world.topic().await;
     let mut peer = Peer::producing(&topic).await;
@@ -216,7 +216,7 @@ async fn unreadable_metadata_is_refused_and_the_topic_lives_on() {
 }
 
 #[tokio::test]
-async fn a_terminated_topic_takes_nothing_and_tells_consumers_at_its_end() {
+async fn a_terminated_topic_rejects_messages_and_notifies_consumers_at_its_end() {
     let world = World::start().await;
     let topic = world.topic().await;
     let mut producer = Peer::producing(&topic).await;

@@ -100,7 +100,7 @@ async fn a_delayed_message_that_is_skipped_by_its_id_never_comes_not_even_after_
 }
 
 #[tokio::test]
-async fn delayed_messages_come_when_they_are_due_and_hold_up_nobody() {
+async fn delayed_messages_are_delivered_when_due_and_do_not_block_others() {
     let world = World::start().await;
     let topic = world.topic().await;
     let mut shared = Peer::consuming(&topic, SubscriptionType::Shared).await;

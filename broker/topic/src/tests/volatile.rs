@@ -5,7 +5,7 @@ use crate::*;
 const TOPIC: &str = "non-persistent://public/default/t";
 
 #[tokio::test]
-async fn a_message_goes_to_whoever_can_take_it_and_is_receipted_in_any_case() {
+async fn a_message_goes_only_to_available_consumers_and_always_gets_a_receipt() {
     let world = World::start().await;
     let topic = world.named(TOPIC).await;
     let mut producer = Peer::producing(&topic).await;

@@ -51,7 +51,7 @@ async fn each_cause_of_silence_is_named() {
 }
 
 #[tokio::test]
-async fn limits_draining_keys_and_quotas_are_named_with_who_causes_them() {
+async fn limits_draining_keys_and_quotas_are_reported_with_their_cause() {
     let mut world = World::start().await;
     world.env.limits.dispatch = Limits { unacked_per_consumer: 2, ..Limits::default() };
     let topic = world.topic().await;

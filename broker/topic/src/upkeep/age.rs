@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_broker_stored_itself_it_knows_better() {
+    fn time_samples_narrow_the_range_of_recent_entries() {
         let mut ages = StorageTimes::default();
         let age = Some(Duration::from_millis(HOUR));
         for minute in 0..60 {

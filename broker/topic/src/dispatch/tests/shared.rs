@@ -25,7 +25,7 @@ fn a_lower_priority_number_is_served_first() {
 }
 
 #[test]
-fn nobody_is_sent_more_than_one_batch_beyond_its_permits() {
+fn a_consumer_gets_at_most_one_batch_beyond_its_permits() {
     let mut d = shared();
     d.add(spec(1, "a"), Duration::ZERO).unwrap();
     assert_eq!(d.want(), Want::Nothing);
@@ -136,7 +136,7 @@ fn a_slow_connection_is_left_out_until_it_is_writable() {
 }
 
 #[test]
-fn messages_whose_chunks_never_end_do_not_keep_others_from_staying_together() {
+fn unfinished_chunked_messages_do_not_break_the_routing_of_others() {
     let limits = Limits { round_robin_entries: 1, unacked_per_consumer: u32::MAX, ..Limits::default() };
     let mut d = Dispatcher::Shared(Shared::new(Limits { unacked_per_subscription: u32::MAX, ..limits }));
     join(&mut d, 1);

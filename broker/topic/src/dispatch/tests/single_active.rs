@@ -98,7 +98,7 @@ fn when_the_active_consumer_leaves_the_next_one_goes_on_at_once() {
 /// Regression test: the Go client ignores active-consumer notifications until it has processed the response
 /// to SUBSCRIBE, so its application waited forever to become active.
 #[test]
-fn a_newcomer_is_told_once_and_when_it_listens() {
+fn a_new_consumer_is_notified_once_after_its_first_permits_or_a_delay() {
     let mut d = SingleActive::new(ActiveRule::Partition(0));
     assert_eq!(d.add(spec(1, "b"), Duration::ZERO), Ok(vec![Action::Rewind]));
     assert_eq!(

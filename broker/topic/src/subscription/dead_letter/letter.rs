@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_keeps_what_it_was_and_tells_where_it_came_from_and_goes_back_as_it_was() {
+    fn a_dead_letter_records_its_origin_and_restores_the_original_message() {
         let before = MessageMetadata {
             producer_name: "p".into(),
             sequence_id: 5,
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_batch_the_messages_not_acknowledged_depart_in_whatever_compression() {
+    fn unacknowledged_batch_messages_are_dead_lettered_with_any_compression() {
         for compression in [CompressionType::None, CompressionType::Lz4, CompressionType::Zstd] {
             let metadata =
                 MessageMetadata { compression: Some(compression as i32), ..MessageMetadata::default() };
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_cannot_be_opened_departs_as_a_whole() {
+    fn a_batch_that_cannot_be_opened_is_dead_lettered_whole() {
         let metadata = MessageMetadata {
             num_messages_in_batch: Some(2),
             encryption_keys: vec![Default::default()],
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_entry_is_an_error() {
+    fn a_malformed_entry_is_an_error() {
         assert!(letter(&Bytes::from_static(b"no"), &[], &origin(), 1).is_err());
         assert!(returned(&Bytes::from_static(b"no"), 1).is_err());
     }

@@ -94,8 +94,7 @@ impl Subscription {
             // forever, so the entry is delivered instead.
             return if self.dead_letters.is_failing() { Verdict::Deliver } else { Verdict::Waits };
         }
-        let reason =
-            format!("redelivery was requested {redeliveries} times; the policy allows {max} redeliveries");
+        let reason = format!("given back {redeliveries} times; the policy allows {max} redeliveries");
         let Some(built) = self.draft_letter(entry, ack_set, &reason, cx) else { return Verdict::Waits };
         let entry = match built {
             Ok(entry) => entry,

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_is_tried_again_after_ever_longer_pauses_and_is_held_meanwhile() {
+    fn a_failed_write_is_retried_with_exponential_backoff() {
         let mut dead_letters = DeadLetterQueue::new(1);
         dead_letters.begin(at(0), letter(3));
         assert_eq!((dead_letters.deadline(), dead_letters.take_due(s(100))), (None, Vec::new()));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_being_stored_is_recalled_when_that_fails_and_a_move_of_the_cursor_voids_all() {
+    fn a_recalled_write_is_abandoned_on_failure_and_a_seek_clears_all_writes() {
         let mut dead_letters = DeadLetterQueue::new(1);
         dead_letters.begin(at(0), letter(1));
         dead_letters.begin(at(1), letter(1));
