@@ -22,23 +22,37 @@ pub(super) const PROPERTY_BYTES: usize = 128;
 /// The memory that is charged for each message in the lists that callers of [`messages_within`] build.
 const LISTED_BYTES: usize = 2 * size_of::<(SingleMessageMetadata, Bytes)>();
 
-const TOO_LARGE: &str = "the entry is too large to decode";
+/// The reason why a stored entry cannot be decoded into its metadata and payload.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The entry's framing is damaged.
+    #[error(transparent)]
+    Framing(#[from] entry::EntryError),
+    /// The entry's metadata is not a valid `MessageMetadata`.
+    #[error(transparent)]
+    Metadata(#[from] prost::DecodeError),
+    /// Decoding would exceed the expansion limit. A higher limit may succeed.
+    #[error("the entry is too large to decode")]
+    TooLarge,
+}
 
 /// Returns an entry's metadata and payload like [`open_within`], with the highest expansion limit.
-pub fn open(stored: &Bytes) -> Result<(MessageMetadata, Bytes), String> {
+pub fn open(stored: &Bytes) -> Result<(MessageMetadata, Bytes), OpenError> {
     open_within(stored, &mut Expansion::largest())
 }
 
 /// Returns an entry's metadata and payload. The entry may start with broker entry metadata. A Kafka batch is
 /// converted to the Pulsar format.
-pub fn open_within(stored: &Bytes, expansion: &mut Expansion) -> Result<(MessageMetadata, Bytes), String> {
-    let parts = entry::split(stored).map_err(|error| error.to_string())?;
+pub fn open_within(stored: &Bytes, expansion: &mut Expansion) -> Result<(MessageMetadata, Bytes), OpenError> {
+    let parts = entry::split(stored)?;
     let size = parts.metadata.len();
-    expansion.check(size.saturating_mul(DECODED_FACTOR)).ok_or(TOO_LARGE)?;
+    expansion.check(size.saturating_mul(DECODED_FACTOR)).ok_or(OpenError::TooLarge)?;
     let is_kafka = conversion::is_kafka(&parts);
-    let metadata = MessageMetadata::decode(parts.metadata).map_err(|error| error.to_string())?;
+    let metadata = MessageMetadata::decode(parts.metadata)?;
     let keys = metadata.encryption_keys.iter().map(|key| PROPERTY_BYTES + properties_bytes(&key.metadata));
-    expansion.take(size + properties_bytes(&metadata.properties) + keys.sum::<usize>()).ok_or(TOO_LARGE)?;
+    expansion
+        .take(size + properties_bytes(&metadata.properties) + keys.sum::<usize>())
+        .ok_or(OpenError::TooLarge)?;
     if is_kafka {
         return Ok(conversion::to_pulsar(&parts.payload, metadata.publish_time, expansion));
     }
