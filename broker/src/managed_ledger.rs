@@ -2,7 +2,7 @@
 //! the last one.
 
 pub use magnetar_broker_log::managed_ledger::{
-    AppendRefused, Conditions, Found, Indexes, LedgerInfo, LedgerList, LedgerState, ManagedLedger,
-    MarkDelete, MlConfig, MlEnv, MlError, MlEvent, MlReader, MlStats, Quorums, Refusal, Retention,
-    StoredLedgers, TOPIC_EPOCH_PROPERTY, exists,
+    AppendErrorKind, AppendRefused, Conditions, Found, Indexes, LedgerInfo, LedgerList, LedgerState,
+    ManagedLedger, MarkDelete, MlConfig, MlEnv, MlError, MlEvent, MlReader, MlStats, Quorums, Refusal,
+    Retention, StoredLedgers, TOPIC_EPOCH_PROPERTY, exists,
 };

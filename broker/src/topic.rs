@@ -8,6 +8,9 @@ pub use magnetar_broker_topic::{
     InitialPosition, InternalStats, KeySharedPolicy, LastMessageId, LedgerInternalStats, PUBLISH_COST_BYTES,
     PeekedEntry, ProducerKey, ProducerNames, ProducerReady, Publish, PublisherStats, Purpose, Receipt,
     ResourceGroups, Returned, SeekTarget, SequenceError, StartPosition, StoreElsewhere, Subscribe,
-    SubscriptionStats, SubscriptionType, TailBudget, TakesRuns, Told, TopicEnv, TopicError, TopicLimits,
-    TopicStats, Welcome, Why, open, returned,
+    SubscriptionStats, SubscriptionType, TailBudget, TakesRuns, TopicEnv, TopicError, TopicEvent,
+    TopicLimits, TopicStats, Welcome, Why, open, returned,
 };
+
+/// The released name of [`TopicEvent`].
+pub use self::TopicEvent as Told;

@@ -108,7 +108,7 @@ mod tests {
         let embedded = Settings { url: Some("embedded".into()), ..Settings::default() };
         assert!(refused(embedded).contains("cannot be shared"));
         let zookeeper = Settings { url: Some("zk:host:2181".into()), ..Settings::default() };
-        assert!(refused(zookeeper).contains("names no etcd cluster"));
+        assert!(refused(zookeeper).contains("is not a valid etcd URL"));
     }
 
     #[test]

@@ -26,7 +26,7 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::identity::Authenticator;
 use magnetar_common::net::Listener;
 use magnetar_common::net::tls::TlsServer;
-use magnetar_common::open_files::Refusals;
+use magnetar_common::open_files::RejectionCounter;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -76,7 +76,7 @@ pub(crate) struct Shared {
     /// Permits that limit the number of concurrent blocking disk jobs.
     disk_jobs: Semaphore,
     /// Limits the rate of log lines about plaintext connections that are rejected because TLS is required.
-    plaintext_rejections: Refusals,
+    plaintext_rejections: RejectionCounter,
     closing: watch::Sender<bool>,
 }
 
@@ -91,7 +91,7 @@ impl Shared {
             reply_bytes: ByteBudget::new(limits.in_flight_bytes_max / 2),
             long_polls: Arc::new(Semaphore::new(long_poll::WAITING_MAX)),
             disk_jobs: Semaphore::new(read_queue::DISK_JOBS_MAX),
-            plaintext_rejections: Refusals::default(),
+            plaintext_rejections: RejectionCounter::default(),
             closing: watch::channel(false).0,
         }
     }

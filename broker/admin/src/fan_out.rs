@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::access::Caller;
-use magnetar_broker_core::namespace::{Asked, Located};
+use magnetar_broker_core::namespace::{Located, LookupOptions};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::{PeerAnswer, topic_path};
 use magnetar_common::topic_name::TopicName;
@@ -31,7 +31,7 @@ pub(super) async fn to_partitions(
     let call = |partition: TopicName| {
         let (method, body, query) = (head.method.clone(), body.clone(), &query);
         async move {
-            let located = service.ownership.locate(&partition, Asked::default()).await?;
+            let located = service.ownership.locate(&partition, LookupOptions::default()).await?;
             let (Located::Serves(owner) | Located::Ask { broker: owner, .. }) = located;
             let path = format!("{}/{rest}{query}", topic_path(&partition));
             service

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::OriginalUri;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
-use magnetar_broker_core::namespace::{Asked, Located};
+use magnetar_broker_core::namespace::{Located, LookupOptions};
 use serde_json::json;
 
 use super::error::AdminResult;
@@ -34,7 +34,7 @@ async fn owner(
     targets::policies(&service, topic.namespace()).await?;
     let named = headers.get("X-Pulsar-ListenerName").and_then(|name| name.to_str().ok());
     let listener = params.get("listenerName").or(named);
-    let asked = Asked { authoritative: params.flag("authoritative"), listener };
+    let asked = LookupOptions { authoritative: params.flag("authoritative"), listener };
     let owner = match service.locate(&topic, asked).await? {
         Located::Serves(owner) => owner,
         Located::Ask { broker, authoritative } => return Ok(redirect(&broker, &uri, authoritative)),

@@ -7,7 +7,7 @@ use axum::extract::{OriginalUri, Request, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use magnetar_broker_core::namespace::{Asked, Located, Owner};
+use magnetar_broker_core::namespace::{Located, LookupOptions, Owner};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 
@@ -102,7 +102,7 @@ async fn destination(
     }
     let authoritative =
         uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "authoritative=true"));
-    let asked = Asked { authoritative, listener: None };
+    let asked = LookupOptions { authoritative, listener: None };
     Ok(match service.ownership.locate(topic, asked).await? {
         Located::Serves(owner) if owner == service.advertised => Destination::Local,
         Located::Serves(owner) => Destination::Other(redirect(&owner, uri, false)),

@@ -17,7 +17,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(300);
 const RECURRENCE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A rate-limited log for one kind of failure.
-pub struct Trouble {
+pub struct FailureLog {
     action: &'static str,
     /// Whether a warning was logged and no success has followed. Set under the lock. An atomic keeps the cost
     /// of a success to one load.
@@ -45,12 +45,12 @@ impl State {
     }
 }
 
-impl Trouble {
+impl FailureLog {
     /// Creates the log for an action such as "load topics". Log lines print the action after the word
     /// "cannot".
     pub const fn new(action: &'static str) -> Self {
         let state = State { unlogged: 0, logged_at: None };
-        Trouble { action, is_failing: AtomicBool::new(false), state: Mutex::new(state) }
+        FailureLog { action, is_failing: AtomicBool::new(false), state: Mutex::new(state) }
     }
 
     /// Records that the action failed for the topic or cursor named `whose`, and logs a warning if one is
@@ -73,7 +73,7 @@ impl Trouble {
     }
 
     /// Records that the action succeeded, and logs the recovery if a failure was ongoing.
-    pub fn worked(&self) {
+    pub fn succeeded(&self) {
         if self.is_failing.load(Ordering::Relaxed) && self.is_failing.swap(false, Ordering::Relaxed) {
             let unlogged = std::mem::take(&mut self.state.lock().unlogged);
             tracing::info!(failures = unlogged, "can {} again", self.action);
@@ -95,11 +95,11 @@ mod tests {
 
     #[test]
     fn an_intermittent_failure_does_not_flood_the_log() {
-        let trouble = Trouble::new("do it");
+        let trouble = FailureLog::new("do it");
         let now = Duration::from_secs(1);
         trouble.failed(now, "a", &"broken");
         assert!(trouble.is_failing.load(Ordering::Relaxed));
-        trouble.worked();
+        trouble.succeeded();
         trouble.failed(now, "b", &"broken");
         assert!(
             !trouble.is_failing.load(Ordering::Relaxed),

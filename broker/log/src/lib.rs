@@ -9,5 +9,3 @@
 pub mod cursor;
 pub mod failure_log;
 pub mod managed_ledger;
-
-pub use failure_log as trouble;

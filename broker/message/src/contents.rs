@@ -115,7 +115,11 @@ pub fn messages_within(
 }
 
 /// Returns the metadata for sending one message of a batch as an uncompressed entry of its own.
-pub fn alone(batch: &MessageMetadata, single: SingleMessageMetadata, payload: &Bytes) -> MessageMetadata {
+pub fn unbatched_metadata(
+    batch: &MessageMetadata,
+    single: SingleMessageMetadata,
+    payload: &Bytes,
+) -> MessageMetadata {
     MessageMetadata {
         sequence_id: single.sequence_id.unwrap_or(batch.sequence_id),
         highest_sequence_id: None,
@@ -134,8 +138,8 @@ pub fn alone(batch: &MessageMetadata, single: SingleMessageMetadata, payload: &B
     }
 }
 
-/// Returns the per-message fields of an unbatched entry's metadata. This is the inverse of [`alone`].
-pub fn as_single(of: &MessageMetadata) -> SingleMessageMetadata {
+/// Returns the per-message fields of an unbatched entry's metadata. This is the inverse of [`unbatched_metadata`].
+pub fn single_message_metadata(of: &MessageMetadata) -> SingleMessageMetadata {
     SingleMessageMetadata {
         properties: of.properties.clone(),
         partition_key: of.partition_key.clone(),

@@ -359,7 +359,7 @@ fn records_of_entry(entry: &Entry, expansion: &mut Expansion) -> Vec<Record> {
         let stored = Record { timestamp, value: Some(entry.bytes.clone()), ..Record::default() };
         return noted(stored, reason(expansion).into());
     };
-    let whole = |payload| record(0, contents::as_single(&metadata), payload, timestamp);
+    let whole = |payload| record(0, contents::single_message_metadata(&metadata), payload, timestamp);
     if entry.summary.is_encrypted {
         return noted(whole(payload), "encrypted".into());
     }

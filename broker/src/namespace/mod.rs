@@ -3,9 +3,9 @@
 pub mod topic_list;
 
 pub use magnetar_broker_core::namespace::{
-    Asked, AutoCreate, AutoSubscriptionCreation, AutoTopicCreation, BY_CLUSTER, BookieAffinityGroup,
-    Boundaries, BrokerSettings, Brokers, BundleError, Cluster, ClusterData, ClusterSettings, Directory,
-    HandOver, LOOKUPS, LoadError, LoadTopic, Located, NamespaceStore, Others, Owner, Ownership,
+    AutoCreate, AutoSubscriptionCreation, AutoTopicCreation, BY_CLUSTER, BookieAffinityGroup, Boundaries,
+    BrokerSettings, Brokers, BundleError, Cluster, ClusterData, ClusterSettings, Directory, HandOver,
+    LOOKUPS, LoadError, LoadTopic, Located, LookupOptions, NamespaceStore, Others, Owner, Ownership,
     PartitionedTopicMetadata, Peers, Policies, PolicyCache, PolicyChanges, Purpose, SchemaRecord,
     SchemaRegistry, SingleBroker, SplitAt, StoreError, TOPIC_POLICIES, TenantInfo, TopicChange, TopicFeed,
     TopicFeeds, TopicRegistry, TopicWatch, Written, bootstrap, cluster_name, follow_policies, heartbeat_of,
@@ -14,3 +14,6 @@ pub use magnetar_broker_core::namespace::{
 
 #[expect(deprecated, reason = "re-exports deprecated items at their released paths")]
 pub use crate::compat::{BrokerRecord, BundleStats, Listener, Neighbours};
+
+/// The released name of [`LookupOptions`].
+pub use self::LookupOptions as Asked;

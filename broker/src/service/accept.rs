@@ -10,7 +10,7 @@ use magnetar_broker_core::protocol::{ConnectionHandler, Protocol};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::net::tls::TlsServer;
 use magnetar_common::net::{ADMISSION_TIME, Link, Stream, quic};
-use magnetar_common::open_files::Refusals;
+use magnetar_common::open_files::RejectionCounter;
 use magnetar_common::shutdown::{Gate, GateGuard, Signal};
 
 use super::http::HttpGreeting;
@@ -29,7 +29,7 @@ pub(super) struct Acceptor {
     stop: Signal,
     /// Counts the open connections. Each connection holds a guard of this gate.
     gate: Gate,
-    refusals: Refusals,
+    refusals: RejectionCounter,
 }
 
 impl Acceptor {
@@ -41,7 +41,7 @@ impl Acceptor {
         gate: &Gate,
     ) -> Arc<Self> {
         let (service, stop, gate) = (Arc::clone(service), stop.clone(), gate.clone());
-        Arc::new(Self { service, protocol, handler, stop, gate, refusals: Refusals::default() })
+        Arc::new(Self { service, protocol, handler, stop, gate, refusals: RejectionCounter::default() })
     }
 
     /// Accepts connections until `stop` is signalled. Connections that were already accepted stay open.

@@ -199,8 +199,8 @@ impl Broker {
         }
         tokio::spawn(delete_unused(Arc::clone(&service), stop_accepting.clone(), reported));
         tokio::spawn(resume_deletions(Arc::clone(&service), stop_accepting.clone()));
-        tokio::spawn(unloaded::look_after(Arc::clone(&service), stop_accepting.clone()));
-        tokio::spawn(controller::look_after(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(unloaded::run_maintenance(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(controller::run_maintenance(Arc::clone(&service), stop_accepting.clone()));
         if let Some(cluster) = &service.cluster {
             // Once this broker is registered, other brokers redirect clients to it.
             let peers = Arc::new(service.peers.clone());

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MlEvent;
-use magnetar_broker_log::trouble::Trouble;
 use magnetar_proto::ids::Position;
 use tokio::sync::mpsc;
 
@@ -23,7 +23,7 @@ use super::timer::Timer;
 use super::upkeep::{TopicParts, Upkeep};
 
 /// Rate-limited log of topics that closed because of a failure. Such a topic is reloaded on demand.
-pub(super) static TOPIC_FAILURES: Trouble = Trouble::new("keep topics open");
+pub(super) static TOPIC_FAILURES: FailureLog = FailureLog::new("keep topics open");
 
 /// State of a topic. Only the topic's task accesses it.
 pub(crate) struct Topic {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::{join, join3};
 use futures::{StreamExt, stream};
 use magnetar_broker_log::cursor::{CursorError, CursorStore};
-use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::Op;
 
@@ -41,11 +41,11 @@ pub(crate) enum CloseRequest {
 }
 
 /// Rate-limited log of topics that did not close cleanly. The next load recovers the missing state.
-static CLOSE_FAILURES: Trouble = Trouble::new("close topics cleanly");
+static CLOSE_FAILURES: FailureLog = FailureLog::new("close topics cleanly");
 
 fn log_close_result(clock: &SharedClock, topic: &str, what: &str, closed: Result<(), impl Display>) {
     match closed {
-        Ok(()) => CLOSE_FAILURES.worked(),
+        Ok(()) => CLOSE_FAILURES.succeeded(),
         Err(error) => CLOSE_FAILURES.failed(clock.now(), topic, &format_args!("{what}: {error}")),
     }
 }
@@ -101,7 +101,7 @@ impl Topic {
         if let (Some(unused), Ok(ml)) =
             (upkeep.unused_note(&parts).filter(|_| !is_deleted), self.base.log.stored_mut())
         {
-            ml.note_unused(unused);
+            ml.set_unused(unused);
         }
         let departed = self.take_clients();
         // If the caller has stopped waiting for the reply, the clients are disconnected and look up the topic

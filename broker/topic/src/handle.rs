@@ -46,7 +46,7 @@ impl Handle {
 
     /// Returns the handle of a topic whose task never runs. Dropping the second value ends the topic.
     #[cfg(any(test, feature = "testing"))]
-    pub fn of_nobody(name: &str) -> (Self, impl Send + use<>) {
+    pub fn without_task(name: &str) -> (Self, impl Send + use<>) {
         let (sender, mailbox) = super::mailbox::mailbox();
         (Handle::new(SharedStatus::new(name.into()), sender), mailbox)
     }

@@ -22,7 +22,7 @@ pub(super) const QUEUED_BYTES_MAX: usize = 1 << 20;
 
 /// An event that a topic sends to an in-process client. Each variant corresponds to a method of [`Client`].
 #[derive(Debug)]
-pub enum Told {
+pub enum TopicEvent {
     Receipt(Receipt),
     Refused { producer_id: u64, sequence_id: u64, error: TopicError },
     Admitted { request_id: u64, outcome: Result<ProducerReady, TopicError> },
@@ -38,14 +38,14 @@ pub enum Told {
 pub struct InProcess {
     topic: Handle,
     client: Arc<Sender>,
-    event: mpsc::UnboundedReceiver<Told>,
+    event: mpsc::UnboundedReceiver<TopicEvent>,
 }
 
 struct Sender {
     connection: ConnectionId,
     /// The address and client version that stats show.
     names: [String; 2],
-    on_event: Box<dyn Fn(Told) + Send + Sync>,
+    on_event: Box<dyn Fn(TopicEvent) + Send + Sync>,
     queued_bytes: AtomicUsize,
     /// Whether the topic found the queue full and is waiting for a `writable` notification.
     is_awaited: AtomicBool,
@@ -74,7 +74,7 @@ impl InProcess {
     }
 
     /// Waits for the topic's next event. Cancel-safe.
-    pub async fn next(&mut self) -> Told {
+    pub async fn next(&mut self) -> TopicEvent {
         let event =
             self.event.recv().await.expect("the channel stays open because the connection owns a sender");
         self.on_received(&event);
@@ -82,14 +82,14 @@ impl InProcess {
     }
 
     /// Returns the topic's next event if one is already queued.
-    pub fn try_next(&mut self) -> Option<Told> {
+    pub fn try_next(&mut self) -> Option<TopicEvent> {
         let event = self.event.try_recv().ok()?;
         self.on_received(&event);
         Some(event)
     }
 
-    fn on_received(&self, event: &Told) {
-        let Told::Delivered(delivery) = event else { return };
+    fn on_received(&self, event: &TopicEvent) {
+        let TopicEvent::Delivered(delivery) = event else { return };
         let before = self.client.queued_bytes.fetch_sub(delivery.bytes.len(), Ordering::SeqCst);
         let has_capacity = before - delivery.bytes.len() < QUEUED_BYTES_MAX / 2;
         if has_capacity && self.client.is_awaited.swap(false, Ordering::SeqCst) {
@@ -110,7 +110,7 @@ pub fn client_with_callback(
     connection: ConnectionId,
     address: String,
     version: String,
-    on_event: impl Fn(Told) + Send + Sync + 'static,
+    on_event: impl Fn(TopicEvent) + Send + Sync + 'static,
 ) -> Arc<dyn Client> {
     Sender::new(connection, [address, version], on_event)
 }
@@ -119,13 +119,13 @@ impl Sender {
     fn new(
         connection: ConnectionId,
         names: [String; 2],
-        on_event: impl Fn(Told) + Send + Sync + 'static,
+        on_event: impl Fn(TopicEvent) + Send + Sync + 'static,
     ) -> Arc<Self> {
         let (queued_bytes, is_awaited) = Default::default();
         Arc::new(Sender { connection, names, on_event: Box::new(on_event), queued_bytes, is_awaited })
     }
 
-    fn emit(&self, event: Told) {
+    fn emit(&self, event: TopicEvent) {
         (self.on_event)(event);
     }
 }
@@ -144,19 +144,19 @@ impl Client for Sender {
     }
 
     fn receipt(&self, receipt: Receipt) {
-        self.emit(Told::Receipt(receipt));
+        self.emit(TopicEvent::Receipt(receipt));
     }
 
     fn refuse(&self, producer_id: u64, sequence_id: u64, error: &TopicError) {
-        self.emit(Told::Refused { producer_id, sequence_id, error: error.clone() });
+        self.emit(TopicEvent::Refused { producer_id, sequence_id, error: error.clone() });
     }
 
     fn admit(&self, request_id: u64, outcome: Result<ProducerReady, TopicError>) {
-        self.emit(Told::Admitted { request_id, outcome });
+        self.emit(TopicEvent::Admitted { request_id, outcome });
     }
 
     fn acknowledged(&self, consumer_id: u64, request_id: u64, outcome: Result<(), AckError>) {
-        self.emit(Told::Acknowledged { consumer_id, request_id, outcome });
+        self.emit(TopicEvent::Acknowledged { consumer_id, request_id, outcome });
     }
 
     fn takes_more(&self) -> bool {
@@ -171,7 +171,7 @@ impl Client for Sender {
 
     fn deliver(&self, delivery: Delivery) {
         self.queued_bytes.fetch_add(delivery.bytes.len(), Ordering::SeqCst);
-        self.emit(Told::Delivered(delivery));
+        self.emit(TopicEvent::Delivered(delivery));
     }
 
     fn runs(&self) -> Option<&dyn TakesRuns> {
@@ -179,15 +179,15 @@ impl Client for Sender {
     }
 
     fn set_active(&self, consumer_id: u64, is_active: bool) {
-        self.emit(Told::Active { consumer_id, is_active });
+        self.emit(TopicEvent::Active { consumer_id, is_active });
     }
 
     fn reached_end(&self, consumer_id: u64) {
-        self.emit(Told::ReachedEnd { consumer_id });
+        self.emit(TopicEvent::ReachedEnd { consumer_id });
     }
 
     fn detach(&self, attached: Attached, next: Option<&str>) {
-        self.emit(Told::Detached { attached, next: next.map(str::to_owned) });
+        self.emit(TopicEvent::Detached { attached, next: next.map(str::to_owned) });
     }
 }
 

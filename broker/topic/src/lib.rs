@@ -63,7 +63,7 @@ pub use departed::Departed;
 pub use error::{Holder, TopicError};
 pub use gauges::Gauges;
 pub use handle::Handle;
-pub use in_process::{InProcess, Told, client_with_callback};
+pub use in_process::{InProcess, TopicEvent, client_with_callback};
 pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Read, SequenceError};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if};
 pub use publishing::{ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};
@@ -83,7 +83,7 @@ pub use subscription::{
 };
 pub use timeline::Timeline;
 pub use timer::Timer;
-pub use upkeep::{AtRest, READERS_BACK};
+pub use upkeep::{AtRest, READER_GRACE_PERIOD};
 pub use why::Why;
 
 /// Name of the cursor that stores the producers' sequence ids for deduplication.

@@ -174,7 +174,7 @@ pub async fn open_if(
     Box::pin(topic.base.find_cut_off()).await;
     topic.write_gauges(None);
     let handle = Handle::new(status, sender);
-    TOPIC_FAILURES.worked();
+    TOPIC_FAILURES.succeeded();
     tokio::spawn(run(topic, mailbox, reported));
     Ok(handle)
 }

@@ -113,7 +113,7 @@ pub struct Peer {
     pub topic: Handle,
     pub id: ConnectionId,
     /// Events that were set aside while the peer waited for a different event.
-    buffered: VecDeque<Told>,
+    buffered: VecDeque<TopicEvent>,
     sent: u64,
 }
 
@@ -244,12 +244,12 @@ impl Peer {
 
     pub async fn receipt(&mut self) -> Receipt {
         match self.next().await {
-            Told::Receipt(receipt) => receipt,
+            TopicEvent::Receipt(receipt) => receipt,
             other => panic!("expected a receipt, got {other:?}"),
         }
     }
 
-    pub async fn next(&mut self) -> Told {
+    pub async fn next(&mut self) -> TopicEvent {
         if let Some(buffered) = self.buffered.pop_front() {
             return buffered;
         }
@@ -261,8 +261,8 @@ impl Peer {
     pub async fn message(&mut self) -> Received {
         loop {
             match self.next().await {
-                Told::Delivered(delivery) => return received(delivery),
-                Told::Active { .. } => {}
+                TopicEvent::Delivered(delivery) => return received(delivery),
+                TopicEvent::Active { .. } => {}
                 other => panic!("expected a message, got {other:?}"),
             }
         }
@@ -282,12 +282,12 @@ impl Peer {
 
     /// Returns all events so far, after a round trip to the actor has ensured that earlier requests are
     /// handled.
-    pub async fn pending(&mut self) -> Vec<Told> {
+    pub async fn pending(&mut self) -> Vec<TopicEvent> {
         self.topic.subscriptions().await.unwrap();
         self.pending_now()
     }
 
-    pub fn pending_now(&mut self) -> Vec<Told> {
+    pub fn pending_now(&mut self) -> Vec<TopicEvent> {
         let buffered = std::mem::take(&mut self.buffered);
         buffered.into_iter().chain(std::iter::from_fn(|| self.connection.try_next())).collect()
     }
@@ -302,7 +302,7 @@ impl Peer {
         let mut others = VecDeque::new();
         loop {
             match self.next().await {
-                Told::Acknowledged { consumer_id, request_id, outcome } => {
+                TopicEvent::Acknowledged { consumer_id, request_id, outcome } => {
                     assert_eq!((consumer_id, request_id), (consumer, 7));
                     others.append(&mut self.buffered);
                     self.buffered = others;

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_topic::{
     AckError, AckWaiter, Acks, ConsumerKey, Delivery, InProcess, InitialPosition, KeySharedPolicy, Subscribe,
-    SubscriptionType, Told, TopicError, Welcome,
+    SubscriptionType, TopicError, TopicEvent, Welcome,
 };
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::message::summarize_entry;
@@ -120,7 +120,7 @@ impl Consumer {
             self.source().await?.acknowledge(acks.clone(), awaited);
             while let State::Subscribed(source) = &mut self.state {
                 match source.next().await {
-                    Told::Acknowledged { request_id, outcome, .. } if request_id == awaited => {
+                    TopicEvent::Acknowledged { request_id, outcome, .. } if request_id == awaited => {
                         match outcome {
                             Ok(()) => return Ok(()),
                             Err(AckError::Gone) => self.on_detached(),
@@ -162,10 +162,10 @@ impl Consumer {
         }
     }
 
-    fn on_event(&mut self, event: Told) {
+    fn on_event(&mut self, event: TopicEvent) {
         match event {
-            Told::Delivered(delivery) => self.buffered.push_back(delivery),
-            Told::Detached { .. } => self.on_detached(),
+            TopicEvent::Delivered(delivery) => self.buffered.push_back(delivery),
+            TopicEvent::Detached { .. } => self.on_detached(),
             _ => {}
         }
     }
@@ -233,7 +233,7 @@ impl Target {
 
 impl Source {
     /// Returns the next event from the topic. Cancel-safe.
-    async fn next(&mut self) -> Told {
+    async fn next(&mut self) -> TopicEvent {
         match self {
             Source::Local(client, _) => client.next().await,
             Source::Remote(remote) => remote.next().await,

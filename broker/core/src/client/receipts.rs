@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use magnetar_broker_topic::Told;
+use magnetar_broker_topic::TopicEvent;
 use magnetar_common::budget::Ticket;
 
 use super::producer::Events;
@@ -46,14 +46,14 @@ impl Receipts {
         Some(self.first + self.unreported.len() as u64 - 1)
     }
 
-    pub(super) fn on_event(&mut self, event: Told) {
+    pub(super) fn on_event(&mut self, event: TopicEvent) {
         match event {
-            Told::Receipt(receipt) => {
+            TopicEvent::Receipt(receipt) => {
                 let stored = Stored { position: receipt.position, index: receipt.index };
                 self.finish(receipt.sequence_id, Ok(stored));
             }
-            Told::Refused { sequence_id, error, .. } => self.finish(sequence_id, Err(error.into())),
-            Told::Detached { .. } => self.close(),
+            TopicEvent::Refused { sequence_id, error, .. } => self.finish(sequence_id, Err(error.into())),
+            TopicEvent::Detached { .. } => self.close(),
             _ => {}
         }
     }
@@ -129,7 +129,7 @@ mod tests {
     fn every_entry_gets_one_outcome_when_the_topic_closes_the_producer() {
         let (mut receipts, mut events) = with_three_sent();
         receipts.finish(1, Err(TopicError::Terminated.into()));
-        receipts.on_event(Told::Detached { attached: Attached::Producer(7), next: None });
+        receipts.on_event(TopicEvent::Detached { attached: Attached::Producer(7), next: None });
         receipts.finish(0, Ok(STORED));
         assert_eq!(receipts.begin(13, None), None);
         let expected = ["10 detached", "11 refused", "12 detached", "producer 7 closed", "13 detached"];

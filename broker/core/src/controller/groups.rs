@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::feed::LayoutFeed;
 use super::orders::{Order, order};
-use crate::namespace::Asked;
+use crate::namespace::LookupOptions;
 use crate::scalable::{Assignment, Group, Progress, Reading};
 use crate::service::BrokerService;
 
@@ -50,7 +50,7 @@ struct Entry {
 
 /// The latest notification from a consumer group to one of its members.
 #[derive(Clone, Debug)]
-pub enum Told {
+pub enum MemberUpdate {
     Nothing,
     Segments(Assignment),
     /// Another broker controls the topic, so the member must register with that broker.
@@ -58,7 +58,7 @@ pub enum Told {
 }
 
 #[derive(Clone)]
-struct Address(watch::Sender<Told>);
+struct Address(watch::Sender<MemberUpdate>);
 
 impl PartialEq for Address {
     fn eq(&self, other: &Self) -> bool {
@@ -79,7 +79,7 @@ pub struct Membership {
     key: (String, Reading),
     name: String,
     address: Address,
-    updates: watch::Receiver<Told>,
+    updates: watch::Receiver<MemberUpdate>,
 }
 
 impl Groups {
@@ -125,7 +125,7 @@ impl Membership {
     ) -> Self {
         let (topic, key, is_scalable) =
             (feed.topic().clone(), (subscription.to_owned(), reading), feed.is_scalable());
-        let (sender, updates) = watch::channel(Told::Nothing);
+        let (sender, updates) = watch::channel(MemberUpdate::Nothing);
         let address = Address(sender);
         let mut table = service.scalable.groups.table();
         let entry = table.entry(topic.clone()).or_default().entry(key.clone()).or_insert_with(|| {
@@ -135,7 +135,7 @@ impl Membership {
         });
         entry.members += 1;
         if entry.events.send(Event::Join(name.to_owned(), address.clone())).is_err() {
-            address.0.send_replace(Told::Moved);
+            address.0.send_replace(MemberUpdate::Moved);
         }
         if is_scalable && entry.members > 1 {
             service.scalable.review_requests.add(&topic);
@@ -149,7 +149,7 @@ impl Membership {
 
     /// Waits for the next notification and returns the latest one. Intermediate notifications are skipped.
     /// Cancel-safe.
-    pub async fn next(&mut self) -> Told {
+    pub async fn next(&mut self) -> MemberUpdate {
         // Waiting cannot fail, because `self` holds the sender.
         let _ = self.updates.changed().await;
         self.updates.borrow_and_update().clone()
@@ -219,14 +219,14 @@ async fn run(
             checks.extend(name.map(check_progress));
         }
         for (address, assignment) in group.take_assignments() {
-            address.0.send_replace(Told::Segments(assignment));
+            address.0.send_replace(MemberUpdate::Segments(assignment));
         }
     }
     events.close();
     while let Ok(event) = events.try_recv() {
         on_event(&mut group, event);
     }
-    group.addresses().for_each(|address| drop(address.0.send_replace(Told::Moved)));
+    group.addresses().for_each(|address| drop(address.0.send_replace(MemberUpdate::Moved)));
 }
 
 /// Applies an event to the group. Returns true if the subscription's known progress must be discarded.
@@ -273,7 +273,7 @@ async fn moved_away(service: &BrokerService, topic: &TopicName) {
     loop {
         service.clock.sleep(OWNERSHIP_CHECK_INTERVAL).await;
         let moved = !ownership.is_owned(topic)
-            && ownership.locate(topic, Asked::default()).await.is_ok()
+            && ownership.locate(topic, LookupOptions::default()).await.is_ok()
             && !ownership.is_owned(topic);
         if moved {
             return;

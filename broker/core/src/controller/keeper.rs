@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_topic::Handle;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::shutdown::Signal;
@@ -41,7 +41,7 @@ const OWNERSHIP_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Interval between full scans of all records, which catch missed changes.
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
-static REVIEW_FAILURES: Trouble = Trouble::new("review scalable topics");
+static REVIEW_FAILURES: FailureLog = FailureLog::new("review scalable topics");
 
 /// The topics for which a review has been requested.
 #[derive(Default)]
@@ -89,7 +89,7 @@ struct Scheduler {
 }
 
 /// Schedules and runs reviews of scalable topics until `stop` is signalled.
-pub async fn look_after(service: Arc<BrokerService>, stop: Signal) {
+pub async fn run_maintenance(service: Arc<BrokerService>, stop: Signal) {
     let keeper = Scheduler {
         service: Arc::clone(&service),
         topics: HashMap::new(),
@@ -179,7 +179,7 @@ impl Scheduler {
 
 async fn run(service: Arc<BrokerService>, topic: TopicName, mut history: ReviewHistory) -> ReviewResult {
     let outcome = review(&service, &topic, &mut history).await;
-    let outcome = outcome.inspect(|_| REVIEW_FAILURES.worked());
+    let outcome = outcome.inspect(|_| REVIEW_FAILURES.succeeded());
     let outcome =
         outcome.map_err(|error| REVIEW_FAILURES.failed(service.clock.now(), topic.as_str(), &error));
     (topic, history, outcome)

@@ -24,8 +24,8 @@ mod tests;
 use magnetar_common::topic_name::TopicName;
 
 pub use feed::{LayoutFeed, follow_records};
-pub use groups::{Membership, Told};
-pub use keeper::look_after;
+pub use groups::{MemberUpdate, Membership};
+pub use keeper::run_maintenance;
 pub use orders::{Order, Start, carry_out, order, order_all};
 pub use requests::{Request, request, serve};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{Retention, StoredLedgers};
-use magnetar_broker_topic::READERS_BACK;
+use magnetar_broker_topic::READER_GRACE_PERIOD;
 use magnetar_broker_topic::policies::{AutoScale, Traffic};
 use magnetar_common::layout;
 use magnetar_common::topic_name::TopicName;
@@ -127,7 +127,7 @@ async fn collect(
         // A sealed segment is kept for a minimum time, so that readers that have not received the new layout
         // yet can still find it.
         let left = retained
-            .max(READERS_BACK)
+            .max(READER_GRACE_PERIOD)
             .saturating_sub(Duration::from_millis(now_ms.saturating_sub(sealed.ms)));
         if !left.is_zero() {
             again = again.min(left);

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_log::managed_ledger::test_store::Lost;
+use magnetar_broker_log::managed_ledger::test_store::FailingStore;
 use magnetar_broker_topic::testing::{Peer, World};
-use magnetar_broker_topic::{READERS_BACK, StartPosition};
+use magnetar_broker_topic::{READER_GRACE_PERIOD, StartPosition};
 use magnetar_common::layout;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::topic_name::TopicName;
@@ -118,7 +118,7 @@ async fn a_controller_that_dies_at_any_write_leaves_the_topic_as_it_was_or_as_it
                 _ => scalable(&first, &local).await,
             };
             first.topics.shutdown().await;
-            let lost = Lost { store: Arc::clone(&first.metadata), left: writes.into(), applies };
+            let lost = FailingStore { store: Arc::clone(&first.metadata), left: writes.into(), applies };
             let is_done = request(&broker_over(&world, Arc::new(lost)), &topic, wanted.clone()).await.is_ok();
 
             let next = broker(&world);
@@ -194,7 +194,7 @@ async fn a_sealed_segment_goes_when_it_is_consumed_and_past_its_retention_and_ne
         stored(&broker, &topic).await.contains(&parent)
     };
     let progress = Order::Progress { subscription: "s".into(), silence: None };
-    assert!(stays_for(READERS_BACK * 2).await, "the segment's message is not acknowledged");
+    assert!(stays_for(READER_GRACE_PERIOD * 2).await, "the segment's message is not acknowledged");
     assert_eq!(order::<Progress>(&broker, &parent, &progress).await.unwrap(), Progress::Unread);
     retain(json!({"retentionTimeInMinutes": 2, "retentionSizeInMB": 1})).await;
     request(&broker, &topic, Request::SkipAll { name: None }).await.unwrap();
@@ -259,5 +259,5 @@ async fn the_producer_of_a_sealed_segment_is_disconnected_only_after_a_grace_per
     assert!(producer.pending().await.is_empty());
     assert_whole(&broker, &topic).await;
     world.clock.advance(Duration::from_secs(2));
-    assert!(matches!(producer.next().await, magnetar_broker_topic::Told::Detached { .. }));
+    assert!(matches!(producer.next().await, magnetar_broker_topic::TopicEvent::Detached { .. }));
 }

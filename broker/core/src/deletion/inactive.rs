@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_message::schemas::is_of_bytes;
 use magnetar_broker_topic::policies::Keeps;
 use magnetar_common::shutdown::Signal;
@@ -13,7 +13,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use crate::namespace::{LoadError, Mode, Target, is_heartbeat, topic_list};
 use crate::service::BrokerService;
 
-static DELETION_FAILURES: Trouble = Trouble::new("delete inactive topics");
+static DELETION_FAILURES: FailureLog = FailureLog::new("delete inactive topics");
 
 impl BrokerService {
     /// Deletes a topic if its inactive-topic policy applies, and returns whether it did. `before` is how long

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_common::metadata::Version;
 use magnetar_common::shutdown::Signal;
 
@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// Maximum number of deletions that are resumed concurrently.
 const CONCURRENCY: usize = 16;
 
-static RESUME_FAILURES: Trouble = Trouble::new("finish an interrupted deletion");
+static RESUME_FAILURES: FailureLog = FailureLog::new("finish an interrupted deletion");
 
 /// The deletion marks that the previous round found, with their versions.
 pub(super) type SeenMarks = HashMap<Target, Version>;
@@ -56,7 +56,7 @@ pub(super) async fn round(service: &Arc<BrokerService>, seen: &SeenMarks) -> See
         if seen.get(&target) == Some(&version) {
             match service.run_deletion(mark).await {
                 Ok(()) => {
-                    RESUME_FAILURES.worked();
+                    RESUME_FAILURES.succeeded();
                     tracing::info!("finished the deletion of {target}");
                 }
                 // The deletion was not forced and the target is not empty, so the deletion has been

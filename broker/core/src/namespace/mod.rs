@@ -51,8 +51,8 @@ pub use marks::Target;
 pub(crate) use marks::{Mark, Mode};
 pub use membership::cluster_name;
 pub use ownership::{
-    Asked, Boundaries, Brokers, BundleError, Cluster, ClusterSettings, Directory, HandOver, Located, Owner,
-    Ownership, Peers, SingleBroker, SplitAt,
+    Boundaries, Brokers, BundleError, Cluster, ClusterSettings, Directory, HandOver, Located, LookupOptions,
+    Owner, Ownership, Peers, SingleBroker, SplitAt,
 };
 pub use policies::{
     AutoSubscriptionCreation, AutoTopicCreation, BY_CLUSTER, ClusterData, Others, PartitionedTopicMetadata,

@@ -200,7 +200,7 @@ mod tests {
 
     impl LoadTopic for IdleLoader {
         fn load(&self, topic: TopicName, _: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>> {
-            let (handle, mailbox) = Handle::of_nobody(topic.as_str());
+            let (handle, mailbox) = Handle::without_task(topic.as_str());
             self.0.lock().expect("no panic").push(Box::new(mailbox));
             ready(Ok(handle)).boxed()
         }

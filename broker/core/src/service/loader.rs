@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::Conditions;
-use magnetar_broker_log::trouble::Trouble;
 use magnetar_broker_topic::{Handle, TopicEnv, TopicError};
 use magnetar_common::topic_name::TopicName;
 
 use crate::namespace::{LoadTopic, Purpose, refresh_policies};
 
 /// The rate-limited log for failed topic loads. The topics' clients retry by themselves.
-static LOAD_FAILURES: Trouble = Trouble::new("load topics");
+static LOAD_FAILURES: FailureLog = FailureLog::new("load topics");
 
 /// The topic loader that stores topics in BookKeeper ledgers.
 pub struct Loader(pub TopicEnv);
@@ -32,7 +32,7 @@ impl LoadTopic for Loader {
         async move {
             let opened = magnetar_broker_topic::open_if(env, topic.clone(), purpose, conditions).await;
             match &opened {
-                Ok(_) => LOAD_FAILURES.worked(),
+                Ok(_) => LOAD_FAILURES.succeeded(),
                 Err(TopicError::NotFound) => {}
                 Err(error) => LOAD_FAILURES.failed(clock.now(), topic.as_str(), error),
             }

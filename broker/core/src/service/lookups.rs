@@ -8,7 +8,7 @@ use magnetar_common::topic_name::{TopicName, encode};
 use serde_json::Value;
 
 use super::BrokerService;
-use crate::namespace::{Asked, LOOKUPS, Located, Owner, StoreError};
+use crate::namespace::{LOOKUPS, Located, LookupOptions, Owner, StoreError};
 
 /// Default limit on concurrent lookups, which is the same as Pulsar's.
 const LOOKUPS_MAX: usize = 50_000;
@@ -36,7 +36,7 @@ impl BrokerService {
     }
 
     /// Looks up the broker that serves the topic, in this cluster or in a peer cluster.
-    pub async fn locate(&self, topic: &TopicName, options: Asked<'_>) -> Result<Located, StoreError> {
+    pub async fn locate(&self, topic: &TopicName, options: LookupOptions<'_>) -> Result<Located, StoreError> {
         match self.in_peer(topic).await? {
             Some(broker) => Ok(Located::Ask { broker, authoritative: false }),
             None => self.ownership.locate(topic, options).await,
@@ -53,10 +53,11 @@ impl BrokerService {
     /// Returns the broker that serves a topic, and has its bundle assigned first if necessary. Returns `None`
     /// if no broker can serve the topic now.
     pub async fn serving(&self, topic: &TopicName) -> Option<Owner> {
-        let (broker, authoritative) = match self.ownership.locate(topic, Asked::default()).await.ok()? {
-            Located::Serves(broker) => return Some(broker),
-            Located::Ask { broker, authoritative } => (broker, authoritative),
-        };
+        let (broker, authoritative) =
+            match self.ownership.locate(topic, LookupOptions::default()).await.ok()? {
+                Located::Serves(broker) => return Some(broker),
+                Located::Ask { broker, authoritative } => (broker, authoritative),
+            };
         // The chosen broker claims the bundle when it receives a lookup, so one is sent as a client would
         // send it.
         let (namespace, local) = (topic.namespace(), encode(topic.local()));

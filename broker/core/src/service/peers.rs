@@ -31,7 +31,7 @@ use self::connector::Connector;
 use super::BrokerService;
 use crate::access::Caller;
 use crate::balance::BrokerRecord;
-use crate::namespace::{Asked, HandOver, Located, Owner, Peers, StoreError};
+use crate::namespace::{HandOver, Located, LookupOptions, Owner, Peers, StoreError};
 
 /// The timeout of one call. Unloading a bundle takes seconds when its bookies are slow.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -233,7 +233,7 @@ impl BrokerService {
         if !self.ownership.is_shared() {
             return Ok(None);
         }
-        let located = self.ownership.locate(topic, Asked::default()).await?;
+        let located = self.ownership.locate(topic, LookupOptions::default()).await?;
         let (Located::Serves(owner) | Located::Ask { broker: owner, .. }) = located;
         Ok((owner != self.advertised).then_some(owner))
     }

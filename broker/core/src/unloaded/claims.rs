@@ -5,12 +5,12 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use axum::http::Method;
-use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode, encode};
 
-use crate::namespace::{Asked, Cluster, Located, StoreError};
+use crate::namespace::{Cluster, Located, LookupOptions, StoreError};
 use crate::service::BrokerService;
 
 /// Interval at which the leader checks for bundles without an owner. A bundle without clients may stay
@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// the bundles.
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
 
-static ASSIGNMENT_FAILURES: Trouble = Trouble::new("assign owners to unowned bundles");
+static ASSIGNMENT_FAILURES: FailureLog = FailureLog::new("assign owners to unowned bundles");
 
 /// The leader's schedule for assigning unowned bundles. It does nothing on other brokers.
 #[derive(Default)]
@@ -94,7 +94,7 @@ async fn unserved(
 /// Has the topic's bundle assigned by looking the topic up, as a client would.
 async fn place(service: &BrokerService, topic: &TopicName) -> Result<(), StoreError> {
     if let Located::Ask { broker, authoritative: true } =
-        service.ownership.locate(topic, Asked::default()).await?
+        service.ownership.locate(topic, LookupOptions::default()).await?
     {
         let (scheme, namespace, local) = (topic.scheme(), topic.namespace(), encode(topic.local()));
         let path = format!("/lookup/v2/topic/{scheme}/{namespace}/{local}?authoritative=true");

@@ -20,9 +20,9 @@ mod visit;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_topic::policies::TopicPolicies;
-use magnetar_broker_topic::{AtRest, READERS_BACK};
+use magnetar_broker_topic::{AtRest, READER_GRACE_PERIOD};
 use magnetar_common::layout;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -58,10 +58,10 @@ const REVISIT_INTERVAL_LONG: Duration = Duration::from_secs(60 * 60);
 /// Delay before a failed inspection or maintenance visit is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-static INSPECTION_FAILURES: Trouble = Trouble::new("inspect unloaded topics");
+static INSPECTION_FAILURES: FailureLog = FailureLog::new("inspect unloaded topics");
 
 /// Maintains this broker's unloaded topics until `stop` is signalled.
-pub async fn look_after(service: Arc<BrokerService>, stop: Signal) {
+pub async fn run_maintenance(service: Arc<BrokerService>, stop: Signal) {
     let mut maintenance = Maintenance::new(Arc::clone(&service));
     let rounds = async {
         loop {
@@ -113,7 +113,7 @@ impl Maintenance {
         if let Some(namespace) = self.namespaces.next() {
             let began = service.clock.now();
             match inspect_namespace(&service, &namespace).await {
-                Ok(()) => INSPECTION_FAILURES.worked(),
+                Ok(()) => INSPECTION_FAILURES.succeeded(),
                 Err(error) => {
                     INSPECTION_FAILURES.failed(service.clock.now(), namespace.as_str(), &error);
                     self.namespaces.enqueue(namespace, began + RETRY_DELAY);
@@ -219,7 +219,7 @@ async fn note(
     let due = stored.due(policies, oldest_ms, unused_ms, now_ms).earlier(compaction_ms);
     // The first visit is delayed, because clients that lost their broker may be reconnecting, and the topic
     // is better loaded on their behalf.
-    let back = later(now_ms, READERS_BACK);
+    let back = later(now_ms, READER_GRACE_PERIOD);
     let due = match (&visited, due) {
         (None, Due::Never) => Due::Never,
         (None, Due::Unknown) => Due::At(back),
@@ -250,6 +250,6 @@ fn later(now_ms: u64, by: Duration) -> u64 {
 /// Sleeps in proportion to the work done since `began`, to limit the load on the CPU, the metadata store and
 /// the bookies.
 async fn pause_after_work(service: &BrokerService, began: Duration) {
-    let worked = service.clock.now().saturating_sub(began);
-    service.clock.sleep(worked * PAUSE_FACTOR).await;
+    let elapsed = service.clock.now().saturating_sub(began);
+    service.clock.sleep(elapsed * PAUSE_FACTOR).await;
 }

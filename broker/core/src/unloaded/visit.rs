@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_common::topic_name::TopicName;
 
 use super::stored_topic::Due;
@@ -24,7 +24,7 @@ const VISIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between checks of whether a topic's maintenance has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-static VISIT_FAILURES: Trouble = Trouble::new("load topics for maintenance");
+static VISIT_FAILURES: FailureLog = FailureLog::new("load topics for maintenance");
 
 /// Runs maintenance on up to `VISITS_PER_ROUND` topics that are due.
 pub(super) async fn visit_due(service: &Arc<BrokerService>) {
@@ -34,7 +34,7 @@ pub(super) async fn visit_due(service: &Arc<BrokerService>) {
         let visit = |topic| async move {
             match visit(service, topic).await {
                 Ok(visited) => {
-                    VISIT_FAILURES.worked();
+                    VISIT_FAILURES.succeeded();
                     inspect_topic(service, topic, visited).await;
                 }
                 Err(LoadError::NotServed(_) | LoadError::NotFound(_) | LoadError::UnknownNamespace(_)) => {

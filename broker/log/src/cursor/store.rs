@@ -19,7 +19,7 @@ use super::head::Head;
 use super::parts::{self, Piece};
 use super::snapshot::Snapshot;
 use super::state::Cursor;
-use crate::failure_log::Trouble;
+use crate::failure_log::FailureLog;
 use crate::managed_ledger::{LedgerList, MlConfig, MlEnv, put_checked, transact_deleting};
 
 /// Number of entries after which a cursor ledger is rolled over. Recovery reads only the last record, but
@@ -38,8 +38,8 @@ const MAX_INLINE_BYTES: usize = 32 << 10;
 /// Backoff after a cursor ledger could not be created. Meanwhile the state is written to the metadata store.
 const LEDGER_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-static CREATE_FAILURES: Trouble = Trouble::new("create a cursor ledger");
-static WRITE_FAILURES: Trouble = Trouble::new("write to a cursor ledger");
+static CREATE_FAILURES: FailureLog = FailureLog::new("create a cursor ledger");
+static WRITE_FAILURES: FailureLog = FailureLog::new("write to a cursor ledger");
 
 /// The place to which a cursor's state was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +109,7 @@ pub struct CursorStore {
     /// The value of `unused_since_ms` that the previous owner stored.
     recovered_unused_since_ms: Option<u64>,
     /// Time at which the previous owner last wrote the head, in ms since the Unix epoch.
-    taken_written_ms: u64,
+    recovered_written_ms: u64,
 }
 
 impl CursorStore {
@@ -171,7 +171,7 @@ impl CursorStore {
             );
             match append(writer, record.clone()).await {
                 Ok(()) => {
-                    WRITE_FAILURES.worked();
+                    WRITE_FAILURES.succeeded();
                     return Ok(Written::Ledger(bytes));
                 }
                 // If a new owner fenced the ledger, it also changed the head, so the next write of the head
@@ -188,7 +188,7 @@ impl CursorStore {
         }
         match self.switch_to_new_ledger(snapshot.clone(), record, !fits).await {
             Ok(()) => {
-                CREATE_FAILURES.worked();
+                CREATE_FAILURES.succeeded();
                 Ok(Written::Ledger(bytes))
             }
             Err(CursorError::Ledger(error)) if fits && is_bookie_shortage(&error) => {
@@ -297,7 +297,7 @@ impl CursorStore {
             properties: BTreeMap::new(),
             unused_since_ms: None,
             recovered_unused_since_ms: None,
-            taken_written_ms: 0,
+            recovered_written_ms: 0,
         }
     }
 
@@ -307,8 +307,8 @@ impl CursorStore {
         self.recovered_unused_since_ms.unwrap_or_else(|| self.env.clock.unix_ms())
     }
 
-    pub fn taken_written_ms(&self) -> u64 {
-        self.taken_written_ms
+    pub fn recovered_written_ms(&self) -> u64 {
+        self.recovered_written_ms
     }
 
     /// Stores in the head the time since which the cursor has had no consumer. `None` clears the time. The
@@ -336,7 +336,7 @@ impl CursorStore {
         self.properties = head.properties;
         self.ledger = head.ledger;
         self.recovered_unused_since_ms = head.unused_since_ms;
-        self.taken_written_ms = head.last_active_ms;
+        self.recovered_written_ms = head.last_active_ms;
         let recorded = match head.ledger {
             None => None,
             Some(id) => self.last_record(id).await?,

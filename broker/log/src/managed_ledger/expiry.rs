@@ -38,7 +38,7 @@ impl ManagedLedger {
 
     /// Sets or removes a property without waiting for the write. The change becomes durable no later than any
     /// subsequent change.
-    pub fn note_property(&mut self, key: &str, value: Option<String>) {
+    pub fn set_property_in_background(&mut self, key: &str, value: Option<String>) {
         if self.property(key) != value.as_deref() {
             self.info.change(|record| match value {
                 Some(value) => drop(record.properties.insert(key.to_owned(), value)),
@@ -49,18 +49,18 @@ impl ManagedLedger {
 
     /// Sets a property in memory only. It is persisted with the next change of the record, and is lost if
     /// there is none.
-    pub fn note_property_lazily(&mut self, key: &str, value: String) {
+    pub fn set_property_lazily(&mut self, key: &str, value: String) {
         self.info.record_mut().properties.insert(key.to_owned(), value);
     }
 
     /// Returns the period without clients that the previous owner recorded for the topic, if any.
-    pub fn found_unused(&self) -> Option<Unused> {
-        self.info.found_unused
+    pub fn recovered_unused(&self) -> Option<Unused> {
+        self.info.recovered_unused
     }
 
     /// Records for the next owner that the topic has no clients. Call this only when no client can connect
     /// any more.
-    pub fn note_unused(&mut self, unused: Unused) {
+    pub fn set_unused(&mut self, unused: Unused) {
         self.info.change(|record| record.unused = Some(unused));
     }
 }

@@ -12,7 +12,7 @@ use magnetar_proto::ids::LedgerId;
 use super::deleting::transact_deleting;
 use super::error::MlError;
 use super::info::{Record, Unused};
-use crate::failure_log::Trouble;
+use crate::failure_log::FailureLog;
 
 /// Maximum number of attempts to write a record while the metadata store is unavailable, after which the
 /// topic is closed. Appends continue meanwhile. Each attempt takes seconds, so the retries outlast an outage
@@ -23,8 +23,8 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay between two attempts of a metadata write.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-static WRITE_FAILURES: Trouble =
-    Trouble::new("write the ledger list of a topic or cursor to the metadata store");
+static WRITE_FAILURES: FailureLog =
+    FailureLog::new("write the ledger list of a topic or cursor to the metadata store");
 
 /// A managed ledger's record in memory, with write-behind to the metadata store. `durable <= generation`
 /// always holds, and both only increase.
@@ -46,7 +46,7 @@ pub(super) struct InfoStore {
     write: Option<Write>,
     /// The period without clients that the previous owner recorded. This owner has removed it from the
     /// record.
-    pub(super) found_unused: Option<Unused>,
+    pub(super) recovered_unused: Option<Unused>,
 }
 
 struct Write {
@@ -74,7 +74,7 @@ impl InfoStore {
             durable: 0,
             dropped: Vec::new(),
             write: None,
-            found_unused: None,
+            recovered_unused: None,
         }
     }
 
@@ -229,7 +229,7 @@ pub(crate) async fn put_checked(
         let put = Op::Put { key: key.clone(), value: value.clone(), expect, lease: None };
         match transact_deleting(&metadata, put, &dropped).await {
             Ok(versions) => {
-                WRITE_FAILURES.worked();
+                WRITE_FAILURES.succeeded();
                 return Ok(version_of_put(versions.first())?);
             }
             Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) if !may_have_happened => {

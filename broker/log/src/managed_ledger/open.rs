@@ -163,7 +163,7 @@ async fn take_over(
             Ok(versions) => {
                 // The first operation wrote the list, and the last one wrote the new ledger's metadata.
                 let mut info = store(env, name, record, version_of_put(versions.first())?);
-                info.found_unused = unused;
+                info.recovered_unused = unused;
                 let draft = match draft {
                     Some(draft) => Some((draft, version_of_put(versions.last())?)),
                     None => None,

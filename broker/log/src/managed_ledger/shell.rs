@@ -21,13 +21,13 @@ use super::mark_delete::MarkDelete;
 use super::reader::{MlReader, Shared};
 use super::rollover::{self, LedgerUsage};
 use super::tail::{self, NextLedger, Tail, TailEvent};
-use crate::failure_log::Trouble;
+use crate::failure_log::FailureLog;
 
 /// Backoff after a new ledger could not be created for a rollover. Meanwhile the current ledger grows beyond
 /// its limits.
 const CREATE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-static CREATE_FAILURES: Trouble = Trouble::new("create a ledger for a topic");
+static CREATE_FAILURES: FailureLog = FailureLog::new("create a ledger for a topic");
 
 /// An event that a managed ledger reports to its owner.
 #[derive(Debug)]
@@ -368,7 +368,7 @@ impl ManagedLedger {
             "a ledger must be listed as open before its first entry is written"
         );
         self.last_create_failed = false;
-        CREATE_FAILURES.worked();
+        CREATE_FAILURES.succeeded();
         match self.tail {
             Tail::Writing { .. } => {
                 let next = NextLedger { writer, queue: AppendQueue::default() };

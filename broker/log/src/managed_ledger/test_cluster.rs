@@ -8,7 +8,7 @@ use magnetar_ledger::{Client, ClientConfig};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_test_bookies::Bookies;
 
-use super::test_store::Lost;
+use super::test_store::FailingStore;
 use super::{ManagedLedger, MlConfig, MlEnv, MlEvent};
 
 pub struct Cluster {
@@ -33,7 +33,7 @@ impl Cluster {
     /// Returns an environment whose metadata store becomes unavailable after `left` more transactions.
     /// `applies` decides whether the failing transactions are still applied.
     pub fn env_failing_after(&self, left: usize, applies: bool) -> MlEnv {
-        let store = Lost { store: self.env.metadata.clone(), left: left.into(), applies };
+        let store = FailingStore { store: self.env.metadata.clone(), left: left.into(), applies };
         MlEnv { metadata: Arc::new(store), ..self.env.clone() }
     }
 

@@ -11,14 +11,14 @@ use magnetar_common::metadata::{
 type StoreFuture<'a, T> = BoxFuture<'a, Result<T, MetadataError>>;
 
 /// A metadata store wrapper whose transactions fail as unavailable after the next `left` ones.
-pub struct Lost {
+pub struct FailingStore {
     pub store: SharedMetadata,
     pub left: AtomicUsize,
     /// Whether a transaction that reports a failure is still applied.
     pub applies: bool,
 }
 
-impl MetadataStore for Lost {
+impl MetadataStore for FailingStore {
     fn get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<Value>> {
         self.store.get(key)
     }

@@ -10,7 +10,7 @@ use magnetar_proto::bookkeeper::paths::ledger_path;
 use magnetar_proto::ids::{EntryId, Position};
 
 use super::test_cluster::{Cluster, NAME, append, confirmed, payload, read_all, small_ledgers};
-use super::test_store::Lost;
+use super::test_store::FailingStore;
 use super::*;
 
 fn numbered(positions: &[Position]) -> Vec<(Position, bytes::Bytes)> {
@@ -176,7 +176,7 @@ async fn a_trim_during_a_deletion_reports_trimmable_when_the_deletion_ends() {
 #[tokio::test]
 async fn a_deletion_whose_response_is_lost_leaves_no_ledgers() {
     let cluster = Cluster::start().await;
-    let store = Arc::new(Lost {
+    let store = Arc::new(FailingStore {
         store: cluster.env.metadata.clone(),
         left: AtomicUsize::new(usize::MAX),
         applies: true,

@@ -1,7 +1,7 @@
 //! Handles topic lookups, partition metadata requests, and listings of a namespace's topics.
 
 use bytes::Bytes;
-use magnetar_broker_core::namespace::{Asked, Located, topic_list};
+use magnetar_broker_core::namespace::{Located, LookupOptions, topic_list};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::api::command_get_topics_of_namespace::Mode;
@@ -45,7 +45,7 @@ impl Context {
     async fn locate(&self, command: &api::CommandLookupTopic) -> Result<Located, PulsarError> {
         let topic: TopicName = command.topic.parse()?;
         let listener = command.advertised_listener_name.as_deref();
-        let asked = Asked { authoritative: command.authoritative(), listener };
+        let asked = LookupOptions { authoritative: command.authoritative(), listener };
         let _lookup = self.service.begin_lookup().await?.ok_or_else(too_many)?;
         Ok(self.service.locate(&topic, asked).await?)
     }

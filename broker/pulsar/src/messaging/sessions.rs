@@ -335,7 +335,7 @@ mod tests {
         let sessions = sessions();
         for id in 0..=CLOSED_MAX as u64 {
             let creation = sessions.begin_creation(Kind::Producer, id).expect("a new id");
-            let (topic, _) = Handle::of_nobody("persistent://public/default/t");
+            let (topic, _) = Handle::without_task("persistent://public/default/t");
             assert!(sessions.created(&creation.id(), topic, Permit::default()));
             drop(sessions.begin_close(Kind::Producer, id));
         }

@@ -3,7 +3,7 @@
 //!
 //! A member receives its segment assignment here, and consumes each segment with an ordinary SUBSCRIBE.
 
-use magnetar_broker_core::controller::{LayoutFeed, Membership, Told};
+use magnetar_broker_core::controller::{LayoutFeed, MemberUpdate, Membership};
 use magnetar_broker_core::scalable::Reading;
 use magnetar_common::topic_name::Form;
 use magnetar_proto::pulsar::api;
@@ -84,7 +84,7 @@ impl Context {
         };
         let mut membership =
             Membership::new(&self.service, feed, &command.subscription, reading, &command.consumer_name);
-        let Told::Segments(assigned) = membership.next().await else { return Err(not_served_here()) };
+        let MemberUpdate::Segments(assigned) = membership.next().await else { return Err(not_served_here()) };
         self.send(api::CommandScalableTopicSubscribeResponse {
             request_id: command.request_id,
             assignment: Some(assignment(membership.topic(), &assigned)),
@@ -96,7 +96,7 @@ impl Context {
     /// Sends each new assignment to the member for as long as this broker controls the topic, and then closes
     /// the connection.
     async fn send_assignments(&self, consumer_id: u64, mut membership: Membership) {
-        while let Told::Segments(assigned) = membership.next().await {
+        while let MemberUpdate::Segments(assigned) = membership.next().await {
             let assignment = assignment(membership.topic(), &assigned);
             self.send(api::CommandScalableTopicAssignmentUpdate { consumer_id, assignment });
         }

@@ -15,7 +15,7 @@ use crate::outbound::{ConnectionId, Outbound, Queued};
 async fn with_producer() -> Context {
     let fixture = TestService::new().await;
     let context = Context::new(fixture.service, Outbound::new(ConnectionId(1), "peer"));
-    let (topic, _) = Handle::of_nobody("persistent://public/default/t");
+    let (topic, _) = Handle::without_task("persistent://public/default/t");
     let creation = context.sessions.begin_creation(Kind::Producer, 1).expect("a new id");
     assert!(context.sessions.created(&creation.id(), topic, Default::default()));
     context

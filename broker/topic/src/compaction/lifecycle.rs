@@ -118,7 +118,7 @@ impl Topic {
         let (Some(compaction), Ok(ml)) = (self.compaction.as_deref(), self.base.log.stored_mut()) else {
             return;
         };
-        ml.note_property(EXPIRED_PROPERTY, Some(last.to_string()));
+        ml.set_property_in_background(EXPIRED_PROPERTY, Some(last.to_string()));
         compaction.compacted.iter().for_each(|compacted| compacted.expire(last));
         if let Some(RunningJob { stage: Stage::Publishing { next, .. }, .. }) = &compaction.running {
             next.expire(last);
@@ -386,7 +386,7 @@ impl Topic {
         };
         compaction.delete(&self.base.env.managed_ledgers.ledgers, &of).await?;
         self.compaction = None;
-        self.base.log.stored_mut()?.note_property(EXPIRED_PROPERTY, None);
+        self.base.log.stored_mut()?.set_property_in_background(EXPIRED_PROPERTY, None);
         self.base.due.trim = true;
         Ok(())
     }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::{MlError, MlReader};
-use magnetar_broker_log::trouble::Trouble;
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::entry::parse;
 use magnetar_ledger::LedgerError;
@@ -32,7 +32,7 @@ const SCARCE_BYTES: usize = 32 * 1024;
 /// Delay before a failed read is retried. The ledger client has already tried every bookie when a read fails.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-static READ_FAILURES: Trouble = Trouble::new("read entries for a subscription");
+static READ_FAILURES: FailureLog = FailureLog::new("read entries for a subscription");
 
 /// The result that a read task reports to the topic's task.
 pub(crate) struct ReadDone {
@@ -307,7 +307,7 @@ impl Reads {
         }
         let entries = match done.result {
             Ok(entries) => {
-                READ_FAILURES.worked();
+                READ_FAILURES.succeeded();
                 entries
             }
             Err(error) => {

@@ -125,7 +125,7 @@ impl Index {
         for (property, known, index) in moves {
             if let Some(index) = index.filter(|index| index > known) {
                 *known = index;
-                ml.note_property(property, Some(index.to_string()));
+                ml.set_property_in_background(property, Some(index.to_string()));
             }
         }
     }
@@ -154,7 +154,7 @@ impl Index {
         now_ms: u64,
     ) -> Result<(Position, u64), AppendRefused> {
         if !std::mem::replace(&mut self.has_noted_exact_times, true) {
-            ml.note_property_lazily(EXACT_TIMES_PROPERTY, self.exact_times_from.to_string());
+            ml.set_property_lazily(EXACT_TIMES_PROPERTY, self.exact_times_from.to_string());
         }
         let producers =
             self.producers.as_mut().expect("the producer state is recovered before any producer is accepted");

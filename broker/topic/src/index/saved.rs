@@ -48,12 +48,12 @@ impl Base {
             ));
         }
         if index.snapshot_at.is_some_and(|at| (kept_from..index.end).contains(&at)) {
-            ml.note_property(PROPERTY, None);
+            ml.set_property_in_background(PROPERTY, None);
         } else if read(ml).is_none_or(|(at, _)| at < kept_from) {
             let encoded = producers.most_recent(index.end, now_ms).encode_to_vec();
             let text =
                 (!encoded.is_empty()).then(|| format!("{} {}", index.end, BASE64_STANDARD.encode(encoded)));
-            ml.note_property(PROPERTY, text);
+            ml.set_property_in_background(PROPERTY, text);
         }
         Ok(())
     }

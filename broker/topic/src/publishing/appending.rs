@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_broker_log::managed_ledger::{AppendRefused, Refusal};
+use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
 use magnetar_broker_message::entry::with_checksum;
 use magnetar_broker_message::{Entry, Format, conversion};
 use magnetar_common::budget::Ticket;
@@ -193,12 +193,12 @@ impl Publishing {
                     publish.headers_and_payload = entry;
                     (position, index, Kind::Entry(identity))
                 }
-                Err(AppendRefused { reason: Refusal::QueueFull, .. }) => {
+                Err(AppendRefused { reason: AppendErrorKind::QueueFull, .. }) => {
                     return self.deferred.push_back(publish);
                 }
                 // The last ledger was closed because it was fully consumed and idle, so a new one must be
                 // opened.
-                Err(AppendRefused { reason: Refusal::NotWritable, .. }) => {
+                Err(AppendRefused { reason: AppendErrorKind::NotWritable, .. }) => {
                     if let Ok(ml) = base.log.stored_mut() {
                         ml.start_writing();
                     }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore, Written};
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::{MarkDelete, Unused};
-use magnetar_broker_log::trouble::Trouble;
 use tokio::task::JoinHandle;
 
 use crate::client::{AckError, Client};
@@ -38,7 +38,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// well below the clients' request timeout.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
-static WRITE_FAILURES: Trouble = Trouble::new("make acknowledgements durable");
+static WRITE_FAILURES: FailureLog = FailureLog::new("make acknowledgements durable");
 
 /// The event that the write of the named cursor has finished, successfully or not.
 pub(crate) struct CursorWriteDone(pub Name);
@@ -119,7 +119,7 @@ impl Durability {
     pub(crate) fn new(store: CursorStore, mark: MarkDelete) -> Self {
         Durability {
             last_active_ms: store.unused_since_ms(),
-            taken_at_ms: store.taken_written_ms(),
+            taken_at_ms: store.recovered_written_ms(),
             is_recorded_as_unused: false,
             store: Some(store),
             write: None,
@@ -282,7 +282,7 @@ impl Durability {
             self.durable <= self.writing && self.writing <= self.version,
             "cursor versions must become durable in order, and only after they exist"
         );
-        WRITE_FAILURES.worked();
+        WRITE_FAILURES.succeeded();
         self.last_error = None;
         (self.durable, self.durable_mark) = (self.writing, self.writing_mark);
         self.answer(&Ok(()));

@@ -10,7 +10,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::conversion::Form;
 use magnetar_broker_message::expansion::Expansion;
@@ -37,7 +37,7 @@ const NON_PERSISTENT_BYTES: usize = 1 << 20;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-static JOB_FAILURES: Trouble = Trouble::new("decompress entries for a subscription");
+static JOB_FAILURES: FailureLog = FailureLog::new("decompress entries for a subscription");
 
 type Arguments = BTreeMap<String, String>;
 
@@ -83,7 +83,7 @@ impl<T: Send + 'static> Job<T> {
         let task = tokio::spawn(async move {
             match work.await {
                 Ok(result) => {
-                    JOB_FAILURES.worked();
+                    JOB_FAILURES.succeeded();
                     drop(sender.send(result));
                 }
                 Err(error) => {

@@ -142,9 +142,9 @@ async fn failover_goes_to_the_next_consumer_with_what_was_not_acknowledged() {
     let topic = world.named("persistent://public/default/t-partition-0").await;
     let mut peer = Peer::new(&topic);
     peer.join(0, "s", SubscriptionType::Failover, 1_000).await;
-    assert!(matches!(peer.next().await, Told::Active { is_active: true, .. }));
+    assert!(matches!(peer.next().await, TopicEvent::Active { is_active: true, .. }));
     peer.join(1, "s", SubscriptionType::Failover, 1_000).await;
-    assert!(matches!(peer.next().await, Told::Active { consumer_id: 1, is_active: false }));
+    assert!(matches!(peer.next().await, TopicEvent::Active { consumer_id: 1, is_active: false }));
     let mut producer = Peer::producing(&topic).await;
     producer.send_all(numbers(0..10)).await;
     let got = peer.messages(10).await;

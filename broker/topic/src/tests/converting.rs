@@ -61,7 +61,7 @@ async fn kafka_producer(topic: &Handle) -> Peer {
 async fn deliveries(peer: &mut Peer, count: usize) -> Vec<Delivery> {
     let mut deliveries = Vec::new();
     while deliveries.len() < count {
-        if let Told::Delivered(delivery) = peer.next().await {
+        if let TopicEvent::Delivered(delivery) = peer.next().await {
             deliveries.push(delivery);
         }
     }

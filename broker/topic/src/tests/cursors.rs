@@ -2,7 +2,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use magnetar_broker_log::managed_ledger::test_store::Lost;
+use magnetar_broker_log::managed_ledger::test_store::FailingStore;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::api;
@@ -138,7 +138,7 @@ async fn seek_disconnects_consumers_and_starts_at_the_requested_entry() {
             topic.seek(peer.consumer(0), target.clone()).await.unwrap();
             let closed = peer.pending_now();
             assert!(
-                matches!(closed.last(), Some(Told::Detached { attached: Attached::Consumer(0), .. })),
+                matches!(closed.last(), Some(TopicEvent::Detached { attached: Attached::Consumer(0), .. })),
                 "{closed:?}"
             );
             peer.join(0, "s", kind, 100).await;
@@ -161,7 +161,7 @@ async fn a_reader_that_seeks_is_waited_for_a_while() {
         |peer: &Peer| Subscribe { durable: false, ..peer.subscribe(0, "r", SubscriptionType::Exclusive) };
     topic.subscribe(read(&peer)).await.unwrap();
     topic.seek(peer.consumer(0), SeekTarget::Id(StartPosition::Latest)).await.unwrap();
-    assert!(matches!(peer.next().await, Told::Detached { attached: Attached::Consumer(_), .. }));
+    assert!(matches!(peer.next().await, TopicEvent::Detached { attached: Attached::Consumer(_), .. }));
     topic.subscribe(read(&peer)).await.unwrap();
     topic.flow(peer.consumer(0), 10);
     producer.send_all(["new"]).await;
@@ -217,7 +217,7 @@ async fn unsubscribing_deletes_the_cursor_unless_others_use_it() {
     let refused = topic.unsubscribe(one.consumer(0), false).await;
     assert!(matches!(refused, Err(TopicError::ConsumerBusy { .. })), "{refused:?}");
     topic.unsubscribe(one.consumer(0), true).await.unwrap();
-    assert!(matches!(two.next().await, Told::Detached { attached: Attached::Consumer(_), .. }));
+    assert!(matches!(two.next().await, TopicEvent::Detached { attached: Attached::Consumer(_), .. }));
     assert!(topic.subscriptions().await.unwrap().is_empty());
     let topic = crash(&world).await;
     assert!(topic.subscriptions().await.unwrap().is_empty());
@@ -263,9 +263,9 @@ async fn administrators_skip_expire_peek_and_reset() {
 
 /// Gives the world a metadata store that can lose responses. The returned store counts down the transactions
 /// that still get a response.
-fn with_failing_store(world: &mut World, applies: bool) -> Arc<Lost> {
+fn with_failing_store(world: &mut World, applies: bool) -> Arc<FailingStore> {
     let store = Arc::clone(&world.env.managed_ledgers.metadata);
-    let lost = Arc::new(Lost { store, left: AtomicUsize::new(usize::MAX), applies });
+    let lost = Arc::new(FailingStore { store, left: AtomicUsize::new(usize::MAX), applies });
     world.env.managed_ledgers.metadata = lost.clone();
     lost
 }
@@ -365,7 +365,7 @@ async fn an_acknowledgement_that_comes_too_late_is_answered_with_an_error() {
     topic.ack(peer.consumer(0), acks, Some(peer.waiter(0, 8)));
     let answers = peer.pending_now();
     let is_rejected =
-        |event: &Told| matches!(event, Told::Acknowledged { request_id: 8, outcome: Err(_), .. });
+        |event: &TopicEvent| matches!(event, TopicEvent::Acknowledged { request_id: 8, outcome: Err(_), .. });
     assert!(answers.iter().any(is_rejected), "{answers:?}");
 }
 
@@ -409,7 +409,7 @@ async fn acknowledgements_free_space_while_all_bookies_are_read_only() {
     for position in &sent {
         assert_eq!(answer(&world, &mut peer, *position, Duration::ZERO).await, Ok(()));
     }
-    world.clock.advance(READERS_BACK);
+    world.clock.advance(READER_GRACE_PERIOD);
     until("the storage is freed", || async { topic.stats().await.unwrap().storage_size == 0 }).await;
     let ledgers = &world.env.managed_ledgers.ledgers;
     until("the ledger is deleted", || async { ledgers.metadata(sent[0].ledger_id).await.is_err() }).await;
@@ -431,7 +431,7 @@ async fn answer(world: &World, peer: &mut Peer, position: Position, pause: Durat
     let answered = async {
         loop {
             for event in peer.pending().await {
-                if let Told::Acknowledged { outcome, .. } = event {
+                if let TopicEvent::Acknowledged { outcome, .. } = event {
                     return outcome;
                 }
             }

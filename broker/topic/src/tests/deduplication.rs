@@ -3,7 +3,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use magnetar_broker_log::cursor::{Cursor, CursorStore};
-use magnetar_broker_log::managed_ledger::test_store::Lost;
+use magnetar_broker_log::managed_ledger::test_store::FailingStore;
 use magnetar_broker_message::Format;
 use magnetar_common::budget::ByteBudget;
 use magnetar_proto::pulsar::{api, entry};
@@ -30,7 +30,7 @@ async fn connect(peer: &Peer) -> i64 {
 async fn creating_the_deduplication_cursor_can_be_retried_after_a_lost_response() {
     let mut world = with_deduplication().await;
     let store = Arc::clone(&world.env.managed_ledgers.metadata);
-    let lost = Arc::new(Lost { store, left: AtomicUsize::new(usize::MAX), applies: true });
+    let lost = Arc::new(FailingStore { store, left: AtomicUsize::new(usize::MAX), applies: true });
     world.env.managed_ledgers.metadata = lost.clone();
     let topic = open(world.env.clone(), TOPIC.parse().unwrap(), Purpose::Publish).await.unwrap();
     lost.left.store(0, Ordering::Release);
@@ -50,7 +50,7 @@ async fn creating_the_deduplication_cursor_can_be_retried_after_a_lost_response(
 async fn a_table_that_could_not_be_deleted_goes_with_the_topic() {
     let mut world = with_deduplication().await;
     let store = Arc::clone(&world.env.managed_ledgers.metadata);
-    let lost = Arc::new(Lost { store, left: AtomicUsize::new(usize::MAX), applies: false });
+    let lost = Arc::new(FailingStore { store, left: AtomicUsize::new(usize::MAX), applies: false });
     world.env.managed_ledgers.metadata = lost.clone();
     let topic = open(world.env.clone(), TOPIC.parse().unwrap(), Purpose::Publish).await.unwrap();
     let mut peer = Peer::new(&topic);
@@ -208,14 +208,14 @@ async fn nothing_is_stored_behind_a_refused_message_until_the_producer_reconnect
     send_with(&peer, metadata(1), &[0; 200]);
     send(&peer, 2);
     assert_eq!(receipts(&mut peer, 1).await, [(0, true)]);
-    assert!(matches!(peer.next().await, Told::Refused { sequence_id: 1, .. }));
-    assert!(matches!(peer.next().await, Told::Detached { .. }));
+    assert!(matches!(peer.next().await, TopicEvent::Refused { sequence_id: 1, .. }));
+    assert!(matches!(peer.next().await, TopicEvent::Detached { .. }));
 
     // The same holds for a message that arrives with a wrong checksum.
     assert_eq!(connect(&peer).await, 0);
     topic.note_refused_send(peer.producer(0));
     send(&peer, 2);
-    assert!(matches!(peer.next().await, Told::Detached { .. }));
+    assert!(matches!(peer.next().await, TopicEvent::Detached { .. }));
 
     assert_eq!(connect(&peer).await, 0);
     [1, 2].into_iter().for_each(|n| send(&peer, n));

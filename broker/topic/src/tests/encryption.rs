@@ -4,7 +4,7 @@ use magnetar_proto::pulsar::api;
 
 use crate::policies::TopicPolicies;
 use crate::testing::{Peer, World};
-use crate::{AccessMode, AddProducer, Attached, Origin, Told, TopicError};
+use crate::{AccessMode, AddProducer, Attached, Origin, TopicError, TopicEvent};
 
 fn required() -> TopicPolicies {
     TopicPolicies { encryption_required: true, ..Default::default() }
@@ -20,7 +20,7 @@ async fn an_open_unencrypted_producer_gets_its_receipts_and_is_closed_when_encry
     producer.send("after");
     let stored = producer.receipt().await.position;
     let event = producer.next().await;
-    assert!(matches!(event, Told::Detached { attached: Attached::Producer(0), .. }), "{event:?}");
+    assert!(matches!(event, TopicEvent::Detached { attached: Attached::Producer(0), .. }), "{event:?}");
     assert_eq!(topic.last_position().await.unwrap(), stored);
 }
 
@@ -37,7 +37,7 @@ async fn an_unencrypted_producer_that_waits_for_exclusive_access_is_refused_when
     topic.set_policies(required());
     let event = waiting.pending().await;
     assert!(
-        matches!(event[..], [Told::Admitted { outcome: Err(TopicError::NotAllowed(_)), .. }]),
+        matches!(event[..], [TopicEvent::Admitted { outcome: Err(TopicError::NotAllowed(_)), .. }]),
         "{event:?}"
     );
 }
@@ -51,7 +51,7 @@ async fn a_producer_that_declares_encryption_cannot_store_plaintext() {
     topic.add_producer(AddProducer { encrypted: true, ..producer.add_producer(0) }).await.unwrap();
     producer.send("plain");
     let event = producer.next().await;
-    assert!(matches!(event, Told::Refused { error: TopicError::NotAllowed(_), .. }), "{event:?}");
+    assert!(matches!(event, TopicEvent::Refused { error: TopicError::NotAllowed(_), .. }), "{event:?}");
     let encrypted = api::MessageMetadata { encryption_keys: vec![Default::default()], ..Default::default() };
     producer.send_with("cipher", encrypted);
     producer.receipts(1).await;

@@ -16,10 +16,10 @@ async fn closing_notifies_all_clients_and_keeps_all_data() {
     topic.closed().await;
     assert!(topic.is_closed());
     producer.receipts(100).await;
-    assert!(matches!(producer.next().await, Told::Detached { attached: Attached::Producer(_), .. }));
+    assert!(matches!(producer.next().await, TopicEvent::Detached { attached: Attached::Producer(_), .. }));
     assert!(matches!(
         consumer.pending_now().last(),
-        Some(Told::Detached { attached: Attached::Consumer(_), .. })
+        Some(TopicEvent::Detached { attached: Attached::Consumer(_), .. })
     ));
     // Closing again succeeds. Any other request gets `NotReady`, which makes the client look up the topic
     // again.
@@ -61,14 +61,14 @@ async fn a_client_gets_its_success_response_before_it_is_disconnected() {
         assert!(subscribed.is_ok() && added.is_ok() && closed.is_ok());
         let events = peer.pending_now();
         let answered = |id| {
-            events
-                .iter()
-                .position(|event| matches!(event, Told::Acknowledged { request_id, .. } if *request_id == id))
+            events.iter().position(
+                |event| matches!(event, TopicEvent::Acknowledged { request_id, .. } if *request_id == id),
+            )
         };
         let sent_away = |whom| {
             events
                 .iter()
-                .position(|event| matches!(event, Told::Detached { attached, .. } if *attached == whom))
+                .position(|event| matches!(event, TopicEvent::Detached { attached, .. } if *attached == whom))
         };
         assert!(answered(1).expect("told") < sent_away(Attached::Consumer(0)).expect("told"));
         assert!(answered(2).expect("told") < sent_away(Attached::Producer(0)).expect("told"));
@@ -86,7 +86,7 @@ async fn clients_of_a_moving_topic_are_redirected_once_the_next_owner_is_known()
         let departed = topic.hand_over().await;
         topic.closed().await;
         assert!(departed.has_producers());
-        let is_close = |event: &Told| matches!(event, Told::Detached { .. });
+        let is_close = |event: &TopicEvent| matches!(event, TopicEvent::Detached { .. });
         assert!(
             !producer.pending_now().iter().any(is_close),
             "the producer was disconnected before the next owner was known"
@@ -100,7 +100,7 @@ async fn clients_of_a_moving_topic_are_redirected_once_the_next_owner_is_known()
             None => drop(departed),
         }
         for peer in [&mut producer, &mut consumer] {
-            let Told::Detached { next: url, .. } = peer.next().await else {
+            let TopicEvent::Detached { next: url, .. } = peer.next().await else {
                 panic!("expected the client to be disconnected")
             };
             assert_eq!(url.as_deref(), next);
@@ -139,7 +139,7 @@ async fn deleting_needs_force_while_a_client_is_connected_and_leaves_nothing() {
     let refused = topic.close(CloseReason::Delete { force: false }).await;
     assert!(matches!(refused, Err(TopicError::InUse(_))), "{refused:?}");
     topic.close(CloseReason::Delete { force: true }).await.unwrap();
-    assert!(matches!(producer.next().await, Told::Detached { attached: Attached::Producer(_), .. }));
+    assert!(matches!(producer.next().await, TopicEvent::Detached { attached: Attached::Producer(_), .. }));
     topic.closed().await;
     let left = world.env.managed_ledgers.metadata.children("/managed-ledgers").await.unwrap();
     assert!(left.is_empty(), "{left:?}");
@@ -172,7 +172,7 @@ async fn what_only_a_reader_still_needs_outlives_a_move_of_the_topic() {
         serde_json::to_value(topic.internal_stats().await.unwrap()).unwrap()["numberOfEntries"].clone()
     };
     assert_eq!(entries().await, 3);
-    world.clock.advance(READERS_BACK);
+    world.clock.advance(READER_GRACE_PERIOD);
     until("the fully read entries are trimmed", async || entries().await == 0).await;
 }
 

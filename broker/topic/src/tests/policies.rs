@@ -197,7 +197,10 @@ async fn a_backlog_over_its_quota_blocks_producers_until_it_is_consumed() {
         producer.send_all(["fine"]).await;
         producer.send_all([&"x".repeat(2_000)]).await;
         world.clock.advance(Duration::from_secs(1));
-        assert!(matches!(producer.next().await, Told::Detached { attached: Attached::Producer(_), .. }));
+        assert!(matches!(
+            producer.next().await,
+            TopicEvent::Detached { attached: Attached::Producer(_), .. }
+        ));
         let refused = topic.add_producer(producer.add_producer(0)).await;
         let expected = action == QuotaAction::HoldProducers;
         let Err(TopicError::BacklogFull { hold, .. }) = refused else { panic!("{refused:?}") };

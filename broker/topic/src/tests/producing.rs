@@ -83,7 +83,7 @@ async fn exclusive_access_is_refused_waited_for_or_taken_by_force() {
     let waits = topic.add_producer(with(&peers[1], AccessMode::WaitForExclusive)).await.unwrap();
     assert_eq!((waits.ready, waits.topic_epoch), (false, None));
     topic.close_producer(peers[0].producer(0)).await.unwrap();
-    let Told::Admitted { request_id: 1_000, outcome } = peers[1].next().await else {
+    let TopicEvent::Admitted { request_id: 1_000, outcome } = peers[1].next().await else {
         panic!("expected the second response for the waiting producer")
     };
     let admitted = outcome.unwrap();
@@ -95,10 +95,12 @@ async fn exclusive_access_is_refused_waited_for_or_taken_by_force() {
     assert_eq!(fencing.topic_epoch, Some(2));
     // The waiting producer must get an error, or Apache's Java client would hang.
     let fenced = peers[3].next().await;
-    let is_fenced =
-        matches!(fenced, Told::Admitted { request_id: 1_000, outcome: Err(TopicError::ProducerFenced(_)) });
+    let is_fenced = matches!(
+        fenced,
+        TopicEvent::Admitted { request_id: 1_000, outcome: Err(TopicError::ProducerFenced(_)) }
+    );
     assert!(is_fenced, "{fenced:?}");
-    assert!(matches!(peers[1].next().await, Told::Detached { attached: Attached::Producer(_), .. }));
+    assert!(matches!(peers[1].next().await, TopicEvent::Detached { attached: Attached::Producer(_), .. }));
     let returns = AddProducer { topic_epoch: Some(1), ..with(&peers[1], AccessMode::Exclusive) };
     let fenced = topic.add_producer(returns).await;
     assert!(matches!(fenced, Err(TopicError::ProducerFenced(_))), "{fenced:?}");
@@ -123,7 +125,7 @@ async fn a_waiting_producer_gets_exclusive_access_when_the_holder_reconnects() {
         let again = AddProducer { name: Some(holder.name), epoch: 1, ..with(&new, AccessMode::Exclusive) };
         let refused = topic.add_producer(again).await;
         assert!(matches!(refused, Err(TopicError::ProducerFenced(_))), "{refused:?}");
-        let Told::Admitted { outcome, .. } = waiting.next().await else {
+        let TopicEvent::Admitted { outcome, .. } = waiting.next().await else {
             panic!("expected the waiting producer to be admitted")
         };
         assert!(outcome.unwrap().ready);
@@ -143,8 +145,10 @@ async fn a_waiting_producer_gets_an_error_when_the_topic_closes() {
         topic.add_producer(with(&waiting, AccessMode::WaitForExclusive)).await.unwrap();
         topic.close(CloseReason::Unload).await.unwrap();
         let answer = waiting.next().await;
-        let is_rejected =
-            matches!(answer, Told::Admitted { request_id: 1_000, outcome: Err(TopicError::NotReady(_)) });
+        let is_rejected = matches!(
+            answer,
+            TopicEvent::Admitted { request_id: 1_000, outcome: Err(TopicError::NotReady(_)) }
+        );
         assert!(is_rejected, "{answer:?}");
     }
 }
@@ -185,7 +189,10 @@ async fn a_topic_taken_over_by_another_owner_never_receipts_again() {
     let new = world.topic().await;
     peer.send("zombie");
     let event = peer.next().await;
-    assert!(matches!(event, Told::Detached { attached: Attached::Producer(0), next: None }), "{event:?}");
+    assert!(
+        matches!(event, TopicEvent::Detached { attached: Attached::Producer(0), next: None }),
+        "{event:?}"
+    );
     old.closed().await;
     assert!(old.is_closed());
 
@@ -210,7 +217,8 @@ async fn unreadable_metadata_is_refused_and_the_topic_lives_on() {
         ticket: ByteBudget::new(64).try_acquire(1).unwrap(),
     });
     let refused = peer.next().await;
-    let is_rejected = matches!(refused, Told::Refused { sequence_id: 5, error: TopicError::Invalid(_), .. });
+    let is_rejected =
+        matches!(refused, TopicEvent::Refused { sequence_id: 5, error: TopicError::Invalid(_), .. });
     assert!(is_rejected, "{refused:?}");
     peer.send_all(["fine"]).await;
 }
@@ -222,7 +230,7 @@ async fn a_terminated_topic_rejects_messages_and_notifies_consumers_at_its_end()
     let mut producer = Peer::producing(&topic).await;
     let last = producer.send_all(["a", "b"]).await[1];
     assert_eq!(topic.terminate().await.unwrap(), Some(last));
-    assert!(matches!(producer.next().await, Told::Detached { attached: Attached::Producer(_), .. }));
+    assert!(matches!(producer.next().await, TopicEvent::Detached { attached: Attached::Producer(_), .. }));
     let refused = topic.add_producer(producer.add_producer(0)).await;
     assert!(matches!(refused, Err(TopicError::Terminated)), "{refused:?}");
     let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
@@ -230,7 +238,7 @@ async fn a_terminated_topic_rejects_messages_and_notifies_consumers_at_its_end()
     consumer.ack(0, &[got[0].position]).await;
     assert!(consumer.pending().await.is_empty());
     consumer.ack(0, &[got[1].position]).await;
-    assert!(matches!(consumer.next().await, Told::ReachedEnd { consumer_id: 0 }));
+    assert!(matches!(consumer.next().await, TopicEvent::ReachedEnd { consumer_id: 0 }));
     let topic = world.reload(&topic).await;
     let refused = topic.add_producer(Peer::new(&topic).add_producer(0)).await;
     assert!(matches!(refused, Err(TopicError::Terminated)), "{refused:?}");

@@ -89,7 +89,7 @@ async fn a_message_larger_than_policies_allow_is_refused_and_the_next_is_not() {
     let mut peer = Peer::producing(&topic).await;
     peer.send(&"x".repeat(500));
     let refused = peer.next().await;
-    assert!(matches!(refused, Told::Refused { error: TopicError::NotAllowed(_), .. }), "{refused:?}");
+    assert!(matches!(refused, TopicEvent::Refused { error: TopicError::NotAllowed(_), .. }), "{refused:?}");
     peer.send_all(["fine"]).await;
 
     let hour = Duration::from_secs(3_600);
@@ -97,7 +97,7 @@ async fn a_message_larger_than_policies_allow_is_refused_and_the_next_is_not() {
     let in_two_hours = world.clock.unix_ms() as i64 + 2 * hour.as_millis() as i64;
     let late = api::MessageMetadata { deliver_at_time: Some(in_two_hours), ..Default::default() };
     peer.send_with("late", late);
-    assert!(matches!(peer.next().await, Told::Refused { .. }));
+    assert!(matches!(peer.next().await, TopicEvent::Refused { .. }));
 }
 
 #[tokio::test]

@@ -58,7 +58,7 @@ async fn keys_stay_with_one_consumer_and_in_order() {
     topic.subscriptions().await.unwrap();
     for (n, peer) in consumers.iter_mut().enumerate() {
         for event in peer.pending().await {
-            let Told::Delivered(delivery) = event else { continue };
+            let TopicEvent::Delivered(delivery) = event else { continue };
             let payload = magnetar_proto::pulsar::entry::split(&delivery.bytes).unwrap().payload;
             let number: u32 = std::str::from_utf8(&payload).unwrap().parse().unwrap();
             per_key.entry(number % 20).or_default().push((n as u64, number));

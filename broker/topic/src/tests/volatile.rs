@@ -50,8 +50,7 @@ async fn keys_keep_their_consumer_and_a_failover_subscription_its_active_one() {
     for peer in &mut peers {
         let event = peer.pending().await;
         let of = |low: u64, high: u64| {
-            let is_of =
-                |event: &&Told| matches!(event, Told::Delivered(m) if (low..high).contains(&m.consumer_id));
+            let is_of = |event: &&TopicEvent| matches!(event, TopicEvent::Delivered(m) if (low..high).contains(&m.consumer_id));
             event.iter().filter(is_of).count()
         };
         counts.push((of(0, 10), of(10, 20)));

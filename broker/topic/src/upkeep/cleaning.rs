@@ -14,8 +14,8 @@
 
 use std::time::Duration;
 
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MarkDelete;
-use magnetar_broker_log::trouble::Trouble;
 use magnetar_proto::ids::Position;
 
 use super::age::millis;
@@ -35,7 +35,7 @@ const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Timeout for the first retention review after a load, during which requests wait.
 const FIRST_REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
 
-static REVIEW_FAILURES: Trouble = Trouble::new("apply retention and compaction settings");
+static REVIEW_FAILURES: FailureLog = FailureLog::new("apply retention and compaction settings");
 
 /// The outcome of a retention review, reported to the topic's task.
 pub(crate) struct ReviewDone {
@@ -277,7 +277,7 @@ impl Topic {
             Err(error) => Err(error),
         };
         match outcome {
-            Ok(()) => REVIEW_FAILURES.worked(),
+            Ok(()) => REVIEW_FAILURES.succeeded(),
             Err(error) => {
                 REVIEW_FAILURES.failed(self.base.now(), &self.base.name, &error);
                 self.upkeep.cleaning.is_stale = true;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use magnetar_broker_log::trouble::Trouble;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_proto::ids::Position;
 
 use super::age::millis;
@@ -21,7 +21,7 @@ const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before a failed backlog age check is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-static AGE_CHECK_FAILURES: Trouble = Trouble::new("check the age of a backlog");
+static AGE_CHECK_FAILURES: FailureLog = FailureLog::new("check the age of a backlog");
 
 /// The result of a backlog age check.
 pub(crate) struct AgeCheckDone {
@@ -106,7 +106,7 @@ impl Upkeep {
         self.is_checking_age = false;
         let found = match found {
             Ok(found) => {
-                AGE_CHECK_FAILURES.worked();
+                AGE_CHECK_FAILURES.succeeded();
                 found
             }
             Err(error) => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use magnetar_broker_log::managed_ledger::{Retention, Unused};
 
 use super::age::millis;
-use super::{READERS_BACK, TopicParts, Upkeep};
+use super::{READER_GRACE_PERIOD, TopicParts, Upkeep};
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::policies::Keeps;
@@ -40,7 +40,7 @@ pub(super) struct Inactivity {
 impl Inactivity {
     /// Creates the inactivity state for a topic that is being loaded.
     pub(super) fn new(base: &Base, is_visit: bool) -> Self {
-        let found = base.log.stored().ok().and_then(|ml| ml.found_unused());
+        let found = base.log.stored().ok().and_then(|ml| ml.recovered_unused());
         Inactivity {
             unused_since: Some(base.now()),
             found,
@@ -62,11 +62,11 @@ impl Inactivity {
     }
 }
 
-/// Returns the start of a topic's or subscription's idle time, adjusted so that at least [`READERS_BACK`]
+/// Returns the start of a topic's or subscription's idle time, adjusted so that at least [`READER_GRACE_PERIOD`]
 /// remains after a load before it is deleted. Its clients may have been disconnected by an outage. The grace
 /// period is granted only once, or frequent loads would prevent deletion forever.
 pub(crate) fn with_grace_period(unused: Unused, age: Duration, now_ms: u64) -> u64 {
-    let (age_ms, back_ms) = (millis(age), millis(READERS_BACK));
+    let (age_ms, back_ms) = (millis(age), millis(READER_GRACE_PERIOD));
     if unused.since_ms.saturating_add(age_ms) <= unused.closed_ms.saturating_add(back_ms) {
         return unused.since_ms;
     }

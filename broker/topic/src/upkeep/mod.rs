@@ -14,8 +14,8 @@ mod review;
 
 use std::time::Duration;
 
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MarkDelete;
-use magnetar_broker_log::trouble::Trouble;
 use magnetar_proto::ids::{LedgerId, Position};
 
 pub(super) use age::{StorageTimes, millis};
@@ -46,14 +46,14 @@ const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Grace period after a load in which readers can reconnect from a failed broker. Readers have no durable
 /// cursor, so the ledgers found at the load are not trimmed during this time.
-pub const READERS_BACK: Duration = Duration::from_secs(15);
+pub const READER_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Age, relative to the newest closed ledger, beyond which ledgers are trimmed even during the readers' grace
-/// period. Otherwise a topic that is reloaded more often than [`READERS_BACK`] would keep all its ledgers.
+/// period. Otherwise a topic that is reloaded more often than [`READER_GRACE_PERIOD`] would keep all its ledgers.
 const GRACE_LEDGER_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 
-static PRODUCER_SAVE_FAILURES: Trouble =
-    Trouble::new("save idempotent producers before their ledgers are deleted");
+static PRODUCER_SAVE_FAILURES: FailureLog =
+    FailureLog::new("save idempotent producers before their ledgers are deleted");
 
 /// The state of a topic that has no maintenance in progress or due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -110,7 +110,7 @@ pub(super) struct Upkeep {
     /// Whether entries have arrived since the last check of the compaction threshold.
     compaction_due: bool,
     compaction_checked_at: Option<Duration>,
-    /// End of the grace period for reconnecting readers; see [`READERS_BACK`].
+    /// End of the grace period for reconnecting readers; see [`READER_GRACE_PERIOD`].
     reader_grace_end: Duration,
     /// The newest ledger that existed when the topic was loaded.
     found: Option<LedgerId>,
@@ -124,7 +124,7 @@ impl Upkeep {
     /// Creates the maintenance state for a topic that is being loaded.
     pub(super) fn new(base: &Base, purpose: Purpose) -> Self {
         let is_visit = purpose == Purpose::Tidy;
-        let pause = if is_visit { Duration::ZERO } else { READERS_BACK };
+        let pause = if is_visit { Duration::ZERO } else { READER_GRACE_PERIOD };
         Upkeep {
             reader_grace_end: base.now() + pause,
             found: base.log.stored().ok().and_then(|ml| ml.ledgers().iter().last().map(|(id, _)| id)),

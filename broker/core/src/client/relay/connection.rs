@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use magnetar_broker_topic::{Attached, Told};
+use magnetar_broker_topic::{Attached, TopicEvent};
 use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_proto::pulsar::frame::MAX_MESSAGE_SIZE;
 use magnetar_proto::pulsar::{Command, api};
@@ -26,7 +26,7 @@ const COMMAND_BYTES_MAX: usize = 16 << 20;
 
 /// A callback that receives the events of one producer or consumer from the owner's topic, in order. It must
 /// not block.
-pub(in crate::client) type Listener = Arc<dyn Fn(Told) + Send + Sync>;
+pub(in crate::client) type Listener = Arc<dyn Fn(TopicEvent) + Send + Sync>;
 
 type Reply = oneshot::Sender<Result<Command, ClientError>>;
 
@@ -171,7 +171,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn on_event(&self, member: u64, event: Told) {
+    pub(super) fn on_event(&self, member: u64, event: TopicEvent) {
         let listener = self.state.lock().members.get(&member).map(|(_, listener)| Arc::clone(listener));
         if let Some(listener) = listener {
             listener(event);
@@ -206,7 +206,7 @@ impl Connection {
             let _ = reply.send(Err(error.clone()));
         }
         for (attached, listener) in before.members.into_values() {
-            listener(Told::Detached { attached, next: None });
+            listener(TopicEvent::Detached { attached, next: None });
         }
     }
 

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_topic::{Acked, Acks, Attached, InitialPosition, SubscriptionType, Told, TopicError};
+use magnetar_broker_topic::{
+    Acked, Acks, Attached, InitialPosition, SubscriptionType, TopicError, TopicEvent,
+};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::pulsar::api::command_ack::AckType;
 use magnetar_proto::pulsar::api::command_subscribe::{self, SubType};
@@ -23,26 +25,27 @@ const QUEUED_BYTES_MAX: usize = 16 << 20;
 
 pub(in crate::client) struct RemoteConsumer {
     member: Member,
-    events: mpsc::UnboundedReceiver<Told>,
+    events: mpsc::UnboundedReceiver<TopicEvent>,
     inbox: Arc<Inbox>,
 }
 
 struct Inbox {
-    events: mpsc::UnboundedSender<Told>,
+    events: mpsc::UnboundedSender<TopicEvent>,
     /// The size of the queued entries, or `None` after `QUEUED_BYTES_MAX` was reached.
     queued_bytes: Mutex<Option<usize>>,
 }
 
 impl Inbox {
-    fn push(&self, mut event: Told) {
+    fn push(&self, mut event: TopicEvent) {
         let mut queued = self.queued_bytes.lock();
         let Some(bytes) = *queued else { return };
-        if let Told::Delivered(delivery) = &event {
+        if let TopicEvent::Delivered(delivery) = &event {
             if bytes < QUEUED_BYTES_MAX {
                 *queued = Some(bytes + delivery.bytes.len());
             } else {
                 *queued = None;
-                event = Told::Detached { attached: Attached::Consumer(delivery.consumer_id), next: None };
+                event =
+                    TopicEvent::Detached { attached: Attached::Consumer(delivery.consumer_id), next: None };
             }
         }
         // The consumer may have been dropped.
@@ -71,9 +74,9 @@ impl RemoteConsumer {
     }
 
     /// Returns the next event from the topic's owner. Cancel-safe.
-    pub(in crate::client) async fn next(&mut self) -> Told {
+    pub(in crate::client) async fn next(&mut self) -> TopicEvent {
         let event = self.events.recv().await.expect("the inbox holds the sender");
-        if let Told::Delivered(delivery) = &event
+        if let TopicEvent::Delivered(delivery) = &event
             && let Some(bytes) = self.inbox.queued_bytes.lock().as_mut()
         {
             *bytes -= delivery.bytes.len();
@@ -150,7 +153,7 @@ mod tests {
         let (sender, mut events) = mpsc::unbounded_channel();
         let inbox = Inbox { events: sender, queued_bytes: Mutex::new(Some(0)) };
         for size in [QUEUED_BYTES_MAX, 1, 1] {
-            inbox.push(Told::Delivered(Delivery {
+            inbox.push(TopicEvent::Delivered(Delivery {
                 consumer_id: 0,
                 position: Position::new(LedgerId(0), EntryId(0)),
                 bytes: vec![0; size].into(),
@@ -160,8 +163,8 @@ mod tests {
                 epoch: None,
             }));
         }
-        assert!(matches!(events.try_recv(), Ok(Told::Delivered(_))));
-        assert!(matches!(events.try_recv(), Ok(Told::Detached { .. })));
+        assert!(matches!(events.try_recv(), Ok(TopicEvent::Delivered(_))));
+        assert!(matches!(events.try_recv(), Ok(TopicEvent::Detached { .. })));
         assert!(events.try_recv().is_err());
     }
 }

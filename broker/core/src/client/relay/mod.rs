@@ -26,7 +26,7 @@ use self::connection::Connection;
 pub(super) use self::consumer::RemoteConsumer;
 pub(super) use self::producer::RemoteProducer;
 use super::ClientError;
-use crate::namespace::{Asked, Located, Owner, StoreError};
+use crate::namespace::{Located, LookupOptions, Owner, StoreError};
 use crate::service::BrokerService;
 use crate::service::peers::{PeerClient, TLS_MISMATCH};
 
@@ -136,7 +136,7 @@ impl BrokerService {
             return Ok(Some(owner));
         }
         let unassigned = || StoreError::Unplaced(format!("no broker serves topic {topic} yet; retry later"));
-        let owner = match self.ownership.locate(topic, Asked::default()).await? {
+        let owner = match self.ownership.locate(topic, LookupOptions::default()).await? {
             Located::Serves(owner) => owner,
             Located::Ask { .. } => self.serving(topic).await.ok_or_else(unassigned)?,
         };

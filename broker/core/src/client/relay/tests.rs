@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use magnetar_broker_topic::{Attached, Told};
+use magnetar_broker_topic::{Attached, TopicEvent};
 use magnetar_common::Environment;
 use magnetar_common::clock::ManualClock;
 use magnetar_common::identity::CredentialsFrom;
@@ -102,7 +102,7 @@ impl OwnerConnection {
 async fn an_owner_that_stops_pinging_counts_as_dead_and_its_producers_are_detached() {
     let scene = Fixture::new(CredentialsFrom::Nowhere).await;
     let (sender, mut events) = mpsc::unbounded_channel();
-    let listener = Arc::new(move |event: Told| sender.send(event).unwrap());
+    let listener = Arc::new(move |event: TopicEvent| sender.send(event).unwrap());
     let member = scene.connection("a", Traffic::Producers).join(Attached::Producer, listener).unwrap();
     let (mut owner, _) = scene.accept().await;
     for _ in 0..10 {
@@ -111,7 +111,7 @@ async fn an_owner_that_stops_pinging_counts_as_dead_and_its_producers_are_detach
     }
     assert!(events.is_empty());
     scene.pass(25).await;
-    assert!(matches!(events.try_recv(), Ok(Told::Detached { .. })));
+    assert!(matches!(events.try_recv(), Ok(TopicEvent::Detached { .. })));
     assert!(!Arc::ptr_eq(&member.connection, &scene.connection("a", Traffic::Producers)));
 }
 
@@ -120,7 +120,7 @@ async fn a_connection_without_producers_is_closed_within_a_minute() {
     let scene = Fixture::new(CredentialsFrom::Nowhere).await;
     let connection = scene.connection("a", Traffic::Producers);
     let (mut owner, _) = scene.accept().await;
-    drop(Arc::clone(&connection).join(Attached::Producer, Arc::new(|_: Told| {})).unwrap());
+    drop(Arc::clone(&connection).join(Attached::Producer, Arc::new(|_: TopicEvent| {})).unwrap());
     assert!(matches!(owner.next().await, Some(Command::CloseProducer(_))));
     for _ in 0..5 {
         scene.pass(10).await;

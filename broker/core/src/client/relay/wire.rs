@@ -2,7 +2,7 @@
 //! IO.
 
 use bytes::Bytes;
-use magnetar_broker_topic::{AckError, Attached, Delivery, Receipt, Told, TopicError};
+use magnetar_broker_topic::{AckError, Attached, Delivery, Receipt, TopicError, TopicEvent};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::api::{self, ServerError};
@@ -11,7 +11,7 @@ use crate::client::ClientError;
 
 /// Converts a command into an event, and returns it with the id of its producer or consumer. Returns `None`
 /// for commands that are not events.
-pub(super) fn to_event(command: Command, payload: Option<Bytes>) -> Option<(u64, Told)> {
+pub(super) fn to_event(command: Command, payload: Option<Bytes>) -> Option<(u64, TopicEvent)> {
     Some(match command {
         Command::SendReceipt(receipt) => {
             let producer_id = receipt.producer_id;
@@ -22,18 +22,18 @@ pub(super) fn to_event(command: Command, payload: Option<Bytes>) -> Option<(u64,
                 position: receipt.message_id.as_ref().and_then(position),
                 index: None,
             };
-            (producer_id, Told::Receipt(receipt))
+            (producer_id, TopicEvent::Receipt(receipt))
         }
         Command::SendError(rejection) => {
             let api::CommandSendError { producer_id, sequence_id, .. } = rejection;
             let error = topic_error(rejection.error(), rejection.message);
-            (producer_id, Told::Refused { producer_id, sequence_id, error })
+            (producer_id, TopicEvent::Refused { producer_id, sequence_id, error })
         }
         Command::CloseProducer(api::CommandCloseProducer { producer_id, .. }) => {
-            (producer_id, Told::Detached { attached: Attached::Producer(producer_id), next: None })
+            (producer_id, TopicEvent::Detached { attached: Attached::Producer(producer_id), next: None })
         }
         Command::CloseConsumer(api::CommandCloseConsumer { consumer_id, .. }) => {
-            (consumer_id, Told::Detached { attached: Attached::Consumer(consumer_id), next: None })
+            (consumer_id, TopicEvent::Detached { attached: Attached::Consumer(consumer_id), next: None })
         }
         Command::Message(message) => {
             let delivery = Delivery {
@@ -45,7 +45,7 @@ pub(super) fn to_event(command: Command, payload: Option<Bytes>) -> Option<(u64,
                 ack_set: message.ack_set.iter().map(|word| word.cast_unsigned()).collect(),
                 epoch: message.consumer_epoch,
             };
-            (message.consumer_id, Told::Delivered(delivery))
+            (message.consumer_id, TopicEvent::Delivered(delivery))
         }
         Command::AckResponse(response) => {
             let consumer_id = response.consumer_id;
@@ -55,7 +55,7 @@ pub(super) fn to_event(command: Command, payload: Option<Bytes>) -> Option<(u64,
                 Some(ServerError::PersistenceError) => Err(AckError::NotDurable(response.message().into())),
                 Some(_) => Err(AckError::NotAllowed(response.message().into())),
             };
-            (consumer_id, Told::Acknowledged { consumer_id, request_id: response.request_id?, outcome })
+            (consumer_id, TopicEvent::Acknowledged { consumer_id, request_id: response.request_id?, outcome })
         }
         _ => return None,
     })

@@ -13,7 +13,7 @@ use super::boundaries::VersionedBundles;
 use super::cluster::Cluster;
 use super::record::BundleOwner;
 use super::table::{Bundle, State};
-use super::{Asked, Located, Owner, Ownership};
+use super::{Located, LookupOptions, Owner, Ownership};
 use crate::balance::{BrokerRecord, Candidate, Placement};
 use crate::namespace::error::StoreError;
 use crate::namespace::heartbeat::{heartbeat_of, is_heartbeat};
@@ -43,7 +43,7 @@ impl Ownership for Cluster {
     fn locate<'a>(
         &'a self,
         topic: &'a TopicName,
-        options: Asked<'a>,
+        options: LookupOptions<'a>,
     ) -> BoxFuture<'a, Result<Located, StoreError>> {
         Box::pin(self.find(topic, options))
     }
@@ -84,7 +84,11 @@ impl Cluster {
     }
 
     #[magnetar_common::boxed]
-    async fn find<'a>(&self, topic: &'a TopicName, options: Asked<'a>) -> Result<Located, StoreError> {
+    async fn find<'a>(
+        &self,
+        topic: &'a TopicName,
+        options: LookupOptions<'a>,
+    ) -> Result<Located, StoreError> {
         let end = self.clock.now() + LOOKUP_TIMEOUT;
         loop {
             let (mut held, mut owners) = (self.table.changes(), self.owners.subscribe());
@@ -107,7 +111,11 @@ impl Cluster {
         }
     }
 
-    async fn try_locate(&self, topic: &TopicName, options: Asked<'_>) -> Result<LookupStep, StoreError> {
+    async fn try_locate(
+        &self,
+        topic: &TopicName,
+        options: LookupOptions<'_>,
+    ) -> Result<LookupStep, StoreError> {
         let (namespace, hash) = (topic.namespace(), topic.bundle_hash());
         match self.table.find(namespace, hash) {
             Some(State::Serving) if self.is_in_session() => {
@@ -182,7 +190,7 @@ impl Cluster {
         &self,
         bundle: Bundle,
         cut: &VersionedBundles,
-        options: Asked<'_>,
+        options: LookupOptions<'_>,
     ) -> Result<LookupStep, StoreError> {
         if !self.draining.is_given() && !self.is_in_session() {
             return Ok(LookupStep::Wait("this broker is acquiring a new lease"));
@@ -207,7 +215,7 @@ impl Cluster {
         &self,
         bundle: Bundle,
         cut: &VersionedBundles,
-        options: Asked<'_>,
+        options: LookupOptions<'_>,
     ) -> Result<LookupStep, StoreError> {
         let brokers = self.directory.now();
         let mut candidates = self.candidates(&bundle).await?;

@@ -54,7 +54,7 @@ pub struct Owner {
 
 /// The options of a topic lookup.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Asked<'a> {
+pub struct LookupOptions<'a> {
     /// Whether another broker redirected the client here, so that this broker should claim the bundle.
     pub authoritative: bool,
     /// The advertised listener whose addresses the client needs, or `None` for the default addresses.
@@ -78,7 +78,7 @@ pub trait Ownership: Send + Sync + 'static {
     fn locate<'a>(
         &'a self,
         topic: &'a TopicName,
-        asked: Asked<'a>,
+        asked: LookupOptions<'a>,
     ) -> BoxFuture<'a, Result<Located, StoreError>>;
 
     /// Returns whether this broker currently serves the topic's bundle. The call is cheap and never blocks.
@@ -98,7 +98,7 @@ impl Ownership for SingleBroker {
     fn locate<'a>(
         &'a self,
         _topic: &'a TopicName,
-        _asked: Asked<'a>,
+        _asked: LookupOptions<'a>,
     ) -> BoxFuture<'a, Result<Located, StoreError>> {
         Box::pin(async { Ok(Located::Serves(self.0.clone())) })
     }

@@ -116,7 +116,7 @@ fn topic(name: &str) -> TopicName {
 async fn find(brokers: &[&Broker], first: usize, topic: &TopicName) -> Owner {
     let (mut asked, mut authoritative) = (brokers[first], false);
     for _ in 0..20 {
-        let request = Asked { authoritative, listener: None };
+        let request = LookupOptions { authoritative, listener: None };
         let located = tokio::time::timeout(TIMEOUT, asked.cluster.locate(topic, request)).await;
         match located.expect("in time").expect("an answer") {
             Located::Serves(owner) => return owner,

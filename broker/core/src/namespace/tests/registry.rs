@@ -24,7 +24,7 @@ struct Loader {
 impl LoadTopic for Loader {
     fn load(&self, topic: TopicName, purpose: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>> {
         self.purposes.lock().expect("no panic").push(purpose);
-        let (handle, task) = Handle::of_nobody(topic.as_str());
+        let (handle, task) = Handle::without_task(topic.as_str());
         self.tasks.lock().expect("no panic").push(Box::new(task));
         let (go, fails) = (self.go.clone(), self.fails);
         async move {

@@ -9,7 +9,7 @@
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_message::Expansion;
 use magnetar_broker_message::compression::deflate;
-use magnetar_broker_message::contents::{alone, messages_within, open_within};
+use magnetar_broker_message::contents::{messages_within, open_within, unbatched_metadata};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
@@ -117,7 +117,7 @@ pub fn returned_within(
     Ok(messages
         .into_iter()
         .map(|(single, payload)| {
-            let mut metadata = alone(&metadata, single, &payload);
+            let mut metadata = unbatched_metadata(&metadata, single, &payload);
             Some((take_origin(&mut metadata)?, entry::build(&metadata, &payload)))
         })
         .collect())

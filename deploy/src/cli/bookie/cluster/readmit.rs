@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use magnetar_ledger::replication::readmission::{self, AtStake};
+use magnetar_ledger::replication::readmission::{self, LedgersAtRisk};
 use magnetar_proto::bookkeeper::BookieId;
 
 use super::{connect, print_line};
@@ -35,7 +35,7 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     Ok(ExitCode::SUCCESS)
 }
 
-fn warning(at_stake: &AtStake) -> String {
+fn warning(at_stake: &LedgersAtRisk) -> String {
     let examples: Vec<String> = at_stake.ledgers.iter().take(EXAMPLES).map(ToString::to_string).collect();
     let mut line = format!(
         "{} ledgers may have had entries only on this bookie; those entries are lost unless its data is \
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn the_data_loss_warning_lists_a_few_ledgers() {
-        let at_stake = AtStake { ledgers: (0..12).map(LedgerId).collect(), unreadable: 2 };
+        let at_stake = LedgersAtRisk { ledgers: (0..12).map(LedgerId).collect(), unreadable: 2 };
         let line = warning(&at_stake);
         assert!(
             line.starts_with("12 ledgers") && line.contains(": 0, 1, 2") && !line.contains("10,"),

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use magnetar_bookie::offline::{self, Finding, Verified, Weight};
+use magnetar_bookie::offline::{self, Finding, Severity, Verified};
 use serde_json::json;
 
 use super::{Common, FAILED, failed, print_json, print_line};
@@ -41,9 +41,9 @@ fn code(verified: &Verified) -> ExitCode {
 /// Formats a finding as one line: severity, file and offset, affected ledger and entry, and details.
 pub(super) fn text(finding: &Finding) -> String {
     let weight = match finding.weight {
-        Weight::Note => "note",
-        Weight::Damage => "damage",
-        Weight::CannotTell => "unverifiable",
+        Severity::Note => "note",
+        Severity::Damage => "damage",
+        Severity::CannotTell => "unverifiable",
     };
     let mut line = format!("{weight}: {}", finding.file.display());
     if let Some(offset) = finding.offset {
@@ -54,7 +54,7 @@ pub(super) fn text(finding: &Finding) -> String {
         line.push_str(&format!(": {sure}ledger {ledger} entry {entry}"));
     }
     line.push_str(&format!(": {}", finding.detail));
-    if finding.harmless && finding.weight == Weight::Damage {
+    if finding.harmless && finding.weight == Severity::Damage {
         line.push_str(" (nothing is lost)");
     }
     line
