@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use magnetar_broker_message::compression::inflate;
-use magnetar_broker_message::contents::{alone, as_single, open as open_entry};
+use magnetar_broker_message::contents::{open as open_entry, single_message_metadata, unbatched_metadata};
 use magnetar_broker_message::schemas::Codec;
 use magnetar_broker_topic::dead_letter_notes as notes;
 use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
@@ -107,7 +107,7 @@ impl UnpackedEntry {
 
     fn whole(&self) -> UnpackedMessage {
         UnpackedMessage {
-            metadata: as_single(&self.metadata),
+            metadata: single_message_metadata(&self.metadata),
             payload: self.payload.clone(),
             note: self.note,
         }
@@ -157,7 +157,7 @@ impl UnpackedEntry {
             schema_version,
             ..Default::default()
         };
-        Ok(entry::build(&alone(&fresh, metadata, &payload), &payload))
+        Ok(entry::build(&unbatched_metadata(&fresh, metadata, &payload), &payload))
     }
 }
 

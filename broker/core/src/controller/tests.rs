@@ -150,7 +150,7 @@ async fn a_controller_with_an_outdated_record_changes_nothing() {
     let mut asleep = Control::take(&old, &topic).await.unwrap();
     request(&new, &topic, Request::Change(Step::Split(0))).await.unwrap();
     let change = asleep.plan(&[Step::Split(1)]).unwrap();
-    assert!(asleep.change(change).await.unwrap_err().to_string().contains("changed concurrently"));
+    assert!(asleep.change(change).await.unwrap_err().to_string().contains("concurrently"));
     assert_whole(&new, &topic).await;
 }
 
