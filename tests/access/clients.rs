@@ -102,7 +102,7 @@ fn pulsar_admin_logs_in() -> Result<()> {
     for ((plugin, parameters), expected) in [
         (token("tenant.jwt"), "acme/shop"),
         (("Tls", "tlsCertFile:tenant.pem,tlsKeyFile:tenant.key".into()), "acme/shop"),
-        (token("forged.jwt"), "not signed with a key that is known here"),
+        (token("forged.jwt"), "not signed with any of the configured keys"),
         (token("other.jwt"), "may not administer tenant acme"),
     ] {
         let settings = format!(

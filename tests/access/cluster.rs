@@ -29,7 +29,7 @@ fn servers_authenticate_to_each_other_and_do_not_pass_their_permissions_to_calle
     let line = format!("broker --metadata {} --tls-required", etcd.url());
     assert_refused(
         secrets.run(&format!("{line} {FLAGS} --auth-own-token tenant.jwt")),
-        "name it in --superusers",
+        "add that role to --superusers",
     );
     let mut second = secrets.start_broker(&format!("{line} --auth-own-token superuser.jwt"))?;
     let first = Secured::start_with(secrets, &line)?;

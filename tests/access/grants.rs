@@ -48,7 +48,7 @@ fn a_topic_grant_covers_only_that_topic_and_is_deleted_with_it() -> Result<()> {
     let broker = Secured::start()?;
     let produce = |topic: &str| broker.connect("produce")?.create_producer(1, topic);
     produce(TOPIC)?;
-    assert_refused(produce(&"long".repeat(2000)), "bytes at most");
+    assert_refused(produce(&"long".repeat(2000)), "must not be longer than");
     assert_refused(produce(&format!("{TOPIC}2")), "may not produce");
     broker.admin("tenant", &format!("topics delete {TOPIC} --force"))?;
     assert_refused(produce(TOPIC), "may not produce");

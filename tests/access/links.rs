@@ -151,14 +151,14 @@ fn incomplete_security_flags_are_rejected_and_an_open_server_logs_a_warning() ->
     let secrets = Secrets::new()?;
     let start = "standalone --bookies 1 --broker-port 0 --http-port 0";
     for (flags, advice) in [
-        ("--superusers a", "mean nothing without authentication"),
-        ("--auth-token-audience a", "tokens need a key"),
+        ("--superusers a", "have no effect without authentication"),
+        ("--auth-token-audience a", "token authentication needs a key"),
         ("--auth-passwords users", "needs --superusers"),
         ("--auth-passwords password --superusers a", "line 1 is not USER:HASH"),
-        ("--auth-token-secret ca.pem --superusers a", "no secret"),
+        ("--auth-token-secret ca.pem --superusers a", "not a secret"),
         ("--auth-token-jwks https://localhost:1/ --superusers a", "--auth-token-audience"),
         ("--auth-tls --superusers a", "needs --tls-client-ca"),
-        ("--tls-cert member.pem", "go together"),
+        ("--tls-cert member.pem", "must be given together"),
         ("--tls-required", "need --tls-cert"),
         ("--quic", "needs --tls-cert"),
     ] {

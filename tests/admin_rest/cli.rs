@@ -55,7 +55,7 @@ fn an_error_is_one_line_that_gives_the_reason() -> Result<()> {
     for (url, line, expected) in [
         (url.as_str(), "topics stats missing", "topics stats: "),
         (url.as_str(), "topics stats a/b", "persistent://tenant/namespace/topic"),
-        ("http://127.0.0.1:1", "brokers version", "name one with --admin-url"),
+        ("http://127.0.0.1:1", "brokers version", "or set --admin-url"),
     ] {
         let output = admin(url, line)?;
         let text = String::from_utf8(output.stderr)?;

@@ -99,8 +99,8 @@ fn invalid_operations_are_rejected_with_advice() -> Result<()> {
     let mut connection = Connection::connect(&process.broker_address())?;
     connection.subscribe(1, "segment://public/default/orders/0000-ffff-0", "s", SubType::Exclusive)?;
     for (line, expected) in [
-        ("scalable-topics create orders", "exists already"),
-        ("scalable-topics create plain", "exists already"),
+        ("scalable-topics create orders", "already exists"),
+        ("scalable-topics create plain", "already exists"),
         ("scalable-topics create t --segments 0", "1 to 1024 segments"),
         ("scalable-topics create t-partition-0", "-partition-N"),
         ("scalable-topics stats order", "orders"),
@@ -112,7 +112,7 @@ fn invalid_operations_are_rejected_with_advice() -> Result<()> {
         ("scalable-topics clear-backlog orders -s other", "other"),
         (
             "scalable-topics set-auto-scale-policy orders --min-segments 3 --max-segments 2",
-            "no more than maxSegments",
+            "minSegments at most maxSegments",
         ),
         ("topics create orders", "V5 client"),
         ("topics create-partitioned-topic orders -p 1", "V5 client"),

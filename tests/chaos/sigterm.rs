@@ -47,7 +47,7 @@ fn a_stop_with_clients_connected_flushes_messages_and_cursors_and_exits_with_zer
     ensure!(status.success(), "exit {status}; log:\n{log}");
     // The shutdown has a deadline. On a very slow disk the broker logs that it did not finish, and then only
     // the messages are guaranteed, not the acks.
-    let was_cut_short = ["did not close in time", "not every topic closed in time"];
+    let was_cut_short = ["did not close in time", "timed out closing topics at shutdown"];
     let was_cut_short = was_cut_short.iter().any(|text| log.contains(text));
 
     process.restart()?;

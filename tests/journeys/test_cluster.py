@@ -69,11 +69,11 @@ class Cluster(unittest.TestCase):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))
         self.bookies[0].terminate()
-        wait_for(lambda: "Bookie b0 is away" in self.on.run("admin top"))
+        wait_for(lambda: "Bookie b0 is offline" in self.on.run("admin top"))
         for line in ("admin topics why t", "admin topics why t s", "admin top"):
             self.assertIn("needs 3 writable bookies and there are 2", self.on.run(line))
         self.other.kill()
-        wait_for(lambda: "its topics are missing" in self.on.run("admin topics list --sort size"))
+        wait_for(lambda: "its topics are not included" in self.on.run("admin topics list --sort size"))
 
     def test_every_metric_of_the_dashboards_and_alerts_exists(self):
         self.spread("t")

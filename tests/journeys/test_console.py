@@ -54,7 +54,7 @@ class Console(Case):
             "overview": ("", "Largest backlogs"),
             "topics": ("topics?sort=size", "public/default/orders"),
             "topic": ("topic?topic=orders", "10 entries are delayed.*the other 3.*holes: 2"),
-            "partitioned": ("topic?topic=clicks", "The time line of partition"),
+            "partitioned": ("topic?topic=clicks", "Timeline of partition"),
             "messages": ("messages?topic=orders", "customer-99"),
             "live": ("live?topic=clicks", "New messages"),
             "message": (f"message?topic=orders&id={self.on.browse('orders')[7]['id']}", "4707"),
@@ -95,7 +95,7 @@ class Console(Case):
         expect(self.rows).to_have_text(list("cba"))
         self.on.send("ticks", [str(number) for number in range(500)], batch=500)
         expect(self.rows.first).to_have_text("499")
-        expect(self.main).to_contain_text("Too many to show")
+        expect(self.main).to_contain_text("Messages are arriving too fast")
 
     def test_a_page_keeps_itself_fresh(self):
         self.page.goto("/console/topics?match=newcomer")
@@ -108,13 +108,13 @@ class Console(Case):
         self.page.goto("/console/letters?topic=mail-s-DLQ")
         self.press(ids[1], "link")
         self.page.get_by_label("Payload").fill("B")
-        self.press("Replay it so")
+        self.press("Replay with these changes")
         self.page.get_by_label(f"Choose {ids[2]}").check()
-        self.press("Replay the chosen")
+        self.press("Replay selected")
         expect(self.rows).to_have_text(["a"])
         self.page.once("dialog", lambda dialog: dialog.accept())
         self.press("Replay all")
-        expect(self.main).to_contain_text("No letter waits")
+        expect(self.main).to_contain_text("has no dead letters")
         self.assertEqual([message.data() for message in receive(consumer, 3)], [b"B", b"c", b"a"])
 
     def test_text_of_users_stays_text(self):
@@ -124,7 +124,7 @@ class Console(Case):
         tags = {"partition_key": MARKUP, "properties": {MARKUP: MARKUP, "REAL_TOPIC": MARKUP}}
         self.on.send(name, [f"\n{MARKUP}\r\n"], lambda _: tags, producer_name=MARKUP)
         self.page.goto(f"/console/topics?match={quoted}")
-        for link, text in [(f"public/default/{name}", "Publishing"), ("backlog 1", "1 found"), (re.compile(r"^\d+:0$"), "Edit")]:
+        for link, text in [(f"public/default/{name}", "Publishing"), ("backlog 1", "1 matches among"), (re.compile(r"^\d+:0$"), "Edit")]:
             self.assertEqual(self.page.locator("#planted").count(), 0)
             self.press(link, "link")
             expect(self.main).to_contain_text(text)

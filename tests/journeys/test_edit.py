@@ -27,7 +27,7 @@ class Edit(Case):
             self.on.send(topic, [value], schema=schema)
             consumer = self.on.client.subscribe(topic, "s", schema=schema)
             edit = f"client send {topic} --edit {self.on.browse(topic)[0]['id']}"
-            self.assertRegex(self.on.attempt(edit, EDITOR="sed -i s/7/true/").stderr, "does not fit.*your text is in")
+            self.assertRegex(self.on.attempt(edit, EDITOR="sed -i s/7/true/").stderr, "does not fit.*your edited payload is saved in")
             self.on.run(edit, EDITOR="sed -i s/7/8/")
             self.assertEqual(receive(consumer, 1)[0].value(), changed)
 
@@ -41,7 +41,7 @@ class Edit(Case):
         self.on.run(f"{replay} -m {ids[4]},{ids[2]}")
         self.on.admin("topics unload some-s-DLQ")
         self.assertEqual(self.on.payloads("some-s-DLQ -s dead-letters"), ["a", "d"])
-        self.assertIn("it was replayed", self.on.attempt(f"{replay} -m {ids[1]}").stderr)
+        self.assertIn("it was already replayed", self.on.attempt(f"{replay} -m {ids[1]}").stderr)
         self.on.run(replay)
         self.assertEqual([(m.data().decode(), m.properties()) for m in receive(consumer, 5)], [(text, {}) for text in "Becad"])
         self.assertEqual((self.on.backlog("some-s-DLQ", "dead-letters"), self.on.backlog("some", "s")), (0, 5))

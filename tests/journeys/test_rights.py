@@ -42,7 +42,7 @@ class Rights(unittest.TestCase):
         seen = [self.on.browse(f"shop/eu/orders --token-file {role}.jwt")[1] for role in ("root", "shop")]
         self.assertEqual([letter["format"] for letter in seen], ["decoded", "hex"])
         sent = self.on.attempt(f"client send shop/eu/orders --edit {seen[0]['id']} -k k --replay -s s --token-file shop.jwt")
-        self.assertIn("stays", sent.stderr)
+        self.assertIn("was not replayed", sent.stderr)
 
     def test_names_are_suggested_only_to_who_may_list_them(self):
         self.on.token_of("reader")

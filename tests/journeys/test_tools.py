@@ -40,14 +40,14 @@ class Tools(Case):
         ill = self.on.attempt(f"doctor --data-dir log --ports {taken} --admin-url http://{closed} --metadata etcd://{closed}")
         self.assertEqual(ill.returncode, 1)
         for subject in ("disk", "port", "broker", "etcd"):
-            self.assertRegex(ill.stdout, rf"FAIL +{subject} .*\n +cure: ")
+            self.assertRegex(ill.stdout, rf"FAIL +{subject} .*\n +fix: ")
 
     def test_a_bundle_holds_no_secret(self):
         on = self.enterContext(Stage()).secured()
         on.send("bundled", ["hunter2"], lambda _: {"partition_key": "hunter2"}, properties={"password": "hunter2"})
         (on.folder / "a.toml").write_text('[broker]\nlease = 7\nmetadata = "etcd://u:hunter2@h"\n')
         said = on.run("bundle --config a.toml --topic bundled --metadata etcd://u:hunter2@h", MAGNETAR_OWN=on.token)
-        self.assertIn("(0 could not be had)", said)
+        self.assertIn("(0 could not be collected)", said)
         with tarfile.open(on.folder / "magnetar-bundle.tar.gz") as archive:
             text = "".join(archive.extractfile(member).read().decode() for member in archive)
         wanted = ["broker.lease = 7", "default/bundled", "a test message was stored"]

@@ -50,13 +50,13 @@ class Why(Case):
 
     def test_dead_letters(self):
         self.addCleanup(self.on.dead_letters(self.topic, "ab").close)
-        self.because("2 went to the dead letters")
+        self.because("2 went to the dead-letter topic")
 
     def test_late_and_deleted(self):
         self.on.send(self.topic, "abc")
         self.on.admin(f"topics truncate {self.topic}")
         self.subscribe()
-        self.because("older ones are deleted: a retention")
+        self.because("older messages have been deleted; a retention policy")
 
     def test_nothing_published(self):
         self.subscribe()
@@ -95,7 +95,7 @@ class Why(Case):
         self.on.text(f"{TOPICS}/{self.topic}/maxUnackedMessagesOnConsumer", 2)
         self.on.admin(f"topics unload {self.topic}")
         self.on.send(self.topic, "abcde")
-        self.because("as many unacknowledged messages as they may")
+        self.because("consumers have reached their limit of unacknowledged messages")
 
     def test_failover_stands_by(self):
         for name in "ab":
@@ -132,7 +132,7 @@ class Why(Case):
         self.subscribe()
         self.on.text(f"{TOPICS}/{self.topic}/backlogQuota", {"limitSize": 10, "policy": "producer_request_hold"})
         self.because("nothing can be published.*quota")
-        wait_for(lambda: f"{self.topic} takes no messages" in self.on.run("admin top"))
+        wait_for(lambda: f"{self.topic} is not accepting messages" in self.on.run("admin top"))
 
     def test_terminated(self):
         self.subscribe()

@@ -88,7 +88,7 @@ fn at_a_hard_limit_further_clients_are_refused_and_those_that_are_there_go_on() 
         count_lines("only 256 files may be open") == 1,
         "the low limit is not logged at startup: {log:#?}"
     );
-    let rejections = count_lines("connections are refused");
+    let rejections = count_lines("rejecting new connections");
     // The warning is logged at once, and then at most once a minute.
     ensure!(
         (1..10).contains(&rejections) && count_lines("LimitNOFILE") >= 2,

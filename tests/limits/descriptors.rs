@@ -76,7 +76,7 @@ fn a_command_whose_output_pipe_is_closed_exits_quietly() -> Result<()> {
     let output = list(File::options().write(true).open("/dev/full")?.into())?;
     let printed = String::from_utf8_lossy(&output.stderr);
     ensure!(
-        output.status.code() == Some(1) && printed.starts_with("magnetar: standard output"),
+        output.status.code() == Some(1) && printed.starts_with("magnetar: cannot write to standard output"),
         "{output:?}"
     );
     Ok(())

@@ -81,7 +81,11 @@ fn a_standalone_rebuilds_the_deleted_folder_of_a_bookie_from_the_others() -> Res
         std::fs::remove_dir_all(folder(dir.path(), round))?;
         server.restart()?;
         wait::until("re-replication finishes", STEP_TIMEOUT, || {
-            server.log().iter().any(|line| line.contains("every bookie has its copies again")).then_some(())
+            server
+                .log()
+                .iter()
+                .any(|line| line.contains("every bookie has all of its replicas"))
+                .then_some(())
         });
     }
     // All three original folders have been deleted by now, so this reads only re-replicated data.
@@ -108,7 +112,7 @@ fn a_standalone_refuses_to_start_when_missing_data_may_be_restorable() -> Result
         std::fs::rename(folder(&data, number), folder(dir.path(), number))?;
     }
     let printed = start()?;
-    ensure!(printed.contains("bookie-0") && printed.contains("bring back what is gone"), "{printed}");
+    ensure!(printed.contains("bookie-0") && printed.contains("Restore the missing directories"), "{printed}");
     for number in 0..2 {
         std::fs::rename(folder(dir.path(), number), folder(&data, number))?;
     }
@@ -219,9 +223,12 @@ fn a_mistyped_bookie_or_cluster_name_is_reported() -> Result<()> {
     let _bookie = Role::start(words.split(' '))?;
     for verb in ["forget nobody", "drain nobody", "drain nobody --cancel", "readmit nobody"] {
         let (done, printed) = tool(verb, &etcd)?;
-        ensure!(!done && printed.contains("no bookie nobody; it knows a\n"), "{verb}: {printed}");
+        ensure!(
+            !done && printed.contains("bookie nobody does not exist in this cluster; known bookies: a\n"),
+            "{verb}: {printed}"
+        );
     }
     let (done, printed) = tool("drain a --cancel", &etcd)?;
-    ensure!(done && printed.contains("was not being emptied"), "{printed}");
+    ensure!(done && printed.contains("was not being drained"), "{printed}");
     Ok(())
 }

@@ -28,7 +28,7 @@ fn variables_that_are_empty_or_injected_by_kubernetes_are_ignored() -> Result<()
     broker.stderr()?.read_to_string(&mut log)?;
     let is_logged = log
         .lines()
-        .any(|line| line.contains("MAGNETAR_STANDALONE_BROKER_PORT=tcp://10.96.0.7:6650 is passed over"));
+        .any(|line| line.contains("ignoring MAGNETAR_STANDALONE_BROKER_PORT=tcp://10.96.0.7:6650"));
     ensure!(is_logged, "{log}");
     Ok(())
 }

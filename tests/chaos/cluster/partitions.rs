@@ -121,7 +121,7 @@ async fn partitions() -> Result<()> {
         let leases_lost = |run: &Run| match cut.lease() {
             Some(broker) => {
                 let log = run.cluster.brokers[broker].role.log();
-                log.iter().filter(|line| line.contains("lease has ended")).count()
+                log.iter().filter(|line| line.contains("lease has expired")).count()
             }
             None => 0,
         };

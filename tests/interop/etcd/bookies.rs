@@ -205,7 +205,7 @@ fn a_bookie_without_shared_metadata_fails_with_one_line() -> Result<()> {
     for (metadata, expected) in [
         (None, "a bookie needs --metadata etcd://host:2379"),
         (Some("embedded"), "cannot be shared"),
-        (Some("zk:localhost:2181"), "names no etcd cluster"),
+        (Some("zk:localhost:2181"), "is not a valid etcd URL"),
     ] {
         let metadata = metadata.map(|url| ["--metadata", url]).into_iter().flatten();
         let (printed, code) = failed_start(["bookie"].into_iter().chain(dirs).chain(metadata))?;

@@ -163,8 +163,8 @@ fn a_broker_that_cannot_start_prints_the_reason_in_one_line() -> Result<()> {
     for (words, expected) in [
         (vec![], "a broker needs --metadata etcd://host:2379"),
         (vec!["--metadata", "embedded"], "cannot be shared"),
-        ([url, ["--ensemble", "2"]].concat(), "each must be at least the next"),
-        ([url.as_slice(), &quorums].concat(), "each must be at least the next"),
+        ([url, ["--ensemble", "2"]].concat(), "ensemble >= write quorum >= ack quorum"),
+        ([url.as_slice(), &quorums].concat(), "ensemble >= write quorum >= ack quorum"),
     ] {
         let (printed, code) = failed_start(["broker"].into_iter().chain(words))?;
         assert!(printed.contains(expected) && code == Some(1), "{printed}");

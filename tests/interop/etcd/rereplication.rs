@@ -139,7 +139,7 @@ async fn a_bookie_is_drained_stopped_and_forgotten_from_the_command_line() -> Re
     let leaving = client.metadata(narrow).await?.last_segment().1[0].clone();
 
     let requested = tool(&format!("drain {leaving} --no-wait"), &etcd)?;
-    assert_eq!(requested, format!("bookie {leaving} is being emptied\n"));
+    assert_eq!(requested, format!("bookie {leaving} is being drained\n"));
     until("read-only", async || {
         metadata.get(&layout::bookie_read_only(&leaving)).await.expect("get").is_some()
     })
@@ -148,7 +148,7 @@ async fn a_bookie_is_drained_stopped_and_forgotten_from_the_command_line() -> Re
     until("marked", async || !status(&metadata).await.expect("status").marked.is_empty()).await;
     let spare = start(&etcd, &dir.path().join("4"), "/r4", SLOW_RECOVERY_FLAGS)?;
     let drained = tool(&format!("drain {leaving}"), &etcd)?;
-    assert!(drained.ends_with(&format!("then `magnetar bookie forget {leaving}`\n")), "{drained}");
+    assert!(drained.ends_with(&format!("then run `magnetar bookie forget {leaving}`\n")), "{drained}");
     until("no marks", async || status(&metadata).await.expect("status").marked.is_empty()).await;
     // There is briefly no auditor if its bookie was too busy to renew its lease.
     until("an auditor", async || status(&metadata).await.expect("status").auditor.is_some()).await;

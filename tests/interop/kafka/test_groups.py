@@ -142,7 +142,7 @@ class Groups(Case):
         commit(consumer, "seen", 2)
         group = {"group": name, "namespace": "public/default", "state": "Stable", "members": 1, "lag": 3, "missed": 0, "offsets": {"0": 2}}
         self.assertEqual(on.admin("topics kafka-groups seen"), [group])
-        self.assertIn("has 3 messages to read", on.admin(f"topics why seen '{name}'")["because"])
+        self.assertIn("has 3 messages left to read", on.admin(f"topics why seen '{name}'")["because"])
         self.assertIn("&lt;b&gt;", on.text("/console/topic?topic=seen"))
         topic = 'topic="persistent://public/default/seen",partition="0"}'
         for line in (f"kafka_topic_partition_current_offset{{{topic} 5", f'consumergroup="a \\"group\\" <b>\\\\",{topic} 2'):
@@ -150,7 +150,7 @@ class Groups(Case):
         self.assertIn(name, [group.group_id for group in admin.list_consumer_groups().result(SOON).valid])
         self.assertEqual(refusal(admin.delete_consumer_groups([name])[name]), "NON_EMPTY_GROUP")
         consumer.close()
-        self.assertIn("has no member; 3 messages wait", on.admin(f"topics why seen '{name}'")["because"])
+        self.assertIn("has no members; 3 messages are waiting", on.admin(f"topics why seen '{name}'")["because"])
         admin.delete_consumer_groups([name])[name].result(SOON)
         self.assertEqual(on.admin("topics kafka-groups seen"), [])
 

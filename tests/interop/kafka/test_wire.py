@@ -82,12 +82,12 @@ class Wire(Case):
     def test_a_browser_is_told_whose_port_it_is(self):
         peer = Peer(self.on)
         peer.socket.sendall(b"GET / HTTP/1.1\r\n\r\n")
-        self.assertIn(b"this port is for Kafka's clients", peer.answers.read())
+        self.assertIn(b"this port is for Kafka clients", peer.answers.read())
 
     def test_a_client_on_pulsars_port_is_named_in_the_log(self):
         with socket.create_connection(self.on.service.removeprefix("pulsar://").split(":"), SOON) as wrong:
             wrong.sendall(frame(18, 0, b""))
-            wait_for(lambda: "Kafka's clients use the port that --kafka-port names" in (self.on.folder / "log").read_text())
+            wait_for(lambda: "Kafka clients must use the port set by --kafka-port" in (self.on.folder / "log").read_text())
 
     def test_every_version_of_every_request_takes_any_bytes(self):
         listed, chance = Peer(self.on).ask(frame(18, 0, b""))[10:], random.Random(22)
