@@ -42,7 +42,10 @@ fn log_in(client: &str, program: Option<Command>) -> Result<()> {
         let is_right = if expected == "ok" { outcome == "ok" } else { outcome.contains(expected) };
         assert!(is_right, "{login}:\n{printed}{errors}");
     }
-    assert_eq!(broker.process.log().iter().find(|line| line.contains("lost its rights")), None);
+    // No connection may be closed because its credentials expired or their renewal was rejected.
+    for text in ["closing a client's session", "renewed credentials were rejected"] {
+        assert_eq!(broker.process.log().iter().find(|line| line.contains(text)), None);
+    }
     println!("{printed}RAN interop access/{client}");
     Ok(())
 }
