@@ -90,9 +90,10 @@ impl Checkpointer {
             let bytes = if needs_base { &encoded.base } else { &encoded.change };
             let bytes = bytes.as_ref().expect("the base or change that this copy needs was encoded above");
             let copy = self.copies.of(path);
-            let written = match needs_base {
-                true => copy.replace(&disk.storage, number, bytes),
-                false => copy.append(&disk.storage, number, bytes),
+            let written = if needs_base {
+                copy.replace(&disk.storage, number, bytes)
+            } else {
+                copy.append(&disk.storage, number, bytes)
             };
             match (written, dir) {
                 (Ok(()), _) => {

@@ -47,9 +47,10 @@ impl FlushPace {
         let fill_seconds = (self.generation_bytes as f64 / rate).min(FILL_SECONDS_MAX);
         let part = (written as f64 / self.bytes as f64).min(1.0);
         let until = |share: f64| Duration::from_secs_f64(fill_seconds * share * part).saturating_sub(elapsed);
-        let (pause, piece) = match rate < BUSY_BYTES_PER_SECOND {
-            true => (journal_pause.clamp(until(EARLIEST), until(LATEST)), PIECE_BYTES),
-            false => (until(EARLIEST), CHUNK_BYTES),
+        let (pause, piece) = if rate < BUSY_BYTES_PER_SECOND {
+            (journal_pause.clamp(until(EARLIEST), until(LATEST)), PIECE_BYTES)
+        } else {
+            (until(EARLIEST), CHUNK_BYTES)
         };
         (if pause < PAUSE_MIN { Duration::ZERO } else { pause.min(PAUSE_MAX) }, piece)
     }

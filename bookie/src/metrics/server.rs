@@ -111,10 +111,7 @@ impl Server {
     /// Records the latency and the outcome of one request.
     pub(crate) fn ended(&self, kind: RequestKind, success: bool, elapsed: Duration) {
         let operation = &self.requests[kind as usize];
-        match success {
-            true => operation.succeeded(elapsed, 1),
-            false => operation.failed(elapsed, 1),
-        }
+        if success { operation.succeeded(elapsed, 1) } else { operation.failed(elapsed, 1) }
     }
 
     /// Records `times` adds that became durable `elapsed` after they entered the write cache.

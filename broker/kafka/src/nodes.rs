@@ -150,9 +150,12 @@ impl Context {
         };
         let found: HashMap<_, _> =
             stream::iter(requested).map(look_up).buffer_unordered(CONCURRENT_LOOKUPS_MAX).collect().await;
-        let owner = |(topic, bundle): (&TopicName, Option<_>)| match service.ownership.is_owned(topic) {
-            true => Some(Arc::clone(&own)),
-            false => found.get(&bundle?)?.clone(),
+        let owner = |(topic, bundle): (&TopicName, Option<_>)| {
+            if service.ownership.is_owned(topic) {
+                Some(Arc::clone(&own))
+            } else {
+                found.get(&bundle?)?.clone()
+            }
         };
         topics.iter().zip(bundles).map(owner).collect()
     }

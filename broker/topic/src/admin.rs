@@ -418,9 +418,10 @@ impl Handle {
 impl Topic {
     async fn delete_subscription(&mut self, name: String, force: bool) -> Result<(), TopicError> {
         if !self.subscriptions.contains(&name) {
-            return match name == compaction::CURSOR {
-                true => self.end_compaction().await,
-                false => Err(TopicError::SubscriptionNotFound(name)),
+            return if name == compaction::CURSOR {
+                self.end_compaction().await
+            } else {
+                Err(TopicError::SubscriptionNotFound(name))
             };
         }
         if !force && self.subscriptions.has_consumers(&name) {

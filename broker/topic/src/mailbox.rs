@@ -146,9 +146,10 @@ impl Sender {
     /// Queues a message. If the topic has closed, the message is dropped; the topic has already notified its
     /// producers and consumers.
     pub(crate) fn send(&self, message: Message) {
-        let (lane, queued) = match message.is_from_consumer() {
-            true => (&self.consumers, &self.shared.consumers),
-            false => (&self.others, &self.shared.others),
+        let (lane, queued) = if message.is_from_consumer() {
+            (&self.consumers, &self.shared.consumers)
+        } else {
+            (&self.others, &self.shared.others)
         };
         queued.messages.fetch_add(1, Ordering::AcqRel);
         let _ = lane.send(message);

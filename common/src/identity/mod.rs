@@ -131,14 +131,12 @@ impl Authenticator {
 
 /// Validates a role name.
 pub fn check_role(role: &str) -> Result<(), Rejected> {
-    match (1..=ROLE_BYTES_MAX).contains(&role.len())
-        && role.trim() == role
-        && !role.contains(char::is_control)
-    {
-        true => Ok(()),
-        false => Err(Rejected::Invalid(
+    if (1..=ROLE_BYTES_MAX).contains(&role.len()) && role.trim() == role && !role.contains(char::is_control) {
+        Ok(())
+    } else {
+        Err(Rejected::Invalid(
             "a role must have 1 to 1024 printable characters and no leading or trailing whitespace",
-        )),
+        ))
     }
 }
 

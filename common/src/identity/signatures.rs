@@ -16,9 +16,12 @@ pub(super) fn install() {
         signer_factory: |algorithm, key| {
             Ok(Box::new(Keyed(*algorithm, Scheme::of(*algorithm)?, key.clone())))
         },
-        verifier_factory: |algorithm, key| match key.family() == algorithm.family() {
-            true => Ok(Box::new(Keyed(*algorithm, Scheme::of(*algorithm)?, key.clone()))),
-            false => Err(ErrorKind::InvalidAlgorithm.into()),
+        verifier_factory: |algorithm, key| {
+            if key.family() == algorithm.family() {
+                Ok(Box::new(Keyed(*algorithm, Scheme::of(*algorithm)?, key.clone())))
+            } else {
+                Err(ErrorKind::InvalidAlgorithm.into())
+            }
         },
         // These utilities create JWKs, and Magnetar only reads JWKs.
         key_utils: KeyUtils::new_unimplemented(),

@@ -81,25 +81,28 @@ impl Writer {
         self.length(partition.batches.iter().map(|(_, batch)| batch.len()).sum());
         for (offset, batch) in &partition.batches {
             let rest = batch::place(*offset, batch, &mut self.head);
-            match rest.len() <= COPIED_BYTES_MAX {
-                true => self.head.put_slice(&rest),
-                false => self.batches.push((self.head.len(), rest)),
+            if rest.len() <= COPIED_BYTES_MAX {
+                self.head.put_slice(&rest)
+            } else {
+                self.batches.push((self.head.len(), rest))
             }
         }
         self.end();
     }
 
     fn length(&mut self, length: usize) {
-        match self.is_flexible {
-            true => write_unsigned_varint(&mut self.head, length as u32 + 1),
-            false => self.head.put_u32(length as u32),
+        if self.is_flexible {
+            write_unsigned_varint(&mut self.head, length as u32 + 1)
+        } else {
+            self.head.put_u32(length as u32)
         }
     }
 
     fn name(&mut self, name: &Text) {
-        match self.is_flexible {
-            true => self.length(name.as_bytes().len()),
-            false => self.head.put_u16(name.as_bytes().len() as u16),
+        if self.is_flexible {
+            self.length(name.as_bytes().len())
+        } else {
+            self.head.put_u16(name.as_bytes().len() as u16)
         }
         self.head.put_slice(name.as_bytes());
     }

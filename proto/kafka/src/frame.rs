@@ -60,9 +60,10 @@ impl Header {
         let Some(api) = Api::served(key, version) else {
             let first =
                 Header { api: Api::ApiVersions, version: 0, correlation_id, client_id: Text::default() };
-            return Err(match key == Api::ApiVersions as i16 {
-                true => RequestError::LaterApiVersions(first),
-                false => RequestError::Unsupported { key, version },
+            return Err(if key == Api::ApiVersions as i16 {
+                RequestError::LaterApiVersions(first)
+            } else {
+                RequestError::Unsupported { key, version }
             });
         };
         let client_id = read_nullable_string(frame).map_err(ProtocolError::from)?.unwrap_or_default();

@@ -61,9 +61,10 @@ pub fn first_topic(mut body: Bytes, version: i16) -> Option<Text> {
 }
 
 fn head(body: &mut Bytes, is_flexible: bool) -> Result<Produce, ProtocolError> {
-    let _transactional_id = match is_flexible {
-        true => wire::read_compact_nullable_string(body)?,
-        false => wire::read_nullable_string(body)?,
+    let _transactional_id = if is_flexible {
+        wire::read_compact_nullable_string(body)?
+    } else {
+        wire::read_nullable_string(body)?
     };
     Ok(Produce { acks: wire::read_i16(body)?, timeout_ms: wire::read_i32(body)?, partitions: Vec::new() })
 }
@@ -78,10 +79,8 @@ fn name(body: &mut Bytes, is_flexible: bool) -> Result<Text, ProtocolError> {
 
 fn partition(topic: &Text, body: &mut Bytes, is_flexible: bool) -> Result<Partition, ProtocolError> {
     let index = wire::read_i32(body)?;
-    let batch = match is_flexible {
-        true => wire::read_compact_nullable_bytes(body)?,
-        false => wire::read_nullable_bytes(body)?,
-    };
+    let batch =
+        if is_flexible { wire::read_compact_nullable_bytes(body)? } else { wire::read_nullable_bytes(body)? };
     Ok(Partition { topic: topic.clone(), index, batch: batch.unwrap_or_default() })
 }
 

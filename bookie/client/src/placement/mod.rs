@@ -149,9 +149,8 @@ pub(crate) fn replacement(
 }
 
 fn slots_of(client: &Client, ensemble: &[BookieId], is_wanted: impl Fn(usize) -> bool) -> Vec<Slot> {
-    let slot = |(slot, bookie): (usize, &BookieId)| match is_wanted(slot) {
-        true => Slot::Wanted,
-        false => Slot::Kept(location(client, bookie, None)),
+    let slot = |(slot, bookie): (usize, &BookieId)| {
+        if is_wanted(slot) { Slot::Wanted } else { Slot::Kept(location(client, bookie, None)) }
     };
     ensemble.iter().enumerate().map(slot).collect()
 }

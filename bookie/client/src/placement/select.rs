@@ -203,9 +203,10 @@ impl<'a> Search<'a> {
                 let (number, candidate) = candidates.last()?;
                 let region = candidate.location.region();
                 let regions = near.iter().filter(|other| other.region() == region).count();
-                let same = match spans.len() < self.racks {
-                    true => near.iter().filter(|other| other.rack() == *rack).count(),
-                    false => 0,
+                let same = if spans.len() < self.racks {
+                    near.iter().filter(|other| other.rack() == *rack).count()
+                } else {
+                    0
                 };
                 Some((regions, same, *number, *rack))
             })

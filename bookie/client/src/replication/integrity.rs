@@ -61,9 +61,10 @@ impl IntegrityCheck {
                     false
                 }
             };
-            (wait, retry) = match is_complete {
-                true => (self.interval, BACKOFF_MIN),
-                false => (retry.min(self.interval), retry.saturating_mul(2)),
+            (wait, retry) = if is_complete {
+                (self.interval, BACKOFF_MIN)
+            } else {
+                (retry.min(self.interval), retry.saturating_mul(2))
             };
         }
     }
@@ -132,10 +133,8 @@ impl IntegrityCheck {
                 return None;
             }
         };
-        let mine = |bookie: &BookieId| match *bookie == self.me {
-            true => BookieStatus::Suspect,
-            false => BookieStatus::Sound,
-        };
+        let mine =
+            |bookie: &BookieId| if *bookie == self.me { BookieStatus::Suspect } else { BookieStatus::Sound };
         Some(plan(record, mine).fragments.iter().filter(|fragment| !fragment.unsettled).any(|fragment| {
             fragment.last.is_some_and(|last| {
                 holdings.missing(quorum, fragment.slot, fragment.segment, last).next().is_some()

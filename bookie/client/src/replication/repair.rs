@@ -168,9 +168,10 @@ impl Repair<'_> {
         record: &LedgerMetadata,
         fragment: &Fragment,
     ) -> Result<FragmentOutcome, RepairError> {
-        let last = match fragment.unsettled {
-            true => LastSegment::plain(self.client, self.ledger, record)?.last_add_confirmed().await?,
-            false => fragment.last,
+        let last = if fragment.unsettled {
+            LastSegment::plain(self.client, self.ledger, record)?.last_add_confirmed().await?
+        } else {
+            fragment.last
         };
         let holdings = self.holdings(&fragment.bookie).await?;
         match self.copy_missing(record, fragment, last, holdings, &fragment.bookie).await {

@@ -87,9 +87,10 @@ impl Worker {
             let share = WorkShare::of(&self.me, &bookies);
             // In a large cluster, watches would send every mark and lock event to every worker, so the
             // workers poll instead.
-            match share.is_in_large_cluster() {
-                true => self.poll_marks(share, &bookies).await,
-                false => self.watch_marks(share, &bookies).await,
+            if share.is_in_large_cluster() {
+                self.poll_marks(share, &bookies).await
+            } else {
+                self.watch_marks(share, &bookies).await
             }
         }
     }
@@ -179,9 +180,10 @@ impl Worker {
                 return Ok(ScanOutcome::Disabled);
             }
             let lease = self.session.lease().await;
-            match self.work_on(ledger, lease).await? {
-                true => repaired += 1,
-                false => misses += usize::from(is_foreign),
+            if self.work_on(ledger, lease).await? {
+                repaired += 1
+            } else {
+                misses += usize::from(is_foreign)
             }
             self.metrics.waiting.set(self.jobs.reasons().count() as u64);
         }
@@ -222,9 +224,10 @@ impl Worker {
                 draining: &draining,
             };
             let (jobs, clock, grace) = (&mut self.jobs, self.client.env().clock.clone(), self.grace);
-            let on_plan = |abandoned| match abandoned {
-                true => jobs.may_recover(clock.now(), ledger, grace),
-                false => {
+            let on_plan = |abandoned| {
+                if abandoned {
+                    jobs.may_recover(clock.now(), ledger, grace)
+                } else {
                     jobs.settled(ledger);
                     false
                 }

@@ -41,9 +41,10 @@ async fn sanity(State(control): State<Arc<Control>>) -> Json<Value> {
 
 /// Reports whether the bookie can serve reads, even if it is read-only. Intended for readiness probes.
 async fn is_ready(State(control): State<Arc<Control>>) -> (StatusCode, &'static str) {
-    match control.is_ready() {
-        true => (StatusCode::OK, "OK"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "the bookie is starting, stopping or has failed"),
+    if control.is_ready() {
+        (StatusCode::OK, "OK")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "the bookie is starting, stopping or has failed")
     }
 }
 

@@ -184,9 +184,10 @@ impl Fixture {
             ensemble_size: bookies.len() as u32,
             write_quorum: bookies.len() as u32,
             ack_quorum: 1,
-            state: match closed {
-                true => LedgerState::Closed { last_entry: Some(EntryId(4)), length: 5 },
-                false => LedgerState::Open,
+            state: if closed {
+                LedgerState::Closed { last_entry: Some(EntryId(4)), length: 5 }
+            } else {
+                LedgerState::Open
             },
             segments: segments.into(),
             digest: DigestType::Crc32c,

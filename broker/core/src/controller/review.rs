@@ -59,9 +59,10 @@ pub(super) async fn review(
     let policies = service.policies.of(topic).await?;
     let policy = policies.auto_scale.unwrap_or_default();
     let consumers = service.scalable.groups.largest(topic);
-    let scaled = match policy.enabled {
-        true => scale(service, topic, &record.layout, consumers, &policy, &mut history.scaler).await,
-        false => Ok(()),
+    let scaled = if policy.enabled {
+        scale(service, topic, &record.layout, consumers, &policy, &mut history.scaler).await
+    } else {
+        Ok(())
     };
     // Sealed segments are collected even if scaling failed, because the failure may have been a segment or
     // topic limit.

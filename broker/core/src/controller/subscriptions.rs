@@ -77,9 +77,10 @@ impl Control<'_> {
     }
 
     fn check_listed(&self, name: &str) -> Result<(), TopicError> {
-        match self.record.subscriptions.contains_key(name) {
-            true => Ok(()),
-            false => Err(TopicError::SubscriptionNotFound(name.to_owned())),
+        if self.record.subscriptions.contains_key(name) {
+            Ok(())
+        } else {
+            Err(TopicError::SubscriptionNotFound(name.to_owned()))
         }
     }
 }

@@ -177,12 +177,13 @@ impl NamespaceStore {
     pub(crate) async fn check_regular(&self, topic: &TopicName) -> Result<(), StoreError> {
         let is_taken = topic.domain() == Domain::Persistent
             && (topic.form() != Form::Regular || self.records.exists(&layout::scalable_topic(topic)).await?);
-        match is_taken {
-            true => Err(StoreError::Invalid(format!(
+        if is_taken {
+            Err(StoreError::Invalid(format!(
                 "{topic} belongs to the {}; use Pulsar's V5 client and `admin scalable-topics`, or another name",
                 describe(topic)
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 }

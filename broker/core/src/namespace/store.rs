@@ -229,9 +229,10 @@ impl NamespaceStore {
         let (policies, bundles) = (layout::namespace(name), layout::local_policies(name));
         for _ in 0..DELETE_ATTEMPTS {
             let key = bundles.clone();
-            let of_bundles = match self.records.exists(&bundles).await? {
-                true => Op::Delete { key, expect: Expect::Any },
-                false => Op::Check { key, expect: Expect::Missing },
+            let of_bundles = if self.records.exists(&bundles).await? {
+                Op::Delete { key, expect: Expect::Any }
+            } else {
+                Op::Check { key, expect: Expect::Missing }
             };
             let of_policies = Op::Delete { key: policies.clone(), expect: Expect::Any };
             match self.records.write(beside.iter().cloned().chain([of_policies, of_bundles]).collect()).await

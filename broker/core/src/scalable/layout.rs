@@ -281,9 +281,10 @@ impl Layout {
         }
         let active = self.active();
         let ends = active.first().zip(active.last()).map(|(low, high)| (low.first, high.last));
-        match ends == Some((0, u16::MAX)) && active.is_sorted_by(|a, b| a.precedes(b)) {
-            true => Ok(()),
-            false => Err(CorruptLayout::InvalidCoverage),
+        if ends == Some((0, u16::MAX)) && active.is_sorted_by(|a, b| a.precedes(b)) {
+            Ok(())
+        } else {
+            Err(CorruptLayout::InvalidCoverage)
         }
     }
 }

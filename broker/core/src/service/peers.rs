@@ -306,10 +306,7 @@ impl Peers for PeerClient {
             let body = serde_json::to_vec(request).map_err(|error| error.to_string())?;
             let answer = self.call(&broker.addresses(), Method::PUT, &path, body).await;
             let answer = answer.map_err(|error| error.to_string())?;
-            match answer.is_success() {
-                true => Ok(()),
-                false => Err(String::from_utf8_lossy(&answer.body).into_owned()),
-            }
+            if answer.is_success() { Ok(()) } else { Err(String::from_utf8_lossy(&answer.body).into_owned()) }
         }
         .boxed()
     }

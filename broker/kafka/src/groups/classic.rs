@@ -151,14 +151,15 @@ impl Classic {
         let is_replaced = self.replace_instance(&join, &id, out);
         let is_new = !self.members.contains_key(&id);
         let member = self.members.entry(id.clone()).or_default();
-        let is_changed = match is_replaced {
-            true => !is_same_subscription(
+        let is_changed = if is_replaced {
+            !is_same_subscription(
                 &join.protocol_type,
                 member.metadata(&self.protocol),
                 &join.protocols,
                 &self.protocol,
-            ),
-            false => member.protocols != join.protocols,
+            )
+        } else {
+            member.protocols != join.protocols
         };
         member.fail_pending_requests(Code::RebalanceInProgress, out);
         if is_new {
@@ -192,9 +193,10 @@ impl Classic {
         let mut joined = self.joined(&id);
         if is_replaced && id == self.leader {
             // The restarted leader must not compute a new assignment, because no member would fetch it.
-            match join.can_skip_assignment {
-                true => joined.skips_assignment = true,
-                false => (joined.leader, joined.members) = (former_leader, Vec::new()),
+            if join.can_skip_assignment {
+                joined.skips_assignment = true
+            } else {
+                (joined.leader, joined.members) = (former_leader, Vec::new())
             }
         }
         out.answer(reply, Ok(joined));

@@ -19,12 +19,13 @@ use crate::managed_ledger::MarkDelete;
 /// ignores the bit sets if there are ranges.
 pub(super) fn encode(snapshot: &Snapshot) -> Bytes {
     let (ledger_id, entry_id) = snapshot.mark.to_wire();
-    let (sparse, dense) = match is_dense(&snapshot.acked) {
-        true => (
+    let (sparse, dense) = if is_dense(&snapshot.acked) {
+        (
             Vec::new(),
             snapshot.acked.ledgers().filter_map(|(id, entries, _)| encode_bits(id, entries)).collect(),
-        ),
-        false => (encode_ranges(snapshot.acked.iter()), Vec::new()),
+        )
+    } else {
+        (encode_ranges(snapshot.acked.iter()), Vec::new())
     };
     let info = wire::PositionInfo {
         ledger_id,

@@ -78,9 +78,10 @@ impl ManagedLedger {
                     )
                 };
                 let is_last = list.iter().next_back().is_some_and(|(last, _)| last == id);
-                match is_last && list.len() == 1 && slowest.is_some_and(|slowest| released(slowest) == [id]) {
-                    true => (self.info.last_put(|record| record.list.remove(id)), Client::deletion(id)),
-                    false => (self.info.last_put(|record| record.list.set_state(id, state)), close),
+                if is_last && list.len() == 1 && slowest.is_some_and(|slowest| released(slowest) == [id]) {
+                    (self.info.last_put(|record| record.list.remove(id)), Client::deletion(id))
+                } else {
+                    (self.info.last_put(|record| record.list.set_state(id, state)), close)
                 }
             }
         };

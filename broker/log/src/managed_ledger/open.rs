@@ -70,9 +70,10 @@ impl ManagedLedger {
         // is therefore higher than the id of every ledger that the list ever had, including deleted ones. A
         // cursor may point into a deleted ledger, and would treat the entries of a ledger with a lower id as
         // consumed.
-        let id = match for_writing {
-            true => env.ledgers.new_id().await.inspect_err(|error| log_create_failure(name, error)).ok(),
-            false => None,
+        let id = if for_writing {
+            env.ledgers.new_id().await.inspect_err(|error| log_create_failure(name, error)).ok()
+        } else {
+            None
         };
         Ok(Found { record, id })
     }

@@ -76,9 +76,10 @@ impl StoredLedgers {
         now_ms: u64,
     ) -> Option<u64> {
         let last = if last_may_go { LastLedger::MayDelete } else { LastLedger::Keep };
-        match trim::trimmable(&self.list, slowest, retention, last, now_ms).is_empty() {
-            true => trim::next_release(&self.list, slowest, retention, last).filter(|at| *at > now_ms),
-            false => Some(now_ms),
+        if trim::trimmable(&self.list, slowest, retention, last, now_ms).is_empty() {
+            trim::next_release(&self.list, slowest, retention, last).filter(|at| *at > now_ms)
+        } else {
+            Some(now_ms)
         }
     }
 }

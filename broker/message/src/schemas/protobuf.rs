@@ -30,9 +30,10 @@ impl Schema {
         for file in set.file {
             collect(file.package.as_deref().unwrap_or_default(), file.message_type, &mut messages);
         }
-        match messages.contains_key(&root) {
-            true => Ok(Schema { root, messages }),
-            false => Err(DefinitionError::UndefinedRoot(root)),
+        if messages.contains_key(&root) {
+            Ok(Schema { root, messages })
+        } else {
+            Err(DefinitionError::UndefinedRoot(root))
         }
     }
 
@@ -107,10 +108,7 @@ pub(super) fn can_read(reader: &Schema, writer: &Schema) -> Result<(), Mismatch>
 
 fn check_field(read: &FieldDescriptorProto, written: Option<&FieldDescriptorProto>) -> Result<(), Mismatch> {
     let Some(written) = written else {
-        return match read.label() == Label::Required {
-            true => Err(Mismatch::RequiredMissing),
-            false => Ok(()),
-        };
+        return if read.label() == Label::Required { Err(Mismatch::RequiredMissing) } else { Ok(()) };
     };
     if encoding(read) != encoding(written) {
         return Err(Mismatch::FieldType(read.number()));

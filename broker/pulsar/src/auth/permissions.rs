@@ -14,11 +14,12 @@ use crate::wire::error::PulsarError;
 const NAME_BYTES_MAX: usize = 4096;
 
 fn check_length(name: &str) -> Result<&str, PulsarError> {
-    match name.len() <= NAME_BYTES_MAX {
-        true => Ok(name),
-        false => Err(PulsarError::not_allowed(format!(
+    if name.len() <= NAME_BYTES_MAX {
+        Ok(name)
+    } else {
+        Err(PulsarError::not_allowed(format!(
             "a topic, namespace or subscription name must not be longer than {NAME_BYTES_MAX} bytes"
-        ))),
+        )))
     }
 }
 

@@ -50,9 +50,10 @@ impl SlowClients {
         // The counter is briefly negative if a writer's update is applied before the sender's.
         let queued = usize::try_from(self.queued.load(Ordering::Relaxed)).unwrap_or(0);
         let full = self.full.load(Ordering::Relaxed).max(queued / HIGH_WATER_BYTES);
-        match full < self.full_max {
-            true => (HIGH_WATER_BYTES, LOW_WATER_BYTES),
-            false => (REDUCED_HIGH_WATER_BYTES, REDUCED_HIGH_WATER_BYTES / 2),
+        if full < self.full_max {
+            (HIGH_WATER_BYTES, LOW_WATER_BYTES)
+        } else {
+            (REDUCED_HIGH_WATER_BYTES, REDUCED_HIGH_WATER_BYTES / 2)
         }
     }
 

@@ -65,10 +65,8 @@ impl Context {
     }
 
     async fn send_layout(&self, session_id: u64, feed: &LayoutFeed) {
-        let controller = match self.service.ownership.is_shared() {
-            true => self.service.serving(feed.topic()).await,
-            false => None,
-        };
+        let controller =
+            if self.service.ownership.is_shared() { self.service.serving(feed.topic()).await } else { None };
         self.send(update(session_id, feed, controller));
     }
 }

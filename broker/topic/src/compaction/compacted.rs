@@ -255,10 +255,7 @@ impl Compacted {
             let (id, stored) =
                 read.into_iter().next().ok_or(LedgerError::NoSuchEntry(reader.id(), EntryId(middle)))?;
             let CompactedEntry { position, bytes, .. } = self.decode(id, stored)?;
-            match is_before(position, bytes) {
-                true => low = middle + 1,
-                false => high = middle,
-            }
+            if is_before(position, bytes) { low = middle + 1 } else { high = middle }
         }
         Ok(low)
     }

@@ -143,9 +143,10 @@ impl Batch {
         }
         let gone = || SingleMessageMetadata { compacted_out: Some(true), ..Default::default() };
         let messages = self.messages.iter().zip(0_u32..).map(|(message, index)| {
-            match kept.binary_search(&index).is_ok() {
-                true => (message.metadata.clone(), &message.payload[..]),
-                false => (gone(), &[][..]),
+            if kept.binary_search(&index).is_ok() {
+                (message.metadata.clone(), &message.payload[..])
+            } else {
+                (gone(), &[][..])
             }
         });
         let mut plain = BytesMut::new();

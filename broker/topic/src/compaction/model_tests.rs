@@ -145,9 +145,10 @@ fn table(log: &Log) -> BTreeMap<String, (Position, i32, Bytes)> {
     let mut table = BTreeMap::new();
     for (position, index, key, payload) in delivered(log) {
         let Some(key) = key else { continue };
-        match payload.is_empty() {
-            true => drop(table.remove(&key)),
-            false => drop(table.insert(key, (position, index, payload))),
+        if payload.is_empty() {
+            drop(table.remove(&key))
+        } else {
+            drop(table.insert(key, (position, index, payload)))
         }
     }
     table

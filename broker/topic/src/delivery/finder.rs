@@ -72,10 +72,7 @@ impl<'a> Finder<'a> {
             let (mut low, mut high) = (0, entries - 1);
             while low < high {
                 let middle = low + (high - low) / 2;
-                match self.is_older(at(middle), unix_ms).await? {
-                    true => low = middle + 1,
-                    false => high = middle,
-                }
+                if self.is_older(at(middle), unix_ms).await? { low = middle + 1 } else { high = middle }
             }
             // Reading an expired position returns the first unexpired entry, so the result is clamped to that
             // entry.

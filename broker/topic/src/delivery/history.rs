@@ -66,9 +66,8 @@ impl History {
     /// Returns a function that maps a batch index of the entry to whether the subscription has acknowledged
     /// that message.
     pub fn acknowledged(&self, position: Position) -> impl Fn(u32) -> bool + use<> {
-        let unacked = self.cursor.as_ref().and_then(|cursor| match cursor.is_acked(position) {
-            true => Some(Vec::new()),
-            false => cursor.ack_set_of(position),
+        let unacked = self.cursor.as_ref().and_then(|cursor| {
+            if cursor.is_acked(position) { Some(Vec::new()) } else { cursor.ack_set_of(position) }
         });
         move |index| {
             unacked.as_ref().is_some_and(|set| {

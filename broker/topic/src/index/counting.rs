@@ -237,9 +237,10 @@ async fn replay(
 ) -> Result<(usize, usize), TopicError> {
     let (mut entries, mut bytes) = (0, 0);
     for (view, indexes) in ledgers {
-        let mut at = match indexes.first < from {
-            true => view.find(from, indexes, None).await?.position,
-            false => view.position(0),
+        let mut at = if indexes.first < from {
+            view.find(from, indexes, None).await?.position
+        } else {
+            view.position(0)
         };
         while at <= view.last() {
             for (position, stored) in view.read_stored(at, READ_ENTRIES, READ_BYTES).await? {

@@ -111,9 +111,10 @@ impl Publishing {
             if self.deferred.is_empty() {
                 self.is_throttled = !self.may_publish(base.now());
             }
-            match self.deferred.is_empty() && !self.is_throttled {
-                true => self.append(publish, Arrival::Deferred, base),
-                false => self.deferred.push_back(publish),
+            if self.deferred.is_empty() && !self.is_throttled {
+                self.append(publish, Arrival::Deferred, base)
+            } else {
+                self.deferred.push_back(publish)
             }
         }
         // Drop the messages of producers that were interrupted meanwhile, because such a producer may

@@ -85,12 +85,11 @@ impl Subscription {
             consumer.acked.add(messages, 0);
             consumer.last_acked_ms = cx.now_ms;
         }
-        match refused {
-            true => {
-                Err("the subscription has too many partly acknowledged batches; fully acknowledge some of them first"
-                    .into())
-            }
-            false => Ok(()),
+        if refused {
+            Err("the subscription has too many partly acknowledged batches; fully acknowledge some of them first"
+                .into())
+        } else {
+            Ok(())
         }
     }
 

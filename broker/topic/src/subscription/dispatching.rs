@@ -132,10 +132,11 @@ impl Subscription {
     /// Drops the entries of a non-persistent topic that no consumer could receive.
     fn drop_rest(&mut self, cx: &Context<'_>) {
         let Some(last) = cx.topic.readable_up_to() else { return };
-        let first = match self.dispatcher.tracks_entries() {
+        let first = if self.dispatcher.tracks_entries() {
             // Delivered entries are already acknowledged, so every unacknowledged entry counts as dropped.
-            true => self.first_position(cx.ledgers()),
-            false => self.read_position,
+            self.first_position(cx.ledgers())
+        } else {
+            self.read_position
         };
         for entry in cx.topic.cache.run_from(first).filter(|entry| !self.cursor.is_acked(entry.position)) {
             self.counters.dropped.add(u64::from(entry.summary.num_messages), entry.bytes.len());
@@ -191,9 +192,10 @@ impl Subscription {
         let mut progress = false;
         while !self.allowance.is_spent() {
             if let Some(compacted) = cx.compacted.as_ref().filter(|c| self.reads_from(c)) {
-                match self.dispatch_compacted(compacted, cx) {
-                    true => progress = true,
-                    false => return progress,
+                if self.dispatch_compacted(compacted, cx) {
+                    progress = true
+                } else {
+                    return progress;
                 }
                 continue;
             }
@@ -400,9 +402,10 @@ impl Subscription {
             Verdict::DeadLettered => return Outcome::Handled,
             Verdict::Waits => return Outcome::Refused,
         }
-        let messages = match ack_set.is_empty() {
-            true => entry.summary.num_messages,
-            false => ack_set.iter().map(|word| word.count_ones()).sum(),
+        let messages = if ack_set.is_empty() {
+            entry.summary.num_messages
+        } else {
+            ack_set.iter().map(|word| word.count_ones()).sum()
         };
         let last_chunk = entry.summary.chunk.as_ref().is_some_and(|chunk| chunk.id + 1 >= chunk.total);
         let info = EntryInfo { position, messages: messages.max(1), tag, last_chunk };
@@ -476,8 +479,9 @@ impl Subscription {
 
 /// Returns the intersection of two bit sets of batch indexes. An empty `acks_left` means all indexes.
 fn both(acks_left: Vec<u64>, left: Vec<u64>) -> Vec<u64> {
-    match acks_left.is_empty() {
-        true => left,
-        false => left.iter().zip(acks_left).map(|(left, acks_left)| left & acks_left).collect(),
+    if acks_left.is_empty() {
+        left
+    } else {
+        left.iter().zip(acks_left).map(|(left, acks_left)| left & acks_left).collect()
     }
 }

@@ -165,9 +165,10 @@ impl Subscription {
 
     pub(super) fn first_position(&self, ledgers: &LedgerList) -> Position {
         let mark = self.cursor.mark_delete();
-        match self.read_compacted && ledgers.is_before_all(mark.ledger_id) {
-            true => mark.next_position(),
-            false => ledgers.next_after(mark),
+        if self.read_compacted && ledgers.is_before_all(mark.ledger_id) {
+            mark.next_position()
+        } else {
+            ledgers.next_after(mark)
         }
     }
 

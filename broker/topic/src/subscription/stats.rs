@@ -41,9 +41,10 @@ impl Subscriptions {
             let backlog_size = base.log.stored().map_or(0, |ml| ml.bytes_after(mark));
             let one = subscription_stats(subscription, list, backlog_size, now);
             if subscription.resumes_at.is_some() && one.msg_backlog > 0 {
-                let rate = match subscription.throttle.opens_at() > self.throttle.opens_at() {
-                    true => "subscriptionDispatchRate".to_owned(),
-                    false => self.throttle.tightest("dispatchRate"),
+                let rate = if subscription.throttle.opens_at() > self.throttle.opens_at() {
+                    "subscriptionDispatchRate".to_owned()
+                } else {
+                    self.throttle.tightest("dispatchRate")
                 };
                 stats.throttled.push(format!("subscription {:?} by {rate}", &*subscription.name));
             }

@@ -69,14 +69,15 @@ impl Subscription {
             0 => "older messages have been deleted; a retention policy would keep them".to_owned(),
             stored => format!("`reset-cursor -m earliest` delivers the {stored} older entries"),
         };
-        match self.began_at == Some(self.cursor.mark_delete()) {
-            true => stalled(format!("{}, and none was published since; {older}", Why::LATE)),
+        if self.began_at == Some(self.cursor.mark_delete()) {
+            stalled(format!("{}, and none was published since; {older}", Why::LATE))
+        } else {
             // The subscription's initial position is not persisted, so the exact cause is unknown after a
             // reload.
-            false => flowing(format!(
+            flowing(format!(
                 "there is nothing to deliver: every message was acknowledged, skipped, or published before \
-                 the subscription, which starts at the newest message; {older}"
-            )),
+             the subscription, which starts at the newest message; {older}"
+            ))
         }
     }
 
@@ -178,10 +179,7 @@ impl Subscription {
         if let Some((what, entries)) = waiting.iter().max_by_key(|(_, entries)| **entries)
             && (!unread || self.dispatcher.look_ahead_is_full())
         {
-            let more = match unread {
-                true => "; so many are held back that no further entries are read",
-                false => "",
-            };
+            let more = if unread { "; so many are held back that no further entries are read" } else { "" };
             return Some(stalled(format!("{entries} entries wait {}{more}", self.describe(*what))));
         }
         if unread {

@@ -85,10 +85,7 @@ async fn ledgers_in_store(world: &World) -> usize {
             let path = format!("{folder}/{child}");
             let is_ledger =
                 child.strip_prefix('L').is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_digit()));
-            match is_ledger {
-                true => found += 1,
-                false => folders.push(path),
-            }
+            if is_ledger { found += 1 } else { folders.push(path) }
         }
     }
     found
@@ -327,10 +324,7 @@ async fn crashes_at_any_step_lose_nothing_and_leave_no_ledger_behind() {
                 _ => format!("{key}={round}.{n}"),
             };
             publish(&mut producer, &[(&key, &value)]).await;
-            match value.is_empty() {
-                true => drop(model.remove(&key)),
-                false => drop(model.insert(key, value)),
-            }
+            if value.is_empty() { drop(model.remove(&key)) } else { drop(model.insert(key, value)) }
         }
         topic.compact().await.unwrap();
         if round == 0 {

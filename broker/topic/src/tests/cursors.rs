@@ -298,9 +298,10 @@ async fn a_subscription_that_could_not_be_deleted_is_there_still_and_can_be_dele
         let mut peer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
         let sent = Peer::producing(&topic).await.send_all(numbers(0..2)).await;
         lost.left.store(0, Ordering::Release);
-        let refused = match by_consumer {
-            true => topic.unsubscribe(peer.consumer(0), false).await,
-            false => topic.delete_subscription("s", true).await,
+        let refused = if by_consumer {
+            topic.unsubscribe(peer.consumer(0), false).await
+        } else {
+            topic.delete_subscription("s", true).await
         };
         lost.left.store(usize::MAX, Ordering::Release);
         assert!(matches!(refused, Err(TopicError::Persistence(_))), "{refused:?}");

@@ -135,10 +135,7 @@ async fn the_next_owner_knows_what_the_log_holds_and_nothing_else() {
         assert_eq!(got.iter().filter(|(_, stored)| *stored).count() as u64, entries);
         next += entries;
         world.clock.advance(Duration::from_secs(1));
-        topic = match vanishes {
-            true => world.topic().await,
-            false => world.reload(&topic).await,
-        };
+        topic = if vanishes { world.topic().await } else { world.reload(&topic).await };
     }
     assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, next);
 }

@@ -99,9 +99,10 @@ impl Upkeep {
     /// broker. Runs after each batch of events, and is cheap when nothing is due.
     pub(super) async fn check_inactivity(&mut self, parts: &mut TopicParts<'_>) {
         let now = parts.base.now();
-        match parts.is_used() {
-            true => self.inactivity.note_use(),
-            false => _ = self.inactivity.unused_since.get_or_insert(now),
+        if parts.is_used() {
+            self.inactivity.note_use()
+        } else {
+            self.inactivity.unused_since.get_or_insert(now);
         }
         if let Some(loaded_ms) = self.inactivity.loaded_ms {
             self.apply_grace_period(loaded_ms, parts);

@@ -287,10 +287,7 @@ fn strings(value: &Value) -> Vec<String> {
 }
 
 pub(super) fn full_name(name: &str, namespace: &str) -> String {
-    match name.contains('.') || namespace.is_empty() {
-        true => name.to_owned(),
-        false => format!("{namespace}.{name}"),
-    }
+    if name.contains('.') || namespace.is_empty() { name.to_owned() } else { format!("{namespace}.{name}") }
 }
 
 fn names(object: &Map<String, Value>, namespace: &str) -> Result<Names, DefinitionError> {

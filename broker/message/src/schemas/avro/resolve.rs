@@ -64,11 +64,10 @@ impl Resolution<'_> {
             (Type::Enum(read, _), Type::Enum(written, _)) => same_name(read, written),
             (Type::Fixed { names: read, size }, Type::Fixed { names: written, size: other }) => {
                 same_name(read, written)?;
-                match size == other {
-                    true => Ok(()),
-                    false => {
-                        Err(Mismatch::FixedSize { name: read.full.clone(), reader: *size, writer: *other })
-                    }
+                if size == other {
+                    Ok(())
+                } else {
+                    Err(Mismatch::FixedSize { name: read.full.clone(), reader: *size, writer: *other })
                 }
             }
             // Record names are not compared, because each application may name its class differently.
@@ -92,9 +91,10 @@ impl Resolution<'_> {
 /// Checks that two named types have the same name, or that the reader has the writer's name as an alias.
 /// Namespaces are ignored, as in Avro's own check.
 fn same_name(reader: &Names, writer: &Names) -> Result<(), Mismatch> {
-    match reader.simple == writer.simple || reader.aliases.contains(&writer.full) {
-        true => Ok(()),
-        false => Err(Mismatch::Renamed { reader: reader.full.clone(), writer: writer.full.clone() }),
+    if reader.simple == writer.simple || reader.aliases.contains(&writer.full) {
+        Ok(())
+    } else {
+        Err(Mismatch::Renamed { reader: reader.full.clone(), writer: writer.full.clone() })
     }
 }
 
