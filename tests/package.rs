@@ -40,7 +40,7 @@ fn publishes_and_consumes(program: &Path, config: &Path, data: &Path) -> Result<
     let words = ["standalone", "--broker-port", "0", "--http-port", "0"].map(Into::into);
     let paths = ["--config".into(), config.as_os_str().to_owned(), "--data-dir".into(), data.into()];
     let standalone = Role::start_program(program, words.into_iter().chain(paths))?;
-    let url = standalone.told("broker").context("an address in the ready line")?;
+    let url = standalone.ready_field("broker").context("an address in the ready line")?;
     let client =
         |words: &[&str]| output(Command::new(program).arg("client").args(words).args(["--service-url", url]));
     client(&["produce", "greetings", "-m", "hello"])?;

@@ -70,7 +70,8 @@ async fn a_bookie_serves_the_roles_of_each_row_and_no_other() -> Result<()> {
     };
     let (etcd, secrets) = (Etcd::start(program)?, Secrets::new()?);
     let bookie = start_bookie(&secrets, &etcd, "--grpc-port 0")?;
-    let address_of = |name| bookie.told(name).and_then(|url| url.rsplit('/').next()).context("an address");
+    let address_of =
+        |name| bookie.ready_field(name).and_then(|url| url.rsplit('/').next()).context("an address");
     let mut silent = Vec::new();
     for port in ["bookie", "http", "grpc"] {
         silent.push(Connection::open(address_of(port)?)?);

@@ -33,7 +33,8 @@ fn servers_authenticate_to_each_other_and_do_not_pass_their_permissions_to_calle
     );
     let mut second = secrets.start_broker(&format!("{line} --auth-own-token superuser.jwt"))?;
     let first = Secured::start_with(secrets, &line)?;
-    let (secrets, of_second) = (&first.secrets, second.told("https").context("an address")?.to_owned());
+    let (secrets, of_second) =
+        (&first.secrets, second.ready_field("https").context("an address")?.to_owned());
     assert_refused(first.connect("superuser"), "requires TLS");
     assert_eq!(http::get(&format!("{}/status.html", first.url("http")))?.status, 200);
 

@@ -148,7 +148,7 @@ impl Session {
         let role = Role::start_at(&Site::local_with(&variables), &words)?;
         let fields = ["id", "broker", "bookie", "http"]
             .iter()
-            .filter_map(|name| role.told(name).map(|value| format!(" {name}={value}")));
+            .filter_map(|name| role.ready_field(name).map(|value| format!(" {name}={value}")));
         let ready = format!("magnetar {} ready{}\n", words[0], fields.collect::<String>());
         self.servers.push(role);
         Ok(ready)

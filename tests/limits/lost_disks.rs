@@ -164,7 +164,7 @@ async fn each_of_three_bookies_loses_its_disk_in_turn_and_no_message_is_lost() -
     for number in 0..3 {
         let before = publisher.receipts();
         wait::until("some messages", STEP_TIMEOUT, || (publisher.receipts() > before + 100).then_some(()));
-        let bookie = cluster.bookies[number].told("id").context("an id")?.to_owned();
+        let bookie = cluster.bookies[number].ready_field("id").context("an id")?.to_owned();
         cluster.bookies[number].kill()?;
         // Readmitting a bookie that still has its data changes nothing.
         let readmit = |cluster: &Cluster| {

@@ -45,11 +45,11 @@ impl Broker {
         );
         let role = Role::start_at(site, words.split(' ').chain(flags.iter().copied()))?;
         let address = role
-            .told("broker")
+            .ready_field("broker")
             .context("the ready line has no broker address")?
             .trim_start_matches("pulsar://")
             .to_owned();
-        let http = role.told("http").context("the ready line has no HTTP address")?.to_owned();
+        let http = role.ready_field("http").context("the ready line has no HTTP address")?.to_owned();
         Ok(Self { role, address, http })
     }
 

@@ -94,7 +94,7 @@ impl Role {
     }
 
     /// Returns the value of the `name=` field of the ready line.
-    pub fn told(&self, name: &str) -> Option<&str> {
+    pub fn ready_field(&self, name: &str) -> Option<&str> {
         let words = self.ready_line.split(' ');
         words.filter_map(|word| word.split_once('=')).find(|(key, _)| *key == name).map(|(_, value)| value)
     }

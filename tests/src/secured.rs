@@ -189,7 +189,7 @@ impl Secured {
 
     /// Returns the URL in the `name=` field of the ready line.
     pub fn url(&self, name: &str) -> &str {
-        self.process.told(name).expect("the ready line has this address")
+        self.process.ready_field(name).expect("the ready line has this address")
     }
 
     /// Like [`url`](Self::url), but without the scheme.

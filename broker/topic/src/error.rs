@@ -37,7 +37,7 @@ pub enum TopicError {
     #[error("subscription '{0}' not found")]
     SubscriptionNotFound(String),
     /// The object to be created already exists.
-    #[error("{0} exists already; use it, or choose another name")]
+    #[error("{0} already exists; use it, or choose another name")]
     Exists(String),
     #[error("consumer not found")]
     ConsumerNotFound,

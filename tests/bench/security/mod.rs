@@ -74,8 +74,8 @@ fn micros_per_message(binary: &Path, link: Option<&str>) -> Result<f64> {
         Some(_) => secrets.start_broker("standalone")?,
         None => secrets.start("standalone --broker-port 0 --http-port 0")?,
     };
-    secrets.grant(server.told("http").context("an address")?)?;
-    let url = server.told(link.unwrap_or("broker")).context("an address")?;
+    secrets.grant(server.ready_field("http").context("an address")?)?;
+    let url = server.ready_field(link.unwrap_or("broker")).context("an address")?;
     let start =
         |verb| perf(&secrets, "namespace", url, &format!("{verb} acme/shop/load --messages {MESSAGES}"));
     let (consumer, before) = (start("consume")?, usage::cpu_seconds(server.pid())?);

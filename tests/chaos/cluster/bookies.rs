@@ -24,7 +24,7 @@ async fn a_wiped_bookie_is_re_replicated_under_load() -> Result<()> {
     let config = EtcdConfig::parse(&run.cluster.etcd.url())?;
     let clock = Arc::new(SystemClock::default());
     let metadata: SharedMetadata = Arc::new(EtcdStore::connect(&config, clock).await?);
-    let lost = run.cluster.bookies[0].told("id").context("an id")?.to_owned();
+    let lost = run.cluster.bookies[0].ready_field("id").context("an id")?.to_owned();
 
     let from = run.now();
     run.cluster.bookies[0].kill()?;

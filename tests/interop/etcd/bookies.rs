@@ -91,13 +91,14 @@ async fn three_bookies_keep_a_ledger_while_one_of_them_and_etcd_are_killed() -> 
         let ports = free_ports()?;
         bookies.push(Role::start(words(&etcd, &dir.path().join(number.to_string()), ports))?);
     }
-    let ids: Vec<String> = bookies.iter().filter_map(|bookie| bookie.told("id")).map(str::to_owned).collect();
+    let ids: Vec<String> =
+        bookies.iter().filter_map(|bookie| bookie.ready_field("id")).map(str::to_owned).collect();
     let metadata: SharedMetadata = Arc::new(store(&etcd.address()).await);
 
     // Every address in the ready line is reachable.
-    let http = bookies[0].told("http").context("an address")?;
+    let http = bookies[0].ready_field("http").context("an address")?;
     assert_eq!(ureq::get(format!("{http}/heartbeat")).call()?.status(), 200);
-    TcpStream::connect(bookies[0].told("grpc").context("an address")?)?;
+    TcpStream::connect(bookies[0].ready_field("grpc").context("an address")?)?;
 
     // The first start wrote its metadata where Apache's clients and tools expect it.
     let mut sorted = ids.clone();
@@ -116,7 +117,7 @@ async fn three_bookies_keep_a_ledger_while_one_of_them_and_etcd_are_killed() -> 
     bookies[0].kill()?;
     append(&mut writer, 200..400).await;
     bookies[0].restart()?;
-    assert_eq!(bookies[0].told("id"), Some(ids[0].as_str()));
+    assert_eq!(bookies[0].ready_field("id"), Some(ids[0].as_str()));
     append(&mut writer, 400..500).await;
 
     // Appends continue while the metadata store is down.
@@ -186,7 +187,7 @@ async fn a_bookie_registers_again_after_losing_its_lease() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let bookie = Role::start(words(&etcd, dir.path(), free_ports()?))?;
     let metadata = store(&etcd.address()).await;
-    let key = format!("{}/{}", layout::BOOKIES, bookie.told("id").context("an id")?);
+    let key = format!("{}/{}", layout::BOOKIES, bookie.ready_field("id").context("an id")?);
     let lease = metadata.get(&key).await?.and_then(|value| value.lease).context("an ephemeral key")?;
     raw(&etcd).await.lease_client().revoke(lease.0).await?;
     until("another registration", async || {

@@ -31,7 +31,7 @@ fn start(etcd: &Etcd, dir: &Path, rack: &str, flags: &str) -> Result<Role> {
 }
 
 fn id(role: &Role) -> Result<BookieId> {
-    Ok(BookieId::new(role.told("id").context("an id")?)?)
+    Ok(BookieId::new(role.ready_field("id").context("an id")?)?)
 }
 
 async fn ledger(metadata: &SharedMetadata, options: LedgerOptions, count: u64) -> Result<LedgerId> {
@@ -77,7 +77,7 @@ async fn a_killed_and_wiped_bookie_is_re_replicated_to_a_new_one() -> Result<()>
         .await;
     }
     until("no marks", async || status(&metadata).await.expect("status").marked.is_empty()).await;
-    let http = newcomer.told("http").context("an address")?;
+    let http = newcomer.ready_field("http").context("an address")?;
     let metrics = ureq::get(format!("{http}/metrics")).call()?.body_mut().read_to_string()?;
     assert!(metrics.contains("replication_worker_NUM_ENTRIES_WRITTEN"), "{metrics}");
 
@@ -164,7 +164,8 @@ async fn a_bookie_is_drained_stopped_and_forgotten_from_the_command_line() -> Re
         .expect_err("a running bookie cannot be forgotten")
         .to_string();
     assert!(running.contains("stop it first"), "{running}");
-    let at = bookies.iter().position(|role| role.told("id") == Some(leaving.as_str())).context("a role")?;
+    let at =
+        bookies.iter().position(|role| role.ready_field("id") == Some(leaving.as_str())).context("a role")?;
     bookies[at].terminate(std::time::Duration::from_secs(20))?;
     // The registration disappears at once, or a little later if etcd is slow.
     until("unregistered", async || {

@@ -120,7 +120,7 @@ impl Process {
                 was_restarted: false.into(),
                 log_errors: Mutex::default(),
                 folder: Some(cluster.bookie_dir(number)),
-                http: bookie.told("http").context("a bookie's HTTP port")?.to_owned(),
+                http: bookie.ready_field("http").context("a bookie's HTTP port")?.to_owned(),
                 address: None,
             });
         }
