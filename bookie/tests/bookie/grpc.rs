@@ -156,7 +156,7 @@ async fn the_read_only_flag_survives_a_restart_until_it_is_cleared() {
     let mut client = Client::connect(&bookie).await;
     assert_eq!(code(client.v2(add(1, 0)).await), bookkeeper::Code::Ok);
     let answer = control.set_read_only(SetReadOnlyRequest { read_only: true }).await.unwrap().into_inner();
-    assert_eq!((answer.read_only, &*answer.reasons), (true, &["an operator's request".to_owned()][..]));
+    assert_eq!((answer.read_only, &*answer.reasons), (true, &["an operator's wish".to_owned()][..]));
     assert_eq!(code(client.v2(add(1, 1)).await), bookkeeper::Code::ReadOnly);
     bookie.shutdown().await.unwrap();
 

@@ -6,7 +6,7 @@ use magnetar_proto_base::ids::EntryId;
 use tonic::Status;
 
 use crate::control_api::{Ledger, LedgerDir, Log};
-use crate::engine::{LedgerSummary, LogSummary, Mode};
+use crate::engine::{LedgerSummary, LogSummary, Mode, ReadOnlyReason};
 use crate::metrics::DirGauges;
 
 const PAGE_SIZE: u32 = 1000;
@@ -36,8 +36,15 @@ pub(super) fn token(next: Option<u64>) -> String {
     next.map(|next| next.to_string()).unwrap_or_default()
 }
 
+/// Returns the released names of the reasons, which programs compare. Logs use other words.
 pub(super) fn reasons(mode: Mode) -> Vec<String> {
-    mode.reasons().map(|reason| reason.to_string()).collect()
+    let name = |reason| match reason {
+        ReadOnlyReason::LowSpace => "low disk space",
+        ReadOnlyReason::Operator => "an operator's wish",
+        ReadOnlyReason::Incomplete => "missing journal records",
+        ReadOnlyReason::Draining => "being emptied",
+    };
+    mode.reasons().map(|reason| name(reason).to_owned()).collect()
 }
 
 pub(super) fn path(path: &Path) -> String {
