@@ -88,7 +88,7 @@ class Why(Case):
         self.on.send(self.topic, "abc")
         receive(first, 3)
         self.subscribe()
-        self.because("was delivered and is not acknowledged")
+        self.because("was delivered, but some are not acknowledged")
 
     def test_too_many_unacknowledged(self):
         self.subscribe()

@@ -149,7 +149,7 @@ fn to_json(version: u64, record: SchemaRecord) -> Value {
 }
 
 fn no_schema(topic: &TopicName) -> AdminError {
-    AdminError::not_found(format!("a schema of topic {topic}"))
+    AdminError::not_found(format!("the requested schema of topic {topic}"))
         .with_hint("connect a producer with a schema, or use `schemas upload`")
 }
 

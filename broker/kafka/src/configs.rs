@@ -277,8 +277,8 @@ fn apply(configs: &mut Configs, (operation, name, value): Change) -> Result<(), 
             return Err(KafkaError::new(
                 Code::InvalidConfig,
                 format!(
-                    "invalid operation on {name}: every operation except DELETE needs a value, and APPEND \
-                     and SUBTRACT apply only to lists"
+                    "invalid operation on {name}: use DELETE, SET with a value, or APPEND or SUBTRACT with \
+                     a value on a list setting"
                 ),
             ));
         }

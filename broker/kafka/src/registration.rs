@@ -129,7 +129,7 @@ impl Greeting for KafkaProtocol {
     }
 
     fn right_port(&self, _broker: &Owner) -> String {
-        "Kafka clients must use the port set by --kafka-port, which is disabled by default".to_owned()
+        "Kafka clients must use the port set by --kafka-port".to_owned()
     }
 
     /// Returns no bytes, because a Kafka client would misread any text as the length of a frame.

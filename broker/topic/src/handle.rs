@@ -140,7 +140,8 @@ impl Handle {
         self.add_producer_of(Origin::User, request).await
     }
 
-    /// Registers a producer like [`Self::add_producer`], with the given origin.
+    /// Registers a producer like [`Self::add_producer`]. `origin` says whether it publishes users' messages or
+    /// the broker's own records.
     pub async fn add_producer_of(
         &self,
         origin: Origin,

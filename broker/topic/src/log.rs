@@ -21,7 +21,7 @@ pub(super) enum Log {
 pub(super) struct NonPersistentLog {
     list: LedgerList,
     next: EntryId,
-    /// Position of the last appended entry, until its confirmation has been reported.
+    /// Position of the last appended entry, until `Log::next` reports it to the topic as confirmed.
     unreported: Option<Position>,
 }
 

@@ -42,7 +42,7 @@ pub enum TlsError {
     /// A file cannot be read, or holds an unusable key or certificate ([`io::ErrorKind::InvalidData`]).
     #[error("cannot {} the TLS file {}: {source}", failed_action(source), path.display())]
     Read {
-        /// The path of the file.
+        /// Path of the unreadable or invalid key or certificate file.
         path: PathBuf,
         /// The underlying error.
         source: io::Error,

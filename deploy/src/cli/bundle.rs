@@ -79,7 +79,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
     let name = args.file.display();
     File::create_new(&args.file)
         .and_then(|file| write(file, &files))
-        .with_context(|| format!("cannot write {name}; choose a writable path that does not exist yet"))?;
+        .with_context(|| format!("cannot write {name} (the path must be writable and must not exist yet)"))?;
     output::print(&format!(
         "wrote {name} with {} files ({missing} could not be collected). It contains host and topic names, \
          but no messages or secrets",

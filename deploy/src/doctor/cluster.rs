@@ -42,8 +42,9 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
         .extend(alerts.iter().map(|alert| Finding::new("cluster", &alert.what).warn_if(true, &alert.advice)));
     findings.push(match rest.text("/admin/v2/brokers/health") {
         Ok(_) => Finding::new("storage", "a test message was stored and read back"),
-        Err(error) => Finding::new("storage", error)
-            .fail("fix the bookies or etcd first; no messages can be published until then"),
+        Err(error) => Finding::new("storage", error).fail(
+            "the broker could not store and read a test message; check the broker, the bookies and etcd",
+        ),
     });
     findings
 }

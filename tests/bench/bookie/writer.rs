@@ -110,7 +110,7 @@ impl Writer {
         self.ledgers.iter().find(|known| known.id.0 == ledger).map_or(0, |known| known.acknowledged)
     }
 
-    /// Returns the number of acknowledged entries of all ledgers.
+    /// Returns the number of adds that the bookie has acknowledged, over all of this writer's ledgers.
     pub(super) fn acknowledged_total(&self) -> u64 {
         self.ledgers.iter().map(|ledger| ledger.acknowledged).sum()
     }

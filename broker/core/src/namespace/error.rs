@@ -32,7 +32,7 @@ pub enum StoreError {
     Corrupt { key: String, reason: String },
     /// The metadata store failed. Another broker's relay, which may run another release, recognizes this
     /// error by the prefix `metadata`. This message must keep the prefix, and no other variant may use it.
-    #[error("metadata store: {0}")]
+    #[error("metadata error: {0}")]
     Metadata(String),
     /// No broker serves the topic at the moment. The client should repeat the lookup.
     #[error("{0}")]

@@ -9,7 +9,7 @@ pub enum LayoutError {
     #[error("a scalable topic must be created with 1 to {INITIAL_SEGMENTS_MAX} segments, not {0}")]
     InvalidSegmentCount(u32),
     /// The segment is sealed, or an earlier step of the same change would seal it.
-    #[error("segment {0} is sealed; choose an active segment")]
+    #[error("segment {0} is sealed or is named twice; choose distinct active segments")]
     Sealed(u64),
     #[error("there is no segment {0}; choose an active segment")]
     UnknownSegment(u64),

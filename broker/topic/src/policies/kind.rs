@@ -79,10 +79,10 @@ impl Kind {
             Kind::List => "a JSON array",
             Kind::Object => "a JSON object",
             Kind::Retention => {
-                r#"{"retentionTimeInMinutes": 10, "retentionSizeInMB": -1}: -1 means unlimited, and either both values are 0 or neither is"#
+                r#"an object such as {"retentionTimeInMinutes": 10, "retentionSizeInMB": -1}: -1 means unlimited, and either both values are 0 or neither is"#
             }
             Kind::Persistence => {
-                r#"{"bookkeeperEnsemble": 3, "bookkeeperWriteQuorum": 3, "bookkeeperAckQuorum": 2}, with 0 < ack quorum <= write quorum <= ensemble"#
+                r#"an object such as {"bookkeeperEnsemble": 3, "bookkeeperWriteQuorum": 3, "bookkeeperAckQuorum": 2}, with 0 < ack quorum <= write quorum <= ensemble"#
             }
             Kind::Rate => r#"integers, as in {"dispatchThrottlingRateInMsg": 100, "ratePeriodInSecond": 1}"#,
             Kind::EntryFilters => r#"{"entryFilterNames": "properties"}, which is the only supported filter"#,

@@ -426,7 +426,7 @@ fn fit(subscription: &Subscription, request: &Subscribe) -> Result<(), TopicErro
     }
     if subscription.kind != request.kind {
         let text = format!(
-            "subscription is of type {} while it has consumers; use that type, or another name than {:?}",
+            "subscription is of type {} while it has consumers; use that type, or a name other than {:?}",
             subscription.kind.name(),
             subscription.name
         );

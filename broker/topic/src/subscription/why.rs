@@ -197,7 +197,7 @@ impl Subscription {
             _ if cx.now_ms < self.counters.last_acked_ms + RECENT_ACK_MS => {
                 flowing("every message was delivered, and the consumers are acknowledging them")
             }
-            _ => stalled("every message was delivered and is not acknowledged yet"),
+            _ => stalled("every message was delivered, but some are not acknowledged yet"),
         })
     }
 

@@ -51,8 +51,8 @@ pub(super) struct Args {
     /// changes [default: the advertised address]
     #[arg(long, value_name = "NAME")]
     bookie_id: Option<BookieId>,
-    /// Location for rack-aware replica placement: /rack or /region/rack; a rack that an operator records in
-    /// /bookies (`admin bookies set-bookie-rack`) takes precedence
+    /// Location for rack-aware replica placement: /rack or /region/rack; a rack that is set with
+    /// `admin bookies set-bookie-rack` takes precedence
     #[arg(long, value_name = "RACK")]
     rack: Option<String>,
     /// Time in seconds after which the registration of a crashed or unreachable bookie expires in the

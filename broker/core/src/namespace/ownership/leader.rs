@@ -40,7 +40,8 @@ impl Cluster {
                 false
             });
             if self.leading.swap(leads, Ordering::AcqRel) != leads {
-                tracing::info!(broker = self.id(), leads, "leadership of this broker changed");
+                let change = if leads { "became" } else { "is no longer" };
+                tracing::info!(broker = self.id(), leads, "this broker {change} the leader");
             }
             tokio::select! {
                 () = self.stopped.given() => return,
