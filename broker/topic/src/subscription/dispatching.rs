@@ -207,7 +207,8 @@ impl Subscription {
                 return progress;
             };
             if self.cursor.is_acked(self.read_position) {
-                self.read_position = after(self.read_position);
+                // The mark-delete position can be in a later ledger, which stepping entry by entry never reaches.
+                self.read_position = after(self.read_position).max(self.cursor.mark_delete().next_position());
                 continue;
             }
             if self.stream(source.up_to, cx, runs) {

@@ -66,6 +66,28 @@ async fn entries_that_left_memory_are_read_from_bookies() {
     assert!(again.iter().all(|m| m.redeliveries == 1));
 }
 
+/// A consumer can acknowledge messages from an earlier connection before it grants permits on the new one.
+#[tokio::test]
+async fn dispatch_continues_after_acknowledgements_that_overtake_it_by_whole_ledgers() {
+    use SubscriptionType::{Exclusive, Failover, KeyShared, Shared};
+    for kind in [Exclusive, Failover, Shared, KeyShared] {
+        let mut world = World::start().await;
+        world.env.config.max_entries_per_ledger = 3;
+        let topic = world.topic().await;
+        let mut consumer = Peer::new(&topic);
+        consumer.join(0, "s", kind, 0).await;
+        let mut producer = Peer::producing(&topic).await;
+        let mut positions: Vec<magnetar_proto::ids::Position> = Vec::new();
+        while positions.len() < 2 || positions[0].ledger_id == positions[positions.len() - 1].ledger_id {
+            positions.extend(producer.send_all(["acknowledged"]).await);
+        }
+        producer.send_all(["next"]).await;
+        consumer.ack(0, &positions).await;
+        topic.flow(consumer.consumer(0), 10);
+        assert_eq!(consumer.texts(1).await, ["next"], "{kind:?}");
+    }
+}
+
 #[tokio::test]
 async fn reading_goes_on_over_ledgers() {
     let mut world = World::start().await;
