@@ -14,6 +14,7 @@ use magnetar_common::metadata::{MetadataError, SharedMetadata};
 use magnetar_common::net::tls::{TlsError, TlsServer};
 use magnetar_common::net::{BindError, Listener};
 use magnetar_common::open_files::Peers;
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::storage::{SparingStorage, Storage};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
@@ -75,6 +76,10 @@ pub enum StartError {
 /// the bookie does not start and the error is shown to the user. The next start runs the callback again.
 pub type Welcome = Box<dyn FnOnce(BookieId) -> BoxFuture<'static, Result<(), String>> + Send>;
 
+/// Opens the storage engine, with or without its threads.
+type OpenEngine =
+    fn(Disk, Limits, Arc<Metrics>, Complete<Durable>) -> Result<Arc<Engine<Durable>>, OpenError>;
+
 /// A running bookie. Dropping this value without calling [`Bookie::shutdown`] is equivalent to a crash: no
 /// acknowledged entry is lost, but the next start replays the journal.
 pub struct Bookie {
@@ -132,6 +137,17 @@ impl Bookie {
         env: Environment,
         welcome: Welcome,
     ) -> Result<Bookie, StartError> {
+        Self::start_with(config, metadata, env, welcome, Engine::open).await
+    }
+
+    /// Starts a bookie whose storage engine is opened by `open_engine`.
+    pub(crate) async fn start_with(
+        config: Config,
+        metadata: SharedMetadata,
+        env: Environment,
+        welcome: Welcome,
+        open_engine: OpenEngine,
+    ) -> Result<Bookie, StartError> {
         config.check().map_err(|error| StartError::Config(error.to_string()))?;
         let authenticator = config.auth.clone().map(|auth| Authenticator::load(auth, env.clock.clone()));
         let authenticator = authenticator.transpose()?.map(Arc::new);
@@ -178,9 +194,9 @@ impl Bookie {
         let durable: Complete<Durable> = Box::new(move |tokens| complete(tokens, &counting));
         let switch = Arc::new(ReadOnlySwitch::new(storage, config.journal_dir.clone()));
         let restoring = switch.clone();
-        let open = tokio::task::spawn_blocking(move || {
+        let open = spawn_blocking(move || {
             let limits = fit_to_journal_disk(limits, &disk);
-            let engine = Engine::open(disk, limits, metrics, durable)?;
+            let engine = open_engine(disk, limits, metrics, durable)?;
             restoring.restore(&engine).inspect_err(|_| engine.abandon())?;
             Ok::<_, OpenError>(engine)
         });
@@ -299,7 +315,7 @@ impl Bookie {
         registration.stop().await;
         server.close().await;
         let engine = self.engine.clone();
-        let closed = tokio::task::spawn_blocking(move || engine.close()).await;
+        let closed = spawn_blocking(move || engine.close()).await;
         // The control ports close last, so that operators can monitor the shutdown.
         for port in ports {
             port.close().await;
@@ -406,7 +422,7 @@ async fn watch_disks(engine: Arc<Engine<Durable>>, clock: SharedClock, interval:
                 engine.check_space();
             }
         };
-        let _ = tokio::task::spawn_blocking(check).await;
+        let _ = spawn_blocking(check).await;
     }
 }
 

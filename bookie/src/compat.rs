@@ -4,6 +4,7 @@
 
 use std::io;
 
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::{Bookie, engine};
@@ -30,7 +31,7 @@ impl Bookie {
     #[deprecated(note = "use `Explain` of the control service")]
     pub async fn explain(&self) -> io::Result<engine::SpaceReport> {
         let engine = self.engine.clone();
-        tokio::task::spawn_blocking(move || engine.explain()).await.map_err(io::Error::other)?
+        spawn_blocking(move || engine.explain()).await.map_err(io::Error::other)?
     }
 
     /// Returns the progress of scrubbing, and each damaged entry with the id of its entry log.

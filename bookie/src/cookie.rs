@@ -8,6 +8,7 @@ use std::sync::Arc;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
 use magnetar_common::random::SharedRandom;
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::storage::Storage;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::cookie::Cookie;
@@ -42,7 +43,7 @@ impl IdentityClaim {
                 let locks = identity::lock(&storage, &dirs)?;
                 Ok::<_, IdentityError>((locks, identity::inspect(&storage, &dirs)?, dirs))
             };
-            tokio::task::spawn_blocking(inspect).await.map_err(|_| StartError::Interrupted)??
+            spawn_blocking(inspect).await.map_err(|_| StartError::Interrupted)??
         };
         let bookie = choose_id(configured, &found, &dirs[0].path, advertised)?;
         let known = known_instance(&metadata, &bookie).await?;
@@ -57,7 +58,7 @@ impl IdentityClaim {
         let identity = Identity { instance, bookie };
         let stamped = (storage, dirs.clone(), identity.clone());
         let stamp = move || identity::stamp(&stamped.0, &stamped.1, &stamped.2);
-        tokio::task::spawn_blocking(stamp).await.map_err(|_| StartError::Interrupted)??;
+        spawn_blocking(stamp).await.map_err(|_| StartError::Interrupted)??;
         put_cookie(&metadata, &dirs, &identity).await?;
         Ok((identity, locks))
     }

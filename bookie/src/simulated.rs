@@ -1,20 +1,22 @@
-//! Runs a whole bookie on the caller's thread, for simulations. The journal is synced and the write cache is
-//! flushed only when the caller requests it. This module is not part of the crate's stable interface and may
-//! change at any time.
+//! Bookies without threads, for simulations. The journal is synced and the write cache is flushed only when the caller
+//! asks for it. This module is not part of the crate's stable interface.
 //!
-//! The simulated bookie has no sockets, threads, garbage collection, control ports or registration.
+//! [`SteppedBookie`] is only the storage engine and the request handlers. [`ThreadlessBookie`] is a complete bookie.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
+use magnetar_common::Environment;
 use magnetar_common::clock::SharedClock;
+use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::random::Random;
 use magnetar_common::storage::Storage;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::v2::{Request, Response, encode_request};
 
-use crate::bookie::StartError;
+use crate::bookie::{Bookie, StartError};
+use crate::config::Config;
 use crate::cookie;
 use crate::engine::{Disk, Engine, Limits};
 use crate::identity::{self, FoundIdentity, Identity, InstanceId, Locks};
@@ -138,5 +140,38 @@ impl SteppedBookie {
     /// Returns whether the bookie has had a fatal error, after which a real process would exit.
     pub fn has_failed(&self) -> bool {
         self.server.engine().failure().borrow().is_some()
+    }
+}
+
+/// A complete bookie, with its listener, registration and garbage collection, but without journal and flush threads.
+pub struct ThreadlessBookie(Bookie);
+
+impl ThreadlessBookie {
+    /// Starts the bookie as [`Bookie::start`] does.
+    #[magnetar_common::boxed]
+    pub async fn start(
+        config: Config,
+        metadata: SharedMetadata,
+        env: Environment,
+    ) -> Result<Self, StartError> {
+        let welcome: crate::Welcome = Box::new(|_| Box::pin(async { Ok(()) }));
+        Bookie::start_with(config, metadata, env, welcome, Engine::open_stepped).await.map(Self)
+    }
+
+    /// Returns the running bookie.
+    pub fn bookie(&self) -> &Bookie {
+        &self.0
+    }
+
+    /// Does the work of the journal thread: writes and syncs all queued records, and sends their responses.
+    pub fn sync_journal(&self) {
+        while self.0.engine.step_journal() {}
+    }
+
+    /// Does the work of the flush thread: writes the write cache to an entry log, and writes a checkpoint.
+    pub fn flush(&self) {
+        if let Err(error) = self.0.engine.flush_now() {
+            self.0.engine.fail(error);
+        }
     }
 }

@@ -1,24 +1,76 @@
 //! Measures the CPU time and memory usage of this process.
 
 use std::fs;
+use std::sync::OnceLock;
 use std::time::Duration;
+
+static INSTALLED: OnceLock<Box<dyn Meter>> = OnceLock::new();
+
+/// The source of the measurements. Brokers exchange them, so a simulation needs a repeatable source.
+#[doc(hidden)]
+pub trait Meter: Send + Sync + 'static {
+    /// See [`cpu_time`].
+    fn cpu_time(&self) -> Option<Duration>;
+    /// See [`resident_bytes`].
+    fn resident_bytes(&self) -> Option<u64>;
+    /// See [`cores`].
+    fn cores(&self) -> usize;
+}
+
+struct Kernel;
+
+impl Meter for Kernel {
+    fn cpu_time(&self) -> Option<Duration> {
+        let stat = fs::read_to_string("/proc/self/stat").ok()?;
+        // The times are fields 14 and 15. Counting starts after the process name, which may contain spaces.
+        let mut fields = stat.rsplit(')').next()?.split_whitespace().skip(11);
+        let (user, system): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let ticks = rustix::param::clock_ticks_per_second();
+        Some(Duration::from_secs_f64((user + system) as f64 / ticks as f64))
+    }
+
+    fn resident_bytes(&self) -> Option<u64> {
+        let statm = fs::read_to_string("/proc/self/statm").ok()?;
+        let pages: u64 = statm.split_whitespace().nth(1)?.parse().ok()?;
+        Some(pages * u64::try_from(rustix::param::page_size()).ok()?)
+    }
+
+    fn cores(&self) -> usize {
+        std::thread::available_parallelism().map_or(1, usize::from)
+    }
+}
+
+/// Replaces the kernel's measurements with those of `meter`.
+///
+/// # Panics
+/// Panics if something has already been measured, or if a meter is already installed.
+#[doc(hidden)]
+pub fn install_meter(meter: impl Meter) {
+    assert!(
+        INSTALLED.set(Box::new(meter)).is_ok(),
+        "a meter is installed once, before the first measurement"
+    );
+}
+
+fn meter() -> &'static dyn Meter {
+    &**INSTALLED.get_or_init(|| Box::new(Kernel))
+}
 
 /// Returns the total user and system CPU time of all threads since the process started, or `None` if the
 /// kernel does not report it.
 pub fn cpu_time() -> Option<Duration> {
-    let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    // The times are fields 14 and 15. Counting starts after the process name, which may contain spaces.
-    let mut fields = stat.rsplit(')').next()?.split_whitespace().skip(11);
-    let (user, system): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-    let ticks = rustix::param::clock_ticks_per_second();
-    Some(Duration::from_secs_f64((user + system) as f64 / ticks as f64))
+    meter().cpu_time()
 }
 
 /// Returns the resident memory of this process, in bytes.
 pub fn resident_bytes() -> Option<u64> {
-    let statm = fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = statm.split_whitespace().nth(1)?.parse().ok()?;
-    Some(pages * u64::try_from(rustix::param::page_size()).ok()?)
+    meter().resident_bytes()
+}
+
+/// Returns the number of cores that this process can use.
+#[doc(hidden)]
+pub fn cores() -> usize {
+    meter().cores()
 }
 
 #[cfg(test)]

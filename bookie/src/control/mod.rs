@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_common::clock::SharedClock;
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_proto_bookkeeper::BookieId;
 use tokio::sync::watch;
 
@@ -179,7 +180,7 @@ impl Control {
     /// mode.
     async fn set_read_only(&self, on: bool) -> Result<Mode, SetReadOnlyError> {
         let (engine, switch) = (self.engine.clone(), self.switch.clone());
-        let set = tokio::task::spawn_blocking(move || switch.set(&engine, on)).await;
+        let set = spawn_blocking(move || switch.set(&engine, on)).await;
         match set {
             Ok(Ok(())) => Ok(self.mode()),
             Ok(Err(error)) => {
@@ -192,6 +193,6 @@ impl Control {
     /// Returns the current values of the gauges, or `None` if the runtime is shutting down.
     async fn gauges(&self) -> Option<Gauges> {
         let (engine, status) = (self.engine.clone(), self.status());
-        tokio::task::spawn_blocking(move || engine.gauges(status)).await.ok()
+        spawn_blocking(move || engine.gauges(status)).await.ok()
     }
 }

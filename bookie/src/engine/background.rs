@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use magnetar_common::clock::SharedClock;
 use magnetar_common::rate_limiter::RateLimiter;
+use magnetar_common::runtime::spawn_blocking;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -107,5 +108,5 @@ pub(crate) async fn blocking<T: Send + 'static, R: Send + 'static>(
     step: impl FnOnce(&Engine<T>) -> R + Send + 'static,
 ) -> Result<R, FatalError> {
     let engine = engine.clone();
-    tokio::task::spawn_blocking(move || step(&engine)).await.map_err(|_| FatalError::Stopped)
+    spawn_blocking(move || step(&engine)).await.map_err(|_| FatalError::Stopped)
 }

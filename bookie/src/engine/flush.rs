@@ -257,6 +257,8 @@ impl<T: Send + 'static> Engine<T> {
         let released = self.lock().cache.release();
         drop(released);
         self.flush.stuck.store(false, Ordering::Relaxed);
+        // A journal without threads makes progress only when it is stepped.
+        while self.journal.step() {}
         let durable = self.journal.queue.wait_durable(sequence).map_err(|_| FatalError::Stopped)?;
         if durable < sequence {
             // The journal is waiting for disk space, which this flush may free. Make sure that another flush

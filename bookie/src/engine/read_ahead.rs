@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use magnetar_common::runtime::spawn_blocking;
 use tokio::runtime::Handle;
 
 use super::{Engine, EntryLocation, Lookup};
@@ -55,17 +56,19 @@ impl<T: Send + 'static> Engine<T> {
     /// Starts reading the entries that the reader at `place` will request next, unless they are already being
     /// read.
     fn read_ahead(self: &Arc<Self>, place: &EntryLocation) {
-        let Ok(runtime) = Handle::try_current() else { return };
+        if Handle::try_current().is_err() {
+            return;
+        }
         let key = place.key();
         let Some(ahead) = self.reads.ahead(key.ledger, key.first) else { return };
         let (engine, reader) = (self.clone(), place.clone());
-        runtime.spawn_blocking(move || {
+        drop(spawn_blocking(move || {
             if let Some((place, extent, filler)) = engine.plan(ahead, &reader)
                 && let Ok(bodies) = place.load(&extent, engine.reads.buffers())
             {
                 filler.fill(bodies);
             }
-        });
+        }));
     }
 
     /// Determines the span for a read-ahead job, and starts the job for the following span. Returns `None` if

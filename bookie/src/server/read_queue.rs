@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use magnetar_common::runtime::spawn_blocking;
 use tokio::sync::Notify;
 
 use super::Shared;
@@ -107,7 +108,7 @@ async fn job(
     let _permit = shared.disk_jobs.acquire().await.ok()?;
     let job = {
         let (shared, outbound) = (shared.clone(), outbound.clone());
-        tokio::task::spawn_blocking(move || {
+        spawn_blocking(move || {
             let replies = read_from_disk(&shared, &mut reads, JOB_BYTES, || outbound.is_closed());
             if outbound.is_closed() {
                 reads.clear();

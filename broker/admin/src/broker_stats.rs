@@ -49,7 +49,7 @@ async fn load_report(service: Service) -> AdminResult<Response> {
     let Value::Object(mut report) = serde_json::to_value(record).map_err(AdminError::internal)? else {
         return Err(AdminError::internal("the load report did not serialize to a JSON object"));
     };
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cores = usage::cores();
     let cpu = cpu_percent(service.clock.now());
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     let memory = usage::resident_bytes().map_or(0.0, mib);

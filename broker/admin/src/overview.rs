@@ -12,6 +12,7 @@ use futures::future::join;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::balance::BrokerRecord;
 use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
+use magnetar_common::runtime::spawn_blocking;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Params, Tenant};
@@ -143,7 +144,7 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
     // A cluster-wide summary bypasses the shared CPU queue, because operators need it most when the CPU is
     // busy.
     let summary = match is_cluster_wide {
-        true => tokio::task::spawn_blocking(count).await.ok()?,
+        true => spawn_blocking(count).await.ok()?,
         false => service.searches.counting.compute(count).await?,
     };
     let (id, version) = (brokers::id(service).into(), env!("CARGO_PKG_VERSION").into());

@@ -38,6 +38,12 @@ pub struct Watch {
 }
 
 impl Watch {
+    /// Creates a watch that yields `events`, for a store that wraps another one.
+    #[doc(hidden)]
+    pub fn from_events(events: mpsc::Receiver<WatchEvent>) -> Self {
+        Self { events }
+    }
+
     /// Waits for the next event. Returns `None` once the store is closed. Cancel-safe.
     pub async fn next(&mut self) -> Option<WatchEvent> {
         self.events.recv().await

@@ -2,6 +2,7 @@
 //! the runtime.
 
 mod coalescing;
+mod workers;
 
 use std::io;
 use std::num::NonZeroUsize;
@@ -15,11 +16,8 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::runtime::{Builder, Runtime};
 
 use self::coalescing::{Coalescing, Received};
+pub use self::workers::{Job, JobFailed, Workers, in_background, install_workers, spawn_blocking};
 use crate::clock::{Clock, SystemClock};
-
-/// Nice value of background threads. When all cores are busy they get about a tenth of a core, so background
-/// work still progresses.
-const BACKGROUND_NICE: i32 = 10;
 
 static READS: AtomicU64 = AtomicU64::new(0);
 static BYTES: AtomicU64 = AtomicU64::new(0);
@@ -84,20 +82,4 @@ impl<R: AsyncRead + Unpin> AsyncRead for CountingReader<R> {
         }
         read
     }
-}
-
-/// Runs `work` on a new low-priority thread. The thread is not reused, because its priority cannot be raised
-/// again. Returns `None` if no thread can be started or `work` panics. `work` must not hold a lock that other
-/// threads need.
-pub async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    let (done, outcome) = tokio::sync::oneshot::channel();
-    let run = move || {
-        // On Linux this sets only the calling thread's priority. If it fails, the work runs at normal
-        // priority.
-        let _ = rustix::process::setpriority_process(None, BACKGROUND_NICE);
-
-        drop(done.send(work()));
-    };
-    std::thread::Builder::new().name("background".into()).spawn(run).ok()?;
-    outcome.await.ok()
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
+use magnetar_common::runtime::spawn_blocking;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -22,7 +23,7 @@ pub(super) fn start(control: Arc<Control>) -> BoxStream<'static, Result<DrainPro
 
 async fn run(control: Arc<Control>, reports: mpsc::Sender<Result<DrainProgress, Status>>) {
     let engine = control.engine.clone();
-    let mut flush = tokio::task::spawn_blocking(move || {
+    let mut flush = spawn_blocking(move || {
         let flushed = engine.flush_now();
         if let Err(error) = &flushed {
             engine.fail(error.clone());
@@ -58,7 +59,7 @@ async fn run(control: Arc<Control>, reports: mpsc::Sender<Result<DrainProgress, 
 
 async fn report(control: &Control, done: bool) -> Result<DrainProgress, Status> {
     let engine = control.engine.clone();
-    let held = tokio::task::spawn_blocking(move || engine.unflushed()).await;
+    let held = spawn_blocking(move || engine.unflushed()).await;
     let (write_cache_bytes, write_cache_entries, journal_bytes) = held.map_err(|_| {
         Status::unavailable("the bookie is shutting down; drain again after it has restarted")
     })?;

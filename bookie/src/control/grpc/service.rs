@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_proto_base::ids::LedgerId;
 use tonic::{Request, Response, Status};
 
@@ -32,7 +33,7 @@ impl Service {
         query: impl FnOnce(&Engine<Durable>) -> T + Send + 'static,
     ) -> Result<T, Status> {
         let engine = self.control.engine.clone();
-        let result = tokio::task::spawn_blocking(move || query(&engine)).await;
+        let result = spawn_blocking(move || query(&engine)).await;
         result.map_err(|_| Status::unavailable("the bookie is shutting down; retry after it has restarted"))
     }
 

@@ -24,6 +24,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{MetadataError, SharedMetadata};
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::paths::{self, ledger_path};
 use tokio::sync::Notify;
@@ -186,7 +187,7 @@ impl<T: Send + 'static> Collector<T> {
         if sweep {
             let (engine, now_ms) = (self.engine.clone(), self.clock.unix_ms());
             // The blocking task fails only if the runtime is shutting down.
-            let _ = tokio::task::spawn_blocking(move || engine.expire_deleted(now_ms)).await;
+            let _ = spawn_blocking(move || engine.expire_deleted(now_ms)).await;
             candidates.new.append(&mut self.unlisted().await?);
         }
         let new: Vec<_> = candidates.new.iter().copied().collect();
@@ -208,7 +209,7 @@ impl<T: Send + 'static> Collector<T> {
         }
         tracing::info!(ledgers = dead.len(), "dropping the data of deleted ledgers");
         let (engine, now_ms) = (self.engine.clone(), self.clock.unix_ms());
-        let _ = tokio::task::spawn_blocking(move || engine.forget(&dead, now_ms)).await;
+        let _ = spawn_blocking(move || engine.forget(&dead, now_ms)).await;
         self.freed.notify_one();
         Ok(())
     }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_common::metadata::Version;
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::paths::ledger_path;
@@ -118,7 +119,7 @@ impl<T: Send + 'static> Collector<T> {
         }
         self.check_cookie().await?;
         let (engine, now_ms) = (self.engine.clone(), self.clock.unix_ms());
-        let dropped = tokio::task::spawn_blocking(move || engine.drop_overreplicated(&left, now_ms)).await;
+        let dropped = spawn_blocking(move || engine.drop_overreplicated(&left, now_ms)).await;
         // The blocking task fails only if the runtime is shutting down.
         let ledgers = dropped.unwrap_or(0);
         tracing::info!(

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use magnetar_broker_topic::{Gauges, Handle};
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::topic_name::TopicName;
 
 use super::BrokerService;
@@ -58,7 +59,7 @@ impl BrokerService {
             return Some(Arc::clone(&last.0));
         }
         let service = Arc::clone(self);
-        let counting = tokio::task::spawn_blocking(move || {
+        let counting = spawn_blocking(move || {
             let mut census = Arc::into_inner(std::mem::take(&mut last.0)).unwrap_or_default();
             let stale = service.count(&mut census);
             (last, census, stale)

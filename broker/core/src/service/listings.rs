@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::memory;
-use magnetar_common::runtime::in_background;
+use magnetar_common::runtime::{in_background, spawn_blocking};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 
@@ -93,7 +93,7 @@ impl BrokerService {
         // disconnecting.
         tokio::spawn(async move {
             let (before, counting) = (last.take(), Arc::clone(&tenant));
-            let reading = tokio::task::spawn_blocking(move || {
+            let reading = spawn_blocking(move || {
                 match before.filter(|last| last.number >= fresh_from && last.namespace == namespace) {
                     Some(reading) => Ok((reading, 1)),
                     None => counting.read(&store, namespace).map(|reading| (reading, READ_COST_FACTOR)),

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use magnetar_broker_message::expansion::Expansion;
-use magnetar_common::memory;
-use magnetar_common::runtime::in_background;
+use magnetar_common::runtime::{in_background, spawn_blocking};
+use magnetar_common::{memory, usage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::TopicError;
@@ -50,7 +50,7 @@ impl Lanes {
     /// Creates the broker's lanes. Small jobs get half of the cores. Large jobs get one thread per 4 GiB of
     /// memory, because each may use [`Expansion::LARGEST_BYTES`].
     pub(super) fn of_broker() -> Self {
-        let small = (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(2);
+        let small = (usage::cores() / 2).max(2);
         let large = usize::try_from(memory::limit() >> 32).unwrap_or(small).clamp(1, small);
         Lanes([small, large].map(|threads| Lane::new(threads, Arc::new(Semaphore::new(threads)))))
     }
@@ -91,7 +91,7 @@ impl Turn {
             job()
         };
         let result = match size {
-            Size::Small => tokio::task::spawn_blocking(job).await.ok(),
+            Size::Small => spawn_blocking(job).await.ok(),
             Size::Large => in_background(job).await,
         };
         result.ok_or_else(|| {
