@@ -11,6 +11,8 @@ pub mod budget;
 pub mod bundles;
 pub mod clock;
 pub mod cluster;
+#[doc(hidden)]
+pub mod collections;
 mod environment;
 pub mod identity;
 mod key_files;

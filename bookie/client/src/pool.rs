@@ -5,7 +5,7 @@ use crate::connection::{AddTimes, Connection, Context, Load};
 use crate::protocol::hedged::Speculation;
 use crate::protocol::slow_bookies::{SlowBookies, SlowConfig};
 use crate::protocol::support::Support;
-use hashbrown::HashMap;
+use magnetar_common::collections::HashMap;
 use magnetar_proto_bookkeeper::BookieId;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicBool, Ordering};

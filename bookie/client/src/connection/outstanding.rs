@@ -6,8 +6,8 @@
 //! the others are queued behind it.
 
 use super::request::{AddReply, BatchReadResponse, OutgoingRequest, ReadResponse, RequestKey};
-use hashbrown::HashMap;
-use hashbrown::hash_map::Entry;
+use magnetar_common::collections::HashMap;
+use magnetar_common::collections::hash_map::Entry;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::oneshot;

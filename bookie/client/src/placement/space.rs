@@ -3,7 +3,7 @@
 
 use crate::connection::Context;
 use crate::info;
-use hashbrown::HashMap;
+use magnetar_common::collections::HashMap;
 use magnetar_proto_bookkeeper::BookieId;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -47,7 +47,7 @@ impl FreeSpaceCache {
         let (space, context) = (self.clone(), context.clone());
         tokio::spawn(async move {
             let bookies = context.directory.now();
-            let mut found = HashMap::new();
+            let mut found = HashMap::default();
             // The bookies are queried sequentially, because no caller waits for the result.
             for (bookie, service) in bookies.writable() {
                 if let Ok(info::DiskSpace { free_bytes: free, .. }) =

@@ -8,7 +8,7 @@ use super::copy::{CopyError, EntryCopier};
 use super::metrics::Metrics;
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
-use hashbrown::HashSet;
+use magnetar_common::collections::HashSet;
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
@@ -39,7 +39,7 @@ impl DamageRepair {
     /// Repairs corrupt entries periodically until cancelled.
     pub(crate) async fn run(&self) {
         // This set is bounded by the bookie's list of corrupt entries.
-        let mut repaired = HashSet::new();
+        let mut repaired = HashSet::default();
         loop {
             let damaged: HashSet<_> = (self.damaged)().into_iter().collect();
             repaired.retain(|entry| damaged.contains(entry));

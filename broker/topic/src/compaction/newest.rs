@@ -2,7 +2,7 @@
 //! pass filters by it.
 
 use bytes::Bytes;
-use hashbrown::{HashMap, HashSet};
+use magnetar_common::collections::{HashMap, HashSet};
 use magnetar_proto::ids::Position;
 
 use super::content::{Batch, Content, Single};
@@ -61,8 +61,8 @@ impl KeyTable {
     /// Creates an empty table whose keys may use up to `bytes_max` of memory.
     pub(super) fn new(bytes_max: usize) -> Self {
         KeyTable {
-            places: HashMap::new(),
-            unfinished: HashSet::new(),
+            places: HashMap::default(),
+            unfinished: HashSet::default(),
             bytes: 0,
             bytes_max,
             opaque_seen: false,

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use hashbrown::HashMap;
+use magnetar_common::collections::HashMap;
 use magnetar_proto::ids::Position;
 
 use super::buckets::Buckets;
@@ -56,7 +56,7 @@ impl KeyShared {
             Routing::Sticky => Owners::Sticky(Sticky::default()),
             Routing::Buckets => Owners::Buckets(Buckets::default()),
         };
-        KeyShared { pool: Pool::new(limits), owners, out_of_order, in_flight: HashMap::new() }
+        KeyShared { pool: Pool::new(limits), owners, out_of_order, in_flight: HashMap::default() }
     }
 
     pub fn routing(&self) -> Routing {
@@ -181,7 +181,7 @@ impl KeyShared {
         }
         // Readiness is cached per slot, because many entries share few slots and a slot's readiness does not
         // change within one pass.
-        let mut is_ready: HashMap<u32, bool> = HashMap::new();
+        let mut is_ready: HashMap<u32, bool> = HashMap::default();
         let candidates: Vec<Position> = self
             .pool
             .replay

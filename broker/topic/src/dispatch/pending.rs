@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hashbrown::HashMap;
+use magnetar_common::collections::HashMap;
 use magnetar_proto::ids::Position;
 
 use super::ConsumerId;

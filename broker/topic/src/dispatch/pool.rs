@@ -1,7 +1,7 @@
 //! Holds the state that the Shared and Key_Shared dispatchers have in common: members, pending entries, the
 //! replay set, redelivery counts and the limits on unacknowledged messages.
 
-use hashbrown::HashMap;
+use magnetar_common::collections::HashMap;
 use magnetar_proto::ids::Position;
 
 use super::members::Members;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hashbrown::HashMap;
+use magnetar_common::collections::HashMap;
 use magnetar_proto::ids::Position;
 
 /// The set of entries that wait for delivery or redelivery, ordered by position. It holds only positions; the

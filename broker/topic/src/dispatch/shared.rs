@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use hashbrown::HashMap;
+use magnetar_common::collections::HashMap;
 use magnetar_proto::ids::Position;
 
 use super::members::Members;
@@ -29,7 +29,12 @@ pub struct Shared {
 
 impl Shared {
     pub fn new(limits: Limits) -> Self {
-        Shared { pool: Pool::new(limits), turn: None, chunks: HashMap::new(), chosen_order: VecDeque::new() }
+        Shared {
+            pool: Pool::new(limits),
+            turn: None,
+            chunks: HashMap::default(),
+            chosen_order: VecDeque::new(),
+        }
     }
 
     pub(super) fn members(&self) -> &Members {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hashbrown::HashMap;
 use magnetar_broker_log::managed_ledger::ManagedLedger;
+use magnetar_common::collections::HashMap;
 
 use super::encryption::Encryption;
 use super::interruption::Interruption;

@@ -5,7 +5,7 @@
 //! that one, and moves to a lower bucket when its own is opened. Each entry therefore moves at most once per
 //! bit, and only the entries themselves use memory.
 
-use hashbrown::HashMap;
+use magnetar_common::collections::HashMap;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 
 /// Maximum number of delayed entries per subscription, at 16 bytes each. At the limit no new entries are read

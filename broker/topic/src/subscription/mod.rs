@@ -23,8 +23,8 @@ mod why;
 
 use std::time::Duration;
 
-use hashbrown::HashMap;
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
+use magnetar_common::collections::HashMap;
 use magnetar_proto::ids::Position;
 
 pub(super) use dead_letter::DeadLetterDone;
@@ -87,11 +87,11 @@ impl Subscriptions {
     pub(super) fn new(base: &Base) -> Self {
         Subscriptions {
             by_name: table::Table::default(),
-            consumers: HashMap::new(),
+            consumers: HashMap::default(),
             outside: ConsumerUsage::default(),
             next_consumer: 0,
             next_serial: 0,
-            subscribing: HashMap::new(),
+            subscribing: HashMap::default(),
             throttle: Throttle::default(),
             served_last: None,
             runs: Runs::new(base.env.tail_budget.clone()),

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hashbrown::HashMap;
 use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
+use magnetar_common::collections::HashMap;
 use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::message::Summary;
 

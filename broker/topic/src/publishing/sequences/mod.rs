@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
-use hashbrown::HashMap;
+use magnetar_common::collections::HashMap;
 use magnetar_proto::pulsar::message::Summary;
 use prost::Message;
 
