@@ -1,0 +1,155 @@
+//! A connection in Kafka's protocol. It uses the versions without tagged fields.
+
+pub(crate) mod consumer;
+pub(crate) mod member;
+pub(crate) mod producer;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use kacrab_protocol::generated::find_coordinator_request::FindCoordinatorRequestData;
+use kacrab_protocol::generated::find_coordinator_response::FindCoordinatorResponseData;
+use kacrab_protocol::generated::metadata_request::{MetadataRequestData, MetadataRequestTopic};
+use kacrab_protocol::generated::metadata_response::MetadataResponseData;
+use kacrab_protocol::generated::offset_commit_request::{
+    OffsetCommitRequestData, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kacrab_protocol::generated::offset_commit_response::OffsetCommitResponseData;
+use magnetar_proto::kafka::{Api, ProtocolError, Text, text};
+
+use super::{Context, Retry, Socket, in_time};
+use crate::cluster::KAFKA_PORT;
+use crate::plan::StepId;
+
+const CLIENT_ID: &[u8] = b"simulation";
+
+/// The generated method that encodes a request of type `T`.
+type Write<T> = fn(&T, &mut BytesMut, i16) -> Result<(), ProtocolError>;
+/// The generated function that decodes a response of type `T`.
+type Read<T> = fn(&mut Bytes, i16) -> Result<T, ProtocolError>;
+
+fn version(api: Api) -> i16 {
+    match api {
+        Api::Produce | Api::Fetch | Api::Metadata | Api::OffsetCommit | Api::OffsetFetch => 5,
+        _ => 1,
+    }
+}
+
+struct Connection(Socket);
+
+impl Connection {
+    async fn open(context: &Context, address: &str) -> Result<Self, Retry> {
+        Socket::connect(context, address).await.map(Self)
+    }
+
+    async fn to_any_broker(context: &Context) -> Result<Self, Retry> {
+        Self::open(context, &context.cluster.any_broker(KAFKA_PORT)).await
+    }
+
+    async fn to_leader(context: &Context, topic: &str, partition: u32) -> Result<Self, Retry> {
+        let request = MetadataRequestData {
+            topics: Some(vec![MetadataRequestTopic { name: Some(text(topic)), ..Default::default() }]),
+            allow_auto_topic_creation: false,
+            ..Default::default()
+        };
+        let mut connection = Self::to_any_broker(context).await?;
+        let response = connection
+            .request(Api::Metadata, &request, MetadataRequestData::write, MetadataResponseData::read)
+            .await?;
+        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        let leader_id =
+            partitions.find(|found| found.partition_index == partition as i32).map(|found| found.leader_id);
+        let leader = response.brokers.iter().find(|broker| Some(broker.node_id) == leader_id);
+        let leader =
+            leader.ok_or_else(|| Retry(format!("{topic} has no leader for partition {partition}")))?;
+        Self::open(context, &format!("{}:{}", leader.host, leader.port)).await
+    }
+
+    async fn to_coordinator(context: &Context, group: StepId) -> Result<Self, Retry> {
+        let request = FindCoordinatorRequestData { key: text(group_name(group)), ..Default::default() };
+        let (write, read) = (FindCoordinatorRequestData::write, FindCoordinatorResponseData::read);
+        let mut connection = Self::to_any_broker(context).await?;
+        let response = connection.request(Api::FindCoordinator, &request, write, read).await?;
+        succeeded(response.error_code)?;
+        Self::open(context, &format!("{}:{}", response.host, response.port)).await
+    }
+
+    /// Commits an offset and returns the error code. `member` is the generation and id of a member of the group.
+    async fn commit(
+        &mut self,
+        group: StepId,
+        member: Option<(i32, Text)>,
+        topic: &str,
+        partition: u32,
+        offset: i64,
+    ) -> Result<i16, Retry> {
+        let partition = OffsetCommitRequestPartition {
+            partition_index: partition as i32,
+            committed_offset: offset,
+            ..Default::default()
+        };
+        let topic =
+            OffsetCommitRequestTopic { name: text(topic), partitions: vec![partition], ..Default::default() };
+        let (generation, member_id) = member.unwrap_or((-1, Text::default()));
+        let request = OffsetCommitRequestData {
+            group_id: text(group_name(group)),
+            generation_id_or_member_epoch: generation,
+            member_id,
+            topics: vec![topic],
+            ..Default::default()
+        };
+        let (write, read) = (OffsetCommitRequestData::write, OffsetCommitResponseData::read);
+        let response = self.request(Api::OffsetCommit, &request, write, read).await?;
+        Ok(only(only(response.topics)?.partitions)?.error_code)
+    }
+
+    fn send<T>(&mut self, api: Api, request: &T, write: Write<T>) {
+        let mut frame = BytesMut::new();
+        frame.put_i16(api as i16);
+        frame.put_i16(version(api));
+        // Responses arrive in order, so the correlation id is not needed.
+        frame.put_i32(0);
+        frame.put_u16(CLIENT_ID.len() as u16);
+        frame.put_slice(CLIENT_ID);
+        write(request, &mut frame, version(api)).expect("requests set only the fields of their version");
+        self.0.output.put_u32(frame.len() as u32);
+        self.0.output.put_slice(&frame);
+    }
+
+    /// Returns the next response. This method is cancel-safe.
+    async fn receive<T>(&mut self, api: Api, read: Read<T>) -> Result<T, Retry> {
+        loop {
+            let input = &mut self.0.input;
+            let length = input.first_chunk().map(|length| u32::from_be_bytes(*length) as usize);
+            if let Some(length) = length.filter(|length| input.len() >= 4 + length) {
+                let mut frame = input.split_to(4 + length).freeze();
+                frame.advance(8);
+                return Ok(read(&mut frame, version(api))?);
+            }
+            self.0.exchange().await?;
+        }
+    }
+
+    async fn request<T, R>(
+        &mut self,
+        api: Api,
+        request: &T,
+        write: Write<T>,
+        read: Read<R>,
+    ) -> Result<R, Retry> {
+        self.send(api, request, write);
+        in_time(self.receive(api, read)).await
+    }
+}
+
+fn group_name(step: StepId) -> String {
+    format!("group-{step}")
+}
+
+fn succeeded(error_code: i16) -> Result<(), Retry> {
+    if error_code == 0 { Ok(()) } else { Err(Retry(format!("Kafka error code {error_code}"))) }
+}
+
+/// Returns the only element of a list in a response.
+fn only<T>(list: Vec<T>) -> Result<T, Retry> {
+    let [element] = list.try_into().map_err(|_| Retry("the response does not match the request".into()))?;
+    Ok(element)
+}

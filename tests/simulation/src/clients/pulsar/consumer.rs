@@ -1,0 +1,241 @@
+//! A Pulsar consumer that acknowledges, holds back and rejects messages at random, and reconnects now and then.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use magnetar_proto::pulsar::Command;
+use magnetar_proto::pulsar::api::command_ack::AckType;
+use magnetar_proto::pulsar::api::command_subscribe::{InitialPosition, SubType};
+use magnetar_proto::pulsar::api::{self, MessageIdData};
+use magnetar_proto::pulsar::frame::Frame;
+
+use super::{Connection, entries, unexpected};
+use crate::clients::{Context, Retry};
+use crate::dice::Dice;
+use crate::history::{Event, Message, Position, Rule, Session};
+use crate::plan::{Acks, StepId, SubscriptionPlan};
+use crate::world::{now, sleep_until};
+
+/// The time between two decisions about the messages that a consumer holds.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(700);
+/// A broker pings every 30 s, so a connection that is silent for this long is dead.
+const SILENCE_MAX: Duration = Duration::from_secs(90);
+
+pub(crate) fn subscription_name(step: StepId) -> String {
+    format!("subscription-{step}")
+}
+
+/// Consumes one partition for ever.
+pub(crate) async fn consume(
+    context: &Context,
+    dice: &Dice,
+    step: StepId,
+    plan: &SubscriptionPlan,
+    partition: u32,
+) {
+    loop {
+        let session = Session { reader: step, topic: plan.topic, partition, opened: now() };
+        let retry = match Consumer::subscribe(context, dice, plan, session).await {
+            Ok(mut consumer) => consumer.run().await,
+            Err(retry) => retry,
+        };
+        retry.back_off(dice).await;
+    }
+}
+
+/// A delivered entry with messages that the consumer has not acknowledged.
+struct Held {
+    id: MessageIdData,
+    is_batch: bool,
+    /// The entry's messages by index. `None` marks an acknowledged one.
+    messages: Vec<Option<Message>>,
+}
+
+struct Consumer<'a> {
+    context: &'a Context,
+    dice: &'a Dice,
+    plan: &'a SubscriptionPlan,
+    session: Session,
+    connection: Connection,
+    held: BTreeMap<(u64, u64), Held>,
+    /// The events to record for each request id when its acknowledgement is confirmed.
+    unconfirmed: BTreeMap<u64, Vec<Event>>,
+    last_request_id: u64,
+    /// The number of requests to redeliver everything. Entries from an earlier epoch are ignored.
+    epoch: u64,
+}
+
+impl<'a> Consumer<'a> {
+    async fn subscribe(
+        context: &'a Context,
+        dice: &'a Dice,
+        plan: &'a SubscriptionPlan,
+        session: Session,
+    ) -> Result<Self, Retry> {
+        let topic = context.plan.topics[plan.topic].pulsar_name(session.partition);
+        let mut connection = Connection::to_owner(context, &topic).await?;
+        let subscribe = api::CommandSubscribe {
+            topic,
+            subscription: subscription_name(session.reader),
+            sub_type: plan.kind.into(),
+            consumer_name: Some(format!("consumer-{}", dice.index(1_000))),
+            initial_position: Some(InitialPosition::Earliest.into()),
+            consumer_epoch: Some(0),
+            ..Default::default()
+        };
+        match connection.request(subscribe).await? {
+            Command::Success(_) => {}
+            other => return Err(unexpected(&other)),
+        }
+        connection.send(api::CommandFlow { consumer_id: 0, message_permits: plan.permits });
+        let (held, unconfirmed) = (BTreeMap::new(), BTreeMap::new());
+        Ok(Self { context, dice, plan, session, connection, held, unconfirmed, last_request_id: 0, epoch: 0 })
+    }
+
+    /// Consumes until the connection ends, and returns the reason.
+    async fn run(&mut self) -> Retry {
+        let mut next_review = now() + REVIEW_INTERVAL;
+        let mut last_frame = now();
+        loop {
+            let outcome = tokio::select! {
+                frame = self.connection.receive() => {
+                    last_frame = now();
+                    frame.and_then(|frame| self.handle(frame))
+                }
+                () = sleep_until(next_review) => {
+                    next_review = now() + REVIEW_INTERVAL;
+                    self.review(last_frame)
+                }
+            };
+            if let Err(retry) = outcome {
+                return retry;
+            }
+        }
+    }
+
+    fn hesitates(&self) -> bool {
+        !self.context.is_draining() && self.dice.percent(self.plan.hesitation_percent)
+    }
+
+    fn handle(&mut self, frame: Frame) -> Result<(), Retry> {
+        let history = &self.context.history;
+        match frame.command {
+            Command::Message(command) => {
+                let Some(entry) = frame.payload.as_ref().and_then(entries::parse) else {
+                    let details = format!("{:?} received {command:?}, which no producer sent", self.session);
+                    history.wrong(Rule::NothingInvented, details);
+                    return Err(Retry("an entry is corrupt".into()));
+                };
+                self.handle_entry(command, entry);
+            }
+            Command::AckResponse(response) if response.error.is_none() => {
+                let confirmed = self.unconfirmed.remove(&response.request_id()).unwrap_or_default();
+                confirmed.into_iter().for_each(|event| history.record(event));
+            }
+            other => return Err(unexpected(&other)),
+        }
+        Ok(())
+    }
+
+    fn handle_entry(&mut self, command: api::CommandMessage, entry: entries::Incoming) {
+        // A set bit marks a message of the batch that is still unacknowledged.
+        let is_open = |index: usize| {
+            let bits = &command.ack_set;
+            bits.is_empty() || bits.get(index / 64).is_some_and(|word| word >> (index % 64) & 1 == 1)
+        };
+        let messages: Vec<Option<Message>> = entry
+            .messages
+            .iter()
+            .enumerate()
+            .map(|(index, message)| is_open(index).then_some(*message))
+            .collect();
+        let message_permits = messages.iter().flatten().count() as u32;
+        self.connection.send(api::CommandFlow { consumer_id: 0, message_permits });
+        if command.consumer_epoch.is_some_and(|epoch| epoch < self.epoch) {
+            return;
+        }
+        let key = (command.message_id.ledger_id, command.message_id.entry_id);
+        for (message, index) in messages.iter().zip(0..) {
+            let Some(message) = *message else { continue };
+            let position = Position::Entry { ledger: key.0, entry: key.1, index };
+            let entry_key = entry.key.clone();
+            self.context.history.record(Event::Delivered {
+                session: self.session,
+                message,
+                position,
+                entry_key,
+            });
+        }
+        let id = MessageIdData { ledger_id: key.0, entry_id: key.1, ..Default::default() };
+        self.held.insert(key, Held { id, is_batch: entry.is_batch, messages });
+        if !self.hesitates() {
+            self.acknowledge(key);
+        }
+    }
+
+    /// Acknowledges or rejects some of the held entries, or leaves so that they are redelivered.
+    fn review(&mut self, last_frame: Duration) -> Result<(), Retry> {
+        if now() > last_frame + SILENCE_MAX || (self.hesitates() && self.dice.percent(20)) {
+            return Err(Retry("the consumer restarts".into()));
+        }
+        for key in self.held.keys().copied().collect::<Vec<_>>() {
+            if !self.hesitates() {
+                self.acknowledge(key);
+            } else if self.dice.percent(50) {
+                self.reject(key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for redelivery. Exclusive and failover subscriptions can only redeliver everything.
+    fn reject(&mut self, key: (u64, u64)) {
+        let Some(held) = self.held.remove(&key) else { return };
+        let mut request = api::CommandRedeliverUnacknowledgedMessages::default();
+        if matches!(self.plan.kind, SubType::Shared | SubType::KeyShared) {
+            request.message_ids.push(held.id);
+        } else {
+            self.held.clear();
+            self.epoch += 1;
+            request.consumer_epoch = Some(self.epoch);
+        }
+        self.connection.send(request);
+    }
+
+    /// Acknowledges the entry, a part of it, or everything up to it, depending on the plan.
+    fn acknowledge(&mut self, key: (u64, u64)) {
+        let Some(mut id) = self.held.get(&key).map(|held| held.id.clone()) else { return };
+        let first = if self.plan.acks == Acks::Cumulative { (0, 0) } else { key };
+        let may_split = self.plan.acks == Acks::BatchIndex && !self.context.is_draining();
+        let mut confirmations = Vec::new();
+        for (&(ledger, entry), held) in self.held.range_mut(first..=key) {
+            let is_split = may_split && held.is_batch;
+            for (slot, index) in held.messages.iter_mut().zip(0..) {
+                let Some(message) = slot.take_if(|_| !is_split || self.dice.percent(60)) else { continue };
+                self.context.history.record(Event::Acked { session: self.session, message });
+                let position = Position::Entry { ledger, entry, index };
+                confirmations.push(Event::AckConfirmed {
+                    session: self.session,
+                    message,
+                    position,
+                    sent: now(),
+                });
+            }
+            let open = held.messages.iter().zip(0..).filter(|(slot, _)| slot.is_some());
+            let open_bits: i64 = open.map(|(_, index): (_, u32)| 1 << index).sum();
+            if open_bits != 0 {
+                id.ack_set = vec![open_bits];
+                id.batch_size = Some(held.messages.len() as i32);
+            }
+        }
+        self.held.retain(|_, held| held.messages.iter().any(Option::is_some));
+
+        self.last_request_id += 1;
+        let request_id = self.plan.ack_receipts.then_some(self.last_request_id);
+        self.unconfirmed.extend(request_id.map(|request_id| (request_id, confirmations)));
+        let kind = if self.plan.acks == Acks::Cumulative { AckType::Cumulative } else { AckType::Individual };
+        let ack =
+            api::CommandAck { ack_type: kind.into(), message_id: vec![id], request_id, ..Default::default() };
+        self.connection.send(ack);
+    }
+}

@@ -1,0 +1,74 @@
+//! Injects faults into a cluster.
+
+use std::time::Duration;
+
+use magnetar_common::storage::Unsynced;
+
+use super::Cluster;
+use crate::plan::{Fault, Node};
+use crate::world::{now, sleep};
+
+/// The free space of a disk that is not full.
+const DISK_BYTES: u64 = 1 << 30;
+
+impl Cluster {
+    /// Injects a fault, and returns when it has ended.
+    pub(crate) async fn inject(&self, fault: &Fault) {
+        let dice = &self.world.dice;
+        match *fault {
+            Fault::Kill { ref nodes, downtime } => {
+                nodes.iter().for_each(|node| self.kill(*node, downtime));
+                sleep(downtime).await;
+            }
+            Fault::PowerCut { ref nodes, downtime } => {
+                for node in nodes {
+                    let unsynced = dice.pick(&[Unsynced::Lost, Unsynced::Torn { seed: dice.seed() }]);
+                    self.server(*node).state.lock().power_cut = Some(unsynced);
+                    self.host(*node).power_off(downtime);
+                    self.kill(*node, downtime);
+                }
+                sleep(downtime).await;
+            }
+            Fault::Restart { node } => self.server(node).terminate.notify_waiters(),
+            Fault::Pause { node, duration } => {
+                self.host(node).pause(duration);
+                sleep(duration).await;
+            }
+            Fault::Partition { node, ref from, one_way, duration } => {
+                for other in from {
+                    self.world.cut(self.host(node), self.host(*other), duration);
+                    if !one_way {
+                        self.world.cut(self.host(*other), self.host(node), duration);
+                    }
+                }
+                sleep(duration).await;
+            }
+            Fault::ResetConnections { node, with } => {
+                self.world.reset_connections(self.host(node), self.host(with))
+            }
+            Fault::LoseMetadataResponses { duration } => {
+                self.metadata.lose_responses(duration);
+                sleep(duration).await;
+            }
+            Fault::FillDisk { bookie, duration } => {
+                let disk = self.bookies[bookie].state.lock().disk.clone();
+                disk.set_free(dice.pick(&[0, 4 << 10]));
+                sleep(duration).await;
+                disk.set_free(DISK_BYTES);
+            }
+            Fault::FailSync { bookie } => {
+                let mut state = self.bookies[bookie].state.lock();
+                state.disk.fail_nth_sync(1);
+                // The bookie exits after the failure, and its next start must not see what was never synced.
+                state.power_cut = Some(Unsynced::Lost);
+            }
+            Fault::SkewClock { node, skew_ms } => self.host(node).set_clock_skew(skew_ms),
+        }
+    }
+
+    fn kill(&self, node: Node, downtime: Duration) {
+        let mut state = self.server(node).state.lock();
+        state.down_until = state.down_until.max(now() + downtime);
+        state.process.iter().for_each(|process| process.kill());
+    }
+}

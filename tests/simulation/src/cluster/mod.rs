@@ -1,0 +1,113 @@
+//! Real brokers and bookies on simulated hosts, with a supervisor that restarts them.
+
+mod faults;
+mod roles;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_common::storage::{MemoryStorage, Unsynced};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::plan::{Node, Plan};
+use crate::world::{Host, MetadataServer, Process, World, now, sleep, sleep_until};
+
+pub(crate) const CLUSTER_NAME: &str = "simulated";
+pub(crate) const PULSAR_PORT: u16 = 6650;
+pub(crate) const HTTP_PORT: u16 = 8080;
+pub(crate) const KAFKA_PORT: u16 = 9092;
+
+pub(crate) struct Cluster {
+    pub(crate) world: Arc<World>,
+    pub(crate) metadata: Arc<MetadataServer>,
+    pub(crate) clients: Arc<Host>,
+    plan: Arc<Plan>,
+    brokers: Vec<Arc<Server>>,
+    bookies: Vec<Arc<Server>>,
+}
+
+/// A host that runs one broker or one bookie.
+struct Server {
+    node: Node,
+    host: Arc<Host>,
+    /// Asks the running process to shut down cleanly.
+    terminate: Notify,
+    state: Mutex<ServerState>,
+}
+
+#[derive(Default)]
+struct ServerState {
+    process: Option<Arc<Process>>,
+    disk: MemoryStorage,
+    /// The fate of unsynced writes, if the power was cut since the last start.
+    power_cut: Option<Unsynced>,
+    down_until: Duration,
+}
+
+impl Cluster {
+    /// Starts all servers. The metadata store and the supervisors run within the calling process.
+    pub(crate) fn start(world: &Arc<World>, clients: &Arc<Host>, plan: &Arc<Plan>) -> Arc<Self> {
+        let server = |node, role: &str, subnet, index: usize| {
+            let host = Host::new(format!("{role}-{index}"), Ipv4Addr::new(10, 0, subnet, index as u8));
+            Arc::new(Server { node, host, terminate: Notify::new(), state: Mutex::default() })
+        };
+        let cluster = Arc::new(Self {
+            world: Arc::clone(world),
+            metadata: MetadataServer::new(world, Host::new("metadata".into(), Ipv4Addr::new(10, 0, 3, 0))),
+            clients: Arc::clone(clients),
+            plan: Arc::clone(plan),
+            brokers: (0..plan.cluster.brokers).map(|n| server(Node::Broker(n), "broker", 1, n)).collect(),
+            bookies: (0..plan.cluster.bookies).map(|n| server(Node::Bookie(n), "bookie", 2, n)).collect(),
+        });
+        for server in cluster.bookies.iter().chain(&cluster.brokers) {
+            tokio::spawn(Arc::clone(&cluster).supervise(Arc::clone(server)));
+        }
+        cluster
+    }
+
+    /// Returns the address of a port on a random broker, as a service name with several addresses would.
+    pub(crate) fn any_broker(&self, port: u16) -> String {
+        SocketAddr::new(self.world.dice.pick(&self.brokers).host.address, port).to_string()
+    }
+
+    fn server(&self, node: Node) -> &Arc<Server> {
+        match node {
+            Node::Broker(index) => &self.brokers[index],
+            Node::Bookie(index) => &self.bookies[index],
+            Node::Metadata | Node::Clients => unreachable!("plans stop only brokers and bookies"),
+        }
+    }
+
+    fn host(&self, node: Node) -> &Host {
+        match node {
+            Node::Metadata => &self.metadata.host,
+            Node::Clients => &self.clients,
+            _ => &self.server(node).host,
+        }
+    }
+
+    /// Starts the server's process again whenever it ends.
+    async fn supervise(self: Arc<Self>, server: Arc<Server>) {
+        loop {
+            let disk = server.state.lock().disk.clone();
+            let (environment, metadata) = self.world.environment(&server.host, disk, &self.metadata);
+            let main = roles::run(Arc::clone(&server), Arc::clone(&self.plan), environment, metadata);
+            let (process, exit) = self.world.spawn(&server.host, main);
+            server.state.lock().process = Some(process);
+            if let Ok(Err(error)) = exit.await {
+                tracing::warn!(host = server.host.name, "the process exited: {error}");
+            }
+            sleep(self.world.dice.millis(10..=500)).await;
+            while now() < server.state.lock().down_until {
+                let down_until = server.state.lock().down_until;
+                sleep_until(down_until).await;
+            }
+            let mut state = server.state.lock();
+            if let Some(unsynced) = state.power_cut.take() {
+                state.disk = state.disk.crash(unsynced);
+            }
+        }
+    }
+}

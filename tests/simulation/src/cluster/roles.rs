@@ -1,0 +1,121 @@
+//! The main functions of a simulated broker and bookie. They assemble the same parts as the `magnetar` binary.
+
+use std::error::Error;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_bookie::simulated::ThreadlessBookie;
+use magnetar_broker::config::{BrokerConfig, KafkaConfig, KafkaPort, Membership};
+use magnetar_broker::service::Broker;
+use magnetar_common::Environment;
+use magnetar_common::metadata::SharedMetadata;
+use magnetar_ledger::replication::{AutoRecovery, Settings};
+use magnetar_ledger::{Client, ClientConfig};
+
+use super::{CLUSTER_NAME, HTTP_PORT, KAFKA_PORT, PULSAR_PORT, Server};
+use crate::dice::Dice;
+use crate::plan::{ClusterPlan, Node, Plan};
+use crate::world::{sleep, within};
+
+const BOOKIE_PORT: u16 = 3181;
+/// The typical time of a journal sync.
+const SYNC_LATENCY: Duration = Duration::from_millis(2);
+
+type Exit = Result<(), Box<dyn Error + Send + Sync>>;
+
+pub(super) async fn run(
+    server: Arc<Server>,
+    plan: Arc<Plan>,
+    environment: Environment,
+    metadata: SharedMetadata,
+) -> Exit {
+    magnetar_common::cluster::initialize(&metadata, &*environment.random).await?;
+    let ledgers = Client::new(Arc::clone(&metadata), environment.clone(), ClientConfig::default()).await?;
+    if let Node::Broker(_) = server.node {
+        let config = broker_config(&server, &plan.cluster)?;
+        let broker = Broker::start(config, metadata, ledgers, environment).await?;
+        server.terminate.notified().await;
+        broker.shutdown().await;
+        Ok(())
+    } else {
+        run_bookie(&server, &plan.cluster, environment, metadata, ledgers).await
+    }
+}
+
+fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Box<dyn Error + Send + Sync>> {
+    let [ensemble, write_quorum, ack_quorum] = plan.quorums;
+    Ok(BrokerConfig {
+        cluster: CLUSTER_NAME.into(),
+        membership: Membership::Cluster { lease: plan.lease },
+        bind: server.host.address,
+        broker_port: PULSAR_PORT,
+        http_port: HTTP_PORT,
+        kafka: Some(KafkaConfig {
+            port: Some(KafkaPort { number: KAFKA_PORT, advertise: None }),
+            tls_port: None,
+            namespace: "public/default".parse()?,
+            partitions: 1,
+        }),
+        ensemble,
+        write_quorum,
+        ack_quorum,
+        tail_cache_bytes: plan.tail_cache_bytes,
+        idle_topics: plan.idle_topics,
+        ledger_entries_max: plan.ledger_entries_max,
+        ..BrokerConfig::default()
+    })
+}
+
+async fn run_bookie(
+    server: &Server,
+    plan: &ClusterPlan,
+    environment: Environment,
+    metadata: SharedMetadata,
+    ledgers: Client,
+) -> Exit {
+    let dice = Dice::new(environment.random.next_u64());
+    let config = magnetar_bookie::Config {
+        bind: SocketAddr::new(server.host.address, BOOKIE_PORT),
+        segment_bytes: 64 << 10,
+        free_bytes_min: 1 << 20,
+        gc_interval: Duration::from_secs(20),
+        gc_grace: Duration::from_secs(3),
+        lease_ttl: plan.lease,
+        ..magnetar_bookie::Config::new("/journal".into(), vec!["/ledgers".into()])
+    };
+    let bookie = ThreadlessBookie::start(config, metadata, environment).await?;
+    let settings = Settings {
+        lost_bookie_delay: plan.lost_bookie_delay,
+        open_ledger_grace: Duration::from_secs(5),
+        lease_ttl: plan.lease,
+        ..Settings::default()
+    };
+    let damage = bookie.bookie().found_damage();
+    let id = bookie.bookie().id().clone();
+    let recovery = AutoRecovery::start(ledgers, id, settings, Box::new(move || damage.entries()));
+    let recover = async {
+        let _running = recovery.await?;
+        std::future::pending().await
+    };
+    tokio::select! {
+        exit = recover => return exit,
+        () = drive_disks(server, &bookie, &dice) => {}
+        error = bookie.bookie().failed() => return Err(error.into()),
+        () = server.terminate.notified() => {}
+    }
+    bookie.flush();
+    Ok(())
+}
+
+/// Takes the place of the bookie's journal and flush threads. This function never returns.
+async fn drive_disks(server: &Server, bookie: &ThreadlessBookie, dice: &Dice) {
+    loop {
+        within(Duration::from_secs(1), server.host.received.notified()).await;
+        sleep(dice.latency(SYNC_LATENCY)).await;
+        bookie.sync_journal();
+        if dice.percent(2) {
+            bookie.flush();
+        }
+    }
+}

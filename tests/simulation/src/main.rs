@@ -1,0 +1,68 @@
+//! Runs a whole Magnetar cluster in one thread under a seed, and checks what its clients observed.
+//!
+//! The brokers, bookies and ledger client are the real ones. The clock, network, disks and metadata store are
+//! simulated. `docs/simulation.md` explains how to run the program and how to add a feature to it.
+
+mod check;
+mod clients;
+mod cluster;
+mod dice;
+mod history;
+mod plan;
+mod run;
+mod scenario;
+mod search;
+mod system_calls;
+mod world;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+use tracing_subscriber::filter::Targets;
+
+/// Simulates a Magnetar cluster under random workloads and faults.
+#[derive(Parser)]
+enum Command {
+    /// Runs one seed, and prints its plan and its result.
+    Run {
+        seed: u64,
+        /// Steps of the plan to leave out.
+        #[arg(long, value_delimiter = ',')]
+        without: Vec<plan::StepId>,
+        /// The log lines to print, for example `info,history=debug`. Logging does not change the run.
+        #[arg(long, default_value = "off")]
+        log: Targets,
+    },
+    /// Runs many seeds, stops at the first that fails, and shrinks it.
+    Search {
+        /// The first seed.
+        #[arg(long, default_value_t = 0)]
+        from: u64,
+        /// The number of seeds.
+        #[arg(long, default_value_t = 1_000_000_000)]
+        seeds: u64,
+        /// The real time after which no further seed starts.
+        #[arg(long, default_value_t = 10)]
+        minutes: u64,
+        /// The number of seeds that run at the same time.
+        #[arg(long, default_value_t = 2)]
+        jobs: usize,
+        /// List every failing seed, and shrink none.
+        #[arg(long)]
+        keep_going: bool,
+    },
+    /// Removes steps from a failing seed's plan while it still fails, and prints the shortest run.
+    Shrink { seed: u64 },
+}
+
+fn main() -> ExitCode {
+    match Command::parse() {
+        Command::Run { seed, without, log } => run::run(seed, &without.into_iter().collect(), log),
+        Command::Search { from, seeds, minutes, jobs, keep_going } => {
+            let time_limit = Duration::from_secs(minutes.saturating_mul(60));
+            search::search(from..from.saturating_add(seeds), time_limit, jobs, keep_going)
+        }
+        Command::Shrink { seed } => search::shrink(seed),
+    }
+}

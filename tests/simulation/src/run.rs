@@ -1,0 +1,106 @@
+//! Runs one seed in this process and prints its report.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+use crate::check::{Violation, check};
+use crate::clients::{Context, Phase};
+use crate::cluster::Cluster;
+use crate::history::{Entry, Event, History, Rule};
+use crate::plan::{Action, Plan, StepId};
+use crate::world::{self, Host, World, now, running_host};
+use crate::{scenario, system_calls};
+
+/// The first word of the last line of a run that passed, and of one that failed. The rule follows the latter.
+pub(crate) const PASSED: &str = "passed";
+pub(crate) const FAILED: &str = "failed";
+
+/// Unoptimized futures are large, and the simulation polls all of them on one stack.
+const STACK_BYTES: usize = 64 << 20;
+
+pub(crate) fn run(seed: u64, left_out: &BTreeSet<StepId>, log: Targets) -> ExitCode {
+    let plan = Arc::new(Plan::generate(seed).without(left_out));
+    print!("{plan}");
+    let layer =
+        tracing_subscriber::fmt::layer().with_timer(time_and_host as fn(&mut Writer<'_>) -> fmt::Result);
+    tracing_subscriber::registry().with(log).with(layer).init();
+    // Tokio catches the panic of a task, but in a broker or bookie every panic is a bug.
+    std::panic::set_hook(Box::new(|panic| {
+        println!("{FAILED} Panic: at {:.3?}, {}", now(), panic.to_string().replace('\n', " "));
+        std::process::exit(1);
+    }));
+
+    system_calls::take_over(seed);
+    let world = World::new(seed, plan.cluster.latency);
+    let history = Arc::new(History::default());
+    // A new thread draws new keys for its hash maps, and these come from the seed.
+    std::thread::scope(|threads| {
+        let builder = std::thread::Builder::new().stack_size(STACK_BYTES);
+        builder.spawn_scoped(threads, || simulate(&world, &plan, &history)).expect("a thread can be started");
+    });
+
+    let history = history.take();
+    if let Err(violation) = check(&plan, &history) {
+        print_violation(&violation, &history);
+        return ExitCode::FAILURE;
+    }
+    let faults = plan.steps.iter().filter(|step| matches!(step.action, Action::Inject(_))).count();
+    let (seconds, events, trace) = (now().as_secs(), history.len(), world.trace_hash());
+    println!("{PASSED} seconds={seconds} events={events} faults={faults} trace={trace:016x}");
+    ExitCode::SUCCESS
+}
+
+fn simulate(world: &Arc<World>, plan: &Arc<Plan>, history: &Arc<History>) {
+    let clients = Host::new("clients".into(), Ipv4Addr::new(10, 0, 0, 1));
+    let main = {
+        let (world, clients) = (Arc::clone(world), Arc::clone(&clients));
+        let (plan, history) = (Arc::clone(plan), Arc::clone(history));
+        async move {
+            let cluster = Cluster::start(&world, &clients, &plan);
+            let phase = watch::Sender::new(Phase::Turbulent);
+            scenario::run(&Arc::new(Context { plan, cluster, history, phase })).await;
+        }
+    };
+    world::run(world, &clients, main);
+}
+
+fn time_and_host(out: &mut Writer<'_>) -> fmt::Result {
+    let host = running_host();
+    write!(out, "{:11.6} {:8}", now().as_secs_f64(), host.as_ref().map_or("", |host| &host.name))
+}
+
+/// Prints the faults and operations, the events of the messages that the violation names, and the violation.
+fn print_violation(violation: &Violation, history: &[Entry]) {
+    for (at, event) in history {
+        let is_relevant = match event {
+            Event::Sent { message, .. }
+            | Event::Stored { message, .. }
+            | Event::Delivered { message, .. }
+            | Event::Acked { message, .. }
+            | Event::DeadLettered { message, .. }
+            | Event::AckConfirmed { message, .. } => violation.messages.contains(message),
+            Event::Wrote { register, .. } | Event::Read { register, .. } => {
+                violation.details.contains(register)
+            }
+            Event::Assigned { .. } | Event::MemberCommitted { .. } => violation.rule == Rule::OneGeneration,
+            Event::Completed { .. }
+            | Event::Healed
+            | Event::TenantsDeleted
+            | Event::Wrong { .. }
+            | Event::Note(_) => true,
+        };
+        if is_relevant {
+            println!("{:11.6} {event:?}", at.as_secs_f64());
+        }
+    }
+    println!("{FAILED} {:?}: {}", violation.rule, violation.details);
+}

@@ -1,0 +1,177 @@
+//! Runs many seeds, each in a process of its own, and shrinks those that fail.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::ops::Range;
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use magnetar_common::clock::{Clock, SystemClock};
+use parking_lot::Mutex;
+
+use crate::plan::{Plan, StepId};
+use crate::run::{FAILED, PASSED};
+
+/// The real time after which a run counts as hung. A run usually takes about a second.
+const HANG_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The output of one run.
+struct Report(String);
+
+impl Report {
+    fn of(seed: u64, left_out: &BTreeSet<StepId>) -> Self {
+        let mut child = Command::new(std::env::current_exe().expect("this program has a path"))
+            .args(arguments(seed, left_out))
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("this program can start itself");
+        let mut stdout = child.stdout.take().expect("the output is piped");
+        let (sender, receiver) = mpsc::channel();
+        std::thread::spawn(move || {
+            let mut output = String::new();
+            drop(stdout.read_to_string(&mut output));
+            drop(sender.send(output));
+        });
+        let output = receiver.recv_timeout(HANG_TIMEOUT);
+        drop(child.kill());
+        drop(child.wait());
+        Self(output.unwrap_or_else(|_| format!("{FAILED} Hang: the run did not end within {HANG_TIMEOUT:?}")))
+    }
+
+    fn last_line(&self) -> &str {
+        self.0.lines().last().unwrap_or_default()
+    }
+
+    /// Returns the name of the violated rule, or `None` if the run passed.
+    fn violated_rule(&self) -> Option<&str> {
+        let line = self.last_line();
+        let rule = line.strip_prefix(FAILED).and_then(|rest| rest.split(':').next());
+        (!line.starts_with(PASSED)).then(|| rule.unwrap_or("Crash").trim())
+    }
+
+    fn figure(&self, name: &str) -> u64 {
+        let mut values =
+            self.last_line().split(' ').filter_map(|word| word.strip_prefix(name)?.strip_prefix('='));
+        values.next().and_then(|value| value.parse().ok()).unwrap_or(0)
+    }
+}
+
+fn arguments(seed: u64, left_out: &BTreeSet<StepId>) -> Vec<String> {
+    let steps: Vec<String> = left_out.iter().map(StepId::to_string).collect();
+    let without = (!steps.is_empty()).then(|| format!("--without={}", steps.join(",")));
+    ["run".into(), seed.to_string()].into_iter().chain(without).collect()
+}
+
+#[derive(Default)]
+struct Totals {
+    runs: u64,
+    seconds: u64,
+    events: u64,
+    faults: u64,
+    failed_seeds: BTreeSet<u64>,
+}
+
+/// Runs `seeds` until they or the time are used up. Without `keep_going`, stops at the first failure and shrinks it.
+pub(crate) fn search(seeds: Range<u64>, time_limit: Duration, jobs: usize, keep_going: bool) -> ExitCode {
+    let clock = SystemClock::default();
+    let seeds = Mutex::new(seeds);
+    let totals = Mutex::new(Totals::default());
+    let next_seed = || {
+        let may_continue = clock.now() < time_limit && (keep_going || totals.lock().failed_seeds.is_empty());
+        may_continue.then(|| seeds.lock().next()).flatten()
+    };
+    let work = || {
+        while let Some(seed) = next_seed() {
+            let report = Report::of(seed, &BTreeSet::new());
+            let mut totals = totals.lock();
+            totals.runs += 1;
+            totals.seconds += report.figure("seconds");
+            totals.events += report.figure("events");
+            totals.faults += report.figure("faults");
+            if report.violated_rule().is_some() {
+                println!("seed {seed} {}", report.last_line());
+                totals.failed_seeds.insert(seed);
+            }
+        }
+    };
+    std::thread::scope(|threads| {
+        for _ in 0..jobs {
+            threads.spawn(work);
+        }
+    });
+
+    let Totals { runs, seconds, events, faults, failed_seeds } = totals.into_inner();
+    println!(
+        "{} of {runs} seeds failed in {:.0?}; the others covered {:.1} simulated hours, {events} events and {faults} \
+         faults",
+        failed_seeds.len(),
+        clock.now(),
+        seconds as f64 / 3600.0
+    );
+    match failed_seeds.first() {
+        None => ExitCode::SUCCESS,
+        Some(_) if keep_going => ExitCode::FAILURE,
+        Some(seed) => shrink(*seed),
+    }
+}
+
+/// Leaves out as many steps as possible while the seed still violates the same rule, and prints that run.
+pub(crate) fn shrink(seed: u64) -> ExitCode {
+    let mut smallest = Report::of(seed, &BTreeSet::new());
+    let Some(rule) = smallest.violated_rule().map(str::to_owned) else {
+        println!("seed {seed} passes");
+        return ExitCode::SUCCESS;
+    };
+    let steps: Vec<StepId> = Plan::generate(seed).steps.iter().map(|step| step.id).collect();
+    // Each attempt to shrink a hang would take the whole timeout.
+    let steps = if rule == "Hang" { &[] } else { &steps[..] };
+    let left_out = removable_steps(steps, |left_out| {
+        let report = Report::of(seed, left_out);
+        let still_fails = report.violated_rule() == Some(&rule);
+        if still_fails {
+            smallest = report;
+        }
+        still_fails
+    });
+    println!("{}", smallest.0.trim_end());
+    println!("replay: cargo run -p magnetar-test-simulation -- {}", arguments(seed, &left_out).join(" "));
+    ExitCode::FAILURE
+}
+
+/// Returns a set of steps without which the run still fails, and to which no single step can be added.
+fn removable_steps(
+    steps: &[StepId],
+    mut still_fails: impl FnMut(&BTreeSet<StepId>) -> bool,
+) -> BTreeSet<StepId> {
+    let mut left_out = BTreeSet::new();
+    let mut group_size = steps.len().div_ceil(2).max(1);
+    loop {
+        let remaining: Vec<StepId> = steps.iter().copied().filter(|step| !left_out.contains(step)).collect();
+        let before = left_out.len();
+        for group in remaining.chunks(group_size) {
+            let candidate: BTreeSet<StepId> = left_out.iter().chain(group).copied().collect();
+            if still_fails(&candidate) {
+                left_out = candidate;
+            }
+        }
+        if group_size == 1 && left_out.len() == before {
+            return left_out;
+        }
+        group_size = group_size.div_ceil(2);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shrinking_keeps_exactly_the_steps_that_the_failure_needs() {
+        let steps: Vec<StepId> = (0..20).collect();
+        let needed = BTreeSet::from([3, 4, 17]);
+        let left_out = removable_steps(&steps, |left_out| left_out.is_disjoint(&needed));
+        let kept: BTreeSet<StepId> = steps.into_iter().filter(|step| !left_out.contains(step)).collect();
+        assert_eq!(kept, needed);
+    }
+}

@@ -1,0 +1,219 @@
+//! A metadata store behind the simulated network.
+//!
+//! The store itself is consistent and never loses data, as etcd promises. Its requests, responses and watch events
+//! are delayed like all other traffic. A request can take effect after its caller has timed out or died, and a lease
+//! expires when its holder stops renewing it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
+use magnetar_common::metadata::{
+    Lease, MemoryStore, MetadataError, MetadataStore, Op, Result, SharedMetadata, Value, Version, Watch,
+};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::{Host, World, extend, now, sleep, sleep_until, within};
+
+/// The timeout of a request, as in the client for etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The watch events that a slow client can have unread before the store makes it resynchronize.
+const EVENTS_MAX: usize = 1024;
+
+pub(crate) struct MetadataServer {
+    pub(crate) host: Arc<Host>,
+    /// The stored data, which the checks read directly.
+    pub(crate) store: MemoryStore,
+    world: Arc<World>,
+    runtime: Handle,
+    /// Until this time a third of all responses are lost.
+    lossy_until: Mutex<Duration>,
+}
+
+impl MetadataServer {
+    /// Creates a server that runs within the calling process.
+    pub(crate) fn new(world: &Arc<World>, host: Arc<Host>) -> Arc<Self> {
+        Arc::new(Self {
+            host,
+            store: MemoryStore::new(),
+            world: Arc::clone(world),
+            runtime: Handle::current(),
+            lossy_until: Mutex::default(),
+        })
+    }
+
+    pub(super) fn client(self: &Arc<Self>, host: &Arc<Host>) -> SharedMetadata {
+        Arc::new(Client { server: Arc::clone(self), host: Arc::clone(host) })
+    }
+
+    /// Makes some requests fail after they have taken effect.
+    pub(crate) fn lose_responses(&self, duration: Duration) {
+        extend(&mut self.lossy_until.lock(), duration);
+    }
+}
+
+#[derive(Clone)]
+struct Client {
+    server: Arc<MetadataServer>,
+    host: Arc<Host>,
+}
+
+impl Client {
+    /// Runs `operation` on the server, and returns its result or a timeout.
+    fn call<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
+        &self,
+        operation: impl FnOnce(MemoryStore) -> F + Send + 'static,
+    ) -> BoxFuture<'static, Result<T>> {
+        let Self { server, host } = self.clone();
+        let (reply, response) = oneshot::channel();
+        let runtime = server.runtime.clone();
+        let exchange = async move {
+            let world = &server.world;
+            world.trace(host.address);
+            let arrival = world.arrival(host.address, server.host.address);
+            let is_discarded = arrival > now() + REQUEST_TIMEOUT && world.dice.percent(80);
+            sleep_until(arrival).await;
+            if is_discarded {
+                return;
+            }
+            let result = operation(server.store.clone()).await;
+            sleep_until(world.arrival(server.host.address, host.address)).await;
+            if now() >= *server.lossy_until.lock() || !world.dice.percent(33) {
+                drop(reply.send(result));
+            }
+        };
+        Box::pin(async move {
+            runtime.spawn(exchange);
+            let response = within(REQUEST_TIMEOUT, response).await.and_then(std::result::Result::ok);
+            response.unwrap_or_else(|| Err(MetadataError::Unavailable("the request got no response".into())))
+        })
+    }
+
+    /// Renews a lease until `release` completes or the lease may have expired.
+    async fn keep_alive(
+        self,
+        lease: Arc<ServerLease>,
+        mut renewed: Duration,
+        release: oneshot::Receiver<()>,
+    ) {
+        let renew = async {
+            loop {
+                sleep(lease.ttl / 3).await;
+                let sent = now();
+                let request = async {
+                    loop {
+                        let lease = Arc::clone(&lease);
+                        match self.call(async move |_| Ok(lease.renew())).await {
+                            Ok(is_alive) => return is_alive,
+                            Err(_) => sleep(Duration::from_millis(300)).await,
+                        }
+                    }
+                };
+                if within((renewed + lease.ttl).saturating_sub(now()), request).await != Some(true) {
+                    return;
+                }
+                renewed = sent;
+            }
+        };
+        tokio::select! {
+            () = renew => {}
+            _ = release => {
+                let lease = Arc::clone(&lease);
+                drop(self.call(async move |_| Ok(lease.end())).await);
+            }
+        }
+    }
+}
+
+/// The server's record of a lease.
+struct ServerLease {
+    ttl: Duration,
+    /// The store's lease and its expiry time. Dropping the lease removes its keys.
+    alive: Mutex<Option<(Lease, Duration)>>,
+}
+
+impl ServerLease {
+    fn renew(&self) -> bool {
+        self.alive.lock().as_mut().map(|(_, expiry)| *expiry = now() + self.ttl).is_some()
+    }
+
+    /// Returns whether the lease was still alive.
+    fn end(&self) -> bool {
+        self.alive.lock().take().is_some()
+    }
+
+    async fn expire(self: Arc<Self>) {
+        let expiry = || self.alive.lock().as_ref().map(|(_, expiry)| *expiry);
+        while let Some(expiry) = expiry().filter(|expiry| *expiry > now()) {
+            sleep_until(expiry).await;
+        }
+        self.end();
+    }
+}
+
+impl MetadataStore for Client {
+    fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Value>>> {
+        let key = key.to_owned();
+        self.call(async move |store| store.get(&key).await)
+    }
+
+    fn children<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
+        let key = key.to_owned();
+        self.call(async move |store| store.children(&key).await)
+    }
+
+    fn scan<'a>(
+        &'a self,
+        prefix: &'a str,
+        start_after: Option<&'a str>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<(String, Value)>>> {
+        let (prefix, start_after) = (prefix.to_owned(), start_after.map(str::to_owned));
+        self.call(async move |store| store.scan(&prefix, start_after.as_deref(), limit).await)
+    }
+
+    fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {
+        self.call(async move |store| store.transact(ops).await)
+    }
+
+    fn next_sequence<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Result<u64>> {
+        let parent = parent.to_owned();
+        self.call(async move |store| store.next_sequence(&parent).await)
+    }
+
+    fn watch(&self, prefix: &str) -> Watch {
+        let Self { server, host } = self.clone();
+        let mut source = server.store.watch(prefix);
+        let (sender, events) = mpsc::channel(EVENTS_MAX);
+        self.server.runtime.spawn(async move {
+            while let Some(event) = source.next().await {
+                sleep_until(server.world.arrival(server.host.address, host.address)).await;
+                if sender.send(event).await.is_err() {
+                    return;
+                }
+            }
+        });
+        Watch::from_events(events)
+    }
+
+    fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>> {
+        let sent = now();
+        let grant = self.call(async move |store| {
+            let lease = store.grant_lease(ttl).await?;
+            let id = lease.id();
+            let lease = Arc::new(ServerLease { ttl, alive: Mutex::new(Some((lease, now() + ttl))) });
+            tokio::spawn(Arc::clone(&lease).expire());
+            Ok((id, lease))
+        });
+        Box::pin(grant.map_ok(move |(id, lease)| {
+            let (ended, lost) = watch::channel(false);
+            let (release, released) = oneshot::channel();
+            // The renewals run in the holder's process, so they stop when it is paused or killed.
+            tokio::spawn(self.clone().keep_alive(lease, sent, released).map(move |()| ended.send(true)));
+            Lease::new(id, lost, move || drop(release))
+        }))
+    }
+}

@@ -1,0 +1,35 @@
+//! Runs the simulation with fixed seeds.
+
+use std::process::Command;
+
+/// Runs the program, and returns its output if it succeeded.
+fn simulate(arguments: &[&str]) -> String {
+    let output =
+        Command::new(env!("CARGO_BIN_EXE_simulate")).args(arguments).output().expect("the program starts");
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{printed}{}", String::from_utf8_lossy(&output.stderr));
+    printed
+}
+
+/// Returns the last line of a run, which includes a hash of every packet and its time.
+fn summary(arguments: &[&str]) -> String {
+    simulate(arguments).lines().last().expect("a run prints a summary").to_owned()
+}
+
+#[test]
+fn a_seed_gives_the_same_trace_in_another_process_and_with_logging() {
+    let mut summaries = Vec::new();
+    for seed in ["1", "2", "4", "10"] {
+        let first = summary(&["run", seed]);
+        assert_eq!(summary(&["run", seed, "--log", "debug"]), first, "seed {seed}");
+        assert!(!summaries.contains(&first), "different seeds give different traces");
+        summaries.push(first);
+    }
+}
+
+#[test]
+fn no_guarantee_is_violated_under_fixed_seeds() {
+    let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { "1000" } else { "80" };
+    let report = simulate(&["search", "--seeds", seeds, "--minutes", "60", "--jobs", "1"]);
+    assert!(report.starts_with(&format!("0 of {seeds} seeds failed")), "{report}");
+}
