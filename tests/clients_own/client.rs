@@ -36,9 +36,10 @@ fn copy_tree(from: &Path, to: &Path) -> Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let to = to.join(entry.file_name());
-        match entry.file_type()?.is_dir() {
-            true => copy_tree(&entry.path(), &to)?,
-            false => fs::write(to, fs::read(entry.path())?)?,
+        if entry.file_type()?.is_dir() {
+            copy_tree(&entry.path(), &to)?
+        } else {
+            fs::write(to, fs::read(entry.path())?)?
         }
     }
     Ok(())

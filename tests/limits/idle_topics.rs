@@ -61,9 +61,10 @@ fn after_a_restart_unused_topics_report_their_backlog_and_free_consumed_space() 
     publish(&server, &["behind"], 10)?;
     publish(&server, &["consumed"], MESSAGES)?;
     for clean in [false, true] {
-        match clean {
-            true => _ = server.terminate(TIMEOUT)?,
-            false => server.kill()?,
+        if clean {
+            server.terminate(TIMEOUT)?;
+        } else {
+            server.kill()?;
         }
         server.restart()?;
         until("the backlog appears in the metrics", TIMEOUT, || {

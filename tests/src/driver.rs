@@ -71,10 +71,7 @@ fn serve(child: &mut Child, mut handle_request: impl FnMut(&str) -> Result<bool>
     let mut answers = child.stdin.take().context("piped stdin")?;
     for line in BufReader::new(child.stdout.take().context("piped stdout")?).lines() {
         let line = line?;
-        match handle_request(&line)? {
-            true => writeln!(answers, "done")?,
-            false => println!("{line}"),
-        }
+        if handle_request(&line)? { writeln!(answers, "done")? } else { println!("{line}") }
     }
     Ok(())
 }

@@ -70,9 +70,10 @@ impl Analysis {
         let messages = u64::from(entries::messages_in(entry)?);
         self.entries += 1;
         self.messages += messages;
-        let (entries, message_count) = match is_rejected {
-            true => (&mut self.filter_rejected_entries, &mut self.filter_rejected_messages),
-            false => (&mut self.filter_accepted_entries, &mut self.filter_accepted_messages),
+        let (entries, message_count) = if is_rejected {
+            (&mut self.filter_rejected_entries, &mut self.filter_rejected_messages)
+        } else {
+            (&mut self.filter_accepted_entries, &mut self.filter_accepted_messages)
         };
         (*entries, *message_count) = (*entries + 1, *message_count + messages);
         let id = entry.position.to_string();

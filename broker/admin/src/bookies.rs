@@ -82,9 +82,12 @@ async fn place(
 }
 
 async fn remove(service: Service, InPath(bookie): InPath<String>) -> AdminResult<NoContent> {
-    let change = |racks: &mut Racks| match remove_bookie(racks, &bookie) {
-        true => Ok(()),
-        false => Err(StoreError::NotFound(format!("the rack of bookie {bookie}"))),
+    let change = |racks: &mut Racks| {
+        if remove_bookie(racks, &bookie) {
+            Ok(())
+        } else {
+            Err(StoreError::NotFound(format!("the rack of bookie {bookie}")))
+        }
     };
     service.store.change_setting(layout::BOOKIE_RACKS, "the bookie rack configuration", change).await?;
     Ok(NoContent)

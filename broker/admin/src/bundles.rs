@@ -182,11 +182,12 @@ fn split_at(params: &Params, body: &Body, range: BundleRange) -> AdminResult<Vec
             hashes.retain(|hash| *hash > range.low() && range.contains(*hash));
             hashes.sort_unstable();
             hashes.dedup();
-            match hashes.is_empty() {
-                true => Err(AdminError::precondition(format!(
+            if hashes.is_empty() {
+                Err(AdminError::precondition(format!(
                     "specified_positions_divide needs at least one hash inside {range} in the request body"
-                ))),
-                false => Ok(hashes.into_iter().map(SplitAt::Hash).collect()),
+                )))
+            } else {
+                Ok(hashes.into_iter().map(SplitAt::Hash).collect())
             }
         }
         other => Err(AdminError::precondition(format!(

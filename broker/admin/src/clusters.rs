@@ -70,10 +70,7 @@ async fn migration(service: Service, InPath(name): InPath<String>) -> AdminResul
 
 async fn migrate(service: Service, InPath(name): InPath<String>, params: Params) -> AdminResult<NoContent> {
     service.store.check_clusters(&[name]).await?;
-    match params.flag("migrated") {
-        true => Err(not_implemented("migration between clusters")),
-        false => Ok(NoContent),
-    }
+    if params.flag("migrated") { Err(not_implemented("migration between clusters")) } else { Ok(NoContent) }
 }
 
 async fn remove(service: Service, InPath(name): InPath<String>) -> AdminResult<NoContent> {

@@ -165,9 +165,10 @@ async fn permission(
 }
 
 async fn scope(route: &str, head: &mut Parts) -> AdminResult<Scope> {
-    Ok(match route.contains("{topic}") {
-        true => Scope::Topic(head.extract::<Topic>().await?.0),
-        false => Scope::Namespace(head.extract::<Namespace>().await?.0),
+    Ok(if route.contains("{topic}") {
+        Scope::Topic(head.extract::<Topic>().await?.0)
+    } else {
+        Scope::Namespace(head.extract::<Namespace>().await?.0)
     })
 }
 

@@ -62,9 +62,10 @@ pub(super) async fn listed(
         serde_json::to_vec(&topics.map(TopicName::as_str).collect::<Vec<_>>())
             .expect("a list of strings always serializes to JSON")
     };
-    let body = match domains.contains(&Domain::Persistent) {
-        true => service.list_topics(name, encode).await?,
-        false => encode(&[]).into(),
+    let body = if domains.contains(&Domain::Persistent) {
+        service.list_topics(name, encode).await?
+    } else {
+        encode(&[]).into()
     };
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }

@@ -143,9 +143,10 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
     let count = move || Summary::of(&census, &query, time_ms);
     // A cluster-wide summary bypasses the shared CPU queue, because operators need it most when the CPU is
     // busy.
-    let summary = match is_cluster_wide {
-        true => spawn_blocking(count).await.ok()?,
-        false => service.searches.counting.compute(count).await?,
+    let summary = if is_cluster_wide {
+        spawn_blocking(count).await.ok()?
+    } else {
+        service.searches.counting.compute(count).await?
     };
     let (id, version) = (brokers::id(service).into(), env!("CARGO_PKG_VERSION").into());
     Some(Summary {

@@ -412,10 +412,7 @@ fn place<'a>(
     property: &'a str,
     cluster: &'a str,
 ) -> (&'a mut Map<String, Value>, &'a str) {
-    match BY_CLUSTER.contains(&property) {
-        true => (object_at(record, property), cluster),
-        false => (record, property),
-    }
+    if BY_CLUSTER.contains(&property) { (object_at(record, property), cluster) } else { (record, property) }
 }
 
 /// Parses a list of replication clusters. Returns 501 if it would require geo-replication: more than one
@@ -423,9 +420,10 @@ fn place<'a>(
 fn check_replication(clusters: &Value, own: Option<&str>) -> AdminResult<Vec<String>> {
     let names: Vec<String> = serde_json::from_value(clusters.clone()).unwrap_or_default();
     let is_remote = own.is_some_and(|own| names.iter().any(|name| name != own));
-    match names.len() > 1 || is_remote {
-        true => Err(not_implemented("replication to other clusters")),
-        false => Ok(names),
+    if names.len() > 1 || is_remote {
+        Err(not_implemented("replication to other clusters"))
+    } else {
+        Ok(names)
     }
 }
 

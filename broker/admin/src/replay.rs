@@ -199,9 +199,10 @@ impl<'a> Replay<'a> {
             );
             return Err(AdminError::conflict(reason));
         }
-        let letters = match change.is_none() {
-            true => Some(letters),
-            false => self.letters(&self.browser.changed(self.topic, stored, change).await?).await?,
+        let letters = if change.is_none() {
+            Some(letters)
+        } else {
+            self.letters(&self.browser.changed(self.topic, stored, change).await?).await?
         };
         let remaining = id.index.filter(|_| count > 1).map(|index| all_but(index, count)).unwrap_or_default();
         self.send(letters, Acked { position: id.position, remaining, batch_size: Some(count) }).await

@@ -46,9 +46,10 @@ async fn set(service: &BrokerService, key: &str, body: &Body) -> AdminResult<NoC
 async fn key(service: &BrokerService, name: &NamespaceName, bundle: &str) -> AdminResult<String> {
     let unknown = || AdminError::precondition(format!("{bundle} is not a bundle of namespace {name}"));
     let range: BundleRange = bundle.parse().map_err(|_| unknown())?;
-    match targets::bundles(service, name).await?.has(range) {
-        true => Ok(layout::resource_quota(Some((name, range)))),
-        false => Err(unknown()),
+    if targets::bundles(service, name).await?.has(range) {
+        Ok(layout::resource_quota(Some((name, range))))
+    } else {
+        Err(unknown())
     }
 }
 

@@ -128,9 +128,10 @@ fn sums(stats: &Value, fields: &Sums) -> Value {
 fn add(whole: &mut Value, part: &Value, fields: &Sums) {
     for (to, from) in fields {
         let (sum, more) = (&whole[to], &part[from]);
-        whole[to] = match sum.is_f64() || more.is_f64() {
-            true => json!(sum.as_f64().unwrap_or(0.0) + more.as_f64().unwrap_or(0.0)),
-            false => json!(sum.as_i64().unwrap_or(0).saturating_add(more.as_i64().unwrap_or(0))),
+        whole[to] = if sum.is_f64() || more.is_f64() {
+            json!(sum.as_f64().unwrap_or(0.0) + more.as_f64().unwrap_or(0.0))
+        } else {
+            json!(sum.as_i64().unwrap_or(0).saturating_add(more.as_i64().unwrap_or(0)))
         };
     }
 }

@@ -151,10 +151,7 @@ async fn set_replicated(
     body: Body,
 ) -> AdminResult<NoContent> {
     let Json(_) = is_replicated(service, Topic(topic), Subscription(name)).await?;
-    match body.json()? {
-        true => Err(not_implemented("replication to other clusters")),
-        false => Ok(NoContent),
-    }
+    if body.json()? { Err(not_implemented("replication to other clusters")) } else { Ok(NoContent) }
 }
 
 async fn remove(

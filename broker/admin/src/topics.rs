@@ -111,9 +111,10 @@ async fn create(service: Service, Topic(topic): Topic, body: Body) -> AdminResul
 /// Returns 501 if the properties request a shadow topic, which Pulsar's tools mark with
 /// `PULSAR.SHADOW_SOURCE`.
 pub(super) fn check_source(properties: &BTreeMap<String, String>) -> AdminResult<()> {
-    match properties.contains_key("PULSAR.SHADOW_SOURCE") {
-        true => Err(not_implemented("replication to shadow topics")),
-        false => Ok(()),
+    if properties.contains_key("PULSAR.SHADOW_SOURCE") {
+        Err(not_implemented("replication to shadow topics"))
+    } else {
+        Ok(())
     }
 }
 

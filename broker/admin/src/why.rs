@@ -145,9 +145,10 @@ fn merged(responses: &[(String, Why)]) -> Why {
         .rev()
         .max_by_key(|(_, why)| weight(why))
         .expect("at least one partition was diagnosed");
-    let because = match responses.iter().all(|(_, why)| why.because == worst.because) {
-        true => format!("in each partition: {}", worst.because),
-        false => format!("in {name}: {}", worst.because),
+    let because = if responses.iter().all(|(_, why)| why.because == worst.because) {
+        format!("in each partition: {}", worst.because)
+    } else {
+        format!("in {name}: {}", worst.because)
     };
     let all: Map<_, _> =
         responses.iter().map(|(name, why)| (name.clone(), Value::from(&*why.because))).collect();

@@ -201,9 +201,10 @@ fn split(common: &Common) -> (Target, Limits) {
 impl ProduceArgs {
     fn batching(&self) -> (Batching, Duration) {
         let BatchLimits { messages, bytes, delay } = self.batching;
-        match self.no_batching {
-            true => (Batching::Off, Duration::ZERO),
-            false => (Batching::UpTo { messages, bytes }, delay),
+        if self.no_batching {
+            (Batching::Off, Duration::ZERO)
+        } else {
+            (Batching::UpTo { messages, bytes }, delay)
         }
     }
 }

@@ -177,9 +177,10 @@ impl Args {
             secrets: self.auth_token_secret.clone(),
             public_keys: self.auth_token_public_key.clone(),
             key_set,
-            algorithms: match self.auth_token_algorithms.is_empty() {
-                true => TokenConfig::default().algorithms,
-                false => self.auth_token_algorithms.clone(),
+            algorithms: if self.auth_token_algorithms.is_empty() {
+                TokenConfig::default().algorithms
+            } else {
+                self.auth_token_algorithms.clone()
             },
             audience: self.auth_token_audience.clone(),
             issuer: self.auth_token_issuer.clone(),

@@ -51,8 +51,9 @@ impl ClientError {
 }
 
 fn explain_tls_error(reason: &String) -> String {
-    match crate::login::is_plaintext_peer(reason) {
-        true => "the port does not use TLS; use pulsar://, or the broker's --broker-tls-port".into(),
-        false => format!("{reason}; check the port, the host name and --tls-ca"),
+    if crate::login::is_plaintext_peer(reason) {
+        "the port does not use TLS; use pulsar://, or the broker's --broker-tls-port".into()
+    } else {
+        format!("{reason}; check the port, the host name and --tls-ca")
     }
 }

@@ -27,10 +27,8 @@ impl StopSignals {
     /// Installs the signal handlers. Call this before printing the ready line, because a reader of that line
     /// may send a signal immediately.
     pub(crate) fn install() -> io::Result<Self> {
-        let hangup = match is_ignored(SignalKind::hangup()) {
-            true => None,
-            false => Some(signal(SignalKind::hangup())?),
-        };
+        let hangup =
+            if is_ignored(SignalKind::hangup()) { None } else { Some(signal(SignalKind::hangup())?) };
         ignore_sigquit()?;
         let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         Ok(Self { terminate, interrupt, hangup })

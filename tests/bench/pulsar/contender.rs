@@ -87,9 +87,10 @@ impl Contender {
     }
 
     pub(super) fn url(&self, tls: bool) -> String {
-        match tls {
-            true => format!("pulsar+ssl://localhost:{}", self.ports[2]),
-            false => format!("pulsar://localhost:{}", self.ports[0]),
+        if tls {
+            format!("pulsar+ssl://localhost:{}", self.ports[2])
+        } else {
+            format!("pulsar://localhost:{}", self.ports[0])
         }
     }
 

@@ -64,9 +64,10 @@ fn continue_link(
 pub(super) async fn search(visit: PageRequest) -> Content {
     let (topic, query) = (visit.topic()?, search_query(&visit)?);
     let is_search = query != Query::default();
-    let (messages, end) = match is_search {
-        true => visit.browse(&topic, &bounded(&query, SEARCH_SECONDS)).await?,
-        false => newest(&visit, &topic, &query).await?,
+    let (messages, end) = if is_search {
+        visit.browse(&topic, &bounded(&query, SEARCH_SECONDS)).await?
+    } else {
+        newest(&visit, &topic, &query).await?
     };
     Ok(html! {
         (topic_head(&visit, &topic, "messages"))

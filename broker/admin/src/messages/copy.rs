@@ -81,11 +81,12 @@ impl Browser {
         let (codec, now_ms) =
             (self.codec(topic, entry.schema_of(&part).as_ref()).await?, self.service.clock.unix_ms());
         let copy = self.compute(move || entry.copy(part, change, &codec, now_ms)).await??;
-        match copy.len() <= self.service.config.max_message_bytes {
-            true => Ok(copy),
-            false => Err(AdminError::precondition(format!(
+        if copy.len() <= self.service.config.max_message_bytes {
+            Ok(copy)
+        } else {
+            Err(AdminError::precondition(format!(
                 "{id} exceeds the maximum message size when uncompressed; publish it with a client library"
-            ))),
+            )))
         }
     }
 }

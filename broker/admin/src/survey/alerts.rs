@@ -89,11 +89,10 @@ fn topic_alert(Row { name, usage }: &Row) -> Alert {
         )
     } else {
         let (entries, age) = (count(usage.msg_backlog), age(usage.backlog_age_seconds));
-        let (what, fix) = match name.contains("-DLQ") {
-            true => ("has dead letters", "inspect and replay them"),
-            false => {
-                ("has a subscription without a consumer", "start a consumer, or delete the subscription")
-            }
+        let (what, fix) = if name.contains("-DLQ") {
+            ("has dead letters", "inspect and replay them")
+        } else {
+            ("has a subscription without a consumer", "start a consumer, or delete the subscription")
         };
         alert(format!("{name} {what}"), format!("{entries} entries are waiting, the oldest for {age}; {fix}"))
     }

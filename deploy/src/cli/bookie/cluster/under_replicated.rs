@@ -21,9 +21,10 @@ pub(in crate::cli::bookie) struct Args {
 pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (store, _) = connect(args.metadata).await?;
     let status = status(&store).await?;
-    match args.json {
-        true => print_line(&object(&status).to_string()),
-        false => lines(&status).iter().for_each(|line| print_line(line)),
+    if args.json {
+        print_line(&object(&status).to_string())
+    } else {
+        lines(&status).iter().for_each(|line| print_line(line))
     }
     Ok(ExitCode::SUCCESS)
 }
