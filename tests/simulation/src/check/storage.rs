@@ -68,11 +68,27 @@ fn is_deduplicated(model: &Model<'_>, producer: StepId) -> bool {
     }
 }
 
+/// Returns whether a Kafka producer sent the message before a recreated topic had confirmed any of its batches.
+///
+/// As in Apache Kafka, a partition accepts any first sequence. A batch can therefore overtake one that failed while the
+/// topic was missing, and the producer then resends both under a new identity.
+fn may_overtake(model: &Model<'_>, message: Message) -> bool {
+    let producer = model.producers[&message.producer];
+    let is_recreated = !model.windows(Upheaval::Deletion(producer.topic)).is_empty();
+    if !is_recreated || !matches!(producer.client, ProducerClient::Kafka { .. }) {
+        return false;
+    }
+    let mut earlier = model.messages.range(Message { number: 0, ..message }..message);
+    let first_in_new_topic = earlier.find(|(earlier, _)| !model.may_be_deleted(**earlier));
+    let confirmed = first_in_new_topic.and_then(|(_, lifetime)| lifetime.stored);
+    confirmed.is_none_or(|confirmed| model.messages[&message].sent <= confirmed)
+}
+
 /// Without deduplication a resent message has several positions, and only those in receipts must be in order.
 pub(super) fn messages_are_stored_once_and_in_order(model: &Model<'_>) -> Verdict {
     let mut positions: BTreeMap<(bool, Message), Position> = BTreeMap::new();
     for Sighting { message, position, is_receipt } in sightings(model) {
-        if !is_receipt && !is_deduplicated(model, message.producer) {
+        if (!is_receipt && !is_deduplicated(model, message.producer)) || may_overtake(model, message) {
             continue;
         }
         let is_offset = matches!(position, Position::Offset(_));

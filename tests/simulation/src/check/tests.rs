@@ -160,6 +160,19 @@ fn only_a_topic_without_deduplication_may_store_a_message_twice() {
 }
 
 #[test]
+fn a_kafka_producer_may_repeat_messages_only_until_a_recreated_topic_has_confirmed_one() {
+    let recreated = || {
+        let mut story = Story::exclusive().complete(Upheaval::Deletion(0));
+        let Action::Produce(producer) = &mut story.plan.steps[PRODUCER].action else { unreachable!() };
+        producer.client = ProducerClient::Kafka { is_idempotent: true };
+        story.store(0, 1)
+    };
+    assert_eq!(recreated().consume(0, 0).consume(0, 1).violated_rule(), None);
+    let later = recreated().store(1, 3).consume(0, 1).consume(1, 2).consume(1, 3);
+    assert_eq!(later.violated_rule(), Some(Rule::StoredOnce));
+}
+
+#[test]
 fn receipts_must_be_in_the_order_of_sending() {
     assert_eq!(Story::exclusive().store(0, 1).store(1, 0).violated_rule(), Some(Rule::StoredInOrder));
 }
