@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use magnetar_common::memory;
 use magnetar_common::runtime::{in_background, spawn_blocking};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::BrokerService;
 use crate::namespace::{NamespaceStore, StoreError};
@@ -93,16 +95,16 @@ impl BrokerService {
         // disconnecting.
         tokio::spawn(async move {
             let (before, counting) = (last.take(), Arc::clone(&tenant));
-            let reading = spawn_blocking(move || {
+            let reading = poll_in_jobs(async move {
                 match before.filter(|last| last.number >= fresh_from && last.namespace == namespace) {
                     Some(reading) => Ok((reading, 1)),
-                    None => counting.read(&store, namespace).map(|reading| (reading, READ_COST_FACTOR)),
+                    None => counting.read(&store, namespace).await.map(|reading| (reading, READ_COST_FACTOR)),
                 }
             });
             let (reading, weight) = match reading.await {
-                Ok(Ok(read)) => read,
-                Ok(Err(error)) => return drop(answer.send(Err(error.into()))),
-                Err(_) => return,
+                Some(Ok(read)) => read,
+                Some(Err(error)) => return drop(answer.send(Err(error.into()))),
+                None => return,
             };
             let Some((bytes, reading)) = in_background(move || (encode(&reading.topics), reading)).await
             else {
@@ -139,10 +141,37 @@ impl Listings {
 }
 
 impl Tenant {
-    /// Reads a namespace's topic list. The call blocks its thread, mostly to parse and sort names.
-    fn read(&self, store: &NamespaceStore, namespace: NamespaceName) -> Result<TopicSnapshot, StoreError> {
+    /// Reads a namespace's topic list. Parsing and sorting the names can keep the thread busy for long.
+    async fn read(
+        &self,
+        store: &NamespaceStore,
+        namespace: NamespaceName,
+    ) -> Result<TopicSnapshot, StoreError> {
         let number = self.readings.fetch_add(1, Ordering::SeqCst);
-        let topics = tokio::runtime::Handle::current().block_on(store.topics(&namespace))?;
+        let topics = store.topics(&namespace).await?;
         Ok(TopicSnapshot { number, namespace, topics })
+    }
+}
+
+/// Runs a future whose polls are too slow for the runtime's threads. Each poll is a blocking job, so no thread is
+/// held while the future waits. Returns `None` if the runtime is shutting down.
+async fn poll_in_jobs<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> Option<T> {
+    struct Wakeup(Notify);
+    impl Wake for Wakeup {
+        fn wake(self: Arc<Self>) {
+            self.0.notify_one();
+        }
+    }
+
+    let wakeup = Arc::new(Wakeup(Notify::new()));
+    let mut future = Box::pin(future);
+    loop {
+        let waker = Waker::from(Arc::clone(&wakeup));
+        let job = spawn_blocking(move || (future.as_mut().poll(&mut Context::from_waker(&waker)), future));
+        match job.await.ok()? {
+            (Poll::Ready(output), _) => return Some(output),
+            (Poll::Pending, pending) => future = pending,
+        }
+        wakeup.0.notified().await;
     }
 }
