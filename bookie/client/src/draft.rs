@@ -6,6 +6,7 @@ use crate::error::LedgerError;
 use crate::metadata::VersionedMetadata;
 use crate::placement::{self, Constraints, PlacementError};
 use crate::protocol::quorum::Quorum;
+use crate::reused_ids;
 use crate::writer::Writer;
 use magnetar_common::metadata::{Expect, MetadataError, Op, Version};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -65,6 +66,19 @@ impl Client {
             c_token: i64::try_from(random).ok(),
         };
         Ok(Draft { id, quorum, record, is_new: eligible.is_some() })
+    }
+
+    /// Allocates an id and prepares a ledger with it. Like [`create`](Self::create), this waits a short time
+    /// for enough bookies to register.
+    #[magnetar_common::boxed]
+    pub async fn new_draft(&self, options: LedgerOptions) -> Result<Draft, LedgerError> {
+        loop {
+            let id = self.new_id().await?;
+            if reused_ids::wait_for_eligible(self, id, options.ensemble as usize).await? {
+                return self.draft(id, options);
+            }
+            tracing::warn!(ledger = %id, "the ledger id may already be in use; retrying with a new id");
+        }
     }
 
     /// Returns the writer of a ledger that the caller created by applying [`Draft::put`]. `version` is the

@@ -18,6 +18,9 @@ use crate::managed_ledger::MarkDelete;
 pub(super) struct Head {
     /// The ledger whose last record holds the cursor's state, or `None` if the state is in `snapshot`.
     pub(super) ledger: Option<LedgerId>,
+    /// A ledger that was created to succeed `ledger`, and holds no confirmed state. The next write of the
+    /// head either switches to it or deletes it.
+    pub(super) next_ledger: Option<LedgerId>,
     /// The cursor's state when the head was written. It is the fallback if the ledger cannot be read. Pulsar
     /// omits it if there is a ledger.
     pub(super) snapshot: Option<Snapshot>,
@@ -28,6 +31,13 @@ pub(super) struct Head {
     /// Time since which the cursor has had no consumer, in ms since the Unix epoch, if its owner recorded
     /// that.
     pub(super) unused_since_ms: Option<u64>,
+}
+
+/// A field that Magnetar adds to `ManagedCursorInfo`. Pulsar and older releases skip it as unknown.
+#[derive(Message)]
+struct NextLedger {
+    #[prost(int64, optional, tag = "1002")]
+    id: Option<i64>,
 }
 
 impl Head {
@@ -53,7 +63,9 @@ impl Head {
                 .collect(),
             unused_since: self.unused_since_ms.and_then(|at| i64::try_from(at).ok()),
         };
-        info.encode_to_vec().into()
+        let mut bytes = info.encode_to_vec();
+        bytes.extend(NextLedger { id: self.next_ledger.map(LedgerId::to_wire) }.encode_to_vec());
+        bytes.into()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
@@ -76,7 +88,8 @@ impl Head {
             info.cursor_properties.into_iter().map(|property| (property.name, property.value)).collect();
         let last_active_ms = u64::try_from(info.last_active.unwrap_or(0)).unwrap_or(0);
         let unused_since_ms = info.unused_since.and_then(|at| u64::try_from(at).ok());
-        Ok(Self { ledger, snapshot, properties, last_active_ms, unused_since_ms })
+        let next_ledger = NextLedger::decode(bytes)?.id.and_then(LedgerId::from_wire);
+        Ok(Self { ledger, next_ledger, snapshot, properties, last_active_ms, unused_since_ms })
     }
 }
 
@@ -92,6 +105,7 @@ mod tests {
     fn a_head_survives_encoding_and_keeps_only_the_mark_beside_a_ledger() {
         let inline = Head {
             ledger: None,
+            next_ledger: Some(LedgerId(8)),
             snapshot: Some(Snapshot {
                 mark: MarkDelete { ledger_id: LedgerId(4), entry: Some(EntryId(2)) },
                 acked: [AckedRange { ledger_id: LedgerId(4), first: EntryId(4), last: EntryId(5) }]

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version, version_of_put};
+use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version};
 use magnetar_common::{layout, topic_name};
-use magnetar_ledger::{Event, LedgerError, Reader, Writer};
+use magnetar_ledger::{Draft, Event, LedgerError, Reader, Writer};
 use magnetar_proto::ids::{EntryId, LedgerId};
 use parking_lot::Mutex;
 
@@ -20,7 +20,7 @@ use super::parts::{self, Piece};
 use super::snapshot::Snapshot;
 use super::state::Cursor;
 use crate::failure_log::FailureLog;
-use crate::managed_ledger::{LedgerList, MlConfig, MlEnv, put_checked, transact_deleting};
+use crate::managed_ledger::{CheckedPut, LedgerList, MlConfig, MlEnv, transact_deleting};
 
 /// Number of entries after which a cursor ledger is rolled over. Recovery reads only the last record, but
 /// bookies store all of them.
@@ -97,6 +97,8 @@ pub struct CursorStore {
     version: Version,
     /// The cursor ledger that the head points to.
     ledger: Option<LedgerId>,
+    /// The value of [`Head::next_ledger`] in the stored head.
+    next_ledger: Option<LedgerId>,
     /// The writer of `ledger`, while that ledger accepts records. Most cursors have no writer.
     writer: Exclusive<Option<Box<Writer>>>,
     /// Earliest time for the next attempt to create a cursor ledger, after an attempt failed for lack of
@@ -200,20 +202,15 @@ impl CursorStore {
         }
     }
 
-    /// Creates a ledger for this cursor. Without `wait_for_bookies` it fails at once if too few bookies are
+    /// Prepares a ledger for this cursor. Without `wait_for_bookies` it fails at once if too few bookies are
     /// available, so that the caller can write the state to the metadata store.
-    async fn new_ledger(&self, wait_for_bookies: bool) -> Result<Writer, LedgerError> {
+    async fn draft_ledger(&self, wait_for_bookies: bool) -> Result<Draft, LedgerError> {
         let client = &self.env.ledgers;
         let options = self.config.ledger_options(&self.managed_ledger, Some(&self.name));
         if wait_for_bookies {
-            return client.create(options).await;
-        }
-        let draft = client.draft(client.new_id().await?, options.clone())?;
-        match self.env.metadata.transact(vec![draft.put()]).await {
-            Ok(versions) => Ok(client.begin(draft, version_of_put(versions.first())?)),
-            // The ledger id is already in use.
-            Err(MetadataError::Conflict { .. }) => client.create(options).await,
-            Err(error) => Err(error.into()),
+            client.new_draft(options).await
+        } else {
+            client.draft(client.new_id().await?, options)
         }
     }
 
@@ -249,7 +246,7 @@ impl CursorStore {
     pub async fn delete(&mut self) -> Result<(), CursorError> {
         *self.writer.get_mut() = None;
         let head = Op::Delete { key: self.key.clone(), expect: Expect::Version(self.version) };
-        match transact_deleting(&self.env.metadata, head, self.ledger.as_slice()).await {
+        match transact_deleting(&self.env.metadata, vec![head], &self.ledgers()).await {
             Ok(_) | Err(MetadataError::NotFound { .. }) => {}
             // The cursor may have been deleted by this attempt, by an earlier attempt whose response was
             // lost, or by another owner.
@@ -261,7 +258,7 @@ impl CursorStore {
                 (_, error) => return Err(error.into()),
             },
         }
-        self.ledger = None;
+        (self.ledger, self.next_ledger) = (None, None);
         Ok(())
     }
 
@@ -275,9 +272,8 @@ impl CursorStore {
     ) -> Result<(), CursorError> {
         let mut store = Self::at(env, config, managed_ledger, &found.name);
         match store.decode_head(found.head) {
-            Ok(head) => store.ledger = head.ledger,
             // A corrupt head does not identify its ledger, so that ledger is left as an orphan.
-            Err(CursorError::Corrupt { .. }) => {}
+            Ok(_) | Err(CursorError::Corrupt { .. }) => {}
             Err(error) => return Err(error),
         }
         store.delete().await
@@ -292,6 +288,7 @@ impl CursorStore {
             key: layout::cursor(managed_ledger, name),
             version: Version(0),
             ledger: None,
+            next_ledger: None,
             writer: Exclusive::default(),
             create_not_before: Duration::ZERO,
             properties: BTreeMap::new(),
@@ -329,12 +326,13 @@ impl CursorStore {
 
     pub(super) fn decode_head(&mut self, value: Value) -> Result<Head, CursorError> {
         self.version = value.version;
-        Head::decode(&value.bytes).map_err(|error| self.corrupt(error))
+        let head = Head::decode(&value.bytes).map_err(|error| self.corrupt(error))?;
+        (self.ledger, self.next_ledger) = (head.ledger, head.next_ledger);
+        Ok(head)
     }
 
     pub(super) async fn recover_snapshot(&mut self, head: Head) -> Result<Snapshot, CursorError> {
         self.properties = head.properties;
-        self.ledger = head.ledger;
         self.recovered_unused_since_ms = head.unused_since_ms;
         self.recovered_written_ms = head.last_active_ms;
         let recorded = match head.ledger {
@@ -416,22 +414,29 @@ impl CursorStore {
         record: Bytes,
         wait_for_bookies: bool,
     ) -> Result<(), CursorError> {
-        let mut writer = self.new_ledger(wait_for_bookies).await?;
-        let id = writer.id();
-        let named = match append(&mut writer, record).await {
-            Ok(()) => self.put_head(Some(id), snapshot).await,
-            Err(error) => Err(error.into()),
-        };
-        if let Err(error) = named {
-            // After a metadata error the head may already point to the new ledger, so the ledger must not be
-            // deleted.
-            if !matches!(error, CursorError::Metadata(_)) {
-                self.delete_ledger(id).await;
-            }
-            return Err(error);
-        }
+        let draft = self.draft_ledger(wait_for_bookies).await?;
+        let mut writer = self.create_next_ledger(draft, &snapshot).await?;
+        append(&mut writer, record).await?;
+        self.put_head(Some(writer.id()), snapshot).await?;
         *self.writer.get_mut() = Some(Box::new(writer));
         Ok(())
+    }
+
+    /// Creates a ledger in the transaction that records it in the head, so that whoever writes the head next
+    /// can delete it.
+    async fn create_next_ledger(&mut self, draft: Draft, snapshot: &Snapshot) -> Result<Writer, CursorError> {
+        let head = if self.ledger.is_some() || self.is_small(snapshot) {
+            self.head(self.ledger, snapshot.clone())
+        } else {
+            // The head is the only copy of the previous state, and the new state does not fit into it. If
+            // another owner has written the head, the write below fails.
+            let found = self.env.metadata.get(&self.key).await?;
+            let found = found.ok_or_else(|| CursorError::Fenced(self.name.clone()))?;
+            Head::decode(&found.bytes).map_err(|error| self.corrupt(error))?
+        };
+        let head = Head { next_ledger: Some(draft.id()), ..head };
+        let version = self.replace_head(head, Some(draft.put())).await?;
+        Ok(self.env.ledgers.begin(draft, version.expect("the write created the ledger")))
     }
 
     /// Replaces the subscription properties that are stored with the cursor. The change is durable when this
@@ -452,30 +457,42 @@ impl CursorStore {
         changed
     }
 
-    /// Writes a head that points to `ledger`, and deletes the previous cursor ledger in the same transaction.
     async fn put_head(&mut self, ledger: Option<LedgerId>, snapshot: Snapshot) -> Result<(), CursorError> {
-        let head = self.head(ledger, snapshot).encode();
-        let (metadata, clock) = (self.env.metadata.clone(), self.env.clock.clone());
-        let (name, key) = (self.name.clone(), self.key.clone());
-        let dropped = self.ledger.filter(|_| self.ledger != ledger);
-        self.version =
-            put_checked(metadata, clock, name, key, head, self.version, Vec::from_iter(dropped)).await?;
-        self.ledger = ledger;
-        Ok(())
+        self.replace_head(self.head(ledger, snapshot), None).await.map(drop)
     }
 
-    async fn delete_ledger(&self, id: LedgerId) {
-        match self.env.ledgers.delete(id).await {
-            Ok(()) | Err(LedgerError::NoSuchLedger(_)) => {}
-            Err(error) => {
-                tracing::warn!(cursor = self.name, ledger = %id, %error, "could not delete the unused cursor ledger; it remains as an orphan");
-            }
-        }
+    /// Writes the head. The same transaction applies `created`, and deletes the ledgers that the head no
+    /// longer lists. Returns the metadata version of the created ledger.
+    async fn replace_head(
+        &mut self,
+        head: Head,
+        created: Option<Op>,
+    ) -> Result<Option<Version>, CursorError> {
+        let mut dropped = self.ledgers();
+        dropped.retain(|id| ![head.ledger, head.next_ledger].contains(&Some(*id)));
+        let put = CheckedPut {
+            name: self.name.clone(),
+            key: self.key.clone(),
+            value: head.encode(),
+            version: self.version,
+            created,
+            dropped,
+        };
+        let versions = put.run(self.env.metadata.clone(), self.env.clock.clone()).await?;
+        self.version = versions.record;
+        (self.ledger, self.next_ledger) = (head.ledger, head.next_ledger);
+        Ok(versions.created)
+    }
+
+    /// Returns the ledgers that the stored head lists.
+    fn ledgers(&self) -> Vec<LedgerId> {
+        self.ledger.into_iter().chain(self.next_ledger).collect()
     }
 
     fn head(&self, ledger: Option<LedgerId>, snapshot: Snapshot) -> Head {
         Head {
             ledger,
+            next_ledger: None,
             snapshot: Some(snapshot),
             properties: self.properties.clone(),
             last_active_ms: self.env.clock.unix_ms(),

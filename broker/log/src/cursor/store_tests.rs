@@ -54,6 +54,33 @@ async fn a_cursor_is_durable_when_it_is_created() {
 }
 
 #[tokio::test]
+async fn a_crash_during_the_switch_to_a_new_cursor_ledger_leaves_no_orphan() {
+    let cluster = Cluster::start().await;
+    let (list, positions) = topic(&cluster).await;
+    let of_topic = cluster.ledgers().await;
+    let (config, cursor) = (MlConfig::default(), Cursor::new(positions[3].into()));
+    for is_deleted in [false, true] {
+        // The first transaction creates the cursor and the second its ledger. The switch is never applied.
+        let env = cluster.env_failing_after(2, false);
+        let created = CursorStore::create(&env, &config, NAME, "sub/1", cursor.snapshot(), properties());
+        let mut crashing = created.await.unwrap();
+        let mut changes = cluster.env.metadata.watch("/ledgers/");
+        tokio::select! {
+            () = async { while cluster.ledgers().await == of_topic { changes.next().await; } } => {}
+            outcome = crashing.persist(cursor.snapshot()) => panic!("the write ended with {outcome:?}"),
+        }
+        if !is_deleted {
+            assert_eq!(recover(&cluster, &list).await.1, cursor);
+            assert_eq!(cluster.ledgers().await, of_topic);
+        }
+        let found = CursorStore::list(&cluster.env, NAME).await.unwrap().remove(0);
+        CursorStore::remove(&cluster.env, &config, NAME, found).await.unwrap();
+        assert_eq!(cluster.ledgers().await, of_topic);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn an_owner_that_vanished_loses_no_persisted_acknowledgement() {
     let cluster = Cluster::start().await;
     let (list, positions) = topic(&cluster).await;

@@ -51,18 +51,19 @@ impl ManagedLedger {
     }
 }
 
-/// Applies `op` and deletes the ledgers in one transaction. Ledgers that are already gone are skipped.
+/// Applies `ops` and deletes the ledgers in one transaction. Ledgers that are already gone are skipped.
 pub(crate) async fn transact_deleting(
     metadata: &SharedMetadata,
-    op: Op,
+    mut ops: Vec<Op>,
     ledgers: &[LedgerId],
 ) -> Result<Vec<Option<Version>>, MetadataError> {
-    let mut ops: Vec<Op> = [op].into_iter().chain(ledgers.iter().copied().map(Client::deletion)).collect();
+    let first_deletion = ops.len();
+    ops.extend(ledgers.iter().copied().map(Client::deletion));
     loop {
         let outcome = metadata.transact(ops.clone()).await;
         let Err(MetadataError::NotFound { key }) = &outcome else { return outcome };
         match ops.iter().position(|op| op.key() == key) {
-            Some(missing) if missing > 0 => drop(ops.remove(missing)),
+            Some(missing) if missing >= first_deletion => drop(ops.remove(missing)),
             _ => return outcome,
         }
     }

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use magnetar_common::clock::ManualClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, WatchEvent};
-use magnetar_proto::bookkeeper::paths::{ledger_path, parse_ledger_path};
+use magnetar_proto::bookkeeper::paths::ledger_path;
 use magnetar_proto::ids::LedgerId;
 
 use super::test_cluster::{Cluster, NAME, append, payload, read_all};
@@ -25,11 +25,6 @@ async fn open_to_write(cluster: &Cluster) -> ManagedLedger {
 
 async fn record_version(cluster: &Cluster) -> u64 {
     cluster.env.metadata.get(&layout::managed_ledger(NAME)).await.unwrap().unwrap().version.0
-}
-
-async fn ledgers(cluster: &Cluster) -> BTreeSet<LedgerId> {
-    let keys = cluster.env.metadata.scan("/ledgers/", None, usize::MAX).await.unwrap();
-    keys.iter().filter_map(|(key, _)| parse_ledger_path(key)).collect()
 }
 
 fn listed(ml: &ManagedLedger) -> BTreeSet<LedgerId> {
@@ -75,7 +70,7 @@ async fn a_reserved_id_is_not_used_after_a_higher_ledger_was_created_and_deleted
     let between = open_to_write(&cluster).await;
     let (end, gone) = (between.latest(), *listed(&between).first().unwrap());
     between.close().await.unwrap();
-    assert!(ledgers(&cluster).await.is_empty());
+    assert!(cluster.ledgers().await.is_empty());
     let mut opened =
         ManagedLedger::open_found(cluster.env.clone(), NAME, MlConfig::default(), found).await.unwrap();
     let position = append(&mut opened, 0..1).await[0];
@@ -126,9 +121,9 @@ async fn a_terminated_topic_is_opened_without_a_ledger_to_write_to() {
     append(&mut ended, 0..1).await;
     ended.terminate().await.unwrap();
     ended.close().await.unwrap();
-    let before = ledgers(&cluster).await;
+    let before = cluster.ledgers().await;
     assert!(!open_to_write(&cluster).await.is_writable());
-    assert_eq!(ledgers(&cluster).await, before);
+    assert_eq!(cluster.ledgers().await, before);
     cluster.stop().await;
 }
 
@@ -149,11 +144,21 @@ async fn wherever_an_owner_crashes_every_ledger_is_listed_and_every_listed_one_i
             let _ = owner.close().await;
         }
         let next = cluster.open(MlConfig::default()).await;
-        assert_eq!(listed(&next), ledgers(&cluster).await, "crash {crash}, applied {applies}");
+        assert_eq!(listed(&next), cluster.ledgers().await, "crash {crash}, applied {applies}");
         assert_eq!(read_all(&next).await.len(), written);
         drop(next);
     }
     assert!(written > 2, "several of the crashing owners appended entries");
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_fenced_owner_creates_no_ledger() {
+    let cluster = Cluster::start().await;
+    let mut fenced = cluster.open(MlConfig::default()).await;
+    let next = cluster.open(MlConfig::default()).await;
+    assert!(matches!(fenced.make_writable().await, Err(MlError::Fenced(_))));
+    assert_eq!(cluster.ledgers().await, listed(&next));
     cluster.stop().await;
 }
 
@@ -178,7 +183,7 @@ async fn a_crash_during_a_trim_leaves_no_ledger_that_the_list_does_not_name() {
     }
     drop(owner);
     let next = cluster.open(MlConfig::default()).await;
-    assert_eq!(ledgers(&cluster).await, listed(&next));
+    assert_eq!(cluster.ledgers().await, listed(&next));
     cluster.stop().await;
 }
 

@@ -3,29 +3,19 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Version, version_of_put};
+use magnetar_ledger::Draft;
 use magnetar_proto::ids::LedgerId;
 
+use super::checked_put::{CheckedPut, RETRY_DELAY, Versions};
 use super::deleting::transact_deleting;
 use super::error::MlError;
 use super::info::{Record, Unused};
-use crate::failure_log::FailureLog;
 
-/// Maximum number of attempts to write a record while the metadata store is unavailable, after which the
-/// topic is closed. Appends continue meanwhile. Each attempt takes seconds, so the retries outlast an outage
-/// of several minutes.
-const WRITE_ATTEMPTS_MAX: u32 = 120;
 /// Timeout for deleting a managed ledger. It is short because a client waits for the result.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Delay between two attempts of a metadata write.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-
-static WRITE_FAILURES: FailureLog =
-    FailureLog::new("write the ledger list of a topic or cursor to the metadata store");
-
 /// A managed ledger's record in memory, with write-behind to the metadata store. `durable <= generation`
 /// always holds, and both only increase.
 pub(super) struct InfoStore {
@@ -43,6 +33,8 @@ pub(super) struct InfoStore {
     durable: u64,
     /// Ledgers that were removed from the list. The next write deletes them in the same transaction.
     dropped: Vec<LedgerId>,
+    /// The operation that creates a newly listed ledger. The next write applies it in the same transaction.
+    created: Option<Op>,
     write: Option<Write>,
     /// The period without clients that the previous owner recorded. This owner has removed it from the
     /// record.
@@ -51,7 +43,15 @@ pub(super) struct InfoStore {
 
 struct Write {
     generation: u64,
-    future: BoxFuture<'static, Result<Version, MlError>>,
+    future: BoxFuture<'static, Result<Versions, MlError>>,
+}
+
+/// A completed write of the record.
+pub(super) struct Recorded {
+    /// The newest durable generation.
+    pub(super) generation: u64,
+    /// The metadata version of the ledger that the write created, if it created one.
+    pub(super) created: Option<Version>,
 }
 
 impl InfoStore {
@@ -73,6 +73,7 @@ impl InfoStore {
             generation: 0,
             durable: 0,
             dropped: Vec::new(),
+            created: None,
             write: None,
             recovered_unused: None,
         }
@@ -96,6 +97,19 @@ impl InfoStore {
         self.generation
     }
 
+    /// Adds an open ledger to the list and schedules a write that also creates the ledger.
+    pub(super) fn add_ledger(&mut self, draft: &Draft) {
+        assert!(self.created.is_none(), "one ledger is created at a time");
+        self.created = Some(draft.put());
+        let now_ms = self.clock.unix_ms();
+        self.change(|record| {
+            if record.list.is_empty() {
+                record.list.begin(now_ms);
+            }
+            record.list.push_open(draft.id());
+        });
+    }
+
     /// Removes ledgers from the list and schedules a write that also deletes them. Returns the generation,
     /// like [`Self::change`].
     pub(super) fn drop_ledgers(&mut self, ledgers: &[LedgerId]) -> u64 {
@@ -103,36 +117,37 @@ impl InfoStore {
         self.change(|record| ledgers.iter().for_each(|id| record.list.remove(*id)))
     }
 
-    /// Writes pending changes and returns the newest durable generation. Stays pending while there is nothing
-    /// to write. Cancel-safe. An error is final, because another broker may own the record.
-    pub(super) async fn next(&mut self) -> Result<u64, MlError> {
+    /// Writes pending changes. Stays pending while there is nothing to write. Cancel-safe. An error is final,
+    /// because another broker may own the record.
+    pub(super) async fn next(&mut self) -> Result<Recorded, MlError> {
         if self.write.is_none() && self.durable < self.generation {
             debug_assert!(
                 self.dropped.iter().all(|id| self.record.list.get(*id).is_none()),
                 "a ledger must not be deleted while the record lists it"
             );
-            let future = put_checked(
-                self.metadata.clone(),
-                self.clock.clone(),
-                self.name.clone(),
-                self.key.clone(),
-                self.record.encode(),
-                self.version,
-                std::mem::take(&mut self.dropped),
-            );
+            let put = CheckedPut {
+                name: self.name.clone(),
+                key: self.key.clone(),
+                value: self.record.encode(),
+                version: self.version,
+                created: self.created.take(),
+                dropped: std::mem::take(&mut self.dropped),
+            };
+            let future = put.run(self.metadata.clone(), self.clock.clone());
             self.write = Some(Write { generation: self.generation, future: future.boxed() });
         }
         let Some(write) = &mut self.write else { return std::future::pending().await };
         let result = (&mut write.future).await;
         let generation = write.generation;
         self.write = None;
-        self.version = result?;
+        let versions = result?;
+        self.version = versions.record;
         assert!(
             self.durable < generation && generation <= self.generation,
             "writes of the record must complete in the order of its changes"
         );
         self.durable = generation;
-        Ok(generation)
+        Ok(Recorded { generation, created: versions.created })
     }
 
     /// Returns whether all changes are durable.
@@ -171,7 +186,7 @@ impl InfoStore {
     /// Deletes ledgers and removes them from the list in one transaction. All changes must be durable.
     pub(super) async fn delete_ledgers(&mut self, ledgers: &[LedgerId]) -> Result<(), MlError> {
         let remove = |record: &mut Record| ledgers.iter().for_each(|id| record.list.remove(*id));
-        match transact_deleting(&self.metadata, self.last_put(remove), ledgers).await {
+        match transact_deleting(&self.metadata, vec![self.last_put(remove)], ledgers).await {
             Ok(versions) => self.version = version_of_put(versions.first())?,
             Err(MetadataError::Conflict { .. }) => return Err(MlError::Fenced(self.name.clone())),
             Err(error) => return Err(error.into()),
@@ -186,7 +201,7 @@ impl InfoStore {
         let give_up = self.clock.now() + DELETE_TIMEOUT;
         loop {
             let record = Op::Delete { key: self.key.clone(), expect: Expect::Version(self.version) };
-            let error = match transact_deleting(&self.metadata, record, ledgers).await.map(drop) {
+            let error = match transact_deleting(&self.metadata, vec![record], ledgers).await.map(drop) {
                 Ok(()) | Err(MetadataError::NotFound { .. }) => return Ok(()),
                 Err(error @ (MetadataError::Conflict { .. } | MetadataError::Unavailable(_))) => error,
                 Err(error) => return Err(error.into()),
@@ -203,50 +218,6 @@ impl InfoStore {
                     self.clock.sleep(RETRY_DELAY).await;
                 }
             }
-        }
-    }
-}
-
-/// Writes `value` if the key still has `version`, and deletes the `dropped` ledgers in the same transaction,
-/// so that a crash leaves no orphaned ledger.
-///
-/// If the outcome of an attempt is unknown, the stored value is compared with `value`. No other owner may
-/// therefore write the same bytes. A managed ledger's record contains its owner's random id, and a cursor's
-/// head contains its write time.
-pub(crate) async fn put_checked(
-    metadata: SharedMetadata,
-    clock: SharedClock,
-    name: String,
-    key: String,
-    value: Bytes,
-    version: Version,
-    dropped: Vec<LedgerId>,
-) -> Result<Version, MlError> {
-    let (mut attempt, mut may_have_happened) = (0, false);
-    loop {
-        attempt += 1;
-        let expect = Expect::Version(version);
-        let put = Op::Put { key: key.clone(), value: value.clone(), expect, lease: None };
-        match transact_deleting(&metadata, put, &dropped).await {
-            Ok(versions) => {
-                WRITE_FAILURES.succeeded();
-                return Ok(version_of_put(versions.first())?);
-            }
-            Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) if !may_have_happened => {
-                return Err(MlError::Fenced(name));
-            }
-            Err(MetadataError::Conflict { .. }) => {
-                return match metadata.get(&key).await? {
-                    Some(found) if found.bytes == value && found.version != version => Ok(found.version),
-                    _ => Err(MlError::Fenced(name)),
-                };
-            }
-            Err(MetadataError::Unavailable(reason)) if attempt < WRITE_ATTEMPTS_MAX => {
-                WRITE_FAILURES.failed(clock.now(), &name, &reason);
-                may_have_happened = true;
-                clock.sleep(RETRY_DELAY).await;
-            }
-            Err(error) => return Err(error.into()),
         }
     }
 }

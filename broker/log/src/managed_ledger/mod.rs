@@ -7,6 +7,7 @@
 
 mod append_queue;
 mod backlog;
+mod checked_put;
 mod closing;
 mod compat;
 mod config;
@@ -37,6 +38,7 @@ pub mod test_store;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use checked_put::CheckedPut;
 pub use compat::Refusal;
 pub use config::{MlConfig, MlEnv, Quorums, Retention};
 pub(crate) use deleting::transact_deleting;
@@ -44,7 +46,6 @@ pub use error::{AppendErrorKind, AppendRefused, MlError};
 pub use housekeeping::MlStats;
 pub use indexing::Indexes;
 pub use info::{Unused, parse_position};
-pub(crate) use info_store::put_checked;
 pub use ledger_list::{LedgerInfo, LedgerList, LedgerState};
 pub use mark_delete::MarkDelete;
 pub use open::{Conditions, Found, exists};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
-use magnetar_ledger::{ClosedLedger, LedgerError, Writer};
+use magnetar_ledger::{ClosedLedger, Draft, LedgerError, Writer};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use tokio::sync::mpsc;
 
@@ -15,7 +15,7 @@ use super::append_queue::AppendQueue;
 use super::config::{MlConfig, MlEnv};
 use super::error::{AppendErrorKind, AppendRefused, MlError};
 use super::idle::Idle;
-use super::info_store::InfoStore;
+use super::info_store::{InfoStore, Recorded};
 use super::ledger_list::{LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
 use super::reader::{MlReader, Shared};
@@ -69,11 +69,10 @@ pub struct ManagedLedger {
     pub(super) shared: Arc<Shared>,
     /// Reports from readers about listed ledgers that no bookie stores.
     missing_ledgers: mpsc::Receiver<LedgerId>,
-    /// The pending creation of the next ledger.
-    pub(super) creating: Option<BoxFuture<'static, Result<Writer, LedgerError>>>,
-    /// The next ledger's writer, and the record generation that lists the ledger. The ledger is used once
-    /// that generation is durable.
-    pub(super) prepared: Option<(Writer, u64)>,
+    /// The pending choice of an id and of bookies for the next ledger.
+    pub(super) creating: Option<BoxFuture<'static, Result<Draft, LedgerError>>>,
+    /// The next ledger, until the write that lists and creates it is durable.
+    pub(super) prepared: Option<Box<Draft>>,
     create_not_before: Duration,
     /// The record generation that deletes ledgers, until it is durable. Only one deletion is in progress at a
     /// time.
@@ -95,8 +94,8 @@ pub struct ManagedLedger {
 
 pub(super) enum Step {
     Tail(TailEvent),
-    Recorded(Result<u64, MlError>),
-    Created(Result<Writer, LedgerError>),
+    Recorded(Result<Recorded, MlError>),
+    Drafted(Result<Draft, LedgerError>),
     LedgerMissing(LedgerId),
 }
 
@@ -241,9 +240,9 @@ impl ManagedLedger {
     pub(super) async fn step(&mut self) -> Step {
         tokio::select! {
             biased;
-            created = or_pending(&mut self.creating) => {
+            drafted = or_pending(&mut self.creating) => {
                 self.creating = None;
-                Step::Created(created)
+                Step::Drafted(drafted)
             }
             recorded = self.info.next(), if self.failed.is_none() => Step::Recorded(recorded),
             Some(ledger) = self.missing_ledgers.recv() => Step::LedgerMissing(ledger),
@@ -256,9 +255,9 @@ impl ManagedLedger {
             Step::Tail(TailEvent::Confirmed(up_to)) => self.confirm(up_to),
             Step::Tail(TailEvent::Closed(id, closed)) => self.on_closed(id, closed),
             Step::Tail(TailEvent::Failed(error)) => self.fail(error.into()),
-            Step::Created(Ok(writer)) => self.on_created(writer),
-            Step::Created(Err(error)) => self.on_create_failed(error),
-            Step::Recorded(Ok(generation)) => self.on_recorded(generation),
+            Step::Drafted(Ok(draft)) => self.on_drafted(draft),
+            Step::Drafted(Err(error)) => self.on_create_failed(error),
+            Step::Recorded(Ok(recorded)) => self.on_recorded(recorded),
             Step::Recorded(Err(error)) => self.fail(error),
             Step::LedgerMissing(ledger) => self.on_ledger_missing(ledger),
         }
@@ -310,27 +309,21 @@ impl ManagedLedger {
     pub(super) fn create_ledger(&mut self) {
         if self.creating.is_none() && self.failed.is_none() {
             let (client, options) = (self.env.ledgers.clone(), self.config.ledger_options(&self.name, None));
-            self.creating = Some(async move { client.create(options).await }.boxed());
+            self.creating = Some(async move { client.new_draft(options).await }.boxed());
         }
     }
 
-    /// Adds a newly created ledger to the list. The list must be durable before the ledger's first entry is
+    /// Lists and creates the next ledger. The list must be durable before the ledger's first entry is
     /// written, because an unlisted ledger would never be recovered.
-    fn on_created(&mut self, writer: Writer) {
-        let id = writer.id();
+    fn on_drafted(&mut self, draft: Draft) {
+        let id = draft.id();
         if !self.ledgers().may_follow(id) {
             let reason = format!("the new ledger {id} has a lower id than an earlier ledger of the topic");
             self.fail(MlError::Corrupt { name: self.name.clone(), reason });
             return;
         }
-        let now_ms = self.env.clock.unix_ms();
-        let generation = self.info.change(|record| {
-            if record.list.is_empty() {
-                record.list.begin(now_ms);
-            }
-            record.list.push_open(id);
-        });
-        self.prepared = Some((writer, generation));
+        self.info.add_ledger(&draft);
+        self.prepared = Some(Box::new(draft));
     }
 
     /// Handles a failure to create a ledger. The current ledger grows beyond its limits. If there is none,
@@ -346,13 +339,15 @@ impl ManagedLedger {
         }
     }
 
-    fn on_recorded(&mut self, generation: u64) {
+    fn on_recorded(&mut self, Recorded { generation, created }: Recorded) {
         if self.pending_deletion.take_if(|needed| *needed <= generation).is_some()
             && std::mem::take(&mut self.trim_missed)
         {
             self.events.push_back(MlEvent::Trimmable);
         }
-        if let Some((writer, _)) = self.prepared.take_if(|(_, needed)| *needed <= generation) {
+        if let Some(version) = created {
+            let draft = self.prepared.take().expect("only the prepared ledger is created");
+            let writer = self.env.ledgers.begin(*draft, version);
             self.start_using(writer);
         }
     }

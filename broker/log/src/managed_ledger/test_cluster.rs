@@ -1,10 +1,12 @@
 //! Starts three bookies and a ledger client for the tests of managed ledgers and cursors.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_common::Environment;
 use magnetar_ledger::{Client, ClientConfig};
+use magnetar_proto::bookkeeper::paths::parse_ledger_path;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_test_bookies::Bookies;
 
@@ -35,6 +37,12 @@ impl Cluster {
     pub fn env_failing_after(&self, left: usize, applies: bool) -> MlEnv {
         let store = FailingStore { store: self.env.metadata.clone(), left: left.into(), applies };
         MlEnv { metadata: Arc::new(store), ..self.env.clone() }
+    }
+
+    /// Returns the ids of all ledgers in the metadata store.
+    pub async fn ledgers(&self) -> BTreeSet<LedgerId> {
+        let keys = self.env.metadata.scan("/ledgers/", None, usize::MAX).await.expect("scanned");
+        keys.iter().filter_map(|(key, _)| parse_ledger_path(key)).collect()
     }
 
     pub async fn ledger_exists(&self, id: LedgerId) -> bool {
