@@ -288,6 +288,11 @@ impl Topic {
         self.base.log.make_writable().await?;
         if self.publishing.begins_deduplication(&self.base) {
             self.finish_appends().await;
+            if !self.publishing.is_settled() {
+                return Err(TopicError::NotReady(
+                    "deduplication cannot start until the messages in flight are stored; retry".into(),
+                ));
+            }
         }
         self.publishing.settle_deduplication(&mut self.base).await?;
         self.publishing.add_producer(request, origin, &mut self.base).await

@@ -51,7 +51,11 @@ impl Publishing {
         // Admission may have removed this producer's previous connection, which could have been blocking
         // waiting producers.
         self.producer_left = true;
-        match admission? {
+        let admission = admission?;
+        if !matches!(admission, Admission::Known(_)) {
+            self.check_predecessor(&producer)?;
+        }
+        match admission {
             Admission::Known(key) => {
                 let known = self.producers.get(key).ok_or_else(TopicError::closed)?;
                 Ok(self.ready(known))
@@ -75,6 +79,19 @@ impl Publishing {
                 Ok(answer)
             }
         }
+    }
+
+    /// Rejects a producer while an earlier producer of the same name has entries in flight. No sequence id could be
+    /// reported safely. After the last durable id, the new producer would reuse the ids in flight and its messages
+    /// would be dropped. After the last id in flight, it would skip messages that may never be stored.
+    fn check_predecessor(&self, producer: &Producer) -> Result<(), TopicError> {
+        if self.deduplication.as_ref().is_some_and(|known| known.sequences.has_in_flight(&producer.name)) {
+            return Err(TopicError::NotReady(format!(
+                "messages of an earlier producer named '{}' are still being stored; retry",
+                producer.name
+            )));
+        }
+        Ok(())
     }
 
     fn join(&mut self, producer: Producer) -> ProducerReady {
@@ -109,7 +126,12 @@ impl Publishing {
         }
         let Some((producer, epoch)) = self.producers.next_exclusive() else { return };
         let (request_id, client) = (producer.request_id(), Arc::clone(&producer.client));
-        let joined = self.join_exclusive(producer, epoch, base).await;
+        let joined = match self.check_predecessor(&producer) {
+            Ok(()) => self.join_exclusive(producer, epoch, base).await,
+            Err(error) => Err(error),
+        };
+        // The next waiting producer gets its turn if this one was rejected.
+        self.producer_left |= joined.is_err();
         // Every error is reported as `NotReady`, so that the producer retries.
         client.admit(request_id, joined.map_err(|error| TopicError::NotReady(error.to_string())));
     }

@@ -157,7 +157,7 @@ impl Producers {
             )));
         }
         // A producer that had exclusive access keeps its epoch across a reconnect.
-        let epoch = new.topic_epoch.unwrap_or_else(|| current.map_or(0, |e| e + 1));
+        let epoch = new.topic_epoch.unwrap_or_else(|| current.map_or(0, |epoch| epoch.saturating_add(1)));
         let free = self.exclusive.is_none() && self.waiting.is_empty();
         match new.access_mode {
             AccessMode::Shared if free => Ok(Admission::Join),
@@ -222,7 +222,7 @@ impl Producers {
             return None;
         }
         let next = self.waiting.pop_front()?;
-        Some((next, self.topic_epoch.map_or(0, |e| e + 1)))
+        Some((next, self.topic_epoch.map_or(0, |epoch| epoch.saturating_add(1))))
     }
 
     /// Removes and returns all producers, both connected and waiting.

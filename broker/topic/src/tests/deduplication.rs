@@ -117,6 +117,25 @@ async fn a_repeated_send_is_receipted_in_its_turn_and_stored_once() {
     assert_eq!(topic.subscriptions().await.unwrap(), ["s"]);
 }
 
+/// Regression test: the successor reused the sequence ids in flight, and its messages were dropped as duplicates.
+#[tokio::test]
+async fn a_restarted_producer_never_learns_an_id_below_its_predecessors_entries() {
+    let world = with_deduplication().await;
+    let topic = world.topic().await;
+    let predecessor = Peer::new(&topic);
+    connect(&predecessor).await;
+    (0..3).for_each(|n| send(&predecessor, n));
+    topic.connection_closed(predecessor.producer(0).connection);
+    let successor = Peer::new(&topic);
+    let last_sequence_id = loop {
+        match topic.add_producer(AddProducer { name: Some("p".into()), ..successor.add_producer(0) }).await {
+            Err(TopicError::NotReady(_)) => tokio::task::yield_now().await,
+            other => break other.unwrap().last_sequence_id,
+        }
+    };
+    assert_eq!(last_sequence_id, 2);
+}
+
 #[tokio::test]
 async fn the_next_owner_knows_what_the_log_holds_and_nothing_else() {
     let world = with_deduplication().await;

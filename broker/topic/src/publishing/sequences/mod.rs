@@ -133,6 +133,10 @@ impl Sequences {
         self.senders.get(producer)?.stored.highest
     }
 
+    pub(super) fn has_in_flight(&self, producer: &str) -> bool {
+        self.senders.get(producer).is_some_and(|sender| sender.in_flight > 0)
+    }
+
     /// Returns the durable progress as cursor properties, sorted by name.
     pub(super) fn snapshot(&self) -> Vec<(String, i64)> {
         let mut properties = Vec::with_capacity(self.senders.len() + 1);
