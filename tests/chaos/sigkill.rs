@@ -1,21 +1,25 @@
 //! Kills a standalone with SIGKILL while clients publish and acknowledge, repeatedly and on the same data
 //! directory.
 //!
-//! After every round:
-//! - The process starts without help.
+//! The clients record a history, and the history checker requires this of every round:
 //! - Every message with a receipt is read back, in order.
 //! - No message with a confirmed acknowledgement is redelivered.
 //! - No unacknowledged message is skipped.
 //!
-//! A message without a receipt may or may not be stored. Each topic is used for 20 rounds, so that reading it
-//! back does not get slower in a long run. All topics are read again at the end.
+//! The process must start without help. A message without a receipt may or may not be stored. Each topic is
+//! used for 20 rounds, so that reading it back does not get slower in a long run. All topics are read again at
+//! the end.
 
 use super::{rounds, step};
 use anyhow::{Context, Result, ensure};
+use magnetar_common::clock::{Clock, SystemClock};
+use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
-use magnetar_proto::pulsar::{Command, entry};
+use magnetar_test_history::{ClientId, Duplicates, Entry, Event, Order, Position, Reader, Session, Source};
+use magnetar_tests::checker::{delivered, number_of, workload};
 use magnetar_tests::counters::{self, ExpectedSubscription};
 use magnetar_tests::process::Standalone;
+use magnetar_tests::publisher::{message, sent, stored};
 use magnetar_tests::raw::Connection;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -25,6 +29,10 @@ const ROUNDS_PER_TOPIC: u64 = 20;
 /// Maximum number of sends in flight. Large enough that many group commits are in progress at the kill.
 const WINDOW: u64 = 200;
 const PERMITS: u32 = 1_000_000;
+/// The ids in the history of the subscription that acknowledges every other message, and of the subscriptions
+/// that read the whole topic and acknowledge nothing.
+const HALF: ClientId = 1;
+const READ_BACK: ClientId = 2;
 
 fn topic(round: u64) -> String {
     format!("persistent://public/default/sigkill-{}", round / ROUNDS_PER_TOPIC)
@@ -34,35 +42,43 @@ fn topic(round: u64) -> String {
 /// publish order.
 #[derive(Default)]
 struct History {
-    /// Numbers whose receipt arrived.
-    published: BTreeSet<u64>,
-    /// Numbers for which an acknowledgement was sent, confirmed or not.
-    acknowledged: BTreeSet<u64>,
-    /// Numbers whose acknowledgement was confirmed.
-    confirmed: BTreeSet<u64>,
-    /// The backlog of the subscription `half` after the last round.
-    backlog: BTreeSet<u64>,
+    clock: SystemClock,
+    entries: Mutex<Vec<Entry>>,
 }
 
-fn number_of(frame_payload: &bytes::Bytes) -> Result<u64> {
-    let parts = entry::split(frame_payload)?;
-    Ok(u64::from_be_bytes(parts.payload.as_ref().try_into().context("a message of 8 bytes")?))
+impl History {
+    fn record(&self, event: Event) {
+        let mut entries = self.entries.lock().expect("history");
+        entries.push((self.clock.now(), event));
+    }
+
+    fn session(&self, reader: ClientId) -> Session {
+        Session { id: 0, reader, partition: 0, opened: self.clock.now() }
+    }
+
+    fn count(&self, wanted: fn(&Event) -> bool) -> usize {
+        self.entries.lock().expect("history").iter().filter(|(_, event)| wanted(event)).count()
+    }
+
+    fn check(&self) -> Result<()> {
+        let readers = [
+            (HALF, Reader { topic: 0, source: Source::Subscription, order: Order::None }),
+            (READ_BACK, Reader { topic: 0, source: Source::Subscription, order: Order::Partition }),
+        ];
+        let workload = workload(Duplicates::Never, readers.into());
+        Ok(magnetar_test_history::check(&workload, &self.entries.lock().expect("history"))?)
+    }
 }
 
 /// Publishes consecutive numbers, starting at `first`, until the connection breaks.
-fn publish(
-    address: &str,
-    topic: &str,
-    first: u64,
-    history: &Mutex<History>,
-    receipts: &AtomicUsize,
-) -> Result<()> {
+fn publish(address: &str, topic: &str, first: u64, history: &History, receipts: &AtomicUsize) -> Result<()> {
     let mut connection = Connection::connect(address)?;
     connection.create_producer(1, topic)?;
     let mut next = first;
     let mut in_flight = 0;
     loop {
         while in_flight < WINDOW {
+            history.record(sent(next));
             if connection.publish(1, next - first, &next.to_be_bytes()).is_err() {
                 return Ok(());
             }
@@ -70,14 +86,14 @@ fn publish(
             in_flight += 1;
         }
         let received = connection.expect(|frame| match frame.command {
-            Command::SendReceipt(receipt) => Some(Ok(receipt.sequence_id)),
+            Command::SendReceipt(receipt) => Some(Ok(receipt)),
             Command::SendError(error) => Some(Err(error)),
             _ => None,
         });
         match received {
-            Ok(Ok(sequence_id)) => {
+            Ok(Ok(receipt)) => {
                 in_flight -= 1;
-                history.lock().expect("history").published.insert(first + sequence_id);
+                history.record(stored(first + receipt.sequence_id, &receipt));
                 receipts.fetch_add(1, Ordering::Relaxed);
             }
             Ok(Err(error)) => anyhow::bail!("SEND_ERROR {} {}", error.error, error.message),
@@ -86,9 +102,9 @@ fn publish(
     }
 }
 
-/// Consumes until the connection breaks, and acknowledges every other message with a receipt. Fails if a
-/// message with a confirmed acknowledgement is redelivered.
-fn consume(address: &str, topic: &str, history: &Mutex<History>, is_subscribed: &AtomicBool) -> Result<()> {
+/// Consumes until the connection breaks, and acknowledges every other message with a receipt.
+fn consume(address: &str, topic: &str, history: &History, is_subscribed: &AtomicBool) -> Result<()> {
+    let session = history.session(HALF);
     let mut connection = Connection::connect(address)?;
     connection.subscribe(1, topic, "half", SubType::Shared)?;
     connection.flow(1, PERMITS)?;
@@ -97,31 +113,30 @@ fn consume(address: &str, topic: &str, history: &Mutex<History>, is_subscribed: 
     loop {
         let Ok(frame) = connection.receive() else { return Ok(()) };
         match frame.command {
-            Command::Message(message) => {
+            Command::Message(command) => {
                 let number = number_of(&frame.payload.context("MESSAGE without payload")?)?;
-                let mut history = history.lock().expect("history");
-                ensure!(
-                    !history.confirmed.contains(&number),
-                    "{number} was redelivered after its ack was confirmed"
-                );
+                let (ledger, entry) = (command.message_id.ledger_id, command.message_id.entry_id);
+                history.record(delivered(session, number, (ledger, entry)));
                 if number % 2 == 0 {
-                    history.acknowledged.insert(number);
-                    drop(history);
-                    match connection.ack_with_receipt(1, message.message_id) {
-                        Ok(request_id) => waiting.insert(request_id, number),
+                    let (message, position) = (message(number), Position::Entry { ledger, entry, index: 0 });
+                    history.record(Event::Acked { session, message });
+                    let confirmation =
+                        Event::AckConfirmed { session, message, position, sent: history.clock.now() };
+                    match connection.ack_with_receipt(1, command.message_id) {
+                        Ok(request_id) => waiting.insert(request_id, confirmation),
                         Err(_) => return Ok(()),
                     };
                 }
             }
             Command::AckResponse(response) => {
-                let number = response
+                let confirmation = response
                     .request_id
                     .and_then(|id| waiting.remove(&id))
                     .context("received a response to an unknown ack")?;
                 // The broker rejects an ack that a slow disk could not persist in time. Such an ack may or
                 // may not be kept.
                 if response.error.is_none() {
-                    history.lock().expect("history").confirmed.insert(number);
+                    history.record(confirmation);
                 }
             }
             Command::Ping(_) if connection.send(Command::Pong(Default::default())).is_err() => return Ok(()),
@@ -130,40 +145,44 @@ fn consume(address: &str, topic: &str, history: &Mutex<History>, is_subscribed: 
     }
 }
 
-/// Publishes `marker`, reads the topic from the start up to it, and returns all earlier numbers in order.
-fn read_back(address: &str, topic: &str, subscription: &str, marker: u64) -> Result<Vec<u64>> {
+/// Publishes `marker`, and reads the topic from the start up to it with a new subscription.
+fn read_back(address: &str, topic: &str, subscription: &str, marker: u64, history: &History) -> Result<()> {
     let mut connection = Connection::connect(address)?;
     connection.create_producer(1, topic)?;
+    history.record(sent(marker));
     connection.publish(1, 0, &marker.to_be_bytes())?;
     connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+    let session = history.session(READ_BACK);
     connection.subscribe(1, topic, subscription, SubType::Exclusive)?;
-    connection.flow(1, PERMITS)?;
-    let mut numbers = Vec::new();
-    loop {
-        let payload = connection.expect(|frame| match frame.command {
-            Command::Message(_) => frame.payload,
-            _ => None,
-        })?;
-        match number_of(&payload)? {
-            number if number == marker => return Ok(numbers),
-            number => numbers.push(number),
-        }
-    }
+    read_up_to(connection, session, marker, history).map(drop)
 }
 
 /// Returns the backlog of the subscription `half`: all numbers that it delivers up to and including `marker`.
-fn read_backlog(address: &str, topic: &str, marker: u64) -> Result<BTreeSet<u64>> {
+fn read_backlog(address: &str, topic: &str, marker: u64, history: &History) -> Result<BTreeSet<u64>> {
+    let session = history.session(HALF);
     let mut connection = Connection::connect(address)?;
     connection.subscribe(1, topic, "half", SubType::Shared)?;
+    read_up_to(connection, session, marker, history)
+}
+
+fn read_up_to(
+    mut connection: Connection,
+    session: Session,
+    marker: u64,
+    history: &History,
+) -> Result<BTreeSet<u64>> {
     connection.flow(1, PERMITS)?;
     let mut numbers = BTreeSet::new();
     while !numbers.contains(&marker) {
-        let payload = connection.expect(|frame| match frame.command {
-            Command::Message(_) => frame.payload,
+        let (id, payload) = connection.expect(|frame| match frame.command {
+            Command::Message(command) => Some((command.message_id, frame.payload?)),
             _ => None,
         })?;
-        numbers.insert(number_of(&payload)?);
+        let number = number_of(&payload)?;
+        history.record(delivered(session, number, (id.ledger_id, id.entry_id)));
+        numbers.insert(number);
     }
+    history.record(Event::Drained { reader: session.reader, holding: Some(session) });
     Ok(numbers)
 }
 
@@ -186,31 +205,30 @@ fn kills(start: fn(&std::path::Path) -> Result<Standalone>) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut process = start(dir.path())?;
     let (mut published, mut confirmed) = (0, 0);
-    let mut histories: Vec<History> = Vec::new();
+    let mut histories: Vec<(History, BTreeSet<u64>)> = Vec::new();
     let rounds = rounds();
     for first in (0..rounds).step_by(usize::try_from(ROUNDS_PER_TOPIC)?) {
-        let history = Mutex::new(History::default());
+        let history = History::default();
+        let mut backlog = BTreeSet::new();
         subscribe(&process.broker_address(), &topic(first))?;
         for round in first..rounds.min(first + ROUNDS_PER_TOPIC) {
-            kill_once(&mut process, round, &history).with_context(|| format!("round {round}"))?;
+            backlog = kill_once(&mut process, round, &history).with_context(|| format!("round {round}"))?;
         }
-        let history = history.into_inner().expect("history");
-        published += history.published.len();
-        confirmed += history.confirmed.len();
-        histories.push(history);
+        published += history.count(|event| matches!(event, Event::Stored { .. }));
+        confirmed += history.count(|event| matches!(event, Event::AckConfirmed { .. }));
+        histories.push((history, backlog));
     }
-    for (number, history) in (0..).zip(&histories) {
+    for (number, (history, backlog)) in (0..).zip(&histories) {
         let round = number * ROUNDS_PER_TOPIC;
         let marker = u64::MAX - number;
-        let numbers = read_back(&process.broker_address(), &topic(round), "last-reader", marker)?;
-        let found: BTreeSet<u64> = numbers.into_iter().collect();
-        ensure!(history.published.is_subset(&found), "{}: lost acknowledged messages", topic(round));
+        read_back(&process.broker_address(), &topic(round), "last-reader", marker, history)?;
+        history.check().with_context(|| topic(round))?;
         // The readers of the individual rounds and the final reader have acknowledged nothing.
         let readers = (round..rounds.min(round + ROUNDS_PER_TOPIC)).map(|round| format!("reader-{round}"));
         let readers: Vec<String> = readers.chain(["last-reader".to_owned()]).collect();
         let reader = |name| ExpectedSubscription { subscription: name, is_unacked: &|_| true, unacked: 0 };
         let is_in_backlog = |payload: &[u8]| match payload.try_into().map(u64::from_be_bytes) {
-            Ok(number) => number == marker || history.backlog.contains(&number),
+            Ok(number) => number == marker || backlog.contains(&number),
             Err(_) => false,
         };
         let half = ExpectedSubscription { subscription: "half", is_unacked: &is_in_backlog, unacked: 0 };
@@ -227,9 +245,9 @@ fn kills(start: fn(&std::path::Path) -> Result<Standalone>) -> Result<()> {
     Ok(())
 }
 
-/// Runs one round of publishing and consuming, kills and restarts the process, and verifies the topic's whole
-/// history.
-fn kill_once(process: &mut Standalone, round: u64, history: &Mutex<History>) -> Result<()> {
+/// Runs one round of publishing and consuming, kills and restarts the process, and reads the topic back. Returns the
+/// backlog of the subscription `half`.
+fn kill_once(process: &mut Standalone, round: u64, history: &History) -> Result<BTreeSet<u64>> {
     let (first, topic) = ((round + 1) << 32, &topic(round));
     let address = &process.broker_address();
     let (receipts, is_subscribed) = (&AtomicUsize::new(0), &AtomicBool::new(false));
@@ -255,23 +273,6 @@ fn kill_once(process: &mut Standalone, round: u64, history: &Mutex<History>) -> 
 
     let address = &process.broker_address();
     let marker = first + (1 << 31);
-    let numbers = read_back(address, topic, &format!("reader-{round}"), marker)?;
-    let mut history = history.lock().expect("history");
-    ensure!(numbers.is_sorted_by(|a, b| a < b), "messages are out of order or duplicated");
-    let found: BTreeSet<u64> = numbers.into_iter().collect();
-    let lost: Vec<_> = history.published.difference(&found).take(5).collect();
-    ensure!(lost.is_empty(), "lost acknowledged messages {lost:?}");
-
-    let backlog = read_backlog(address, topic, marker)?;
-    let redelivered: Vec<_> = history.confirmed.intersection(&backlog).take(5).collect();
-    ensure!(redelivered.is_empty(), "{redelivered:?} were redelivered after their acks were confirmed");
-    let skipped: Vec<_> = history
-        .published
-        .iter()
-        .filter(|number| !history.acknowledged.contains(number) && !backlog.contains(number))
-        .take(5)
-        .collect();
-    ensure!(skipped.is_empty(), "{skipped:?} were never acknowledged but are not in the backlog");
-    history.backlog = backlog;
-    Ok(())
+    read_back(address, topic, &format!("reader-{round}"), marker, history)?;
+    read_backlog(address, topic, marker, history)
 }

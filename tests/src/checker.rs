@@ -1,14 +1,21 @@
-//! Reads topics back and compares them with their producers' records, to check that no message is lost,
-//! invented or reordered.
+//! Reads topics back, and passes what their producers and readers observed to the history checker.
 
-use crate::publisher::{Connection, Log};
-use anyhow::{Context, Result, bail, ensure};
+use crate::publisher::{Connection, Log, message};
+use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use magnetar_proto::pulsar::api::{
     CommandFlow, CommandGetLastMessageId, CommandSubscribe, command_lookup_topic_response::LookupType,
     command_subscribe,
 };
 use magnetar_proto::pulsar::{Command, entry};
+use magnetar_test_history::{
+    ClientId, Duplicates, Event, Order, Position, Producer, Reader, Session, Source, Topic, Workload,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The id of the reader in the history of a [`check`].
+const READER: ClientId = 1;
 
 /// The message counts of a successful check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,32 +30,43 @@ pub struct Verdict {
 
 /// Reads the topic from its first message to its current end, and checks it against the producer's record.
 pub async fn check(address: &str, topic: &str, log: &Log) -> Result<Verdict> {
-    let numbers = read_all(address, topic).await.with_context(|| format!("read {topic} back"))?;
-    let mut seen = vec![false; usize::try_from(log.sent)?];
-    let (mut next_new, mut repeated) = (0, 0);
-    for number in &numbers {
-        let place = seen.get_mut(usize::try_from(*number)?);
-        let place = place.with_context(|| format!("{topic}: {number} was never sent"))?;
-        if std::mem::replace(place, true) {
-            repeated += 1;
-            continue;
-        }
-        ensure!(*number >= next_new, "{topic}: {number} arrived out of order; expected at least {next_new}");
-        next_new = number + 1;
-    }
-    let lost: Vec<u64> = log
-        .receipts
-        .iter()
-        .map(|(number, _)| *number)
-        .filter(|number| !seen.get(usize::try_from(*number).unwrap_or(usize::MAX)).copied().unwrap_or(false))
-        .collect();
-    ensure!(
-        lost.is_empty(),
-        "{topic}: {} acknowledged messages lost, the first {:?}",
-        lost.len(),
-        lost.first()
-    );
+    let mut history = log.history.clone();
+    // The producer has finished, so the read follows all of its events.
+    let now = history.last().map_or(Duration::ZERO, |(at, _)| *at);
+    let session = Session { id: 0, reader: READER, partition: 0, opened: now };
+    let mut numbers = Vec::new();
+    let record = |id, entry: &Bytes| {
+        let number = number_of(entry)?;
+        numbers.push(number);
+        history.push((now, delivered(session, number, id)));
+        history.push((now, Event::Acked { session, message: message(number) }));
+        Ok(())
+    };
+    read_each(address, topic, record).await.with_context(|| format!("read {topic} back"))?;
+    history.push((now, Event::Drained { reader: READER, holding: None }));
+    let reader = Reader { topic: 0, source: Source::Log, order: Order::Partition };
+    let workload = workload(Duplicates::InOrder, [(READER, reader)].into());
+    magnetar_test_history::check(&workload, &history).with_context(|| topic.to_owned())?;
+    let repeated = numbers.len() - BTreeSet::from_iter(&numbers).len();
     Ok(Verdict { acknowledged: log.receipts.len(), read: numbers.len(), repeated })
+}
+
+/// Returns the workload of one producer on a topic that keeps all its messages.
+pub fn workload(duplicates: Duplicates, readers: BTreeMap<ClientId, Reader>) -> Workload {
+    let producers = [(message(0).producer, Producer { topic: 0, partition: Some(0), duplicates })].into();
+    Workload { topics: vec![Topic::default()], producers, readers, clock_skew_max: Duration::ZERO }
+}
+
+/// Returns the event that a session received a numbered message in the entry with this ledger id and entry id.
+pub fn delivered(session: Session, number: u64, (ledger, entry): (u64, u64)) -> Event {
+    let position = Position::Entry { ledger, entry, index: 0 };
+    Event::Delivered { session, message: message(number), position, entry_key: String::new() }
+}
+
+/// Returns the number that is the payload of an entry.
+pub fn number_of(entry: &Bytes) -> Result<u64> {
+    let payload = entry::split(entry)?.payload;
+    Ok(u64::from_be_bytes(payload.as_ref().try_into().context("a message of 8 bytes")?))
 }
 
 /// Looks up a topic, starting at the broker at `address`, and returns the `host:port` of its owner.
@@ -69,8 +87,7 @@ pub async fn owner(address: &str, topic: &str) -> Result<String> {
 pub async fn read_all(address: &str, topic: &str) -> Result<Vec<u64>> {
     let mut numbers = Vec::new();
     read_each(address, topic, |_, entry| {
-        let parts = entry::split(entry)?;
-        numbers.push(u64::from_be_bytes(parts.payload.as_ref().try_into().context("8 bytes")?));
+        numbers.push(number_of(entry)?);
         Ok(())
     })
     .await?;

@@ -9,10 +9,11 @@ use anyhow::{Context, Result, bail};
 use bytes::BytesMut;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_proto::pulsar::api::{
-    CommandConnect, CommandLookupTopic, CommandProducer, CommandSend, MessageMetadata,
+    CommandConnect, CommandLookupTopic, CommandProducer, CommandSend, CommandSendReceipt, MessageMetadata,
     command_lookup_topic_response::LookupType,
 };
 use magnetar_proto::pulsar::{Command, entry, frame};
+use magnetar_test_history::{Entry, Event, Message, Position};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -40,6 +41,25 @@ pub struct Log {
     pub sent: u64,
     /// The time and text of each error that made the producer reconnect.
     pub errors: Vec<(Duration, String)>,
+    /// The sends and receipts, for [`crate::checker::check`].
+    pub history: Vec<Entry>,
+}
+
+/// Returns the name of a numbered message in a history with one producer.
+pub fn message(number: u64) -> Message {
+    Message { producer: 0, number }
+}
+
+/// Returns the event that a numbered message is sent for the first time.
+pub fn sent(number: u64) -> Event {
+    Event::Sent { message: message(number), key: String::new(), is_tombstone: false, not_before: None }
+}
+
+/// Returns the event for a receipt. The receipt of a duplicate has no position.
+pub fn stored(number: u64, receipt: &CommandSendReceipt) -> Event {
+    let id = receipt.message_id.as_ref().filter(|id| id.ledger_id != u64::MAX);
+    let position = id.map(|id| Position::Entry { ledger: id.ledger_id, entry: id.entry_id, index: 0 });
+    Event::Stored { message: message(number), partition: 0, position }
 }
 
 impl Log {
@@ -175,10 +195,15 @@ impl State {
                     self.next += 1;
                     self.pending.push_back(number);
                     locked(&self.log).sent = self.next;
+                    self.record(sent(number));
                     connection.publish(PRODUCER, number).await?;
                 },
             }
         }
+    }
+
+    fn record(&self, event: Event) {
+        locked(&self.log).history.push((self.clock.now(), event));
     }
 
     async fn on_frame(&mut self, connection: &mut Connection, command: Command) -> Result<()> {
@@ -187,6 +212,7 @@ impl State {
                 Some(first) if *first == receipt.sequence_id => {
                     self.pending.pop_front();
                     locked(&self.log).receipts.push((receipt.sequence_id, self.clock.now()));
+                    self.record(stored(receipt.sequence_id, &receipt));
                 }
                 // This is a duplicate receipt for a message that was resent.
                 Some(first) if *first > receipt.sequence_id => {}

@@ -1,21 +1,22 @@
-//! The events that clients observe during a run. The checks see nothing else of the cluster.
+//! The events that clients observe. The checks see nothing else of the cluster.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use crate::rule::Rule;
+use crate::workload::{ClientId, TopicId};
 
-use crate::plan::{StepId, TopicId};
-use crate::world::now;
+/// An event with its time. A history is sorted by time.
+pub type Entry = (Duration, Event);
+
+/// Connects a request with its response.
+pub type RequestId = u64;
 
 /// Identifies a message. A producer numbers its messages in the order in which it first sends them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Message {
-    pub(crate) producer: StepId,
-    pub(crate) number: u32,
+pub struct Message {
+    pub producer: ClientId,
+    pub number: u64,
 }
 
 impl fmt::Debug for Message {
@@ -24,199 +25,137 @@ impl fmt::Debug for Message {
     }
 }
 
-impl Message {
-    /// Returns a payload that names the message and its key, followed by `padding` bytes that depend on the message.
-    pub(crate) fn payload(self, key: &str, padding: usize) -> Bytes {
-        let mut payload = format!("{} {} {key} {padding} ", self.producer, self.number).into_bytes();
-        let first = self.producer * 7 + self.number as usize;
-        payload.extend((first..first + padding).map(|index| b'a' + (index % 23) as u8));
-        payload.into()
-    }
-
-    /// Returns the message that has exactly this key and payload, if there is one.
-    pub(crate) fn parse(key: &str, payload: &[u8]) -> Option<Self> {
-        let mut fields = str::from_utf8(payload).ok()?.split(' ');
-        let message = Self { producer: fields.next()?.parse().ok()?, number: fields.next()?.parse().ok()? };
-        let padding = fields.nth(1)?.parse().ok().filter(|padding| *padding < payload.len())?;
-        (message.payload(key, padding) == payload).then_some(message)
-    }
-}
-
 /// The place of a message in its partition, as one of the protocols reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Position {
+pub enum Position {
     Entry { ledger: u64, entry: u64, index: u32 },
     Offset(i64),
 }
 
-/// One connection of a consumer to one partition.
+/// One connection of a reader to one partition. The partitions of a scalable topic are its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Session {
-    /// The step of the subscription or Kafka consumer.
-    pub(crate) reader: StepId,
-    pub(crate) topic: TopicId,
-    pub(crate) partition: u32,
-    /// The time at which the consumer began to connect.
-    pub(crate) opened: Duration,
+pub struct Session {
+    /// Distinguishes the sessions that were opened at the same time.
+    pub id: u64,
+    pub reader: ClientId,
+    pub partition: u32,
+    /// The time at which the reader began to connect.
+    pub opened: Duration,
 }
 
-/// An operation that legitimately removes messages or undoes acknowledgements.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Upheaval {
-    Deletion(TopicId),
-    Rewind(StepId),
+/// What a deletion removes. Each topic has a namespace of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    Topic,
+    Namespace,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Event {
-    /// A producer sends a message for the first time. `not_before` is its delivery time, if it is delayed.
-    Sent {
-        message: Message,
-        not_before: Option<Duration>,
+/// A value that clients write and read: a policy, a setting, a schema, a permission or a committed offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Register {
+    pub name: String,
+    pub topic: TopicId,
+    /// The smallest deletion that removes the value.
+    pub scope: Scope,
+}
+
+/// A request that changes what later observations may show.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    Delete {
+        topic: TopicId,
+        scope: Scope,
     },
-    /// The broker confirmed that the message is stored. The receipt of a duplicate has no position.
-    Stored {
-        message: Message,
-        position: Option<Position>,
+    /// Moves a subscription back to the first message, on one partition or on all.
+    Rewind {
+        reader: ClientId,
+        partition: Option<u32>,
     },
-    /// A consumer received a message. `entry_key` is the key that the broker dispatches by.
-    Delivered {
-        session: Session,
-        message: Message,
-        position: Position,
-        entry_key: String,
+    /// Acknowledges any of a subscription's messages without delivering them.
+    Skip {
+        reader: ClientId,
     },
-    /// A consumer sent an acknowledgement, or a Kafka consumer processed a record.
-    Acked {
-        session: Session,
-        message: Message,
+    /// Removes any of a topic's messages for all readers.
+    Purge {
+        topic: TopicId,
     },
-    /// The broker confirmed an acknowledgement that was sent at `sent`.
-    AckConfirmed {
-        session: Session,
-        message: Message,
-        position: Position,
-        sent: Duration,
+    /// Removes any of a partition's messages, and hides all of them from Kafka's consumers.
+    DeleteRecords {
+        topic: TopicId,
+        partition: u32,
     },
-    /// A message arrived in a subscription's dead-letter topic.
-    DeadLettered {
-        subscription: StepId,
-        message: Message,
+    /// Turns a topic's deduplication off until the request has settled.
+    SuspendDeduplication {
+        topic: TopicId,
     },
-    /// A member of a Kafka group received its assignment, which lists all members of the generation.
-    Assigned {
-        group: StepId,
-        generation: i32,
-        member: String,
-        roster: String,
+    /// Leaves a topic without its policies and subscriptions until the request has settled.
+    Reconfigure {
+        topic: TopicId,
     },
-    /// The coordinator confirmed a member's commit that was sent at `sent`.
-    MemberCommitted {
-        group: StepId,
-        generation: i32,
-        sent: Duration,
-    },
-    /// An operation that began at `began` was confirmed. If an attempt got no response, that attempt can still take
-    /// effect until the cluster has [`Event::Healed`].
-    Completed {
-        upheaval: Upheaval,
-        began: Duration,
-        has_unanswered_attempt: bool,
-    },
-    /// A client tried to set a policy or commit an offset. An unconfirmed write may take effect at any later time.
-    Wrote {
-        register: String,
+    Write {
+        register: Register,
         value: i64,
-        is_confirmed: bool,
     },
-    Read {
-        register: String,
-        value: Option<i64>,
-    },
-    /// All faults have ended, and no request from before that is still on its way.
-    Healed,
-    /// All tenants were deleted. They are created again, and must then be empty.
-    TenantsDeleted,
-    /// A client or the final inspection saw something that is wrong by itself.
-    Wrong {
-        rule: Rule,
-        details: String,
-    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Applied,
+    /// The request failed, but a part of it may have taken effect.
+    Failed,
+    /// The request had no effect.
+    Refused,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// A producer sends a message for the first time. `not_before` is its delivery time, if it is delayed.
+    Sent { message: Message, key: String, is_tombstone: bool, not_before: Option<Duration> },
+    /// The broker confirmed that the message is stored. The receipt of a duplicate has no position.
+    Stored { message: Message, partition: u32, position: Option<Position> },
+    /// A reader received a message. `entry_key` is the key that the broker dispatches by.
+    Delivered { session: Session, message: Message, position: Position, entry_key: String },
+    /// A consumer sent an acknowledgement, or a reader without a subscription processed a message.
+    Acked { session: Session, message: Message },
+    /// The broker confirmed an acknowledgement that was sent at `sent`.
+    AckConfirmed { session: Session, message: Message, position: Position, sent: Duration },
+    /// A message arrived in a subscription's dead-letter topic.
+    DeadLettered { subscription: ClientId, message: Message },
+    /// A reader has nothing left to receive. It has acknowledged every message, except those that the session
+    /// `holding` has received.
+    Drained { reader: ClientId, holding: Option<Session> },
+    /// A member of a classic Kafka group received its assignment, which lists all members of the generation.
+    Assigned { group: ClientId, generation: i32, member: String, roster: String },
+    /// The coordinator confirmed a classic member's commit that was sent at `sent`.
+    MemberCommitted { group: ClientId, generation: i32, sent: Duration },
+    /// A member of a Kafka group owns these partitions until its next such event, and no longer than its session.
+    Owns { group: ClientId, member: String, partitions: Vec<String>, session_end: Duration },
+    /// A client begins to send a request. Without a response, it can take effect until the cluster has healed.
+    Requested { request: RequestId, change: Change },
+    /// The last attempt of a request got a response. An earlier attempt without one can still take effect until the
+    /// cluster has healed.
+    Answered { request: RequestId, outcome: Outcome, has_unanswered_attempt: bool },
+    /// A read that began at `began` returned this value.
+    Read { register: Register, value: Option<i64>, began: Duration },
+    /// There has been no fault since `quiet_since`, and no request from before that time is still on its way.
+    Healed { quiet_since: Duration },
+    /// A client or an inspection saw something that is wrong by itself.
+    Wrong { rule: Rule, details: String },
     /// A remark for the reader of the history. The checks ignore it.
     Note(String),
 }
 
-/// A guarantee that a run can violate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Rule {
-    /// Every delivered message was sent, with these bytes, to this partition.
-    NothingInvented,
-    /// Every stored message reaches every subscription, and is redelivered until it is acknowledged.
-    NothingLost,
-    /// A message id or an offset always refers to the same message.
-    PositionIsStable,
-    /// A deduplicated or idempotent producer's message is stored once.
-    StoredOnce,
-    /// A producer's messages are stored in the order in which it sent them.
-    StoredInOrder,
-    /// A consumer receives messages in the stored order, as far as its subscription type promises that.
-    DeliveredInOrder,
-    /// A delayed message does not arrive early.
-    DelayIsKept,
-    /// A message is not delivered again after its acknowledgement was confirmed.
-    AckIsDurable,
-    /// A confirmed policy or offset commit is not undone.
-    WriteIsDurable,
-    /// A message is not delivered after its topic was deleted, and a deleted tenant leaves no record or ledger.
-    DeletedIsGone,
-    /// A subscription does not receive a message that is older than the topic's TTL.
-    ExpiredIsGone,
-    /// A generation of a Kafka group has one assignment, and ends the generations before it.
-    OneGeneration,
-    /// After the faults have ended, every request succeeds and every backlog drains.
-    ClusterRecovers,
-    /// Responses follow the protocol.
-    ProtocolIsFollowed,
-}
-
-/// An event with its time.
-pub(crate) type Entry = (Duration, Event);
-
-#[derive(Default)]
-pub(crate) struct History {
-    entries: Mutex<Vec<Entry>>,
-    confirmed: Notify,
-}
-
-impl History {
-    pub(crate) fn record(&self, event: Event) {
-        tracing::debug!(target: "history", "{event:?}");
-        if matches!(event, Event::Stored { .. } | Event::AckConfirmed { .. } | Event::Wrote { .. }) {
-            self.confirmed.notify_waiters();
-        }
-        self.entries.lock().push((now(), event));
-    }
-
-    /// Returns when a client next receives a confirmation.
-    pub(crate) async fn next_confirmation(&self) {
-        self.confirmed.notified().await;
-    }
-
-    pub(crate) fn wrong(&self, rule: Rule, details: String) {
-        self.record(Event::Wrong { rule, details });
-    }
-
-    /// Returns the ledgers in which Pulsar's clients have seen a message.
-    pub(crate) fn ledgers(&self) -> BTreeSet<u64> {
-        let ledger = |(_, event): &Entry| match *event {
-            Event::Stored { position: Some(Position::Entry { ledger, .. }), .. }
-            | Event::Delivered { position: Position::Entry { ledger, .. }, .. } => Some(ledger),
+impl Event {
+    /// Returns the message that the event is about.
+    pub fn message(&self) -> Option<Message> {
+        match *self {
+            Event::Sent { message, .. }
+            | Event::Stored { message, .. }
+            | Event::Delivered { message, .. }
+            | Event::Acked { message, .. }
+            | Event::AckConfirmed { message, .. }
+            | Event::DeadLettered { message, .. } => Some(message),
             _ => None,
-        };
-        self.entries.lock().iter().filter_map(ledger).collect()
-    }
-
-    pub(crate) fn take(&self) -> Vec<Entry> {
-        std::mem::take(&mut self.entries.lock())
+        }
     }
 }

@@ -3,9 +3,9 @@
 //! The brokers, bookies and ledger client are the real ones. The clock, network, disks and metadata store are
 //! simulated. `docs/simulation.md` explains how to run the program and how to add a feature to it.
 
-mod check;
 mod clients;
 mod cluster;
+mod content;
 mod dice;
 mod history;
 mod plan;

@@ -6,17 +6,17 @@ use std::net::Ipv4Addr;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use magnetar_test_history::{Change, Entry, Event, Rule, Violation, check};
+use tokio::sync::{Semaphore, watch};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::check::{Violation, check};
 use crate::clients::{Context, Phase};
 use crate::cluster::Cluster;
-use crate::history::{Entry, Event, History, Rule};
-use crate::plan::{Action, Plan, StepId};
+use crate::history::History;
+use crate::plan::{Action, Plan, Step, StepId};
 use crate::world::{self, Host, World, now, running_host};
 use crate::{scenario, system_calls};
 
@@ -49,13 +49,21 @@ pub(crate) fn run(seed: u64, left_out: &BTreeSet<StepId>, log: Targets) -> ExitC
     });
 
     let history = history.take();
-    if let Err(violation) = check(&plan, &history) {
+    if let Err(violation) = check(&plan.workload(), &history) {
         print_violation(&violation, &history);
         return ExitCode::FAILURE;
     }
     let faults = plan.steps.iter().filter(|step| matches!(step.action, Action::Inject(_))).count();
-    let (seconds, events, trace) = (now().as_secs(), history.len(), world.trace_hash());
-    println!("{PASSED} seconds={seconds} events={events} faults={faults} trace={trace:016x}");
+    let suspension = |step: &Step| if let Action::Suspend(time) = step.action { time.as_secs() } else { 0 };
+    let suspended: u64 = plan.steps.iter().map(suspension).sum();
+    let messages = history.iter().filter(|(_, event)| matches!(event, Event::Sent { .. })).count();
+    println!(
+        "{PASSED} seconds={} suspended={suspended} messages={messages} operations={} events={} faults={faults} trace={:016x}",
+        now().as_secs() - suspended,
+        plan.operations().count(),
+        history.len(),
+        world.trace_hash()
+    );
     ExitCode::SUCCESS
 }
 
@@ -67,7 +75,14 @@ fn simulate(world: &Arc<World>, plan: &Arc<Plan>, history: &Arc<History>) {
         async move {
             let cluster = Cluster::start(&world, &clients, &plan);
             let phase = watch::Sender::new(Phase::Turbulent);
-            scenario::run(&Arc::new(Context { plan, cluster, history, phase })).await;
+            scenario::run(&Arc::new(Context {
+                plan,
+                cluster,
+                history,
+                phase,
+                resting_producers: Semaphore::new(0),
+            }))
+            .await;
         }
     };
     world::run(world, &clients, main);
@@ -80,27 +95,25 @@ fn time_and_host(out: &mut Writer<'_>) -> fmt::Result {
 
 /// Prints the faults and operations, the events of the messages that the violation names, and the violation.
 fn print_violation(violation: &Violation, history: &[Entry]) {
+    let is_named = |name: &str| violation.details.contains(name);
+    let mut hidden = BTreeSet::new();
     for (at, event) in history {
         let is_relevant = match event {
-            Event::Sent { message, .. }
-            | Event::Stored { message, .. }
-            | Event::Delivered { message, .. }
-            | Event::Acked { message, .. }
-            | Event::DeadLettered { message, .. }
-            | Event::AckConfirmed { message, .. } => violation.messages.contains(message),
-            Event::Wrote { register, .. } | Event::Read { register, .. } => {
-                violation.details.contains(register)
+            Event::Requested { request, change: Change::Write { register, .. } }
+                if !is_named(&register.name) =>
+            {
+                hidden.insert(request);
+                false
             }
+            Event::Answered { request, .. } => !hidden.contains(request),
+            Event::Read { register, .. } => is_named(&register.name),
             Event::Assigned { .. } | Event::MemberCommitted { .. } => violation.rule == Rule::OneGeneration,
-            Event::Completed { .. }
-            | Event::Healed
-            | Event::TenantsDeleted
-            | Event::Wrong { .. }
-            | Event::Note(_) => true,
+            Event::Owns { member, .. } => is_named(member),
+            other => other.message().is_none_or(|message| violation.messages.contains(&message)),
         };
         if is_relevant {
             println!("{:11.6} {event:?}", at.as_secs_f64());
         }
     }
-    println!("{FAILED} {:?}: {}", violation.rule, violation.details);
+    println!("{FAILED} {violation}");
 }

@@ -16,6 +16,9 @@ use crate::run::{FAILED, PASSED};
 /// The real time after which a run counts as hung. A run usually takes about a second.
 const HANG_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// The figures that a run reports if it passes.
+const FIGURES: [&str; 6] = ["seconds", "suspended", "messages", "operations", "events", "faults"];
+
 /// The output of one run.
 struct Report(String);
 
@@ -66,9 +69,8 @@ fn arguments(seed: u64, left_out: &BTreeSet<StepId>) -> Vec<String> {
 #[derive(Default)]
 struct Totals {
     runs: u64,
-    seconds: u64,
-    events: u64,
-    faults: u64,
+    /// The sums of the [`FIGURES`].
+    figures: [u64; FIGURES.len()],
     failed_seeds: BTreeSet<u64>,
 }
 
@@ -86,9 +88,7 @@ pub(crate) fn search(seeds: Range<u64>, time_limit: Duration, jobs: usize, keep_
             let report = Report::of(seed, &BTreeSet::new());
             let mut totals = totals.lock();
             totals.runs += 1;
-            totals.seconds += report.figure("seconds");
-            totals.events += report.figure("events");
-            totals.faults += report.figure("faults");
+            totals.figures.iter_mut().zip(FIGURES).for_each(|(sum, name)| *sum += report.figure(name));
             if report.violated_rule().is_some() {
                 println!("seed {seed} {}", report.last_line());
                 totals.failed_seeds.insert(seed);
@@ -101,13 +101,15 @@ pub(crate) fn search(seeds: Range<u64>, time_limit: Duration, jobs: usize, keep_
         }
     });
 
-    let Totals { runs, seconds, events, faults, failed_seeds } = totals.into_inner();
+    let Totals { runs, figures, failed_seeds } = totals.into_inner();
+    let [seconds, suspended, messages, operations, events, faults] = figures;
     println!(
-        "{} of {runs} seeds failed in {:.0?}; the others covered {:.1} simulated hours, {events} events and {faults} \
-         faults",
+        "{} of {runs} seeds failed in {:.0?}; the others covered {:.1} simulated hours and {} days of suspension, \
+         {messages} messages, {operations} admin operations, {faults} faults and {events} events",
         failed_seeds.len(),
         clock.now(),
-        seconds as f64 / 3600.0
+        seconds as f64 / 3600.0,
+        suspended / 86_400,
     );
     match failed_seeds.first() {
         None => ExitCode::SUCCESS,

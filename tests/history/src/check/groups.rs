@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Verdict, Violation};
-use crate::history::{Entry, Event, Rule};
-use crate::plan::StepId;
+use super::Verdict;
+use crate::{ClientId, Entry, Event, Rule, Violation};
 
 /// Requires that all members of a generation get their assignments from one decision of the leader, and that a
 /// member cannot commit once a later generation has its assignment.
 pub(super) fn generations_exclude_each_other(history: &[Entry]) -> Verdict {
-    let mut generations: BTreeMap<(StepId, i32), (Duration, &str)> = BTreeMap::new();
+    let mut generations: BTreeMap<(ClientId, i32), (Duration, &str)> = BTreeMap::new();
     for (at, event) in history {
         let details = match *event {
             Event::Assigned { group, generation, ref member, ref roster } => {
@@ -34,6 +33,25 @@ pub(super) fn generations_exclude_each_other(history: &[Entry]) -> Verdict {
             _ => continue,
         };
         return Err(Violation::new(Rule::OneGeneration, &[], details));
+    }
+    Ok(())
+}
+
+pub(super) fn partitions_have_one_owner(history: &[Entry]) -> Verdict {
+    let mut members: BTreeMap<(ClientId, &str), (&[String], Duration)> = BTreeMap::new();
+    for (at, event) in history {
+        let Event::Owns { group, member, partitions, session_end } = event else { continue };
+        members.insert((*group, member), (partitions, *session_end));
+        members.retain(|_, (_, session_end)| *session_end > *at);
+        let others =
+            members.iter().filter(|((of, other), _)| of == group && other != member && session_end > at);
+        for ((_, other), (owned, _)) in others {
+            if let Some(partition) = owned.iter().find(|partition| partitions.contains(partition)) {
+                let details =
+                    format!("{member} of group {group} got partition {partition}, which {other} owns");
+                return Err(Violation::new(Rule::OneOwner, &[], details));
+            }
+        }
     }
     Ok(())
 }

@@ -1,37 +1,38 @@
-//! Checks of values that one client writes and reads: policies and committed offsets.
+//! Checks of values that clients write and read: policies, settings, schemas, permissions and committed offsets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use super::{Model, Verdict};
+use crate::{Change, Event, Register, Rule, Violation};
 
-use super::{Verdict, Violation};
-use crate::history::{Entry, Event, Rule};
-
-#[derive(Default)]
-struct Register {
-    last_confirmed: Option<i64>,
-    unconfirmed: BTreeSet<i64>,
-}
-
-/// Requires that a read returns the last confirmed value, or the value of a write whose outcome is unknown.
-pub(super) fn confirmed_writes_are_durable(history: &[Entry]) -> Verdict {
-    let mut registers: BTreeMap<&str, Register> = BTreeMap::new();
-    for (_, event) in history {
-        match event {
-            Event::Wrote { register, value, is_confirmed: true } => {
-                registers.entry(register).or_default().last_confirmed = Some(*value);
-            }
-            Event::Wrote { register, value, is_confirmed: false } => {
-                registers.entry(register).or_default().unconfirmed.insert(*value);
-            }
-            Event::Read { register, value } => {
-                let Register { last_confirmed, unconfirmed } = registers.entry(register).or_default();
-                if value != last_confirmed && !value.is_some_and(|value| unconfirmed.contains(&value)) {
-                    let details = format!("{register} is {value:?}, but {last_confirmed:?} was confirmed");
-                    return Err(Violation::new(Rule::WriteIsDurable, &[], details));
-                }
-            }
-            Event::TenantsDeleted => registers.clear(),
-            _ => {}
+/// Requires that a read returns the value of a write that no later confirmed write has replaced. A deletion counts as
+/// a write of no value.
+pub(super) fn confirmed_writes_are_durable(model: &Model<'_>) -> Verdict {
+    for (at, event) in model.history {
+        let Event::Read { register, value, began } = event else { continue };
+        let all = model.writes.iter().chain(model.windows(|_| true));
+        let writes =
+            Vec::from_iter(all.filter_map(|window| Some((window, written(window.change, register)?))));
+        let finished = writes.iter().filter(|(write, _)| write.confirmed.is_some_and(|at| at < *began));
+        let latest = finished.max_by_key(|(write, _)| write.began);
+        let is_current = |settled| latest.is_none_or(|(latest, _)| settled >= latest.began);
+        let is_initial = latest.is_none() && value.is_none();
+        if !is_initial
+            && !writes
+                .iter()
+                .any(|(write, written)| written == value && write.began <= *at && is_current(write.settled))
+        {
+            let confirmed = latest.and_then(|(_, value)| *value);
+            let details = format!("{} is {value:?}, but {confirmed:?} was confirmed", register.name);
+            return Err(Violation::new(Rule::WriteIsDurable, &[], details));
         }
     }
     Ok(())
+}
+
+/// Returns the value that the change gives the register, or `None` if it does not affect the register.
+fn written(change: &Change, wanted: &Register) -> Option<Option<i64>> {
+    match change {
+        Change::Write { register, value } if register == wanted => Some(Some(*value)),
+        Change::Delete { topic, scope } if *topic == wanted.topic && *scope >= wanted.scope => Some(None),
+        _ => None,
+    }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
+use std::time::Duration;
 
-use super::{Model, Verdict, Violation};
-use crate::history::{Event, Message, Position, Rule, Upheaval};
-use crate::plan::{ProducerClient, StepId};
+use super::model::Delivery;
+use super::{Model, Verdict};
+use crate::{Change, Duplicates, Event, Message, Position, Rule, Source, Violation};
 
 pub(super) fn nothing_is_invented(model: &Model<'_>) -> Verdict {
     for (at, event) in model.history {
@@ -14,12 +15,12 @@ pub(super) fn nothing_is_invented(model: &Model<'_>) -> Verdict {
             Event::DeadLettered { subscription, message } => (subscription, message, None),
             _ => continue,
         };
-        let was_sent = model.messages.get(&message).is_some_and(|lifetime| lifetime.sent <= *at);
-        let is_destination = model.producers.get(&message.producer).is_some_and(|producer| {
-            model.readers.get(&reader) == Some(&producer.topic)
-                && partition.is_none_or(|index| index == producer.partition)
-        });
-        if !was_sent || !is_destination {
+        let is_destination = || {
+            let producer = model.producer(message);
+            producer.topic == model.workload.readers[&reader].topic
+                && producer.partition.zip(partition).is_none_or(|(sent_to, read)| sent_to == read)
+        };
+        if !model.messages.get(&message).is_some_and(|lifetime| lifetime.sent <= *at && is_destination()) {
             let details =
                 format!("reader {reader} received {message:?}, which was not sent to its partition");
             return Err(Violation::new(Rule::NothingInvented, &[message], details));
@@ -29,29 +30,35 @@ pub(super) fn nothing_is_invented(model: &Model<'_>) -> Verdict {
 }
 
 /// One report of where a message is stored.
-struct Sighting {
-    message: Message,
-    position: Position,
+pub(super) struct Sighting {
+    at: Duration,
+    pub(super) message: Message,
+    pub(super) partition: u32,
+    pub(super) position: Position,
     is_receipt: bool,
 }
 
-/// Returns all sightings of the messages that no deletion has touched.
-fn sightings<'a>(model: &'a Model<'_>) -> impl Iterator<Item = Sighting> + 'a {
-    let all = model.history.iter().filter_map(|(_, event)| match *event {
-        Event::Stored { message, position } => {
-            Some(Sighting { message, position: position?, is_receipt: true })
+/// Returns all sightings in persistent topics of the messages that no deletion has touched.
+pub(super) fn sightings<'a>(model: &'a Model<'_>) -> impl Iterator<Item = Sighting> + 'a {
+    let all = model.history.iter().filter_map(|(at, event)| match *event {
+        Event::Stored { message, partition, position } => {
+            Some(Sighting { at: *at, message, partition, position: position?, is_receipt: true })
         }
-        Event::Delivered { message, position, .. } => Some(Sighting { message, position, is_receipt: false }),
+        Event::Delivered { session, message, position, .. } => {
+            Some(Sighting { at: *at, message, partition: session.partition, position, is_receipt: false })
+        }
         _ => None,
     });
-    all.filter(|sighting| !model.may_be_deleted(sighting.message))
+    all.filter(|Sighting { at, message, .. }| {
+        !model.topic(model.producer(*message).topic).is_non_persistent && !model.may_be_deleted(*message, *at)
+    })
 }
 
 pub(super) fn positions_are_stable(model: &Model<'_>) -> Verdict {
     let mut messages = BTreeMap::new();
-    for Sighting { message, position, .. } in sightings(model) {
-        let producer = model.producers[&message.producer];
-        let first = *messages.entry((producer.topic, producer.partition, position)).or_insert(message);
+    for Sighting { message, partition, position, .. } in sightings(model) {
+        let log = (model.producer(message).topic, model.incarnation(message), partition);
+        let first = *messages.entry((log, position)).or_insert(message);
         if first != message {
             let details = format!("{position:?} referred to {first:?} and later to {message:?}");
             return Err(Violation::new(Rule::PositionIsStable, &[first, message], details));
@@ -60,11 +67,17 @@ pub(super) fn positions_are_stable(model: &Model<'_>) -> Verdict {
     Ok(())
 }
 
-fn is_deduplicated(model: &Model<'_>, producer: StepId) -> bool {
-    let producer = model.producers[&producer];
-    match producer.client {
-        ProducerClient::Pulsar { .. } => model.plan.topics[producer.topic].deduplication,
-        ProducerClient::Kafka { is_idempotent } => is_idempotent,
+/// Returns which duplicates of the message can exist at `time`.
+fn duplicates(model: &Model<'_>, message: Message, time: Duration) -> Duplicates {
+    let producer = model.producer(message);
+    let suspension = Change::SuspendDeduplication { topic: producer.topic };
+    match producer.duplicates {
+        Duplicates::Never
+            if model.may_change(model.messages[&message].sent, time, |change| *change == suspension) =>
+        {
+            Duplicates::UntilReceipt
+        }
+        other => other,
     }
 }
 
@@ -72,35 +85,44 @@ fn is_deduplicated(model: &Model<'_>, producer: StepId) -> bool {
 ///
 /// As in Apache Kafka, a partition accepts any first sequence. A batch can therefore overtake one that failed while the
 /// topic was missing, and the producer then resends both under a new identity.
-fn may_overtake(model: &Model<'_>, message: Message) -> bool {
-    let producer = model.producers[&message.producer];
-    let is_recreated = !model.windows(Upheaval::Deletion(producer.topic)).is_empty();
-    if !is_recreated || !matches!(producer.client, ProducerClient::Kafka { .. }) {
+fn may_overtake(model: &Model<'_>, message: Message, time: Duration) -> bool {
+    let producer = model.producer(message);
+    let is_deletion =
+        |change: &Change| matches!(*change, Change::Delete { topic, .. } if topic == producer.topic);
+    if producer.duplicates != Duplicates::OnNewTopic || !model.may_change(Duration::ZERO, time, is_deletion) {
         return false;
     }
     let mut earlier = model.messages.range(Message { number: 0, ..message }..message);
-    let first_in_new_topic = earlier.find(|(earlier, _)| !model.may_be_deleted(**earlier));
-    let confirmed = first_in_new_topic.and_then(|(_, lifetime)| lifetime.stored);
-    confirmed.is_none_or(|confirmed| model.messages[&message].sent <= confirmed)
+    let first_in_new_topic = earlier.find(|(earlier, _)| !model.may_be_deleted(**earlier, time));
+    let confirmed = first_in_new_topic.and_then(|(_, lifetime)| lifetime.receipt);
+    confirmed.is_none_or(|confirmed| model.messages[&message].sent <= confirmed.at)
 }
 
-/// Without deduplication a resent message has several positions, and only those in receipts must be in order.
+/// Compares one position of each message in each partition: its only one, its first one or the one in its receipt.
 pub(super) fn messages_are_stored_once_and_in_order(model: &Model<'_>) -> Verdict {
-    let mut positions: BTreeMap<(bool, Message), Position> = BTreeMap::new();
-    for Sighting { message, position, is_receipt } in sightings(model) {
-        if (!is_receipt && !is_deduplicated(model, message.producer)) || may_overtake(model, message) {
+    let mut positions: BTreeMap<(bool, u32, Message), Position> = BTreeMap::new();
+    for Sighting { at, message, partition, position, is_receipt } in sightings(model) {
+        let duplicates = duplicates(model, message, at);
+        let is_any_copy = matches!(duplicates, Duplicates::UntilReceipt | Duplicates::AnyTime) && !is_receipt;
+        if is_any_copy || may_overtake(model, message, at) {
             continue;
         }
         let is_offset = matches!(position, Position::Offset(_));
-        let first = *positions.entry((is_offset, message)).or_insert(position);
-        if first != position {
-            let details = format!("{message:?} is stored at {first:?} and at {position:?}");
+        let known = positions.entry((is_offset, partition, message)).or_insert(position);
+        if duplicates == Duplicates::InOrder {
+            *known = position.min(*known);
+        } else if *known != position {
+            let details = format!("{message:?} is stored at {known:?} and at {position:?}");
             return Err(Violation::new(Rule::StoredOnce, &[message], details));
         }
     }
-    for (((_, earlier), first), ((_, later), second)) in positions.iter().zip(positions.iter().skip(1)) {
-        if earlier.producer == later.producer && discriminant(first) == discriminant(second) && first > second
-        {
+    for (((_, one, earlier), first), ((_, other, later), second)) in
+        positions.iter().zip(positions.iter().skip(1))
+    {
+        let is_same_log = one == other
+            && discriminant(first) == discriminant(second)
+            && model.incarnation(*earlier) == model.incarnation(*later);
+        if earlier.producer == later.producer && is_same_log && first > second {
             let details = format!("{earlier:?} is stored at {first:?}, after {later:?} at {second:?}");
             return Err(Violation::new(Rule::StoredInOrder, &[*earlier, *later], details));
         }
@@ -109,16 +131,19 @@ pub(super) fn messages_are_stored_once_and_in_order(model: &Model<'_>) -> Verdic
 }
 
 pub(super) fn deleted_messages_are_gone(model: &Model<'_>) -> Verdict {
-    let tenants_deleted =
-        model.history.iter().find(|(_, event)| *event == Event::TenantsDeleted).map(|(at, _)| *at);
-    for (_, event) in model.history {
-        let Event::Delivered { session, message, .. } = *event else { continue };
-        let Some(stored) = model.messages[&message].stored else { continue };
-        let deletions = model.windows(Upheaval::Deletion(session.topic));
-        let is_deleted =
-            deletions.iter().any(|deletion| stored < deletion.began && deletion.confirmed < session.opened);
-        if is_deleted || tenants_deleted.is_some_and(|at| at < session.opened) {
-            let details = format!("{session:?} received {message:?} after its topic was deleted");
+    for Delivery { session, reader, message, .. } in model.deliveries() {
+        let Some(stored) = model.stored_by(message) else { continue };
+        let is_deletion = |change: &Change| match *change {
+            Change::Delete { topic, .. } => topic == reader.topic,
+            Change::DeleteRecords { topic, partition } => {
+                reader.source == Source::Offsets && (topic, partition) == (reader.topic, session.partition)
+            }
+            _ => false,
+        };
+        if model.windows(is_deletion).any(|deletion| {
+            stored < deletion.began && deletion.confirmed.is_some_and(|at| at < session.opened)
+        }) {
+            let details = format!("{session:?} received {message:?} after it was deleted");
             return Err(Violation::new(Rule::DeletedIsGone, &[message], details));
         }
     }

@@ -2,26 +2,24 @@
 
 use std::time::Duration;
 
-use magnetar_proto::pulsar::api::CompressionType;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use crate::*;
 
-use super::check;
-use crate::history::{Entry, Event, Message, Position, Rule, Session, Upheaval};
-use crate::plan::{
-    Acks, Action, Batching, Plan, ProducerClient, ProducerPlan, Step, StepId, SubscriptionPlan,
-};
+const PRODUCER: ClientId = 0;
+const READER: ClientId = 1;
+const DELETION: Change = Change::Delete { topic: 0, scope: Scope::Topic };
 
-const PRODUCER: StepId = 0;
-const SUBSCRIPTION: StepId = 1;
-
-/// Builds a history of one producer and one subscription, with one second between events.
+/// Builds a history of one producer and one reader, with one second between events.
+#[derive(Clone)]
 struct Story {
-    plan: Plan,
+    topic: Topic,
+    producer: Producer,
+    reader: Reader,
     history: Vec<Entry>,
+    now: Duration,
     session: Session,
 }
 
-fn message(number: u32) -> Message {
+fn message(number: u64) -> Message {
     Message { producer: PRODUCER, number }
 }
 
@@ -29,143 +27,201 @@ fn position(entry: u64) -> Position {
     Position::Entry { ledger: 1, entry, index: 0 }
 }
 
+fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+fn register(scope: Scope) -> Register {
+    Register { name: "limit".into(), topic: 0, scope }
+}
+
+/// Returns a story with an exclusive subscription on a topic without policies.
+fn story() -> Story {
+    Story {
+        topic: Topic::default(),
+        producer: Producer { topic: 0, partition: Some(0), duplicates: Duplicates::UntilReceipt },
+        reader: Reader { topic: 0, source: Source::Subscription, order: Order::Partition },
+        history: Vec::new(),
+        now: Duration::ZERO,
+        session: Session { id: 0, reader: READER, partition: 0, opened: Duration::ZERO },
+    }
+}
+
 impl Story {
-    fn new(kind: SubType, deduplication: bool) -> Self {
-        let client =
-            ProducerClient::Pulsar { batching: Batching::Single, compression: CompressionType::None };
-        let producer = ProducerPlan { topic: 0, partition: 0, client, messages: 2, payload_bytes_max: 1 };
-        let subscription = SubscriptionPlan {
-            topic: 0,
-            kind,
-            consumers: 1,
-            acks: Acks::Individual,
-            ack_receipts: true,
-            hesitation_percent: 0,
-            permits: 1,
-        };
-        let mut plan = Plan::generate(0);
-        plan.topics[0].deduplication = deduplication;
-        plan.topics[0].message_ttl = None;
-        plan.steps = [(PRODUCER, Action::Produce(producer)), (SUBSCRIPTION, Action::Subscribe(subscription))]
-            .map(|(id, action)| Step { id, seed: 0, at: Duration::ZERO, action })
-            .into();
-        let session = Session { reader: SUBSCRIPTION, topic: 0, partition: 0, opened: Duration::ZERO };
-        Self { plan, history: Vec::new(), session }
-    }
-
-    fn exclusive() -> Self {
-        Self::new(SubType::Exclusive, false)
-    }
-
-    fn now(&self) -> Duration {
-        Duration::from_secs(self.history.len() as u64)
-    }
-
-    fn then(mut self, event: Event) -> Self {
-        self.history.push((self.now(), event));
+    fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
         self
     }
 
-    fn store(self, number: u32, entry: u64) -> Self {
-        self.then(Event::Sent { message: message(number), not_before: None })
-            .then(Event::Stored { message: message(number), position: Some(position(entry)) })
+    fn then(mut self, event: Event) -> Self {
+        self.history.push((self.now, event));
+        self.wait(1)
     }
 
-    fn deliver(self, number: u32, entry: u64) -> Self {
-        let session = self.session;
-        let entry_key = "key".into();
-        self.then(Event::Delivered {
-            session,
-            message: message(number),
-            position: position(entry),
-            entry_key,
-        })
+    fn wait(self, count: u64) -> Self {
+        self.with(|story| story.now += seconds(count))
     }
 
-    fn consume(self, number: u32, entry: u64) -> Self {
+    fn send(self, number: u64, is_tombstone: bool, not_before: Option<Duration>) -> Self {
+        self.then(Event::Sent { message: message(number), key: "key".into(), is_tombstone, not_before })
+    }
+
+    fn store(self, number: u64, entry: u64) -> Self {
+        let partition = self.session.partition;
+        let stored = Event::Stored { message: message(number), partition, position: Some(position(entry)) };
+        self.send(number, false, None).then(stored)
+    }
+
+    fn deliver(self, number: u64, entry: u64) -> Self {
+        let (session, message) = (self.session, message(number));
+        self.then(Event::Delivered { session, message, position: position(entry), entry_key: "key".into() })
+    }
+
+    fn consume(self, number: u64, entry: u64) -> Self {
         let session = self.session;
         self.deliver(number, entry).then(Event::Acked { session, message: message(number) })
     }
 
-    fn confirm(self, number: u32, entry: u64) -> Self {
-        let (session, sent) = (self.session, self.now());
+    fn confirm(self, number: u64, entry: u64) -> Self {
+        let (session, sent) = (self.session, self.now);
         self.then(Event::AckConfirmed { session, message: message(number), position: position(entry), sent })
     }
 
-    fn reconnect(mut self) -> Self {
-        self.session.opened = self.now();
-        self
+    fn reconnect(self) -> Self {
+        self.with(|story| story.session.opened = story.now)
     }
 
-    fn complete(self, upheaval: Upheaval) -> Self {
-        let began = self.now();
-        self.then(Event::Completed { upheaval, began, has_unanswered_attempt: false })
+    fn heal(self) -> Self {
+        let quiet_since = self.now;
+        self.then(Event::Healed { quiet_since })
     }
 
-    fn write(self, value: i64, is_confirmed: bool) -> Self {
-        self.then(Event::Wrote { register: "offset".into(), value, is_confirmed })
+    fn request(self, change: Change, outcome: Option<Outcome>) -> Self {
+        let request = self.now.as_secs();
+        let answer =
+            outcome.map(|outcome| Event::Answered { request, outcome, has_unanswered_attempt: false });
+        answer.into_iter().fold(self.then(Event::Requested { request, change }), Self::then)
     }
 
-    fn read(self, value: Option<i64>) -> Self {
-        self.then(Event::Read { register: "offset".into(), value })
+    fn apply(self, change: Change) -> Self {
+        self.request(change, Some(Outcome::Applied))
     }
 
-    fn violated_rule(&self) -> Option<Rule> {
-        check(&self.plan, &self.history).err().map(|violation| violation.rule)
+    fn write(self, value: i64, outcome: Option<Outcome>) -> Self {
+        self.request(Change::Write { register: register(Scope::Topic), value }, outcome)
+    }
+
+    fn read(self, scope: Scope, value: Option<i64>) -> Self {
+        let began = self.now;
+        self.then(Event::Read { register: register(scope), value, began })
+    }
+
+    /// Ends the history with an empty backlog, and checks it.
+    fn violated_rule(self) -> Option<Rule> {
+        self.then(Event::Drained { reader: READER, holding: None }).violated_so_far()
+    }
+
+    fn violated_so_far(self) -> Option<Rule> {
+        let workload = Workload {
+            topics: vec![self.topic],
+            producers: [(PRODUCER, self.producer)].into(),
+            readers: [(READER, self.reader)].into(),
+            clock_skew_max: Duration::ZERO,
+        };
+        check(&workload, &self.history).err().map(|violation| violation.rule)
     }
 }
 
 #[test]
-fn a_stored_message_must_be_acknowledged_unless_its_topic_was_deleted() {
-    let stored = || Story::exclusive().store(0, 0);
+fn a_stored_message_must_be_acknowledged_unless_a_request_removed_it() {
+    let stored = || story().store(0, 0);
     assert_eq!(stored().violated_rule(), Some(Rule::NothingLost));
     assert_eq!(stored().deliver(0, 0).violated_rule(), Some(Rule::NothingLost));
     assert_eq!(stored().consume(0, 0).violated_rule(), None);
-    let dead_letter = Event::DeadLettered { subscription: SUBSCRIPTION, message: message(0) };
-    assert_eq!(stored().then(dead_letter).violated_rule(), None);
-    assert_eq!(stored().complete(Upheaval::Deletion(0)).violated_rule(), None);
+    assert_eq!(
+        stored().then(Event::DeadLettered { subscription: READER, message: message(0) }).violated_rule(),
+        None
+    );
+    for removal in [DELETION, Change::Skip { reader: READER }, Change::Purge { topic: 0 }] {
+        assert_eq!(stored().apply(removal.clone()).violated_rule(), None);
+        assert_eq!(story().apply(removal.clone()).store(0, 0).violated_rule(), Some(Rule::NothingLost));
+        assert_eq!(
+            stored().request(removal, Some(Outcome::Refused)).violated_rule(),
+            Some(Rule::NothingLost)
+        );
+    }
+}
+
+#[test]
+fn a_request_without_a_response_can_take_effect_until_the_cluster_has_healed() {
+    let unanswered = || story().request(DELETION, None);
+    assert_eq!(unanswered().store(0, 0).heal().violated_rule(), None);
+    assert_eq!(unanswered().heal().store(0, 0).violated_rule(), Some(Rule::NothingLost));
+}
+
+#[test]
+fn a_backlog_must_hold_every_unacknowledged_message() {
+    let inspect = |story: Story| {
+        let holding = Some(story.session);
+        story.then(Event::Drained { reader: READER, holding }).violated_so_far()
+    };
+    let delivered = || story().store(0, 0).deliver(0, 0).reconnect();
+    assert_eq!(inspect(delivered()), Some(Rule::NothingLost));
+    assert_eq!(inspect(delivered().deliver(0, 0)), None);
+}
+
+#[test]
+fn a_ttl_or_a_retention_excuses_only_a_message_that_was_old_when_the_reader_passed_it() {
+    let ttl = story().with(|story| story.topic.message_ttl = Some(seconds(20)));
+    let retention = story().with(|story| {
+        story.topic.retention = Retention::AtLeast(seconds(20));
+        story.reader.source = Source::Log;
+    });
+    for story in [ttl, retention] {
+        let passed_after = |wait| story.clone().store(0, 0).wait(wait).store(1, 1).consume(1, 1).wait(60);
+        assert_eq!(passed_after(5).violated_rule(), Some(Rule::NothingLost));
+        assert_eq!(passed_after(30).violated_rule(), None);
+    }
+}
+
+#[test]
+fn compaction_may_remove_only_a_message_that_has_a_successor() {
+    let compacted = |source| {
+        let story = story().with(|story| story.topic.compaction = Compaction::KeepsLog);
+        story.with(|story| story.reader.source = source).store(0, 0).store(1, 1)
+    };
+    assert_eq!(compacted(Source::CompactedLog).consume(1, 1).violated_rule(), None);
+    assert_eq!(compacted(Source::CompactedLog).send(2, true, None).violated_rule(), None);
+    assert_eq!(compacted(Source::CompactedLog).consume(0, 0).violated_rule(), Some(Rule::NothingLost));
+    assert_eq!(compacted(Source::Log).consume(1, 1).violated_rule(), Some(Rule::NothingLost));
 }
 
 #[test]
 fn a_message_must_be_sent_to_the_partition_that_delivers_it() {
-    assert_eq!(Story::exclusive().consume(0, 0).violated_rule(), Some(Rule::NothingInvented));
-    let mut elsewhere = Story::exclusive().store(0, 0);
-    elsewhere.session.partition = 1;
+    assert_eq!(story().consume(0, 0).violated_rule(), Some(Rule::NothingInvented));
+    let elsewhere = story().store(0, 0).with(|story| story.session.partition = 1);
     assert_eq!(elsewhere.consume(0, 0).violated_rule(), Some(Rule::NothingInvented));
 }
 
 #[test]
-fn a_changed_payload_or_key_is_no_message() {
-    let payload = message(7).payload("key", 20);
-    assert_eq!(Message::parse("key", &payload), Some(message(7)));
-    assert_eq!(Message::parse("other", &payload), None);
-    for index in 0..payload.len() {
-        let mut changed = payload.to_vec();
-        changed[index] ^= 1;
-        assert_eq!(Message::parse("key", &changed), None, "byte {index}");
-    }
-}
-
-#[test]
 fn a_position_refers_to_one_message() {
-    assert_eq!(Story::exclusive().store(0, 0).store(1, 0).violated_rule(), Some(Rule::PositionIsStable));
+    assert_eq!(story().store(0, 0).store(1, 0).violated_rule(), Some(Rule::PositionIsStable));
+    assert_eq!(story().store(0, 0).apply(DELETION).store(1, 0).consume(1, 0).violated_rule(), None);
 }
 
 #[test]
 fn only_a_topic_without_deduplication_may_store_a_message_twice() {
-    let twice =
-        |deduplication| Story::new(SubType::Exclusive, deduplication).store(0, 1).consume(0, 0).consume(0, 1);
-    assert_eq!(twice(true).violated_rule(), Some(Rule::StoredOnce));
-    assert_eq!(twice(false).violated_rule(), None);
+    let twice = |story: Story| story.store(0, 1).consume(0, 0).consume(0, 1).violated_rule();
+    let deduplicated = || story().with(|story| story.producer.duplicates = Duplicates::Never);
+    assert_eq!(twice(deduplicated()), Some(Rule::StoredOnce));
+    assert_eq!(twice(deduplicated().request(Change::SuspendDeduplication { topic: 0 }, None)), None);
+    assert_eq!(twice(story()), None);
 }
 
 #[test]
 fn a_kafka_producer_may_repeat_messages_only_until_a_recreated_topic_has_confirmed_one() {
     let recreated = || {
-        let mut story = Story::exclusive().complete(Upheaval::Deletion(0));
-        let Action::Produce(producer) = &mut story.plan.steps[PRODUCER].action else { unreachable!() };
-        producer.client = ProducerClient::Kafka { is_idempotent: true };
-        story.store(0, 1)
+        story().with(|story| story.producer.duplicates = Duplicates::OnNewTopic).apply(DELETION).store(0, 1)
     };
     assert_eq!(recreated().consume(0, 0).consume(0, 1).violated_rule(), None);
     let later = recreated().store(1, 3).consume(0, 1).consume(1, 2).consume(1, 3);
@@ -173,64 +229,103 @@ fn a_kafka_producer_may_repeat_messages_only_until_a_recreated_topic_has_confirm
 }
 
 #[test]
-fn receipts_must_be_in_the_order_of_sending() {
-    assert_eq!(Story::exclusive().store(0, 1).store(1, 0).violated_rule(), Some(Rule::StoredInOrder));
+fn receipts_and_first_copies_must_be_in_the_order_of_sending() {
+    assert_eq!(story().store(0, 1).store(1, 0).violated_rule(), Some(Rule::StoredInOrder));
+    let resent =
+        || story().with(|story| story.producer.duplicates = Duplicates::InOrder).store(0, 2).store(1, 3);
+    assert_eq!(resent().consume(0, 0).consume(1, 1).violated_rule(), None);
+    assert_eq!(resent().consume(1, 1).consume(0, 2).violated_rule(), Some(Rule::StoredInOrder));
 }
 
 #[test]
 fn only_a_shared_subscription_may_reorder_a_key() {
-    let reordered = |kind| Story::new(kind, false).store(0, 0).store(1, 1).consume(1, 1).consume(0, 0);
-    for kind in [SubType::Exclusive, SubType::Failover, SubType::KeyShared] {
-        assert_eq!(reordered(kind).violated_rule(), Some(Rule::DeliveredInOrder));
+    let reordered = |order| {
+        story().with(|story| story.reader.order = order).store(0, 0).store(1, 1).consume(1, 1).consume(0, 0)
+    };
+    for order in [Order::Key, Order::Partition, Order::Segments] {
+        assert_eq!(reordered(order).violated_rule(), Some(Rule::DeliveredInOrder));
     }
-    assert_eq!(reordered(SubType::Shared).violated_rule(), None);
+    assert_eq!(reordered(Order::None).violated_rule(), None);
+}
+
+#[test]
+fn a_stream_consumer_acknowledges_a_segment_before_it_receives_from_the_next() {
+    let split = story()
+        .with(|story| (story.producer.partition, story.reader.order) = (None, Order::Segments))
+        .store(0, 0);
+    let read_child = |story: Story| story.with(|story| story.session.partition = 1).store(1, 5).consume(1, 5);
+    assert_eq!(read_child(split.clone().deliver(0, 0)).violated_rule(), Some(Rule::DeliveredInOrder));
+    assert_eq!(read_child(split.consume(0, 0)).violated_rule(), None);
 }
 
 #[test]
 fn only_a_rewind_undoes_a_confirmed_acknowledgement() {
-    let confirmed = || Story::exclusive().store(0, 0).consume(0, 0).confirm(0, 0);
+    let confirmed = || story().store(0, 0).consume(0, 0).confirm(0, 0);
     assert_eq!(confirmed().reconnect().consume(0, 0).violated_rule(), Some(Rule::AckIsDurable));
-    let rewound = || confirmed().complete(Upheaval::Rewind(SUBSCRIPTION)).reconnect();
-    assert_eq!(rewound().consume(0, 0).violated_rule(), None);
-    assert_eq!(rewound().violated_rule(), Some(Rule::NothingLost));
+    let rewound = |partition| confirmed().apply(Change::Rewind { reader: READER, partition }).reconnect();
+    assert_eq!(rewound(None).consume(0, 0).violated_rule(), None);
+    assert_eq!(rewound(None).violated_rule(), Some(Rule::NothingLost));
+    assert_eq!(rewound(Some(1)).violated_rule(), None);
 }
 
 #[test]
 fn a_deleted_message_reaches_no_later_session() {
-    let deleted = || Story::exclusive().store(0, 0).complete(Upheaval::Deletion(0));
+    let deleted = || story().store(0, 0).apply(DELETION);
     assert_eq!(deleted().reconnect().consume(0, 0).violated_rule(), Some(Rule::DeletedIsGone));
     assert_eq!(deleted().consume(0, 0).violated_rule(), None);
+    let read_again = |source| {
+        let deleted = story().store(0, 0).apply(Change::DeleteRecords { topic: 0, partition: 0 });
+        deleted.with(|story| story.reader.source = source).reconnect().consume(0, 0).violated_rule()
+    };
+    assert_eq!(read_again(Source::Offsets), Some(Rule::DeletedIsGone));
+    assert_eq!(read_again(Source::Subscription), None);
 }
 
 #[test]
 fn a_shared_subscription_must_wait_for_the_delivery_time() {
-    let sent = Event::Sent { message: message(0), not_before: Some(Duration::from_secs(60)) };
-    let early = |kind| Story::new(kind, false).then(sent.clone()).consume(0, 0);
-    assert_eq!(early(SubType::Shared).violated_rule(), Some(Rule::DelayIsKept));
-    assert_eq!(early(SubType::Exclusive).violated_rule(), None);
+    let early = |order| {
+        story().with(|story| story.reader.order = order).send(0, false, Some(seconds(60))).consume(0, 0)
+    };
+    assert_eq!(early(Order::None).violated_rule(), Some(Rule::DelayIsKept));
+    assert_eq!(early(Order::Partition).violated_rule(), None);
 }
 
 #[test]
 fn a_read_returns_the_last_confirmed_write_or_an_unconfirmed_one() {
-    let written = || Story::exclusive().write(1, true).write(2, false).write(3, true);
-    assert_eq!(written().read(Some(3)).read(Some(2)).violated_rule(), None);
-    assert_eq!(written().read(Some(1)).violated_rule(), Some(Rule::WriteIsDurable));
-    assert_eq!(written().read(None).violated_rule(), Some(Rule::WriteIsDurable));
-    let deleted = || written().then(Event::TenantsDeleted);
-    assert_eq!(deleted().read(None).violated_rule(), None);
-    assert_eq!(deleted().read(Some(3)).violated_rule(), Some(Rule::WriteIsDurable));
+    let written = || story().write(1, Some(Outcome::Applied)).write(2, None).write(3, Some(Outcome::Applied));
+    assert_eq!(written().read(Scope::Topic, Some(3)).read(Scope::Topic, Some(2)).violated_rule(), None);
+    assert_eq!(written().read(Scope::Topic, Some(1)).violated_rule(), Some(Rule::WriteIsDurable));
+    assert_eq!(written().read(Scope::Topic, None).violated_rule(), Some(Rule::WriteIsDurable));
+    let refused = written().write(4, Some(Outcome::Refused));
+    assert_eq!(refused.read(Scope::Topic, Some(4)).violated_rule(), Some(Rule::WriteIsDurable));
 }
 
 #[test]
-fn an_expired_message_reaches_no_later_session() {
-    let expiring = |wait_seconds| {
-        let mut story = Story::exclusive().store(0, 0);
-        story.plan.topics[0].message_ttl = Some(Duration::from_secs(10));
-        story.session.opened = Duration::from_secs(wait_seconds);
-        story.consume(0, 0)
-    };
-    assert_eq!(expiring(60).violated_rule(), Some(Rule::ExpiredIsGone));
-    assert_eq!(expiring(5).violated_rule(), None);
+fn deleting_a_topic_removes_its_own_values_and_not_those_of_its_namespace() {
+    let deleted =
+        |scope| story().apply(Change::Write { register: register(scope), value: 1 }).apply(DELETION);
+    assert_eq!(deleted(Scope::Topic).read(Scope::Topic, None).violated_rule(), None);
+    assert_eq!(deleted(Scope::Topic).read(Scope::Topic, Some(1)).violated_rule(), Some(Rule::WriteIsDurable));
+    assert_eq!(deleted(Scope::Namespace).read(Scope::Namespace, Some(1)).violated_rule(), None);
+    assert_eq!(
+        deleted(Scope::Namespace).read(Scope::Namespace, None).violated_rule(),
+        Some(Rule::WriteIsDurable)
+    );
+}
+
+#[test]
+fn an_expired_or_replaced_message_reaches_no_later_session() {
+    let ttl = story().with(|story| story.topic.message_ttl = Some(seconds(30)));
+    let kafka = story().with(|story| story.reader.source = Source::Offsets);
+    let retention = kafka.clone().with(|story| story.topic.retention = Retention::Time(seconds(30)));
+    let compaction =
+        kafka.with(|story| story.topic.compaction = Compaction::ReplacesLog { lag_max: seconds(30) });
+    for story in [ttl, retention, compaction] {
+        let read_after =
+            |wait| story.clone().heal().store(0, 0).store(1, 1).wait(wait).reconnect().consume(0, 0);
+        assert_eq!(read_after(120).violated_so_far(), Some(Rule::ExpiredIsGone));
+        assert_eq!(read_after(20).violated_so_far(), None);
+    }
 }
 
 #[test]
@@ -241,11 +336,24 @@ fn a_generation_has_one_assignment_and_fences_the_earlier_ones() {
         member: "a".into(),
         roster: roster.into(),
     };
-    let committed =
-        |generation| Event::MemberCommitted { group: 0, generation, sent: Duration::from_secs(9) };
-    let second = || Story::exclusive().then(assigned(1, "a b")).then(assigned(2, "a"));
+    let committed = |generation| Event::MemberCommitted { group: 0, generation, sent: seconds(9) };
+    let second = || story().then(assigned(1, "a b")).then(assigned(2, "a"));
     assert_eq!(second().then(committed(2)).violated_rule(), None);
     assert_eq!(second().then(committed(1)).violated_rule(), Some(Rule::OneGeneration));
     assert_eq!(second().then(assigned(2, "a c")).violated_rule(), Some(Rule::OneGeneration));
     assert_eq!(second().then(assigned(3, "b")).violated_rule(), Some(Rule::OneGeneration));
+}
+
+#[test]
+fn a_partition_changes_its_owner_only_after_a_release_or_a_session_timeout() {
+    let owns = |member: &str, partition: &str, end| Event::Owns {
+        group: 0,
+        member: member.into(),
+        partitions: vec![partition.into()],
+        session_end: seconds(end),
+    };
+    let owned = || story().then(owns("a", "0", 45));
+    assert_eq!(owned().then(owns("b", "0", 100)).violated_rule(), Some(Rule::OneOwner));
+    assert_eq!(owned().then(owns("a", "1", 45)).then(owns("b", "0", 100)).violated_rule(), None);
+    assert_eq!(owned().wait(50).then(owns("b", "0", 100)).violated_rule(), None);
 }

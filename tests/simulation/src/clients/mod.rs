@@ -3,8 +3,9 @@
 //! They behave as the official clients do: they look topics up, reconnect, and resend whatever has no receipt.
 
 pub(crate) mod admin;
+mod application;
+pub(crate) mod http_producer;
 pub(crate) mod kafka;
-pub(crate) mod operations;
 pub(crate) mod pulsar;
 
 use std::sync::Arc;
@@ -13,25 +14,27 @@ use std::time::Duration;
 use bytes::BytesMut;
 use magnetar_common::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::cluster::Cluster;
 use crate::dice::Dice;
-use crate::history::{Event, History, Message};
-use crate::plan::{Plan, ProducerPlan, StepId};
-use crate::world::{now, sleep, within};
+use crate::history::History;
+use crate::plan::Plan;
+use crate::world::{sleep, within};
 
 /// The time after which a client gives up on a request and reconnects.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of different message keys.
-const KEYS: usize = 5;
 
 /// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// Faults and operations happen, and consumers hesitate.
+    /// Faults and operations happen, and clients hesitate and have mishaps.
     Turbulent,
-    /// All messages are stored. Consumers acknowledge everything, and Kafka's consumers stop at the end.
+    /// The faults have ended, and clients behave well.
+    Healing,
+    /// Producers send their last messages.
+    LastMessages,
+    /// All messages are stored. Readers stop at the end of their partitions.
     Draining,
 }
 
@@ -41,9 +44,19 @@ pub(crate) struct Context {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) history: Arc<History>,
     pub(crate) phase: watch::Sender<Phase>,
+    /// Has a permit for each producer that waits for [`Phase::LastMessages`].
+    pub(crate) resting_producers: Semaphore,
 }
 
 impl Context {
+    pub(crate) async fn all_producers_rest(&self) {
+        drop(self.resting_producers.acquire_many(self.plan.producers().count() as u32).await);
+    }
+
+    fn is_turbulent(&self) -> bool {
+        *self.phase.borrow() == Phase::Turbulent
+    }
+
     fn is_draining(&self) -> bool {
         *self.phase.borrow() == Phase::Draining
     }
@@ -99,53 +112,5 @@ impl Socket {
                 }
             }
         }
-    }
-}
-
-/// The application behind a producer, which hands it bursts of messages over the duration of the plan.
-struct Application {
-    step: StepId,
-    /// The number of messages that have been created.
-    created: u32,
-    total: u32,
-    payload_bytes_max: usize,
-    pause_max_ms: u64,
-    next_burst: Duration,
-}
-
-impl Application {
-    fn new(context: &Context, step: StepId, plan: &ProducerPlan) -> Self {
-        Self {
-            step,
-            created: 0,
-            total: plan.messages,
-            payload_bytes_max: plan.payload_bytes_max,
-            pause_max_ms: context.plan.duration.as_millis() as u64 * 12 / u64::from(plan.messages),
-            next_burst: now(),
-        }
-    }
-
-    fn is_finished(&self) -> bool {
-        self.created >= self.total
-    }
-
-    /// Returns the keys of the next burst of messages, and schedules the burst after it.
-    fn burst(&mut self, dice: &Dice) -> Vec<String> {
-        self.next_burst = now() + dice.millis(0..=self.pause_max_ms);
-        (0..dice.between(1..=10)).map(|_| format!("key-{}", dice.index(KEYS))).collect()
-    }
-
-    /// Creates a message and records it as sent.
-    fn create(
-        &mut self,
-        context: &Context,
-        dice: &Dice,
-        key: &str,
-        not_before: Option<Duration>,
-    ) -> (Message, bytes::Bytes) {
-        let message = Message { producer: self.step, number: self.created };
-        self.created += 1;
-        context.history.record(Event::Sent { message, not_before });
-        (message, message.payload(key, dice.index(self.payload_bytes_max)))
     }
 }

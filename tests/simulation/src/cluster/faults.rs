@@ -6,10 +6,12 @@ use magnetar_common::storage::Unsynced;
 
 use super::Cluster;
 use crate::plan::{Fault, Node};
-use crate::world::{now, sleep};
+use crate::world::{now, sleep, within};
 
 /// The free space of a disk that is not full.
 const DISK_BYTES: u64 = 1 << 30;
+/// The time that a fault waits for the metadata write that it is to follow.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Cluster {
     /// Injects a fault, and returns when it has ended.
@@ -32,6 +34,15 @@ impl Cluster {
             Fault::Restart { node } => self.server(node).terminate.notify_waiters(),
             Fault::Pause { node, duration } => {
                 self.host(node).pause(duration);
+                sleep(duration).await;
+            }
+            Fault::InterruptWriter { nth, is_killed, duration } => {
+                let Some(node) = within(WRITE_TIMEOUT, self.broker_after_write(nth)).await else { return };
+                if is_killed {
+                    self.kill(node, duration)
+                } else {
+                    self.host(node).pause(duration)
+                }
                 sleep(duration).await;
             }
             Fault::Partition { node, ref from, one_way, duration } => {
@@ -63,6 +74,27 @@ impl Cluster {
                 state.power_cut = Some(Unsynced::Lost);
             }
             Fault::SkewClock { node, skew_ms } => self.host(node).set_clock_skew(skew_ms),
+        }
+    }
+
+    pub(crate) fn reset_connections_between_brokers(&self) {
+        for peer in &self.brokers {
+            self.brokers.iter().for_each(|broker| self.world.reset_connections(&broker.host, &peer.host));
+        }
+    }
+
+    /// Skips `nth` metadata writes of the brokers, and returns the broker whose write the store applies next.
+    async fn broker_after_write(&self, mut nth: usize) -> Node {
+        let mut writers = self.metadata.writers.subscribe();
+        loop {
+            let address = writers.recv().await.ok();
+            let Some(broker) = self.brokers.iter().find(|broker| Some(broker.host.address) == address) else {
+                continue;
+            };
+            match nth.checked_sub(1) {
+                Some(rest) => nth = rest,
+                None => return broker.node,
+            }
         }
     }
 

@@ -72,6 +72,21 @@ impl Cluster {
         SocketAddr::new(self.world.dice.pick(&self.brokers).host.address, port).to_string()
     }
 
+    pub(crate) fn http_addresses(&self) -> Vec<String> {
+        self.brokers
+            .iter()
+            .map(|broker| SocketAddr::new(broker.host.address, HTTP_PORT).to_string())
+            .collect()
+    }
+
+    /// Returns the number of tasks in each broker.
+    pub(crate) fn broker_tasks(&self) -> Vec<usize> {
+        self.brokers
+            .iter()
+            .map(|broker| broker.state.lock().process.as_ref().map_or(0, |process| process.tasks()))
+            .collect()
+    }
+
     fn server(&self, node: Node) -> &Arc<Server> {
         match node {
             Node::Broker(index) => &self.brokers[index],

@@ -47,7 +47,7 @@ fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Bo
     let [ensemble, write_quorum, ack_quorum] = plan.quorums;
     Ok(BrokerConfig {
         cluster: CLUSTER_NAME.into(),
-        membership: Membership::Cluster { lease: plan.lease },
+        membership: if plan.is_alone { Membership::Alone } else { Membership::Cluster { lease: plan.lease } },
         bind: server.host.address,
         broker_port: PULSAR_PORT,
         http_port: HTTP_PORT,
@@ -63,6 +63,7 @@ fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Bo
         tail_cache_bytes: plan.tail_cache_bytes,
         idle_topics: plan.idle_topics,
         ledger_entries_max: plan.ledger_entries_max,
+        ledger_age_max: plan.ledger_age_max,
         ..BrokerConfig::default()
     })
 }

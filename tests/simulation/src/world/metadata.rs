@@ -4,6 +4,7 @@
 //! are delayed like all other traffic. A request can take effect after its caller has timed out or died, and a lease
 //! expires when its holder stops renewing it.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use magnetar_common::metadata::{
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::{Host, World, extend, now, sleep, sleep_until, within};
 
@@ -27,6 +28,8 @@ pub(crate) struct MetadataServer {
     pub(crate) host: Arc<Host>,
     /// The stored data, which the checks read directly.
     pub(crate) store: MemoryStore,
+    /// Announces the sender of each transaction that has been applied.
+    pub(crate) writers: broadcast::Sender<IpAddr>,
     world: Arc<World>,
     runtime: Handle,
     /// Until this time a third of all responses are lost.
@@ -39,6 +42,7 @@ impl MetadataServer {
         Arc::new(Self {
             host,
             store: MemoryStore::new(),
+            writers: broadcast::Sender::new(EVENTS_MAX),
             world: Arc::clone(world),
             runtime: Handle::current(),
             lossy_until: Mutex::default(),
@@ -176,7 +180,8 @@ impl MetadataStore for Client {
     }
 
     fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {
-        self.call(async move |store| store.transact(ops).await)
+        let (writers, address) = (self.server.writers.clone(), self.host.address);
+        self.call(async move |store| store.transact(ops).await.inspect(|_| drop(writers.send(address))))
     }
 
     fn next_sequence<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Result<u64>> {

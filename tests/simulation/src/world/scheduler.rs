@@ -51,6 +51,11 @@ impl Process {
         self.state.lock().is_killed = true;
     }
 
+    /// Returns the number of the process's tasks. Only another process may call this.
+    pub(crate) fn tasks(&self) -> usize {
+        self.runtime.lock().as_ref().map_or(0, |runtime| runtime.metrics().num_alive_tasks())
+    }
+
     fn has_ended(&self) -> bool {
         self.state.lock().is_killed || self.main.is_finished()
     }

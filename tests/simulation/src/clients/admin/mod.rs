@@ -1,30 +1,66 @@
 //! A client of the admin REST API.
 
+mod inspection;
+mod lifecycle;
+mod operations;
+mod settings;
+
 use hyper::body::Body;
 use hyper::client::conn::http1;
 use hyper::{Request, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
+use magnetar_test_history::{Event, Outcome, RequestId};
 use serde_json::Value;
 
+use super::pulsar::consumer::subscription_name;
 use super::{Context, Retry, Socket, in_time};
 use crate::cluster::HTTP_PORT;
+use crate::plan::{StepId, TopicId, TopicKind};
 
 const REDIRECTS_MAX: usize = 10;
+const NO_BODY: &Value = &Value::Null;
 
-pub(crate) struct Response {
-    pub(crate) status: StatusCode,
-    pub(crate) body: Value,
+pub(super) struct Response {
+    pub(super) status: StatusCode,
+    pub(super) body: Value,
     /// Whether an earlier attempt failed in a way that leaves its effect unknown.
-    pub(crate) has_unanswered_attempt: bool,
+    pub(super) has_unanswered_attempt: bool,
 }
 
 impl Context {
+    fn namespace_path(&self, topic: TopicId) -> String {
+        format!("namespaces/{}", self.plan.topics[topic].namespace)
+    }
+
+    fn topic_path(&self, topic: TopicId) -> String {
+        let plan = &self.plan.topics[topic];
+        let root = if matches!(plan.kind, TopicKind::Scalable { .. }) { "scalable" } else { plan.domain() };
+        format!("{root}/{}", plan.path())
+    }
+
+    fn partition_path(&self, topic: TopicId, partition: u32) -> String {
+        self.plan.topics[topic].pulsar_name(partition).replace("://", "/")
+    }
+
+    fn subscription_path(&self, topic: TopicId, step: StepId) -> String {
+        let is_scalable = matches!(self.plan.topics[topic].kind, TopicKind::Scalable { .. });
+        let list = if is_scalable { "subscriptions" } else { "subscription" };
+        format!("{}/{list}/{}", self.topic_path(topic), subscription_name(step))
+    }
+
+    /// Records the response to a request. `otherwise` is the outcome of any response that is not a success.
+    fn record_response(&self, request: RequestId, response: &Response, otherwise: Outcome) {
+        let outcome = if response.status.is_success() { Outcome::Applied } else { otherwise };
+        let has_unanswered_attempt = response.has_unanswered_attempt;
+        self.history.record(Event::Answered { request, outcome, has_unanswered_attempt });
+    }
+
     /// Sends a request, and retries it until a broker returns anything but a server error.
-    pub(crate) async fn admin(&self, method: &str, path: &str, body: &Value) -> Response {
+    async fn admin(&self, method: &str, path: &str, body: &Value) -> Response {
         let mut has_unanswered_attempt = false;
         loop {
-            match in_time(self.attempt(method, path, body)).await {
-                Ok((status, body)) => return Response { status, body, has_unanswered_attempt },
+            match self.attempt(method, path, body).await {
+                Ok(response) => return Response { has_unanswered_attempt, ..response },
                 Err(retry) => retry.back_off(&self.cluster.world.dice).await,
             }
             has_unanswered_attempt = true;
@@ -32,18 +68,12 @@ impl Context {
     }
 
     /// As [`Self::admin`], but also retries until the response is a success or has the `accepted` status.
-    pub(crate) async fn admin_until(
-        &self,
-        method: &str,
-        path: &str,
-        body: &Value,
-        accepted: Option<StatusCode>,
-    ) -> Response {
+    async fn admin_until(&self, method: &str, path: &str, body: &Value, accepted: StatusCode) -> Response {
         let mut has_unanswered_attempt = false;
         loop {
             let response = self.admin(method, path, body).await;
             has_unanswered_attempt |= response.has_unanswered_attempt;
-            if response.status.is_success() || Some(response.status) == accepted {
+            if response.status.is_success() || response.status == accepted {
                 return Response { has_unanswered_attempt, ..response };
             }
             let retry = Retry(format!("{method} {path} returned {} {}", response.status, response.body));
@@ -51,9 +81,20 @@ impl Context {
         }
     }
 
-    async fn attempt(&self, method: &str, path: &str, body: &Value) -> Result<(StatusCode, Value), Retry> {
-        let mut uri: Uri =
-            format!("http://{}/admin/v2/{path}", self.cluster.any_broker(HTTP_PORT)).parse()?;
+    /// Sends a request once, to any broker. A path without a leading slash is below `/admin/v2`.
+    pub(super) async fn attempt(&self, method: &str, path: &str, body: &Value) -> Result<Response, Retry> {
+        in_time(self.exchange(&self.cluster.any_broker(HTTP_PORT), method, path, body)).await
+    }
+
+    async fn exchange(
+        &self,
+        broker: &str,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> Result<Response, Retry> {
+        let root = if path.starts_with('/') { "" } else { "/admin/v2/" };
+        let mut uri: Uri = format!("http://{broker}{root}{path}").parse()?;
         for _ in 0..REDIRECTS_MAX {
             let authority = uri.authority().map_or("", |authority| authority.as_str());
             let stream = Socket::connect(self, authority).await?.stream;
@@ -79,11 +120,12 @@ impl Context {
             {
                 bytes.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
             }
-            let body = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
+            let body =
+                serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
             if head.status.is_server_error() {
                 return Err(Retry(format!("{method} {path} returned {} {body}", head.status)));
             }
-            return Ok((head.status, body));
+            return Ok(Response { status: head.status, body, has_unanswered_attempt: false });
         }
         Err(Retry(format!("{method} {path} was redirected too often")))
     }

@@ -1,165 +1,149 @@
-//! The operations that an administrator performs on tenants, namespaces and topics.
+//! Performs the operations of a plan.
 
 use hyper::StatusCode;
-use magnetar_common::metadata::MetadataStore;
+use magnetar_test_history::{Change, Outcome};
 use serde_json::{Value, json};
 
-use super::Context;
-use super::pulsar::consumer::subscription_name;
-use super::pulsar::dead_letters;
-use crate::cluster::CLUSTER_NAME;
+use super::NO_BODY;
+use crate::clients::{Context, kafka, pulsar};
 use crate::dice::Dice;
-use crate::history::{Event, Rule, Upheaval};
-use crate::plan::{Operation, StepId, TopicId};
-use crate::world::{now, sleep};
-
-const EXISTS: Option<StatusCode> = Some(StatusCode::CONFLICT);
-const IS_GONE: Option<StatusCode> = Some(StatusCode::NOT_FOUND);
-/// The first value of a policy. The workload stays far below this limit.
-const POLICY_VALUE_MIN: i64 = 100_000;
+use crate::plan::{EVICTION, Movement, Operation, Restriction, StepId, TopicId};
+use crate::world::sleep;
 
 impl Context {
-    fn topic_path(&self, topic: TopicId) -> String {
-        format!("persistent/{}", self.plan.topics[topic].path())
-    }
-
-    fn namespace_path(&self, topic: TopicId) -> String {
-        format!("namespaces/{}", self.plan.topics[topic].namespace)
-    }
-
-    /// Creates the topic with its tenant, namespace, policies and subscriptions.
-    pub(crate) async fn set_up(&self, topic: TopicId) {
-        let plan = &self.plan.topics[topic];
-        let tenant = json!({ "allowedClusters": [CLUSTER_NAME] });
-        self.admin_until("PUT", &format!("tenants/{}", plan.tenant), &tenant, EXISTS).await;
-        let namespace = self.namespace_path(topic);
-        self.admin_until("PUT", &namespace, &Value::Null, EXISTS).await;
-        self.admin_until("POST", &format!("{namespace}/deduplication"), &json!(plan.deduplication), None)
-            .await;
-        if plan.is_retained {
-            let for_ever = json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 });
-            self.admin_until("POST", &format!("{namespace}/retention"), &for_ever, None).await;
-        }
-        if let Some(ttl) = plan.message_ttl {
-            self.admin_until("POST", &format!("{namespace}/messageTTL"), &json!(ttl.as_secs()), None).await;
-        }
-        if plan.has_dead_letters {
-            let policy = json!({ "maxRedeliverCount": 1 });
-            self.admin_until("POST", &format!("{namespace}/deadLetterPolicy"), &policy, None).await;
-        }
-        self.create_topic(topic).await;
-        for (step, _) in self.plan.subscriptions().filter(|(_, subscription)| subscription.topic == topic) {
-            self.admin_until("PUT", &self.subscription_path(topic, step), &Value::Null, EXISTS).await;
-        }
-    }
-
-    fn subscription_path(&self, topic: TopicId, step: StepId) -> String {
-        format!("{}/subscription/{}", self.topic_path(topic), subscription_name(step))
-    }
-
-    /// Creates the topic unless it exists.
-    pub(crate) async fn create_topic(&self, topic: TopicId) {
-        let path = self.topic_path(topic);
-        match self.plan.topics[topic].partitions {
-            0 => self.admin_until("PUT", &path, &Value::Null, EXISTS).await,
-            count => self.admin_until("PUT", &format!("{path}/partitions"), &json!(count), EXISTS).await,
-        };
-    }
-
     pub(crate) async fn operate(&self, dice: &Dice, topic: TopicId, operation: &Operation) {
         let plan = &self.plan.topics[topic];
         let partition = dice.index(plan.partition_indexes().len()) as u32;
-        let partition_path = plan.pulsar_name(partition).replace("://", "/");
+        let partition_path = self.partition_path(topic, partition);
         let namespace = self.namespace_path(topic);
-        let none = &Value::Null;
-        let response = match *operation {
-            Operation::UnloadTopic => self.admin("PUT", &format!("{partition_path}/unload"), none).await,
-            Operation::UnloadNamespace => self.admin("PUT", &format!("{namespace}/unload"), none).await,
+        let (method, path, body) = match *operation {
+            Operation::UnloadTopic => ("PUT", format!("{partition_path}/unload"), Value::Null),
+            Operation::UnloadNamespace => ("PUT", format!("{namespace}/unload"), Value::Null),
             Operation::SplitBundle => {
-                let path = format!("{namespace}/LARGEST/split?unload={}", dice.percent(50));
-                self.admin("PUT", &path, none).await
+                let found = self
+                    .admin("GET", &format!("/lookup/v2/topic/{partition_path}/bundle"), NO_BODY)
+                    .await
+                    .body;
+                let bundle = found.as_str().unwrap_or_default();
+                ("PUT", format!("{namespace}/{bundle}/split?unload={}", dice.percent(50)), Value::Null)
             }
-            Operation::Trim => self.admin("POST", &format!("{partition_path}/trim"), none).await,
-            Operation::Compact => self.admin("PUT", &format!("{partition_path}/compaction"), none).await,
+            Operation::Trim => ("POST", format!("{partition_path}/trim"), Value::Null),
+            Operation::Compact => ("PUT", format!("{partition_path}/compaction"), Value::Null),
             Operation::AddPartition => {
-                let path = format!("{}/partitions", self.topic_path(topic));
-                self.admin("POST", &path, &json!(plan.partitions + 1)).await
+                ("POST", format!("{}/partitions", self.topic_path(topic)), json!(plan.partitions + 1))
             }
-            Operation::Rewind { subscription } => {
-                let path = format!("{}/resetcursor/1", self.subscription_path(topic, subscription));
-                return self.cause(Upheaval::Rewind(subscription), "POST", &path, None).await;
+            Operation::RemovePolicies => {
+                ("DELETE", format!("{}/policies", self.topic_path(topic)), Value::Null)
             }
-            Operation::Recreate => {
-                let partitions = if plan.partitions == 0 { "" } else { "/partitions" };
-                let path = format!("{}{partitions}?force=true", self.topic_path(topic));
-                self.cause(Upheaval::Deletion(topic), "DELETE", &path, IS_GONE).await;
-                sleep(dice.millis(0..=2_000)).await;
-                if plan.partitions > 0 {
-                    self.expect_no_partitions(topic).await;
+            Operation::Migrate => {
+                ("POST", format!("scalable/{}/migrate?force=true", plan.path()), Value::Null)
+            }
+            Operation::Reshape => return self.reshape(dice, topic).await,
+            Operation::MoveCursor { subscription, movement } => {
+                return self.move_cursor(topic, partition, subscription, movement).await;
+            }
+            Operation::Truncate => {
+                let path = format!("{partition_path}/truncate");
+                return self.cause(&[Change::Purge { topic }], "DELETE", &path).await;
+            }
+            Operation::DeleteRecords => return kafka::admin::delete_records(self, topic, partition).await,
+            Operation::Recreate(deletion) => return self.recreate(dice, topic, deletion).await,
+            Operation::Write(setting) => return self.write_setting(dice, topic, setting).await,
+            Operation::Restrict(restriction) => return self.restrict(dice, topic, restriction).await,
+            Operation::Inspect => return self.inspect(dice, topic).await,
+            Operation::Visit => return pulsar::visitor::visit(self, dice, topic, partition).await,
+        };
+        let status = self.admin(method, &path, &body).await.status;
+        self.history.note(format!("{operation:?} on topic {topic} returned {status}"));
+    }
+
+    /// Sends a request that makes these changes, or some of them if it fails.
+    async fn cause(&self, changes: &[Change], method: &str, path: &str) {
+        let requests = Vec::from_iter(changes.iter().map(|change| self.history.request(change.clone())));
+        let response = self.admin(method, path, NO_BODY).await;
+        requests.into_iter().for_each(|request| self.record_response(request, &response, Outcome::Failed));
+    }
+
+    async fn move_cursor(&self, topic: TopicId, partition: u32, reader: StepId, movement: Movement) {
+        let path = self.subscription_path(topic, reader);
+        let name = pulsar::consumer::subscription_name(reader);
+        let (rewind, skip) = (Change::Rewind { reader, partition: None }, Change::Skip { reader });
+        let (changes, path) = match movement {
+            Movement::ToStart => (vec![rewind], format!("{path}/resetcursor/1")),
+            Movement::ToNow => {
+                (vec![rewind, skip], format!("{path}/resetcursor/{}", self.cluster.clients.unix_ms()))
+            }
+            Movement::SkipSome => {
+                (vec![skip], format!("{}/subscription/{name}/skip/3", self.partition_path(topic, partition)))
+            }
+            Movement::SkipAll if self.plan.topics[topic].has_segments() => {
+                (vec![skip], format!("{path}/skip-all"))
+            }
+            Movement::SkipAll => (vec![skip], format!("{path}/skip_all")),
+            Movement::Expire => (vec![skip], format!("{path}/expireMessages/1")),
+        };
+        self.cause(&changes, "POST", &path).await;
+    }
+
+    async fn reshape(&self, dice: &Dice, topic: TopicId) {
+        let path = format!("scalable/{}", self.plan.topics[topic].path());
+        for _ in 0..dice.between(1..=4) {
+            let layout = self.admin("GET", &path, NO_BODY).await.body;
+            let segments = layout["segments"].as_object().into_iter().flat_map(|segments| segments.values());
+            let mut active = Vec::from_iter(segments.filter(|segment| segment["state"] == "ACTIVE"));
+            active.sort_by_key(|segment| segment["hashRange"]["start"].as_u64());
+            let ids = Vec::from_iter(active.iter().map(|segment| &segment["segmentId"]));
+            let change = match ids.get(dice.index(ids.len().max(1))..) {
+                Some([id, ..]) if dice.percent(10) => format!("rebucket/{id}?bucketCount=2"),
+                Some([id, next, ..]) if dice.percent(60) => format!("merge/{id}/{next}"),
+                Some([id, ..]) => format!("split/{id}"),
+                _ => return,
+            };
+            let status = self.admin("POST", &format!("{path}/{change}"), NO_BODY).await.status;
+            self.history.note(format!("{change} on topic {topic} returned {status}"));
+            sleep(dice.millis(0..=3_000)).await;
+        }
+    }
+
+    async fn restrict(&self, dice: &Dice, topic: TopicId, restriction: Restriction) {
+        // No response is recorded, because a broker may apply the policy until the cluster has healed.
+        let body = match restriction {
+            Restriction::Policy(_, value) => serde_json::from_str(value).expect("a policy's value is JSON"),
+            Restriction::Quota { by_age, action } => {
+                if action == EVICTION {
+                    self.history.request(Change::Purge { topic });
                 }
-                return self.create_topic(topic).await;
+                json!({ (if by_age { "limitTime" } else { "limitSize" }): if by_age { 2 } else { 1_000 }, "policy": action })
             }
-            Operation::SetPolicy { path, on_topic } => {
-                return self.set_policy(dice, &self.policy_path(topic, path, on_topic)).await;
+            Restriction::NoDeduplication => {
+                self.history.request(Change::SuspendDeduplication { topic });
+                json!(false)
             }
         };
-        self.history
-            .record(Event::Note(format!("{operation:?} on topic {topic} returned {}", response.status)));
+        let status = self.admin("POST", &self.restriction_path(topic, restriction), &body).await.status;
+        self.history.note(format!("{restriction:?} on topic {topic} returned {status}"));
+        sleep(dice.millis(0..=dice.pick(&[100, 15_000]))).await;
+        self.lift(topic, restriction).await;
     }
 
-    /// Looks into the metadata store, because no request shows a partition whose partitioned topic is missing.
-    async fn expect_no_partitions(&self, topic: TopicId) {
-        let prefix =
-            format!("/managed-ledgers/{}/persistent/orders-partition-", self.plan.topics[topic].namespace);
-        let records =
-            self.cluster.metadata.store.scan(&prefix, None, 1).await.expect("the store is in memory");
-        if let Some((key, _)) = records.first() {
-            self.history.wrong(Rule::DeletedIsGone, format!("{key} exists after its topic was deleted"));
-        }
+    pub(crate) async fn lift(&self, topic: TopicId, restriction: Restriction) {
+        self.admin_until(
+            "DELETE",
+            &self.restriction_path(topic, restriction),
+            NO_BODY,
+            StatusCode::NOT_FOUND,
+        )
+        .await;
     }
 
-    async fn cause(&self, upheaval: Upheaval, method: &str, path: &str, accepted: Option<StatusCode>) {
-        let began = now();
-        let response = self.admin_until(method, path, &Value::Null, accepted).await;
-        let has_unanswered_attempt = response.has_unanswered_attempt;
-        self.history.record(Event::Completed { upheaval, began, has_unanswered_attempt });
-    }
-
-    pub(crate) fn policy_path(&self, topic: TopicId, policy: &str, on_topic: bool) -> String {
-        format!("{}/{policy}", if on_topic { self.topic_path(topic) } else { self.namespace_path(topic) })
-    }
-
-    async fn set_policy(&self, dice: &Dice, path: &str) {
-        for value in POLICY_VALUE_MIN..POLICY_VALUE_MIN + 3 {
-            let response = self.admin_until("POST", path, &json!(value), None).await;
-            if response.has_unanswered_attempt {
-                self.history.record(Event::Wrote { register: path.into(), value, is_confirmed: false });
-            }
-            self.history.record(Event::Wrote { register: path.into(), value, is_confirmed: true });
-            sleep(dice.millis(0..=5)).await;
-        }
-    }
-
-    pub(crate) async fn read_policy(&self, path: &str) {
-        let value = self.admin_until("GET", path, &Value::Null, None).await.body.as_i64();
-        self.history.record(Event::Read { register: path.into(), value });
-    }
-
-    /// Returns whether the subscription has no backlog on any partition or on its dead-letter topic.
-    pub(crate) async fn is_drained(&self, topic: TopicId, step: StepId) -> bool {
-        let plan = &self.plan.topics[topic];
-        let partitions = plan.partition_indexes().map(|index| plan.pulsar_name(index).replace("://", "/"));
-        let dead_letters = format!("persistent/{}", dead_letters::topic_path(plan, step));
-        for path in partitions.chain(plan.has_dead_letters.then_some(dead_letters)).collect::<Vec<_>>() {
-            let stats = self.admin("GET", &format!("{path}/stats"), &Value::Null).await.body;
-            if stats["subscriptions"][subscription_name(step)]["msgBacklog"] != 0 {
-                return false;
+    fn restriction_path(&self, topic: TopicId, restriction: Restriction) -> String {
+        match restriction {
+            Restriction::Policy(policy, _) => format!("{}/{policy}", self.topic_path(topic)),
+            Restriction::NoDeduplication => format!("{}/deduplicationEnabled", self.topic_path(topic)),
+            Restriction::Quota { by_age, .. } => {
+                let kind = if by_age { "message_age" } else { "destination_storage" };
+                format!("{}/backlogQuota?backlogQuotaType={kind}", self.namespace_path(topic))
             }
         }
-        true
-    }
-
-    pub(crate) async fn delete_tenant(&self, tenant: &str) {
-        self.admin_until("DELETE", &format!("tenants/{tenant}?force=true"), &Value::Null, IS_GONE).await;
     }
 }

@@ -10,11 +10,11 @@ use kacrab_protocol::generated::join_group_response::JoinGroupResponseData;
 use kacrab_protocol::generated::sync_group_request::{SyncGroupRequestAssignment, SyncGroupRequestData};
 use kacrab_protocol::generated::sync_group_response::SyncGroupResponseData;
 use magnetar_proto::kafka::{Api, Code, Text, text};
+use magnetar_test_history::Event;
 
 use super::{Connection, group_name, succeeded};
 use crate::clients::{Context, Retry};
 use crate::dice::Dice;
-use crate::history::Event;
 use crate::plan::{StepId, TopicId};
 use crate::world::{now, sleep};
 
@@ -22,7 +22,7 @@ const SESSION_TIMEOUT_MS: i32 = 6_000;
 const REBALANCE_TIMEOUT_MS: i32 = 10_000;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns when the member has an assignment and a confirmed commit after the turbulent phase.
+/// Returns when the member has an assignment and a confirmed commit after all messages were stored.
 pub(crate) async fn take_part(context: &Context, dice: &Dice, group: StepId, topic: TopicId) {
     let mut member = Member { context, dice, group, topic, id: Text::default(), generation: None };
     while let Err(retry) = member.run_connection().await {
@@ -51,7 +51,7 @@ impl Member<'_> {
             self.generation = Some(generation);
             let is_draining = self.context.is_draining();
             // A long pause outlasts the session, so the commit after it comes from an old generation.
-            let is_stalled = !is_draining && self.dice.percent(3);
+            let is_stalled = self.context.is_turbulent() && self.dice.percent(3);
             sleep(HEARTBEAT_INTERVAL * if is_stalled { 20 } else { 1 }).await;
 
             let sent = now();

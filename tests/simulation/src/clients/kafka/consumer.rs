@@ -1,21 +1,24 @@
 //! A Kafka consumer with an assigned partition. It can commit offsets and resume from them.
 
-use bytes::{Buf, Bytes};
 use kacrab_protocol::generated::fetch_request::{FetchPartition, FetchRequestData, FetchTopic};
 use kacrab_protocol::generated::fetch_response::FetchResponseData;
+use kacrab_protocol::generated::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequestData, ListOffsetsTopic,
+};
+use kacrab_protocol::generated::list_offsets_response::ListOffsetsResponseData;
 use kacrab_protocol::generated::offset_fetch_request::{OffsetFetchRequestData, OffsetFetchRequestTopic};
 use kacrab_protocol::generated::offset_fetch_response::OffsetFetchResponseData;
-use magnetar_proto::kafka::{Api, Code, batch, record, text};
+use magnetar_proto::kafka::{Api, Code, text};
+use magnetar_test_history::{Change, Event, Outcome, Position, Register, Rule, Scope, Session};
 
-use super::{Connection, group_name, only, succeeded};
+use super::{Connection, group_name, only, records, succeeded};
 use crate::clients::{Context, Retry};
 use crate::dice::Dice;
-use crate::history::{Event, Message, Position, Rule, Session};
 use crate::plan::{StepId, TopicId};
 use crate::world::now;
 
-/// The bytes of a record batch up to the end of its length field.
-const LENGTH_END: usize = 12;
+/// The timestamp with which ListOffsets asks for the first offset.
+const EARLIEST: i64 = -2;
 
 pub(crate) struct Fetcher<'a> {
     pub(crate) context: &'a Context,
@@ -39,13 +42,13 @@ impl Fetcher<'_> {
         self.context.plan.topics[self.topic].path()
     }
 
-    fn register(&self) -> String {
-        format!("the offset of {} on partition {}", group_name(self.step), self.partition)
+    fn register(&self) -> Register {
+        let name = format!("the offset of {} on partition {}", group_name(self.step), self.partition);
+        Register { name, topic: self.topic, scope: Scope::Topic }
     }
 
     async fn run_connection(&self, offset: &mut i64) -> Result<(), Retry> {
-        let session =
-            Session { reader: self.step, topic: self.topic, partition: self.partition, opened: now() };
+        let session = self.context.history.session(self.step, self.partition);
         let mut coordinator = if self.commits {
             Some(Connection::to_coordinator(self.context, self.step).await?)
         } else {
@@ -68,7 +71,9 @@ impl Fetcher<'_> {
             if is_draining && *offset >= end {
                 return Ok(());
             }
-            if !is_draining && self.dice.percent(3) {
+            if self.context.is_turbulent() && self.dice.percent(3) {
+                // The result of this search by time is not checked.
+                self.list_offset(&mut leader, self.context.cluster.clients.unix_ms() as i64 - 3_000).await?;
                 return Err(Retry("the consumer restarts".into()));
             }
         }
@@ -90,33 +95,43 @@ impl Fetcher<'_> {
             leader.request(Api::Fetch, &request, FetchRequestData::write, FetchResponseData::read).await?;
         let partition = only(only(response.responses)?.partitions)?;
         if partition.error_code == Code::OffsetOutOfRange.code() {
-            self.context
-                .history
-                .record(Event::Note(format!("{session:?} is out of range at offset {offset}")));
-            *offset = 0;
+            self.context.history.note(format!("{session:?} is out of range at offset {offset}"));
+            *offset = self.list_offset(leader, EARLIEST).await?;
             return Ok(i64::MAX);
         }
         succeeded(partition.error_code)?;
         let history = &self.context.history;
-        let Some(records) = parse(partition.records.unwrap_or_default()) else {
+        let Some(fetched) = records::parse(partition.records.unwrap_or_default()) else {
             let details = format!("{session:?} fetched records at offset {offset} that no producer sent");
             history.wrong(Rule::NothingInvented, details);
             return Err(Retry("a batch is corrupt".into()));
         };
         // The first batch can begin before the requested offset.
-        let first = *offset;
-        for (record_offset, message) in
-            records.into_iter().filter(|(record_offset, _)| *record_offset >= first)
-        {
-            let position = Position::Offset(record_offset);
-            history.record(Event::Delivered { session, message, position, entry_key: String::new() });
-            history.record(Event::Acked { session, message });
-            *offset = record_offset + 1;
+        for (record_offset, message) in fetched.messages.into_iter().filter(|(found, _)| found >= offset) {
+            history.read(session, message, Position::Offset(record_offset));
         }
+        *offset = fetched.end.max(*offset);
         Ok(partition.high_watermark)
     }
 
+    async fn list_offset(&self, leader: &mut Connection, timestamp: i64) -> Result<i64, Retry> {
+        let partition =
+            ListOffsetsPartition { partition_index: self.partition as i32, timestamp, ..Default::default() };
+        let topic = ListOffsetsTopic {
+            name: text(self.topic_name()),
+            partitions: vec![partition],
+            ..Default::default()
+        };
+        let request = ListOffsetsRequestData { replica_id: -1, topics: vec![topic], ..Default::default() };
+        let (write, read) = (ListOffsetsRequestData::write, ListOffsetsResponseData::read);
+        let partition =
+            only(only(leader.request(Api::ListOffsets, &request, write, read).await?.topics)?.partitions)?;
+        succeeded(partition.error_code)?;
+        Ok(partition.offset)
+    }
+
     async fn committed_offset(&self, coordinator: &mut Connection) -> Result<Option<i64>, Retry> {
+        let began = now();
         let topic = OffsetFetchRequestTopic {
             name: text(self.topic_name()),
             partition_indexes: vec![self.partition as i32],
@@ -133,33 +148,15 @@ impl Fetcher<'_> {
         let partition = only(only(response.topics)?.partitions)?;
         succeeded(partition.error_code)?;
         let value = Some(partition.committed_offset).filter(|offset| *offset >= 0);
-        self.context.history.record(Event::Read { register: self.register(), value });
+        self.context.history.record(Event::Read { register: self.register(), value, began });
         Ok(value)
     }
 
     async fn commit(&self, coordinator: &mut Connection, offset: i64) -> Result<(), Retry> {
-        let response = coordinator.commit(self.step, None, &self.topic_name(), self.partition, offset).await;
-        let outcome = response.and_then(succeeded);
-        let event = Event::Wrote { register: self.register(), value: offset, is_confirmed: outcome.is_ok() };
-        self.context.history.record(event);
-        outcome
+        let history = &self.context.history;
+        let request = history.request(Change::Write { register: self.register(), value: offset });
+        succeeded(coordinator.commit(self.step, None, &self.topic_name(), self.partition, offset).await?)?;
+        history.answer(request, Outcome::Applied);
+        Ok(())
     }
-}
-
-/// Returns the offsets and messages of a fetch, or `None` if it holds anything that no producer could have made.
-fn parse(mut batches: Bytes) -> Option<Vec<(i64, Message)>> {
-    let mut messages = Vec::new();
-    while !batches.is_empty() {
-        let mut head = batches.get(..LENGTH_END)?;
-        let base_offset = head.get_i64();
-        let length = LENGTH_END + head.get_u32() as usize;
-        let bytes = (length <= batches.len()).then(|| batches.split_to(length))?;
-        let header = batch::verify_checksum(&bytes).ok()?;
-        for record in record::read(&header, bytes.slice(batch::HEADER_BYTES..)) {
-            let record = record.ok()?;
-            let message = Message::parse(str::from_utf8(&record.key?).ok()?, &record.value?)?;
-            messages.push((base_offset + i64::from(record.offset_delta), message));
-        }
-    }
-    Some(messages)
 }

@@ -1,8 +1,11 @@
-//! A connection in Kafka's protocol. It uses the versions without tagged fields.
+//! A connection in Kafka's protocol. It uses the versions without tagged fields, where there are any.
 
+pub(crate) mod admin;
+pub(crate) mod classic_member;
 pub(crate) mod consumer;
 pub(crate) mod member;
 pub(crate) mod producer;
+mod records;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kacrab_protocol::generated::find_coordinator_request::FindCoordinatorRequestData;
@@ -29,8 +32,15 @@ type Read<T> = fn(&mut Bytes, i16) -> Result<T, ProtocolError>;
 fn version(api: Api) -> i16 {
     match api {
         Api::Produce | Api::Fetch | Api::Metadata | Api::OffsetCommit | Api::OffsetFetch => 5,
+        Api::CreateTopics => 2,
+        Api::IncrementalAlterConfigs => 0,
         _ => 1,
     }
+}
+
+/// Returns the number of bytes that count the tagged fields of a header.
+fn tag_bytes(api: Api) -> usize {
+    usize::from(api == Api::ConsumerGroupHeartbeat)
 }
 
 struct Connection(Socket);
@@ -109,6 +119,7 @@ impl Connection {
         frame.put_i32(0);
         frame.put_u16(CLIENT_ID.len() as u16);
         frame.put_slice(CLIENT_ID);
+        frame.put_bytes(0, tag_bytes(api));
         write(request, &mut frame, version(api)).expect("requests set only the fields of their version");
         self.0.output.put_u32(frame.len() as u32);
         self.0.output.put_slice(&frame);
@@ -121,7 +132,7 @@ impl Connection {
             let length = input.first_chunk().map(|length| u32::from_be_bytes(*length) as usize);
             if let Some(length) = length.filter(|length| input.len() >= 4 + length) {
                 let mut frame = input.split_to(4 + length).freeze();
-                frame.advance(8);
+                frame.advance(8 + tag_bytes(api));
                 return Ok(read(&mut frame, version(api))?);
             }
             self.0.exchange().await?;

@@ -2,30 +2,26 @@
 
 use std::collections::VecDeque;
 
-use bytes::{BufMut, Bytes, BytesMut};
 use kacrab_protocol::generated::init_producer_id_request::InitProducerIdRequestData;
 use kacrab_protocol::generated::init_producer_id_response::InitProducerIdResponseData;
 use kacrab_protocol::generated::produce_request::{
     PartitionProduceData, ProduceRequestData, TopicProduceData,
 };
 use kacrab_protocol::generated::produce_response::ProduceResponseData;
-use magnetar_proto::kafka::record::Record;
-use magnetar_proto::kafka::{Api, Code, batch, text};
-use magnetar_proto_base::checksum::crc32c;
+use magnetar_proto::kafka::batch::Sequence;
+use magnetar_proto::kafka::{Api, Code, text};
+use magnetar_test_history::{Event, Position};
 
-use super::{Connection, only, succeeded};
-use crate::clients::{Application, Context, REQUEST_TIMEOUT, Retry};
+use super::{Connection, only, records, succeeded};
+use crate::clients::application::{Application, Turn};
+use crate::clients::{Context, REQUEST_TIMEOUT, Retry};
+use crate::content::Content;
 use crate::dice::Dice;
-use crate::history::{Event, Message, Position};
 use crate::plan::{ProducerPlan, StepId};
 use crate::world::{now, sleep_until};
 
 /// Kafka's default for `max.in.flight.requests.per.connection`.
 const IN_FLIGHT_MAX: usize = 5;
-/// The offsets of fields in a record batch.
-const CHECKSUM_AT: usize = 17;
-const ATTRIBUTES_AT: usize = 21;
-const PRODUCER_ID_AT: usize = 43;
 
 /// Returns when all of the producer's messages are stored.
 pub(crate) async fn produce(
@@ -34,18 +30,25 @@ pub(crate) async fn produce(
     step: StepId,
     plan: &ProducerPlan,
     is_idempotent: bool,
+    is_compressed: bool,
 ) {
     let mut producer = Producer {
         context,
         dice,
         plan,
-        application: Application::new(context, step, plan),
+        application: Application::new(context, dice, step, plan),
         is_idempotent,
+        is_compressed,
         identity: None,
         pending: VecDeque::new(),
     };
-    while let Err(retry) = producer.run_connection().await {
-        retry.back_off(dice).await;
+    loop {
+        while let Err(retry) = producer.run_connection().await {
+            producer.application.back_off(retry).await;
+        }
+        if !producer.application.next_round().await {
+            return;
+        }
     }
 }
 
@@ -53,8 +56,9 @@ struct Producer<'a> {
     context: &'a Context,
     dice: &'a Dice,
     plan: &'a ProducerPlan,
-    application: Application,
+    application: Application<'a>,
     is_idempotent: bool,
+    is_compressed: bool,
     identity: Option<Identity>,
     pending: VecDeque<Batch>,
 }
@@ -63,13 +67,12 @@ struct Identity {
     producer_id: i64,
     epoch: i16,
     /// The number of the message that has sequence 0.
-    first_number: u32,
+    first_number: u64,
 }
 
 struct Batch {
-    messages: Vec<Message>,
-    /// The encoded batch, without a producer id.
-    bytes: Bytes,
+    contents: Vec<Content>,
+    unix_ms: i64,
 }
 
 impl Producer<'_> {
@@ -99,7 +102,10 @@ impl Producer<'_> {
                     in_flight -= 1;
                     last_progress = now();
                 }
-                () = sleep_until(self.application.next_burst), if !self.application.is_finished() => self.burst(),
+                turn = self.application.next_turn() => match turn {
+                    Turn::Burst => self.burst(),
+                    Turn::Mishap => return Err(Retry("the producer has a mishap".into())),
+                },
                 () = sleep_until(last_progress + REQUEST_TIMEOUT), if in_flight > 0 => {
                     return Err(Retry("no response arrived".into()));
                 }
@@ -114,43 +120,27 @@ impl Producer<'_> {
         let response = connection.request(Api::InitProducerId, &request, write, read).await?;
         succeeded(response.error_code)?;
         let first_number =
-            self.pending.front().map_or(self.application.created, |batch| batch.messages[0].number);
+            self.pending.front().map_or(self.application.created, |batch| batch.contents[0].message.number);
         Ok(Identity { producer_id: response.producer_id, epoch: response.producer_epoch, first_number })
     }
 
     fn burst(&mut self) {
-        for keys in self.application.burst(self.dice).chunks(1 + self.dice.index(5)) {
-            let mut messages = Vec::new();
-            let mut records = Vec::new();
-            for (key, offset_delta) in keys.iter().zip(0..) {
-                let (message, payload) = self.application.create(self.context, self.dice, key, None);
-                messages.push(message);
-                records.push(Record {
-                    offset_delta,
-                    timestamp: self.context.cluster.clients.unix_ms() as i64,
-                    key: Some(key.clone().into()),
-                    value: Some(payload),
-                    headers: Vec::new(),
-                });
-            }
+        for keys in self.application.burst().chunks(1 + self.dice.index(5)) {
+            let contents = keys.iter().map(|key| self.application.create(key, true, None)).collect();
             self.pending
-                .push_back(Batch { messages, bytes: batch::build(&records, records.len() as u32 - 1) });
+                .push_back(Batch { contents, unix_ms: self.context.cluster.clients.unix_ms() as i64 });
         }
     }
 
     fn request(&self, topic: &str, batch: &Batch) -> ProduceRequestData {
-        let mut bytes = BytesMut::from(&batch.bytes[..]);
-        if let Some(identity) = &self.identity {
-            let mut fields = &mut bytes[PRODUCER_ID_AT..];
-            fields.put_i64(identity.producer_id);
-            fields.put_i16(identity.epoch);
-            fields.put_u32(batch.messages[0].number - identity.first_number);
-            let checksum = crc32c(&bytes[ATTRIBUTES_AT..]);
-            (&mut bytes[CHECKSUM_AT..]).put_u32(checksum);
-        }
+        let sequence = self.identity.as_ref().map(|identity| Sequence {
+            producer_id: identity.producer_id,
+            epoch: identity.epoch,
+            first: (batch.contents[0].message.number - identity.first_number) as i32,
+        });
         let partition = PartitionProduceData {
             index: self.plan.partition as i32,
-            records: Some(bytes.freeze()),
+            records: Some(records::build(&batch.contents, batch.unix_ms, self.is_compressed, sequence)),
             ..Default::default()
         };
         let topic =
@@ -172,13 +162,14 @@ impl Producer<'_> {
             .contains(&partition.error_code)
         {
             let note = format!("producer {} got error code {}", self.application.step, partition.error_code);
-            self.context.history.record(Event::Note(note));
+            self.context.history.note(note);
             self.identity = None;
         }
         succeeded(partition.error_code)?;
         let batch = self.pending.pop_front().ok_or_else(|| Retry("a response has no request".into()))?;
-        for (message, offset) in batch.messages.into_iter().zip(partition.base_offset..) {
-            self.context.history.record(Event::Stored { message, position: Some(Position::Offset(offset)) });
+        for (Content { message, .. }, offset) in batch.contents.into_iter().zip(partition.base_offset..) {
+            let position = Some(Position::Offset(offset));
+            self.context.history.record(Event::Stored { message, partition: self.plan.partition, position });
         }
         Ok(())
     }

@@ -8,11 +8,11 @@ use magnetar_proto::pulsar::api::command_ack::AckType;
 use magnetar_proto::pulsar::api::command_subscribe::{InitialPosition, SubType};
 use magnetar_proto::pulsar::api::{self, MessageIdData};
 use magnetar_proto::pulsar::frame::Frame;
+use magnetar_test_history::{Change, Event, Message, Outcome, Position, Session};
 
-use super::{Connection, entries, unexpected};
-use crate::clients::{Context, Retry};
+use super::{Connection, Partition, entries, parse_entry, unexpected};
+use crate::clients::{Context, Retry, in_time};
 use crate::dice::Dice;
-use crate::history::{Event, Message, Position, Rule, Session};
 use crate::plan::{Acks, StepId, SubscriptionPlan};
 use crate::world::{now, sleep_until};
 
@@ -31,11 +31,11 @@ pub(crate) async fn consume(
     dice: &Dice,
     step: StepId,
     plan: &SubscriptionPlan,
-    partition: u32,
+    partition: Partition,
 ) {
     loop {
-        let session = Session { reader: step, topic: plan.topic, partition, opened: now() };
-        let retry = match Consumer::subscribe(context, dice, plan, session).await {
+        let session = context.history.session(step, partition.index);
+        let retry = match Consumer::subscribe(context, dice, plan, session, &partition.name).await {
             Ok(mut consumer) => consumer.run().await,
             Err(retry) => retry,
         };
@@ -71,22 +71,20 @@ impl<'a> Consumer<'a> {
         dice: &'a Dice,
         plan: &'a SubscriptionPlan,
         session: Session,
+        topic: &str,
     ) -> Result<Self, Retry> {
-        let topic = context.plan.topics[plan.topic].pulsar_name(session.partition);
-        let mut connection = Connection::to_owner(context, &topic).await?;
+        let mut connection = Connection::to_owner(context, topic).await?;
         let subscribe = api::CommandSubscribe {
-            topic,
+            topic: topic.into(),
             subscription: subscription_name(session.reader),
             sub_type: plan.kind.into(),
             consumer_name: Some(format!("consumer-{}", dice.index(1_000))),
             initial_position: Some(InitialPosition::Earliest.into()),
             consumer_epoch: Some(0),
+            priority_level: Some(i32::from(plan.kind != SubType::KeyShared && dice.percent(20))),
             ..Default::default()
         };
-        match connection.request(subscribe).await? {
-            Command::Success(_) => {}
-            other => return Err(unexpected(&other)),
-        }
+        connection.subscribe(subscribe).await?;
         connection.send(api::CommandFlow { consumer_id: 0, message_permits: plan.permits });
         let (held, unconfirmed) = (BTreeMap::new(), BTreeMap::new());
         Ok(Self { context, dice, plan, session, connection, held, unconfirmed, last_request_id: 0, epoch: 0 })
@@ -104,7 +102,7 @@ impl<'a> Consumer<'a> {
                 }
                 () = sleep_until(next_review) => {
                     next_review = now() + REVIEW_INTERVAL;
-                    self.review(last_frame)
+                    self.review(last_frame).await
                 }
             };
             if let Err(retry) = outcome {
@@ -114,18 +112,14 @@ impl<'a> Consumer<'a> {
     }
 
     fn hesitates(&self) -> bool {
-        !self.context.is_draining() && self.dice.percent(self.plan.hesitation_percent)
+        self.context.is_turbulent() && self.dice.percent(self.plan.hesitation_percent)
     }
 
     fn handle(&mut self, frame: Frame) -> Result<(), Retry> {
         let history = &self.context.history;
         match frame.command {
             Command::Message(command) => {
-                let Some(entry) = frame.payload.as_ref().and_then(entries::parse) else {
-                    let details = format!("{:?} received {command:?}, which no producer sent", self.session);
-                    history.wrong(Rule::NothingInvented, details);
-                    return Err(Retry("an entry is corrupt".into()));
-                };
+                let entry = parse_entry(self.context, &command, frame.payload.as_ref())?;
                 self.handle_entry(command, entry);
             }
             Command::AckResponse(response) if response.error.is_none() => {
@@ -147,7 +141,7 @@ impl<'a> Consumer<'a> {
             .messages
             .iter()
             .enumerate()
-            .map(|(index, message)| is_open(index).then_some(*message))
+            .map(|(index, message)| message.filter(|_| is_open(index)))
             .collect();
         let message_permits = messages.iter().flatten().count() as u32;
         self.connection.send(api::CommandFlow { consumer_id: 0, message_permits });
@@ -174,8 +168,14 @@ impl<'a> Consumer<'a> {
     }
 
     /// Acknowledges or rejects some of the held entries, or leaves so that they are redelivered.
-    fn review(&mut self, last_frame: Duration) -> Result<(), Retry> {
+    async fn review(&mut self, last_frame: Duration) -> Result<(), Retry> {
+        if self.plan.seeks && self.context.is_turbulent() && self.dice.percent(3) {
+            return self.seek_to_start().await;
+        }
         if now() > last_frame + SILENCE_MAX || (self.hesitates() && self.dice.percent(20)) {
+            if self.dice.percent(50) {
+                self.connection.request(api::CommandCloseConsumer::default()).await?;
+            }
             return Err(Retry("the consumer restarts".into()));
         }
         for key in self.held.keys().copied().collect::<Vec<_>>() {
@@ -186,6 +186,24 @@ impl<'a> Consumer<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Seeks by message id or by time, and ends the session as the broker demands.
+    async fn seek_to_start(&mut self) -> Result<(), Retry> {
+        let Session { reader, partition, .. } = self.session;
+        let request = self.context.history.request(Change::Rewind { reader, partition: Some(partition) });
+        let earliest = MessageIdData { ledger_id: u64::MAX, entry_id: u64::MAX, ..Default::default() };
+        let message_id = self.dice.percent(50).then_some(earliest);
+        let message_publish_time = message_id.is_none().then_some(1);
+        self.connection.send(api::CommandSeek { message_id, message_publish_time, ..Default::default() });
+        loop {
+            match in_time(self.connection.receive()).await?.command {
+                Command::Success(_) => self.context.history.answer(request, Outcome::Applied),
+                Command::Error(_) => {}
+                _ => continue,
+            }
+            return Err(Retry("a seek ends the session".into()));
+        }
     }
 
     /// Asks for redelivery. Exclusive and failover subscriptions can only redeliver everything.
@@ -206,7 +224,7 @@ impl<'a> Consumer<'a> {
     fn acknowledge(&mut self, key: (u64, u64)) {
         let Some(mut id) = self.held.get(&key).map(|held| held.id.clone()) else { return };
         let first = if self.plan.acks == Acks::Cumulative { (0, 0) } else { key };
-        let may_split = self.plan.acks == Acks::BatchIndex && !self.context.is_draining();
+        let may_split = self.plan.acks == Acks::BatchIndex && self.context.is_turbulent();
         let mut confirmations = Vec::new();
         for (&(ledger, entry), held) in self.held.range_mut(first..=key) {
             let is_split = may_split && held.is_batch;

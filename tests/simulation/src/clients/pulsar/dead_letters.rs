@@ -2,12 +2,12 @@
 
 use magnetar_proto::pulsar::api::command_subscribe::InitialPosition;
 use magnetar_proto::pulsar::{Command, api};
+use magnetar_test_history::Event;
 
 use super::consumer::subscription_name;
-use super::{Connection, entries, unexpected};
+use super::{Connection, parse_entry, unexpected};
 use crate::clients::{Context, Retry, in_time};
 use crate::dice::Dice;
-use crate::history::{Event, Rule};
 use crate::plan::{StepId, TopicPlan};
 
 /// Returns `tenant/namespace/topic` of the subscription's dead-letter topic.
@@ -31,20 +31,13 @@ async fn run_connection(context: &Context, topic: &str, subscription: StepId) ->
         initial_position: Some(InitialPosition::Earliest.into()),
         ..Default::default()
     };
-    match connection.request(subscribe).await? {
-        Command::Success(_) => {}
-        other => return Err(unexpected(&other)),
-    }
+    connection.subscribe(subscribe).await?;
     connection.send(api::CommandFlow { consumer_id: 0, message_permits: 1_000_000 });
     loop {
         let frame = in_time(connection.receive()).await?;
         let Command::Message(command) = frame.command else { return Err(unexpected(&frame.command)) };
-        let Some(entry) = frame.payload.as_ref().and_then(entries::parse) else {
-            let details = format!("{topic} holds {command:?}, which no producer sent");
-            context.history.wrong(Rule::NothingInvented, details);
-            return Err(Retry("an entry is corrupt".into()));
-        };
-        for message in entry.messages {
+        for message in parse_entry(context, &command, frame.payload.as_ref())?.messages.into_iter().flatten()
+        {
             context.history.record(Event::DeadLettered { subscription, message });
         }
         connection.send(api::CommandAck { message_id: vec![command.message_id], ..Default::default() });

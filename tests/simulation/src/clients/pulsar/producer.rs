@@ -2,16 +2,25 @@
 
 use std::collections::VecDeque;
 
+use bytes::BytesMut;
 use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{CommandProducer, CommandSendReceipt, CompressionType};
+use magnetar_proto::pulsar::api::{
+    CommandCloseProducer, CommandProducer, CommandSendReceipt, ProducerAccessMode,
+};
+use magnetar_test_history::{Event, Position, Rule};
 
 use super::entries::{EntryBuilder, Outgoing};
-use super::{Connection, unexpected};
-use crate::clients::{Application, Context, REQUEST_TIMEOUT, Retry};
+use super::segments::LayoutSession;
+use super::{Connection, Partition, unexpected};
+use crate::clients::application::{Application, Turn};
+use crate::clients::{Context, REQUEST_TIMEOUT, Retry};
 use crate::dice::Dice;
-use crate::history::{Event, Position, Rule};
-use crate::plan::{Batching, ProducerPlan, StepId};
+use crate::plan::{Batching, ProducerPlan, PulsarProducer, Recovery, StepId};
 use crate::world::{now, sleep_until};
+
+pub(crate) fn producer_name(step: StepId) -> String {
+    format!("producer-{step}")
+}
 
 /// Returns when all of the producer's messages are stored.
 pub(crate) async fn produce(
@@ -19,80 +28,152 @@ pub(crate) async fn produce(
     dice: &Dice,
     step: StepId,
     plan: &ProducerPlan,
-    batching: Batching,
-    compression: CompressionType,
+    client: PulsarProducer,
 ) {
+    let is_replicator = client.batching == Batching::Replicator;
     let builder = EntryBuilder {
         context,
         dice,
-        application: Application::new(context, step, plan),
-        producer_name: format!("producer-{step}"),
-        batching,
-        compression,
+        application: Application::new(context, dice, step, plan),
+        producer_name: if is_replicator {
+            format!("pulsar.repl.cluster-{step}")
+        } else {
+            producer_name(step)
+        },
+        client,
         next_sequence_id: 0,
+        sent: Vec::new(),
     };
-    let topic = context.plan.topics[plan.topic].pulsar_name(plan.partition);
-    let mut producer = Producer { context, topic, builder, pending: VecDeque::new(), epoch: 0 };
-    while let Err(retry) = producer.run_connection().await {
-        retry.back_off(dice).await;
-        producer.epoch += 1;
+    let mut producer = Producer {
+        context,
+        dice,
+        plan,
+        builder,
+        pending: VecDeque::new(),
+        confirmed: 0,
+        epoch: 0,
+        has_restarted: false,
+    };
+    loop {
+        while let Err(retry) = producer.run_connection().await {
+            producer.builder.application.back_off(retry).await;
+        }
+        if !producer.builder.application.next_round().await {
+            return;
+        }
     }
 }
 
 struct Producer<'a> {
     context: &'a Context,
-    topic: String,
+    dice: &'a Dice,
+    plan: &'a ProducerPlan,
     builder: EntryBuilder<'a>,
     pending: VecDeque<Outgoing>,
+    /// The number of the first message after the last one that has a receipt.
+    confirmed: u64,
     /// The number of earlier attempts to connect.
     epoch: u64,
+    /// Whether the application has restarted since the last connection.
+    has_restarted: bool,
 }
 
 impl Producer<'_> {
     async fn run_connection(&mut self) -> Result<(), Retry> {
-        let mut connection = Connection::to_owner(self.context, &self.topic).await?;
-        let create = CommandProducer {
-            topic: self.topic.clone(),
-            producer_name: Some(self.builder.producer_name.clone()),
-            epoch: Some(self.epoch),
-            ..Default::default()
+        let topic = &self.context.plan.topics[self.plan.topic];
+        let mut layouts =
+            if topic.has_segments() { Some(LayoutSession::open(self.context, topic).await?) } else { None };
+        let partition = match &layouts {
+            Some(layouts) => layouts.active_segment(self.plan.partition)?,
+            None => Partition::of(topic, self.plan.partition),
         };
-        match connection.request(create).await? {
-            Command::ProducerSuccess(_) => {}
-            other => return Err(unexpected(&other)),
-        }
-        for entry in &self.pending {
-            connection.send_entry(entry.command.clone(), &entry.bytes);
-        }
+        let mut connection = self.connect(&partition).await?;
         let mut last_progress = now();
         while !(self.builder.application.is_finished() && self.pending.is_empty()) {
-            let application = &self.builder.application;
             tokio::select! {
                 frame = connection.receive() => match frame?.command {
                     Command::SendReceipt(receipt) => {
-                        self.handle_receipt(&receipt)?;
+                        self.handle_receipt(&receipt, partition.index)?;
                         last_progress = now();
                     }
                     other => return Err(unexpected(&other)),
                 },
-                () = sleep_until(application.next_burst), if !application.is_finished() => {
+                turn = self.builder.application.next_turn() => {
                     if self.pending.is_empty() {
                         last_progress = now();
                     }
-                    for entry in self.builder.burst() {
-                        connection.send_entry(entry.command.clone(), &entry.bytes);
-                        self.pending.push_back(entry);
-                    }
+                    self.take_turn(turn, &mut connection)?;
                 }
+                Some(retry) = async { Some(layouts.as_mut()?.sealing(partition.index).await) } => return Err(retry),
                 () = sleep_until(last_progress + REQUEST_TIMEOUT), if !self.pending.is_empty() => {
                     return Err(Retry("no receipt arrived".into()));
                 }
             }
         }
+        connection.request(CommandCloseProducer::default()).await.map(drop)
+    }
+
+    /// Creates the producer on the partition's owner, and sends what is pending.
+    async fn connect(&mut self, partition: &Partition) -> Result<Connection, Retry> {
+        let client = self.builder.client;
+        let version =
+            if client.batching == Batching::Go { "Pulsar Go 0.17.0" } else { super::CLIENT_VERSION };
+        let mut connection = Connection::to_owner_as(self.context, &partition.name, version).await?;
+        let mode =
+            if client.is_exclusive { ProducerAccessMode::Exclusive } else { ProducerAccessMode::Shared };
+        let create = CommandProducer {
+            topic: partition.name.clone(),
+            producer_name: Some(self.builder.producer_name.clone()),
+            producer_access_mode: Some(mode.into()),
+            epoch: Some(self.epoch),
+            ..Default::default()
+        };
+        self.epoch += 1;
+        let created = match connection.request(create).await? {
+            Command::ProducerSuccess(created) => created,
+            other => return Err(unexpected(&other)),
+        };
+        if std::mem::take(&mut self.has_restarted) {
+            if client.recovery == Recovery::Replay {
+                let checkpoint = self.confirmed.saturating_sub(self.dice.between(0..=8));
+                self.pending = self.builder.replay(checkpoint).into();
+            } else {
+                self.builder.next_sequence_id = (created.last_sequence_id() + 1) as u64;
+                self.pending.clear();
+            }
+        }
+        for entry in &self.pending {
+            connection.send_entry(entry.command.clone(), &entry.bytes);
+        }
+        Ok(connection)
+    }
+
+    fn take_turn(&mut self, turn: Turn, connection: &mut Connection) -> Result<(), Retry> {
+        if let Turn::Mishap = turn {
+            if self.builder.client.recovery != Recovery::Resend {
+                (self.has_restarted, self.epoch) = (true, 0);
+            }
+            return Err(Retry("the producer has a mishap".into()));
+        }
+        let is_faulty = self.context.is_turbulent() && self.dice.percent(self.plan.mishap_percent);
+        for entry in self.builder.burst() {
+            let mut bytes = BytesMut::from(&entry.bytes[..]);
+            // The broker refuses an entry that was damaged on its way, and the client resends its intact copy.
+            if is_faulty && self.dice.percent(20) {
+                *bytes.last_mut().expect("an entry is not empty") ^= 1;
+            }
+            connection.send_entry(entry.command.clone(), &bytes);
+            self.pending.push_back(entry);
+        }
+        // A connection can end in the middle of a burst.
+        if self.builder.application.expects_mishap() && self.dice.percent(50) {
+            let output = &mut connection.socket.output;
+            output.truncate(self.dice.index(output.len()));
+        }
         Ok(())
     }
 
-    fn handle_receipt(&mut self, receipt: &CommandSendReceipt) -> Result<(), Retry> {
+    fn handle_receipt(&mut self, receipt: &CommandSendReceipt, partition: u32) -> Result<(), Retry> {
         let history = &self.context.history;
         let Some(entry) = self.pending.pop_front_if(|entry| entry.command.sequence_id == receipt.sequence_id)
         else {
@@ -105,8 +186,13 @@ impl Producer<'_> {
         };
         let id = receipt.message_id.as_ref().filter(|id| id.ledger_id != u64::MAX);
         for (message, index) in entry.messages.into_iter().zip(0..) {
-            let position = id.map(|id| Position::Entry { ledger: id.ledger_id, entry: id.entry_id, index });
-            history.record(Event::Stored { message, position });
+            // A replayed message keeps its first receipt.
+            if message.number >= self.confirmed {
+                self.confirmed = message.number + 1;
+                let position =
+                    id.map(|id| Position::Entry { ledger: id.ledger_id, entry: id.entry_id, index });
+                history.record(Event::Stored { message, partition, position });
+            }
         }
         Ok(())
     }

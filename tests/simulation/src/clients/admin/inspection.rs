@@ -1,0 +1,115 @@
+//! Reads the state of topics and brokers, as monitoring and operators do.
+
+use serde_json::Value;
+
+use super::NO_BODY;
+use crate::clients::pulsar::consumer::subscription_name;
+use crate::clients::pulsar::dead_letters;
+use crate::clients::{Context, in_time};
+use crate::dice::Dice;
+use crate::plan::{StepId, TopicId, TopicKind};
+use crate::world::sleep;
+
+const TOPIC_PAGES: [&str; 17] = [
+    "stats?getPreciseBacklog=true&subscriptionBacklogSize=true&getEarliestTimeInBacklog=true",
+    "internalStats",
+    "internal-info",
+    "why",
+    "timeline",
+    "lastMessageId",
+    "examinemessage?initialPosition=earliest&messagePosition=2",
+    "examinemessage?initialPosition=latest&messagePosition=1",
+    "messageid/1767225615000",
+    "messages",
+    "messages/page",
+    "compaction",
+    "subscriptions",
+    "properties",
+    "kafkaGroups",
+    "backlogQuotaMap?applied=true",
+    "retention?applied=true",
+];
+const SUBSCRIPTION_PAGES: [&str; 3] = ["why", "position/2", "properties"];
+const NAMESPACE_PAGES: [&str; 3] = ["topics", "summary", "bundles"];
+const BROKER_PAGES: [&str; 7] = [
+    "/metrics",
+    "brokers/health",
+    "brokers/configuration/runtime",
+    "broker-stats/topics",
+    "broker-stats/overview",
+    "broker-stats/top",
+    "broker-stats/load-report",
+];
+
+impl Context {
+    /// Reads random pages. The responses are not checked, but the reads must not disturb anything else.
+    pub(super) async fn inspect(&self, dice: &Dice, topic: TopicId) {
+        let partitions = self.plan.topics[topic].partition_indexes().len();
+        let subscriptions = self.plan.subscriptions().filter(|(_, plan)| plan.topic == topic);
+        let subscriptions = Vec::from_iter(subscriptions.map(|(step, _)| subscription_name(step)));
+        for _ in 0..dice.between(1..=20) {
+            let partition = self.partition_path(topic, dice.index(partitions) as u32);
+            let subscription =
+                subscriptions.get(dice.index(2)).map(|name| format!("{partition}/subscription/{name}"));
+            let (method, path) = match (dice.index(10), subscription) {
+                (0, Some(subscription)) => ("POST", format!("{subscription}/analyzeBacklog")),
+                (1 | 2, Some(subscription)) => {
+                    ("GET", format!("{subscription}/{}", dice.pick(&SUBSCRIPTION_PAGES)))
+                }
+                (3, _) => ("GET", format!("{}/{}", self.namespace_path(topic), dice.pick(&NAMESPACE_PAGES))),
+                (4, _) => ("GET", dice.pick(&BROKER_PAGES).to_owned()),
+                _ => ("GET", format!("{partition}/{}", dice.pick(&TOPIC_PAGES))),
+            };
+            let status = self.attempt(method, &path, NO_BODY).await.map(|response| response.status);
+            tracing::debug!("{method} {path} returned {status:?}");
+            if status.is_err() && dice.percent(50) {
+                return;
+            }
+            sleep(dice.millis(0..=500)).await;
+        }
+    }
+
+    /// Returns whether the subscription has no backlog on any partition or on its dead-letter topic.
+    pub(crate) async fn is_drained(&self, topic: TopicId, step: StepId) -> bool {
+        let plan = &self.plan.topics[topic];
+        let scalable = format!("scalable/{}", plan.path());
+        let mut paths = if plan.kind == TopicKind::NonPersistent {
+            Vec::new()
+        } else if plan.has_segments() && self.admin("GET", &scalable, NO_BODY).await.status.is_success() {
+            vec![scalable]
+        } else {
+            Vec::from_iter(plan.partition_indexes().map(|index| self.partition_path(topic, index)))
+        };
+        paths.extend(
+            plan.has_dead_letters.then(|| format!("persistent/{}", dead_letters::topic_path(plan, step))),
+        );
+        for path in paths {
+            let stats = self.admin("GET", &format!("{path}/stats"), NO_BODY).await.body;
+            if stats["subscriptions"][subscription_name(step)]["msgBacklog"] != 0 {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns the names of the topics that each broker has in memory.
+    pub(crate) async fn loaded_topics(&self) -> Vec<Vec<String>> {
+        let mut all = Vec::new();
+        for broker in self.cluster.http_addresses() {
+            let stats = loop {
+                match in_time(self.exchange(&broker, "GET", "broker-stats/topics", NO_BODY)).await {
+                    Ok(response) => break response.body,
+                    Err(retry) => retry.back_off(&self.cluster.world.dice).await,
+                }
+            };
+            // The statistics are nested by namespace, bundle and domain.
+            let domains = values(&stats).flat_map(values).flat_map(values).filter_map(Value::as_object);
+            all.push(domains.flat_map(|topics| topics.keys().cloned()).collect());
+        }
+        all
+    }
+}
+
+fn values(object: &Value) -> impl Iterator<Item = &Value> {
+    object.as_object().into_iter().flat_map(|fields| fields.values())
+}

@@ -1,0 +1,109 @@
+//! The producers and readers of a plan.
+
+use magnetar_proto::pulsar::api::CompressionType;
+use magnetar_proto::pulsar::api::command_subscribe::SubType;
+
+use super::TopicId;
+
+#[derive(Clone, Debug)]
+pub(crate) struct ProducerPlan {
+    pub(crate) topic: TopicId,
+    /// The partition, or the hash of all keys on a topic with segments.
+    pub(crate) partition: u32,
+    pub(crate) client: ProducerClient,
+    pub(crate) messages: u64,
+    pub(crate) payload_bytes_max: usize,
+    pub(crate) tombstone_percent: u64,
+    /// The share of bursts after which the producer loses its connection before the receipts arrive.
+    pub(crate) mishap_percent: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ProducerClient {
+    Pulsar(PulsarProducer),
+    Kafka { is_idempotent: bool, is_compressed: bool },
+    Http,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PulsarProducer {
+    pub(crate) batching: Batching,
+    pub(crate) compression: CompressionType,
+    pub(crate) recovery: Recovery,
+    pub(crate) is_exclusive: bool,
+}
+
+/// The way in which a Pulsar producer turns messages into entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Batching {
+    Single,
+    /// Single messages, some of which have a delivery time.
+    Delayed,
+    /// Single messages whose sequence ids are out of order, as Go's client sends them from several threads.
+    Go,
+    /// Single messages of several producers, as Apache Pulsar's geo-replicator forwards them.
+    Replicator,
+    Chunks,
+    /// Batches that state their lowest and highest sequence id, as Java's client sends them.
+    Java {
+        by_key: bool,
+    },
+    /// Batches that state only their first sequence id, as the C++ and Python clients send them.
+    Cpp {
+        by_key: bool,
+    },
+    /// The same batches, which are overtaken by delayed messages.
+    CppWithDelays,
+}
+
+/// What happens after a Pulsar producer's mishap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Recovery {
+    /// The client library reconnects and resends its pending entries.
+    Resend,
+    /// The application restarts, forgets its pending messages, and continues after the broker's last sequence id.
+    Continue,
+    /// The application restarts, and sends its messages again from an earlier checkpoint with the same sequence ids.
+    Replay,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct SubscriptionPlan {
+    pub(crate) topic: TopicId,
+    /// On a topic with segments, a Shared subscription has queue consumers, and any other has stream consumers.
+    pub(crate) kind: SubType,
+    pub(crate) consumers: u32,
+    pub(crate) acks: Acks,
+    /// Whether consumers ask the broker to confirm their acknowledgements.
+    pub(crate) ack_receipts: bool,
+    /// The share of entries that a consumer holds for a while or asks to have redelivered.
+    pub(crate) hesitation_percent: u64,
+    /// Whether consumers sometimes seek to the first message.
+    pub(crate) seeks: bool,
+    pub(crate) permits: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Acks {
+    Individual,
+    /// Each message of a batch is acknowledged by itself.
+    BatchIndex,
+    Cumulative,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReaderClient {
+    Pulsar {
+        reads_compacted: bool,
+    },
+    /// A Kafka consumer with assigned partitions. With `commits`, it resumes at its committed offsets.
+    Kafka {
+        commits: bool,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GroupProtocol {
+    Classic,
+    Consumer,
+}

@@ -1,0 +1,67 @@
+//! The faults of a plan.
+
+use std::time::Duration;
+
+/// A machine of the cluster, or the machine of all clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Node {
+    Broker(usize),
+    Bookie(usize),
+    Metadata,
+    Clients,
+}
+
+/// A fault. Each ends by itself.
+#[derive(Clone, Debug)]
+pub(crate) enum Fault {
+    Kill {
+        nodes: Vec<Node>,
+        downtime: Duration,
+    },
+    /// The machines lose power, and with it some or all unsynced writes.
+    PowerCut {
+        nodes: Vec<Node>,
+        downtime: Duration,
+    },
+    /// The process shuts down cleanly and starts again.
+    Restart {
+        node: Node,
+    },
+    Pause {
+        node: Node,
+        duration: Duration,
+    },
+    /// The broker that makes the `nth` next metadata write is killed or paused before it gets the response.
+    InterruptWriter {
+        nth: usize,
+        is_killed: bool,
+        duration: Duration,
+    },
+    Partition {
+        node: Node,
+        from: Vec<Node>,
+        one_way: bool,
+        duration: Duration,
+    },
+    ResetConnections {
+        node: Node,
+        with: Node,
+    },
+    LoseMetadataResponses {
+        duration: Duration,
+    },
+    FillDisk {
+        bookie: usize,
+        duration: Duration,
+    },
+    FailSync {
+        bookie: usize,
+    },
+    SkewClock {
+        node: Node,
+        skew_ms: i64,
+    },
+}
+
+/// The largest difference between a host's wall clock and true time.
+pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);

@@ -1,0 +1,151 @@
+//! Draws the producers and readers of a topic.
+
+use std::time::Duration;
+
+use magnetar_proto::pulsar::api::CompressionType;
+use magnetar_proto::pulsar::api::command_subscribe::SubType;
+
+use super::Generator;
+use crate::plan::{
+    Acks, Action, Batching, CompactionPlan, GroupProtocol, Operation, ProducerClient, ProducerPlan,
+    PulsarProducer, ReaderClient, Recovery, Restriction, Stage, StepId, SubscriptionPlan, TopicId, TopicKind,
+};
+
+impl Generator {
+    /// Clients mostly start at once, and sometimes find a backlog or an idle topic.
+    fn client_start(&self) -> Duration {
+        if self.dice.percent(70) { Duration::ZERO } else { self.any_time() }
+    }
+
+    fn add_reader(&mut self, action: Action) -> StepId {
+        if self.dice.percent(15) {
+            self.add(Stage::Calm, Duration::ZERO, action)
+        } else {
+            self.add(Stage::Turbulence, self.client_start(), action)
+        }
+    }
+
+    /// Returns the steps of the subscriptions.
+    pub(super) fn add_readers(&mut self, topic: TopicId) -> Vec<StepId> {
+        if self.plan.topics[topic].kind == TopicKind::Regular {
+            if self.dice.percent(45) {
+                self.add_reader(Action::Read {
+                    topic,
+                    client: ReaderClient::Kafka { commits: self.dice.percent(60) },
+                });
+            }
+            let is_compacted = self.plan.topics[topic].compaction != CompactionPlan::None;
+            if self.dice.percent(if is_compacted { 60 } else { 15 }) {
+                let client = ReaderClient::Pulsar { reads_compacted: self.dice.percent(70) };
+                self.add_reader(Action::Read { topic, client });
+            }
+            if self.dice.percent(20) {
+                let protocol = self.dice.pick(&[GroupProtocol::Classic, GroupProtocol::Consumer]);
+                let group = Action::Group { topic, members: self.dice.between(2..=3) as u32, protocol };
+                self.add(Stage::Turbulence, self.client_start(), group);
+            }
+        }
+        let count = self.dice.pick(&[0, 1, 1, 1, 1, 1, 2, 2, 2]);
+        (0..count).map(|_| self.add_reader(Action::Subscribe(self.subscription(topic)))).collect()
+    }
+
+    fn subscription(&self, topic: TopicId) -> SubscriptionPlan {
+        let dice = &self.dice;
+        let plan = &self.plan.topics[topic];
+        let kinds = [SubType::Exclusive, SubType::Shared, SubType::Failover, SubType::KeyShared];
+        let kind = dice.pick(if plan.has_segments() { &kinds[..2] } else { &kinds });
+        let acks = [Acks::Individual, Acks::BatchIndex, Acks::Cumulative];
+        let is_shared = matches!(kind, SubType::Shared | SubType::KeyShared);
+        SubscriptionPlan {
+            topic,
+            kind,
+            consumers: if kind == SubType::Exclusive && !plan.has_segments() {
+                1
+            } else {
+                dice.between(1..=3) as u32
+            },
+            acks: dice.pick(if is_shared { &acks[..2] } else { &acks }),
+            ack_receipts: dice.percent(60),
+            hesitation_percent: dice.pick(&[0, 5, 30]),
+            seeks: plan.kind == TopicKind::Regular && dice.percent(10),
+            permits: dice.pick(&[1, 10, 1_000]),
+        }
+    }
+
+    pub(super) fn add_producers(&mut self, topic: TopicId) {
+        let count = self.dice.between(1..=3);
+        for _ in 0..count {
+            let dice = &self.dice;
+            let plan = &self.plan.topics[topic];
+            let producer = ProducerPlan {
+                topic,
+                partition: dice.index(if plan.has_segments() {
+                    1 << 16
+                } else {
+                    plan.partition_indexes().len()
+                }) as u32,
+                client: self.producer_client(topic, count == 1),
+                messages: dice.pick(&[10, 100, 100, 300]),
+                payload_bytes_max: dice.pick(&[10, 10, 300, 5_000]),
+                tombstone_percent: if plan.compaction == CompactionPlan::None {
+                    0
+                } else {
+                    dice.pick(&[0, 20])
+                },
+                mishap_percent: dice.pick(&[0, 0, 5, 25]),
+            };
+            self.add(Stage::Turbulence, self.client_start(), Action::Produce(producer));
+        }
+    }
+
+    fn producer_client(&self, topic: TopicId, is_only: bool) -> ProducerClient {
+        let dice = &self.dice;
+        let plan = &self.plan.topics[topic];
+        let is_recreated =
+            self.plan.has_operation(topic, |operation| matches!(operation, Operation::Recreate(_)));
+        match dice.index(100) {
+            0..28 if plan.kind == TopicKind::Regular => {
+                ProducerClient::Kafka { is_idempotent: dice.percent(75), is_compressed: dice.percent(40) }
+            }
+            // A request over HTTP would auto-create a deleted partitioned topic without its partitions.
+            28..38 if plan.kind == TopicKind::Regular && !is_recreated => ProducerClient::Http,
+            _ => ProducerClient::Pulsar(self.pulsar_producer(topic, is_only, is_recreated)),
+        }
+    }
+
+    fn pulsar_producer(&self, topic: TopicId, is_only: bool, is_recreated: bool) -> PulsarProducer {
+        use CompressionType::{Lz4, None, Snappy, Zlib, Zstd};
+        let dice = &self.dice;
+        let plan = &self.plan.topics[topic];
+        let by_key = dice.percent(50);
+        let mut batchings = vec![Batching::Single, Batching::Delayed, Batching::Java { by_key }];
+        if !plan.has_segments() {
+            batchings.extend([Batching::Java { by_key }, Batching::Cpp { by_key }, Batching::Cpp { by_key }]);
+            batchings.extend([Batching::CppWithDelays, Batching::Go, Batching::Replicator]);
+            // The history counts each chunk as a message, but compaction keeps or removes all chunks together.
+            batchings.extend(
+                (!matches!(plan.compaction, CompactionPlan::Kafka { .. })).then_some(Batching::Chunks),
+            );
+        }
+        let batching = dice.pick(&batchings);
+        // While deduplication is off, the broker reports no sequence id, and a restarted application would reuse ids.
+        let is_suspended =
+            |operation: &Operation| matches!(operation, Operation::Restrict(Restriction::NoDeduplication));
+        let may_restart =
+            !plan.has_segments() && !is_recreated && !self.plan.has_operation(topic, is_suspended);
+        let recovery = match batching {
+            _ if !may_restart || batching == Batching::Replicator || dice.percent(50) => Recovery::Resend,
+            // As in Apache Pulsar, an application that replays messages must not batch them by key.
+            Batching::Single | Batching::Java { by_key: false } | Batching::Cpp { by_key: false }
+                if dice.percent(70) =>
+            {
+                Recovery::Replay
+            }
+            _ => Recovery::Continue,
+        };
+        // A chunk is a part of the compressed message, and the clients here check each chunk by itself.
+        let is_plain = batching == Batching::Chunks || dice.percent(50);
+        let compression = if is_plain { None } else { dice.pick(&[Lz4, Zlib, Zstd, Snappy]) };
+        PulsarProducer { batching, compression, recovery, is_exclusive: is_only && dice.percent(30) }
+    }
+}

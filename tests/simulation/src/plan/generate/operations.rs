@@ -1,0 +1,119 @@
+//! Draws the operations on a topic.
+
+use super::Generator;
+use crate::plan::{
+    Action, CompactionPlan, Deletion, EVICTION, Movement, Operation, Restriction, Setting, Stage, StepId,
+    TopicId, TopicKind,
+};
+
+const SETTINGS: [Setting; 11] = [
+    Setting::NamespacePolicy("maxProducersPerTopic"),
+    Setting::NamespacePolicy("maxConsumersPerTopic"),
+    Setting::NamespacePolicy("maxSubscriptionsPerTopic"),
+    Setting::TopicPolicy("maxProducers"),
+    Setting::TopicPolicy("maxConsumers"),
+    Setting::TopicPolicy("maxSubscriptionsPerTopic"),
+    Setting::Kafka("flush.ms"),
+    Setting::Kafka("flush.messages"),
+    Setting::Kafka("file.delete.delay.ms"),
+    Setting::Schema,
+    Setting::Grant,
+];
+
+const RESTRICTIVE_POLICIES: [(&str, &str); 9] = [
+    ("maxMessageSize", "200"),
+    ("maxConsumersPerSubscription", "1"),
+    ("maxUnackedMessagesOnConsumer", "2"),
+    ("maxUnackedMessagesOnSubscription", "3"),
+    ("publishRate", r#"{"publishThrottlingRateInMsg": 3}"#),
+    ("dispatchRate", r#"{"dispatchThrottlingRateInMsg": 3, "ratePeriodInSecond": 1}"#),
+    ("subscriptionDispatchRate", r#"{"dispatchThrottlingRateInByte": 500, "ratePeriodInSecond": 1}"#),
+    ("subscribeRate", r#"{"subscribeThrottlingRatePerConsumer": 1, "ratePeriodInSecond": 5}"#),
+    ("delayedDelivery", r#"{"active": true, "tickTime": 1000, "maxDeliveryDelayInMillis": 1000}"#),
+];
+
+impl Generator {
+    pub(super) fn add_operations(&mut self, topic: TopicId, subscriptions: &[StepId]) {
+        for (percent, operation) in self.operations(topic, subscriptions) {
+            let repeats =
+                !matches!(operation, Operation::Recreate(_) | Operation::Restrict(_) | Operation::Migrate);
+            let count =
+                if self.dice.percent(percent) { 1 + u64::from(repeats && self.dice.percent(50)) } else { 0 };
+            for _ in 0..count {
+                self.add(
+                    Stage::Turbulence,
+                    self.any_time(),
+                    Action::Operate { topic, operation: operation.clone() },
+                );
+            }
+        }
+        let is_regular = self.plan.topics[topic].kind == TopicKind::Regular;
+        if is_regular && self.plan.topics[topic].kafka_settings().is_empty() && self.dice.percent(15) {
+            self.add(
+                Stage::Turbulence,
+                self.any_time(),
+                Action::Operate { topic, operation: Operation::RemovePolicies },
+            );
+        } else if self.dice.percent(30) {
+            let at = self.any_time() / 2;
+            for setting in SETTINGS {
+                if is_regular || matches!(setting, Setting::NamespacePolicy(_)) {
+                    self.add(
+                        Stage::Turbulence,
+                        at,
+                        Action::Operate { topic, operation: Operation::Write(setting) },
+                    );
+                }
+            }
+        }
+    }
+
+    /// Returns the operations that suit the topic, each with the chance in percent that the plan has it.
+    fn operations(&self, topic: TopicId, subscriptions: &[StepId]) -> Vec<(u64, Operation)> {
+        let dice = &self.dice;
+        let plan = &self.plan.topics[topic];
+        let mut operations =
+            vec![(30, Operation::UnloadNamespace), (25, Operation::SplitBundle), (25, Operation::Inspect)];
+        let move_cursor = |movements: &[Movement]| {
+            let subscription = *subscriptions.get(dice.index(2))?;
+            Some((30, Operation::MoveCursor { subscription, movement: dice.pick(movements) }))
+        };
+        let quota = || {
+            let action = dice.pick(&["producer_request_hold", "producer_exception", EVICTION]);
+            (12, Operation::Restrict(Restriction::Quota { by_age: dice.percent(40), action }))
+        };
+        match plan.kind {
+            TopicKind::NonPersistent => operations.push((30, Operation::UnloadTopic)),
+            TopicKind::Migrating => operations.extend([(90, Operation::Migrate), (50, Operation::Reshape)]),
+            TopicKind::Scalable { .. } => {
+                let deletion = dice.pick(&[Deletion::Forced, Deletion::Abandoned, Deletion::Namespace]);
+                operations.extend([(90, Operation::Reshape), (15, Operation::Recreate(deletion)), quota()]);
+                operations.extend(move_cursor(&[Movement::SkipAll]).filter(|_| dice.percent(40)));
+            }
+            TopicKind::Regular => {
+                use Deletion::{Abandoned, Forced, Kafka, Namespace, Unforced};
+                use Movement::{Expire, SkipAll, SkipSome, ToNow, ToStart};
+                operations.extend([
+                    (35, Operation::UnloadTopic),
+                    (30, Operation::Trim),
+                    (15, Operation::Visit),
+                    (4, Operation::Truncate),
+                    (8, Operation::DeleteRecords),
+                    (30, Operation::Recreate(dice.pick(&[Forced, Abandoned, Unforced, Kafka, Namespace]))),
+                    (if plan.compaction == CompactionPlan::Manual { 100 } else { 0 }, Operation::Compact),
+                    (if plan.partitions > 0 { 25 } else { 0 }, Operation::AddPartition),
+                    (
+                        if plan.deduplication { 6 } else { 0 },
+                        Operation::Restrict(Restriction::NoDeduplication),
+                    ),
+                    quota(),
+                ]);
+                let restrict = |(path, value)| (6, Operation::Restrict(Restriction::Policy(path, value)));
+                operations.extend(RESTRICTIVE_POLICIES.map(restrict));
+                operations
+                    .extend(move_cursor(&[ToStart, ToStart, ToStart, ToNow, SkipSome, SkipAll, Expire]));
+            }
+        }
+        operations
+    }
+}

@@ -1,0 +1,89 @@
+//! Derives from a plan which guarantees its clients have.
+
+use std::time::Duration;
+
+use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_test_history::{
+    Compaction, Duplicates, Order, Producer, Reader, Retention, Source, Topic, Workload,
+};
+
+use super::{
+    Action, CLOCK_SKEW_MAX, CompactionPlan, Plan, ProducerClient, ProducerPlan, PulsarProducer, ReaderClient,
+    Recovery, RetentionPlan, TopicKind, TopicPlan,
+};
+
+impl Plan {
+    pub(crate) fn workload(&self) -> Workload {
+        Workload {
+            topics: self.topics.iter().map(topic).collect(),
+            producers: self.producers().map(|(step, producer)| (step, self.producer(producer))).collect(),
+            readers: self
+                .steps
+                .iter()
+                .filter_map(|step| Some((step.id, self.reader(&step.action)?)))
+                .collect(),
+            clock_skew_max: CLOCK_SKEW_MAX,
+        }
+    }
+
+    fn producer(&self, plan: &ProducerPlan) -> Producer {
+        let topic = &self.topics[plan.topic];
+        let duplicates = match plan.client {
+            ProducerClient::Kafka { is_idempotent: true, .. } => Duplicates::OnNewTopic,
+            ProducerClient::Kafka { .. }
+            | ProducerClient::Http
+            | ProducerClient::Pulsar(PulsarProducer { recovery: Recovery::Replay, .. }) => {
+                Duplicates::AnyTime
+            }
+            ProducerClient::Pulsar(_) if topic.deduplication => Duplicates::Never,
+            ProducerClient::Pulsar(_) => Duplicates::UntilReceipt,
+        };
+        Producer {
+            topic: plan.topic,
+            partition: (!topic.has_segments()).then_some(plan.partition),
+            duplicates,
+        }
+    }
+
+    fn reader(&self, action: &Action) -> Option<Reader> {
+        match *action {
+            Action::Subscribe(ref plan) => {
+                let order = match plan.kind {
+                    SubType::Shared => Order::None,
+                    SubType::KeyShared => Order::Key,
+                    _ if self.topics[plan.topic].has_segments() => Order::Segments,
+                    SubType::Exclusive | SubType::Failover => Order::Partition,
+                };
+                Some(Reader { topic: plan.topic, source: Source::Subscription, order })
+            }
+            Action::Read { topic, client } => {
+                let source = match client {
+                    ReaderClient::Pulsar { reads_compacted: false } => Source::Log,
+                    ReaderClient::Pulsar { reads_compacted: true } => Source::CompactedLog,
+                    ReaderClient::Kafka { .. } => Source::Offsets,
+                };
+                Some(Reader { topic, source, order: Order::Partition })
+            }
+            _ => None,
+        }
+    }
+}
+
+fn topic(plan: &TopicPlan) -> Topic {
+    let compaction = match plan.compaction {
+        CompactionPlan::None => Compaction::Never,
+        CompactionPlan::Manual | CompactionPlan::Threshold(_) => Compaction::KeepsLog,
+        CompactionPlan::Kafka { lag_max, .. } => Compaction::ReplacesLog { lag_max },
+    };
+    // After one of Pulsar's compactions, the newest value of each key outlives the retention.
+    let finite = if compaction == Compaction::KeepsLog { Retention::AtLeast } else { Retention::Time };
+    let retention = match plan.retention {
+        RetentionPlan::Unlimited => Retention::Unlimited,
+        RetentionPlan::None if matches!(compaction, Compaction::ReplacesLog { .. }) => Retention::Unlimited,
+        RetentionPlan::None | RetentionPlan::KafkaBytes(_) => Retention::AtLeast(Duration::ZERO),
+        RetentionPlan::OneMinute => finite(Duration::from_secs(60)),
+        RetentionPlan::KafkaTime(time) => finite(time),
+    };
+    let is_non_persistent = plan.kind == TopicKind::NonPersistent;
+    Topic { is_non_persistent, message_ttl: plan.message_ttl, retention, compaction }
+}

@@ -1,0 +1,110 @@
+//! Deletes all tenants, and checks that nothing of them is left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_common::metadata::MetadataStore;
+use magnetar_test_history::{Event, Rule};
+
+use super::steps::{self, Tasks};
+use super::{PHASE_TIMEOUT, REQUEST_LIFETIME, phase, read_settings, set_up};
+use crate::clients::Context;
+use crate::plan::{Action, Stage};
+use crate::world::{now, sleep};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The time after which the tasks of closed connections and finished requests have ended.
+const TASK_LINGER_MAX: Duration = Duration::from_secs(30);
+const TASK_COUNTS: usize = 10;
+const TASK_COUNT_INTERVAL: Duration = Duration::from_millis(130);
+/// The pool of connections to other brokers has a task once it has been used.
+const PEER_POOL_TASKS: usize = 1;
+/// A connection to a bookie has a task that reads and one that writes.
+const TASKS_PER_BOOKIE: usize = 2;
+/// A partition of Kafka's groups has a task for its topic and one for its coordinator.
+const TASKS_PER_COORDINATOR: usize = 2;
+
+/// `tasks_at_start` is the number of tasks in a broker that has not been used.
+pub(super) async fn run(context: &Arc<Context>, mut tasks: Tasks, tasks_at_start: usize) -> Option<()> {
+    tasks.start(context, |step| step.stage == Stage::Teardown);
+    let has_faults = !tasks.faults.is_empty();
+    steps::finish(&mut tasks.faults).await;
+    phase(context, "the deletion of the tenants", steps::finish(&mut tasks.operations)).await?;
+    if has_faults {
+        let quiet_since = now();
+        sleep(REQUEST_LIFETIME).await;
+        context.history.record(Event::Healed { quiet_since });
+    }
+    wait_until_nothing_is_left(context).await?;
+    tasks.stop_readers().await;
+    expect_no_tasks(context, tasks_at_start).await;
+
+    // The new tenants must inherit no message, setting or offset.
+    set_up(context).await?;
+    let read_everything = async {
+        read_settings(context).await;
+        for step in context.plan.steps.iter().filter(|step| matches!(step.action, Action::Read { .. })) {
+            steps::perform(context, step).await;
+        }
+    };
+    phase(context, "the reads of new tenants", read_everything).await
+}
+
+async fn wait_until_nothing_is_left(context: &Context) -> Option<()> {
+    let deadline = now() + PHASE_TIMEOUT;
+    loop {
+        let mut left = records_of_tenants(context).await;
+        let loaded = context.loaded_topics().await.into_iter().flatten();
+        left.extend(
+            loaded.filter(|topic| topic.contains("tenant-")).map(|topic| format!("{topic} in memory")),
+        );
+        if left.is_empty() {
+            return Some(());
+        }
+        if now() > deadline {
+            context.history.wrong(Rule::DeletedIsGone, format!("deleted tenants left {left:?}"));
+            return None;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Requires that a broker has only the tasks that it started with, and those for its peers and for Kafka's groups.
+async fn expect_no_tasks(context: &Context, tasks_at_start: usize) {
+    sleep(TASK_LINGER_MAX).await;
+
+    let loaded = context.loaded_topics().await;
+    // Brokers keep their connections to each other open for later use.
+    context.cluster.reset_connections_between_brokers();
+    // Periodic work starts short tasks, so the lowest of several counts is taken.
+    let mut lowest = vec![usize::MAX; loaded.len()];
+    for _ in 0..TASK_COUNTS {
+        sleep(TASK_COUNT_INTERVAL).await;
+        lowest
+            .iter_mut()
+            .zip(context.cluster.broker_tasks())
+            .for_each(|(lowest, tasks)| *lowest = tasks.min(*lowest));
+    }
+    for (broker, (tasks, topics)) in lowest.into_iter().zip(loaded).enumerate() {
+        let expected = tasks_at_start
+            + PEER_POOL_TASKS
+            + TASKS_PER_BOOKIE * context.plan.cluster.bookies
+            + TASKS_PER_COORDINATOR * topics.len();
+
+        if tasks > expected {
+            let details =
+                format!("broker {broker} has {tasks} tasks, but needs at most {expected} without tenants");
+            context.history.wrong(Rule::DeletedIsGone, details);
+        }
+    }
+}
+
+/// Returns the keys of all records that mention a tenant of the plan. A ledger's metadata names its topic.
+async fn records_of_tenants(context: &Context) -> Vec<String> {
+    let records = context.cluster.metadata.store.scan("/", None, usize::MAX).await;
+    let mentions_tenant = |text: &[u8]| String::from_utf8_lossy(text).contains("tenant-");
+    let records = records.expect("the store is in memory").into_iter();
+    let found =
+        records.filter(|(key, value)| mentions_tenant(key.as_bytes()) || mentions_tenant(&value.bytes));
+    found.map(|(key, _)| key).collect()
+}
