@@ -53,7 +53,7 @@ pub(super) async fn run(
     // The batch grows on demand, because most topics never have more than a few queued requests.
     let mut batch = Vec::new();
     let mut is_flooded = false;
-    Box::pin(topic.clean_at_load()).await;
+    Box::pin(topic.clean_before_serving()).await;
     let closing = loop {
         if std::mem::take(&mut is_flooded) {
             // Yield, because the topic's connections and other topics need this thread too.

@@ -62,10 +62,11 @@ impl Handle {
         loop {
             round += 1;
             let known = counted.clone();
-            let left = match self.run(move |topic| topic.begin_index(known, round == ROUNDS).boxed()).await? {
-                Ok(bounds) => return Ok(bounds),
-                Err(left) => left,
-            };
+            let left =
+                match self.run(move |topic| topic.index_for_reader(known, round == ROUNDS).boxed()).await? {
+                    Ok(bounds) => return Ok(bounds),
+                    Err(left) => left,
+                };
             // Errors are ignored here, because the ledger may have been deleted. The last round reports any
             // error that persists.
             for view in left {
@@ -88,6 +89,20 @@ impl Topic {
         };
         let _turn = Arc::clone(&self.counting).try_lock_owned().map_err(busy)?;
         self.begin_index(LedgerIndexes::new(), true).await.map(drop)
+    }
+
+    /// Indexes the topic like [`Self::begin_index`], and then applies its retention. The log may hold expired
+    /// entries for a subscription, which a reader by index must not see.
+    async fn index_for_reader(
+        &mut self,
+        counted: LedgerIndexes,
+        is_last: bool,
+    ) -> Result<Result<watch::Receiver<Bounds>, Vec<LedgerView>>, TopicError> {
+        let indexed = self.begin_index(counted, is_last).await?;
+        if indexed.is_ok() {
+            self.clean_before_serving().await;
+        }
+        Ok(indexed)
     }
 
     /// Indexes the topic, or returns the uncounted ledgers if they are too large to count inline. First

@@ -190,6 +190,16 @@ async fn entries_that_expired_while_the_topic_was_not_in_memory_are_never_served
 }
 
 #[tokio::test]
+async fn the_first_reader_by_index_sees_no_expired_entry_that_a_subscription_keeps() {
+    let world = world_with(retained(Some(MINUTE), None)).await;
+    let topic = world.topic().await;
+    topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
+    Peer::producing(&topic).await.send_all(["a", "b"]).await;
+    pass(&world, &topic, MINUTE * 2).await;
+    assert_eq!(bounds(&topic).await, (2, 2));
+}
+
+#[tokio::test]
 async fn a_size_limit_keeps_the_newest_entries_that_reach_it() {
     let world = world_with(retained(None, Some(2_500))).await;
     let topic = world.topic().await;

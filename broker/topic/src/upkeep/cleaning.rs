@@ -96,9 +96,9 @@ fn applies(base: &Base) -> bool {
 }
 
 impl Topic {
-    /// Runs the first retention review, before the topic serves requests. If the bookies are slow, the review
-    /// is repeated in the background.
-    pub(crate) async fn clean_at_load(&mut self) {
+    /// Runs the first retention review after the topic was loaded or indexed, before it serves requests. If the
+    /// bookies are slow, the review is repeated in the background.
+    pub(crate) async fn clean_before_serving(&mut self) {
         let Some(review) = self.check_cleaning() else { return };
         let timeout = self.base.env.environment.clock.sleep(FIRST_REVIEW_TIMEOUT);
         tokio::select! {
