@@ -74,11 +74,11 @@ async fn expect_no_tasks(context: &Context, tasks_at_start: usize) {
     sleep(TASK_LINGER_MAX).await;
 
     let loaded = context.loaded_topics().await;
-    // Brokers keep their connections to each other open for later use.
-    context.cluster.reset_connections_between_brokers();
     // Periodic work starts short tasks, so the lowest of several counts is taken.
     let mut lowest = vec![usize::MAX; loaded.len()];
     for _ in 0..TASK_COUNTS {
+        // Brokers keep their connections to each other open, and use them for periodic requests.
+        context.cluster.reset_connections_between_brokers();
         sleep(TASK_COUNT_INTERVAL).await;
         lowest
             .iter_mut()
