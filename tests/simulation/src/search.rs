@@ -10,11 +10,13 @@ use std::time::Duration;
 use magnetar_common::clock::{Clock, SystemClock};
 use parking_lot::Mutex;
 
-use crate::plan::{Plan, StepId};
+use crate::plan::{Action, Plan, Step, StepId};
 use crate::run::{FAILED, PASSED};
 
-/// The real time after which a run counts as hung. A run usually takes about a second.
+/// The real time after which a run counts as hung. A run usually takes about a second, apart from its idle time.
 const HANG_TIMEOUT: Duration = Duration::from_secs(180);
+/// The least factor by which idle time passes faster than real time.
+const IDLE_SPEED_MIN: u32 = 100;
 
 /// The figures that a run reports if it passes.
 const FIGURES: [&str; 6] = ["seconds", "suspended", "messages", "operations", "events", "faults"];
@@ -36,10 +38,14 @@ impl Report {
             drop(stdout.read_to_string(&mut output));
             drop(sender.send(output));
         });
-        let output = receiver.recv_timeout(HANG_TIMEOUT);
+        let idle_time =
+            |step: &Step| if let Action::Idle(time) = step.action { time } else { Duration::ZERO };
+        let timeout = HANG_TIMEOUT
+            + Plan::generate(seed).steps.iter().map(idle_time).sum::<Duration>() / IDLE_SPEED_MIN;
+        let output = receiver.recv_timeout(timeout);
         drop(child.kill());
         drop(child.wait());
-        Self(output.unwrap_or_else(|_| format!("{FAILED} Hang: the run did not end within {HANG_TIMEOUT:?}")))
+        Self(output.unwrap_or_else(|_| format!("{FAILED} Hang: the run did not end within {timeout:?}")))
     }
 
     fn last_line(&self) -> &str {

@@ -9,7 +9,7 @@ use magnetar_test_history::{Event, Rule};
 use super::steps::{self, Tasks};
 use super::{PHASE_TIMEOUT, REQUEST_LIFETIME, phase, read_settings, set_up};
 use crate::clients::Context;
-use crate::plan::{Action, Stage};
+use crate::plan::{Action, Operation, Stage};
 use crate::world::{now, sleep};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -19,7 +19,7 @@ const TASK_COUNTS: usize = 10;
 const TASK_COUNT_INTERVAL: Duration = Duration::from_millis(130);
 /// The pool of connections to other brokers has a task once it has been used.
 const PEER_POOL_TASKS: usize = 1;
-/// A connection to a bookie has a task that reads and one that writes.
+/// A broker has one connection to each bookie for writes, and one for reads.
 const TASKS_PER_BOOKIE: usize = 2;
 /// A partition of Kafka's groups has a task for its topic and one for its coordinator.
 const TASKS_PER_COORDINATOR: usize = 2;
@@ -86,7 +86,11 @@ async fn expect_no_tasks(context: &Context, tasks_at_start: usize) {
             .for_each(|(lowest, tasks)| *lowest = tasks.min(*lowest));
     }
     for (broker, (tasks, topics)) in lowest.into_iter().zip(loaded).enumerate() {
+        // A health check loads a topic that the statistics do not list.
+        let is_inspected =
+            context.plan.operations().any(|(_, operation)| matches!(operation, Operation::Inspect));
         let expected = tasks_at_start
+            + usize::from(is_inspected)
             + PEER_POOL_TASKS
             + TASKS_PER_BOOKIE * context.plan.cluster.bookies
             + TASKS_PER_COORDINATOR * topics.len();

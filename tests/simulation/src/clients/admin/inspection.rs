@@ -32,7 +32,7 @@ const TOPIC_PAGES: [&str; 17] = [
 const SUBSCRIPTION_PAGES: [&str; 3] = ["why", "position/2", "properties"];
 const NAMESPACE_PAGES: [&str; 3] = ["topics", "summary", "bundles"];
 const BROKER_PAGES: [&str; 7] = [
-    "/metrics",
+    "/metrics/",
     "brokers/health",
     "brokers/configuration/runtime",
     "broker-stats/topics",

@@ -139,8 +139,8 @@ impl Generator {
         }
         let time = match self.dice.index(1_000) {
             0 => 25 * HOUR,
-            1..10 => 5 * HOUR,
-            10..200 => HOUR / 4,
+            1..4 => 5 * HOUR,
+            4..150 => HOUR / 4,
             _ => Duration::from_secs(150),
         };
         self.add(Stage::Idleness, Duration::ZERO, Action::Idle(time));
