@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use hyper::StatusCode;
+use magnetar_common::layout::PARTITIONED_TOPICS;
 use magnetar_common::metadata::MetadataStore;
 use magnetar_test_history::{Change, Outcome, Rule, Scope};
 use serde_json::{Value, json};
@@ -114,11 +115,16 @@ impl Context {
 
     /// Looks into the metadata store, because no request shows a partition whose partitioned topic is missing.
     async fn expect_no_partitions(&self, topic: TopicId) {
-        let prefix =
-            format!("/managed-ledgers/{}/persistent/orders-partition-", self.plan.topics[topic].namespace);
-        let records =
-            self.cluster.metadata.store.scan(&prefix, None, 1).await.expect("the store is in memory");
-        if let Some((key, _)) = records.first() {
+        let name = format!("{}/persistent/orders", self.plan.topics[topic].namespace);
+        let first_key = async |prefix: String| {
+            let records = self.cluster.metadata.store.scan(&prefix, None, 1).await;
+            records.expect("the store is in memory").pop().map(|(key, _)| key)
+        };
+        // A Kafka client may have created the partitioned topic again.
+        let is_partitioned = first_key(format!("{PARTITIONED_TOPICS}/{name}")).await.is_some();
+        if let Some(key) =
+            first_key(format!("/managed-ledgers/{name}-partition-")).await.filter(|_| !is_partitioned)
+        {
             self.history.wrong(Rule::DeletedIsGone, format!("{key} exists after its topic was deleted"));
         }
     }

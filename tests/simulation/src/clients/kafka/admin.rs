@@ -141,7 +141,7 @@ pub(in crate::clients) async fn delete_records(context: &Context, topic: TopicId
     let request = DeleteRecordsRequestData { topics, timeout_ms: TIMEOUT_MS, ..Default::default() };
     let (write, read) = (DeleteRecordsRequestData::write, DeleteRecordsResponseData::read);
     let deleted = async {
-        let mut leader = Connection::to_leader(context, &name, partition).await?;
+        let mut leader = Connection::to_leader(context, topic, partition).await?;
         let response = leader.request(Api::DeleteRecords, &request, write, read).await?;
         succeeded(only(only(response.topics)?.partitions)?.error_code)
     };

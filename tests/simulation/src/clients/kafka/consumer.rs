@@ -57,7 +57,7 @@ impl Fetcher<'_> {
         if let Some(coordinator) = &mut coordinator {
             *offset = self.committed_offset(coordinator).await?.unwrap_or(0);
         }
-        let mut leader = Connection::to_leader(self.context, &self.topic_name(), self.partition).await?;
+        let mut leader = Connection::to_leader(self.context, self.topic, self.partition).await?;
         loop {
             let is_draining = self.context.is_draining();
             let before = *offset;

@@ -20,7 +20,7 @@ use magnetar_proto::kafka::{Api, ProtocolError, Text, text};
 
 use super::{Context, Retry, Socket, in_time};
 use crate::cluster::KAFKA_PORT;
-use crate::plan::StepId;
+use crate::plan::{StepId, TopicId};
 
 const CLIENT_ID: &[u8] = b"simulation";
 
@@ -54,10 +54,13 @@ impl Connection {
         Self::open(context, &context.cluster.any_broker(KAFKA_PORT)).await
     }
 
-    async fn to_leader(context: &Context, topic: &str, partition: u32) -> Result<Self, Retry> {
+    async fn to_leader(context: &Context, topic: TopicId, partition: u32) -> Result<Self, Retry> {
+        let plan = &context.plan.topics[topic];
+        let topic = &plan.path();
         let request = MetadataRequestData {
             topics: Some(vec![MetadataRequestTopic { name: Some(text(topic)), ..Default::default() }]),
-            allow_auto_topic_creation: false,
+            // An auto-created topic has one partition, so it must not take the place of any other kind.
+            allow_auto_topic_creation: plan.partitions == 1,
             ..Default::default()
         };
         let mut connection = Self::to_any_broker(context).await?;

@@ -78,7 +78,8 @@ struct Batch {
 impl Producer<'_> {
     async fn run_connection(&mut self) -> Result<(), Retry> {
         let topic = self.context.plan.topics[self.plan.topic].path();
-        let mut connection = Connection::to_leader(self.context, &topic, self.plan.partition).await?;
+        let mut connection =
+            Connection::to_leader(self.context, self.plan.topic, self.plan.partition).await?;
         if self.is_idempotent && self.identity.is_none() {
             self.identity = Some(self.init_producer_id(&mut connection).await?);
         }
