@@ -5,7 +5,7 @@ use std::time::Duration;
 use magnetar_proto::pulsar::api::CompressionType;
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
 
-use super::Generator;
+use super::{Focus, Generator};
 use crate::plan::{
     Acks, Action, Batching, CompactionPlan, GroupProtocol, Operation, ProducerClient, ProducerPlan,
     PulsarProducer, ReaderClient, Recovery, Restriction, Stage, StepId, SubscriptionPlan, TopicId, TopicKind,
@@ -28,7 +28,8 @@ impl Generator {
     /// Returns the steps of the subscriptions.
     pub(super) fn add_readers(&mut self, topic: TopicId) -> Vec<StepId> {
         if self.plan.topics[topic].kind == TopicKind::Regular {
-            if self.dice.percent(45) {
+            if self.dice.percent(if matches!(self.focus, Focus::Deletion | Focus::Cleanup) { 90 } else { 35 })
+            {
                 self.add_reader(Action::Read {
                     topic,
                     client: ReaderClient::Kafka { commits: self.dice.percent(60) },
@@ -73,7 +74,7 @@ impl Generator {
     }
 
     pub(super) fn add_producers(&mut self, topic: TopicId) {
-        let count = self.dice.between(1..=3);
+        let count = self.dice.between(if self.focus == Focus::Resending { 3..=6 } else { 1..=3 });
         for _ in 0..count {
             let dice = &self.dice;
             let plan = &self.plan.topics[topic];
@@ -85,14 +86,18 @@ impl Generator {
                     plan.partition_indexes().len()
                 }) as u32,
                 client: self.producer_client(topic, count == 1),
-                messages: dice.pick(&[10, 100, 100, 300]),
+                messages: dice.pick(&[10, 60, 100, 200]),
                 payload_bytes_max: dice.pick(&[10, 10, 300, 5_000]),
                 tombstone_percent: if plan.compaction == CompactionPlan::None {
                     0
                 } else {
                     dice.pick(&[0, 20])
                 },
-                mishap_percent: dice.pick(&[0, 0, 5, 25]),
+                mishap_percent: if self.chance(40, Focus::Resending, 85) {
+                    dice.pick(&[5, 25, 40])
+                } else {
+                    0
+                },
             };
             self.add(Stage::Turbulence, self.client_start(), Action::Produce(producer));
         }
@@ -134,7 +139,12 @@ impl Generator {
         let may_restart =
             !plan.has_segments() && !is_recreated && !self.plan.has_operation(topic, is_suspended);
         let recovery = match batching {
-            _ if !may_restart || batching == Batching::Replicator || dice.percent(50) => Recovery::Resend,
+            _ if !may_restart
+                || batching == Batching::Replicator
+                || self.chance(50, Focus::Resending, 30) =>
+            {
+                Recovery::Resend
+            }
             // As in Apache Pulsar, an application that replays messages must not batch them by key.
             Batching::Single | Batching::Java { by_key: false } | Batching::Cpp { by_key: false }
                 if dice.percent(70) =>

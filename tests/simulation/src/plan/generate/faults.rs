@@ -2,22 +2,35 @@
 
 use std::time::Duration;
 
-use super::Generator;
-use crate::plan::{Action, CLOCK_SKEW_MAX, Fault, Node, Stage};
+use super::{Focus, Generator};
+use crate::plan::{Action, CLOCK_SKEW_MAX, Fault, Node, Operation, Stage};
 
 const FAULT_KINDS: usize = 15;
+/// The kinds of [`Fault::Kill`] and [`Fault::InterruptWriter`].
+const KILL: usize = 0;
+const INTERRUPTION: usize = 11;
 
 impl Generator {
     pub(super) fn add_faults(&mut self, deletes_tenants: bool) {
-        let kinds: Vec<usize> = (0..FAULT_KINDS).filter(|_| self.dice.percent(40)).collect();
+        let mut kinds: Vec<usize> = (0..FAULT_KINDS).filter(|_| self.dice.percent(40)).collect();
+        kinds.extend(match self.focus {
+            Focus::Resending => &[KILL; 5][..],
+            Focus::Deletion => &[INTERRUPTION; 4],
+            Focus::None | Focus::Cleanup => &[],
+        });
         if kinds.is_empty() {
             return;
         }
-        let operations = self.plan.steps.iter().filter(|step| matches!(step.action, Action::Operate { .. }));
+        let operations = self.plan.steps.iter().filter(|step| match &step.action {
+            Action::Operate { operation, .. } => {
+                self.focus != Focus::Deletion || matches!(operation, Operation::Recreate(_))
+            }
+            _ => false,
+        });
         let operation_times: Vec<Duration> = operations.map(|step| step.at).collect();
         for _ in 0..self.dice.pick(&[1, 3, 6, 10]) {
             // An operation takes milliseconds, so a fault at a random time would rarely interrupt one.
-            let is_aimed = !operation_times.is_empty() && self.dice.percent(40);
+            let is_aimed = !operation_times.is_empty() && self.dice.percent(35);
             let at = if is_aimed { self.dice.pick(&operation_times) } else { self.any_time() };
             self.add(Stage::Turbulence, at, Action::Inject(self.fault(self.dice.pick(&kinds))));
         }
@@ -39,7 +52,7 @@ impl Generator {
         let others = [&servers[..], &[Node::Metadata, Node::Clients]].concat();
         let duration = dice.millis(0..=dice.pick(&[500, 5_000, 25_000]));
         match kind {
-            0 => Fault::Kill { nodes: vec![node], downtime: duration },
+            KILL => Fault::Kill { nodes: vec![node], downtime: duration },
             1 => Fault::PowerCut { nodes: vec![node], downtime: duration },
             2 => Fault::PowerCut { nodes: dice.pick(&[bookies, servers]), downtime: duration },
             3 => Fault::Restart { node },
@@ -58,7 +71,7 @@ impl Generator {
             8 => Fault::LoseMetadataResponses { duration },
             9 => Fault::FillDisk { bookie, duration },
             10 => Fault::FailSync { bookie },
-            11..=13 => Fault::InterruptWriter {
+            INTERRUPTION..=13 => Fault::InterruptWriter {
                 nth: dice.index(dice.pick(&[3, 12])),
                 is_killed: dice.percent(70),
                 duration,

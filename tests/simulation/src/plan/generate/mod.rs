@@ -17,8 +17,21 @@ use crate::dice::Dice;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
+/// The features that a seed favours. A fault that needs four features at once is rare if each is drawn by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Focus {
+    None,
+    /// Many deduplicated producers with mishaps, on brokers that crash often.
+    Resending,
+    /// Topics with settings and offsets that are deleted during faults.
+    Deletion,
+    /// Retention and compaction, with Kafka's consumers and idle time.
+    Cleanup,
+}
+
 struct Generator {
     dice: Dice,
+    focus: Focus,
     plan: Plan,
 }
 
@@ -31,7 +44,8 @@ impl Plan {
             duration: dice.millis(5_000..=40_000),
             steps: Vec::new(),
         };
-        let mut generator = Generator { dice, plan };
+        let focus = dice.pick(&[Focus::None, Focus::None, Focus::Resending, Focus::Deletion, Focus::Cleanup]);
+        let mut generator = Generator { dice, focus, plan };
         for topic in 0..generator.dice.pick(&[1, 1, 2, 3]) {
             generator.plan.topics.push(generator.topic(topic));
             let subscriptions = generator.add_readers(topic);
@@ -39,7 +53,7 @@ impl Plan {
             generator.add_producers(topic);
         }
         generator.add_idle_time();
-        let deletes_tenants = generator.dice.percent(40);
+        let deletes_tenants = generator.chance(35, Focus::Deletion, 70);
         if deletes_tenants {
             generator.add(Stage::Teardown, Duration::ZERO, Action::DeleteTenants);
         }
@@ -73,6 +87,11 @@ impl Generator {
         id
     }
 
+    /// Returns true in `percent` of 100 calls, or in `focused_percent` if the seed has this focus.
+    fn chance(&self, percent: u64, focus: Focus, focused_percent: u64) -> bool {
+        self.dice.percent(if self.focus == focus { focused_percent } else { percent })
+    }
+
     fn any_time(&self) -> Duration {
         self.dice.millis(0..=self.plan.duration.as_millis() as u64)
     }
@@ -80,20 +99,23 @@ impl Generator {
     fn topic(&self, topic: TopicId) -> TopicPlan {
         let dice = &self.dice;
         let kind = match dice.index(100) {
-            0..15 => TopicKind::Scalable { scales_itself: dice.percent(40) },
-            15..19 => TopicKind::Migrating,
-            19..23 => TopicKind::NonPersistent,
+            _ if self.focus != Focus::None && dice.percent(70) => TopicKind::Regular,
+            0..22 => TopicKind::Scalable { scales_itself: dice.percent(40) },
+            22..28 => TopicKind::Migrating,
+            28..35 => TopicKind::NonPersistent,
             _ => TopicKind::Regular,
         };
         let is_regular = kind == TopicKind::Regular;
-        let retention = match dice.index(100) {
+        // The lowest numbers stand for the settings that remove most.
+        let cleanup = || dice.index(if self.chance(0, Focus::Cleanup, 60) { 25 } else { 100 });
+        let retention = match cleanup() {
             0..10 if is_regular => RetentionPlan::KafkaTime(dice.millis(1_000..=60_000)),
             10..15 if is_regular => RetentionPlan::KafkaBytes(dice.pick(&[500, 20_000])),
             15..25 => RetentionPlan::OneMinute,
             25..55 => RetentionPlan::None,
             _ => RetentionPlan::Unlimited,
         };
-        let compaction = match dice.index(100) {
+        let compaction = match cleanup() {
             0..15 if is_regular && retention != RetentionPlan::OneMinute => CompactionPlan::Kafka {
                 deletes: match retention {
                     RetentionPlan::None => false,
@@ -107,7 +129,7 @@ impl Generator {
             25..45 if is_regular => CompactionPlan::Manual,
             _ => CompactionPlan::None,
         };
-        let partitions = dice.pick(&[0, 0, 1, 2]);
+        let partitions = if self.chance(50, Focus::Deletion, 80) { dice.between(1..=2) as u32 } else { 0 };
         let tenant = format!("tenant-{}", topic % 2);
         TopicPlan {
             namespace: format!("{tenant}/namespace-{}", topic / 2),
@@ -115,7 +137,7 @@ impl Generator {
             kind,
             partitions,
             is_created_by_kafka: is_regular && partitions > 0 && dice.percent(40),
-            deduplication: dice.percent(60),
+            deduplication: self.chance(50, Focus::Resending, 100),
             retention,
             compaction,
             message_ttl: dice.percent(12).then(|| Duration::from_secs(dice.between(2..=20))),
@@ -125,10 +147,10 @@ impl Generator {
     }
 
     fn add_idle_time(&mut self) {
-        if self.dice.percent(60) {
+        if !self.chance(20, Focus::Cleanup, 90) {
             return;
         }
-        if self.dice.percent(40) {
+        if self.dice.percent(50) {
             // Kafka's offsets expire after seven days, which the checks do not model.
             let commits = |step: &Step| {
                 matches!(step.action, Action::Read { client: ReaderClient::Kafka { commits: true }, .. })
@@ -140,7 +162,7 @@ impl Generator {
         let time = match self.dice.index(1_000) {
             0 => 25 * HOUR,
             1..4 => 5 * HOUR,
-            4..150 => HOUR / 4,
+            4..100 => HOUR / 4,
             _ => Duration::from_secs(150),
         };
         self.add(Stage::Idleness, Duration::ZERO, Action::Idle(time));

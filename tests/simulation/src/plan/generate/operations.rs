@@ -1,6 +1,6 @@
 //! Draws the operations on a topic.
 
-use super::Generator;
+use super::{Focus, Generator};
 use crate::plan::{
     Action, CompactionPlan, Deletion, EVICTION, Movement, Operation, Restriction, Setting, Stage, StepId,
     TopicId, TopicKind,
@@ -48,14 +48,17 @@ impl Generator {
             }
         }
         let is_regular = self.plan.topics[topic].kind == TopicKind::Regular;
-        if is_regular && self.plan.topics[topic].kafka_settings().is_empty() && self.dice.percent(15) {
+        if is_regular
+            && self.plan.topics[topic].kafka_settings().is_empty()
+            && self.chance(10, Focus::Deletion, 20)
+        {
             self.add(
                 Stage::Turbulence,
                 self.any_time(),
                 Action::Operate { topic, operation: Operation::RemovePolicies },
             );
-        } else if self.dice.percent(30) {
-            let at = self.any_time() / 2;
+        } else if self.chance(20, Focus::Deletion, 70) {
+            let at = self.any_time() / 4;
             for setting in SETTINGS {
                 if is_regular || matches!(setting, Setting::NamespacePolicy(_)) {
                     self.add(
@@ -78,6 +81,11 @@ impl Generator {
             let subscription = *subscriptions.get(dice.index(2))?;
             Some((30, Operation::MoveCursor { subscription, movement: dice.pick(movements) }))
         };
+        let recreation = match self.focus {
+            Focus::Deletion => 85,
+            Focus::None => 20,
+            Focus::Resending | Focus::Cleanup => 5,
+        };
         let quota = || {
             let action = dice.pick(&["producer_request_hold", "producer_exception", EVICTION]);
             (12, Operation::Restrict(Restriction::Quota { by_age: dice.percent(40), action }))
@@ -87,7 +95,11 @@ impl Generator {
             TopicKind::Migrating => operations.extend([(90, Operation::Migrate), (50, Operation::Reshape)]),
             TopicKind::Scalable { .. } => {
                 let deletion = dice.pick(&[Deletion::Forced, Deletion::Abandoned, Deletion::Namespace]);
-                operations.extend([(90, Operation::Reshape), (15, Operation::Recreate(deletion)), quota()]);
+                operations.extend([
+                    (90, Operation::Reshape),
+                    (recreation, Operation::Recreate(deletion)),
+                    quota(),
+                ]);
                 operations.extend(move_cursor(&[Movement::SkipAll]).filter(|_| dice.percent(40)));
             }
             TopicKind::Regular => {
@@ -98,8 +110,13 @@ impl Generator {
                     (30, Operation::Trim),
                     (15, Operation::Visit),
                     (4, Operation::Truncate),
-                    (8, Operation::DeleteRecords),
-                    (30, Operation::Recreate(dice.pick(&[Forced, Abandoned, Unforced, Kafka, Namespace]))),
+                    (if self.focus == Focus::Cleanup { 35 } else { 5 }, Operation::DeleteRecords),
+                    (
+                        recreation,
+                        Operation::Recreate(
+                            dice.pick(&[Forced, Abandoned, Unforced, Unforced, Kafka, Namespace]),
+                        ),
+                    ),
                     (if plan.compaction == CompactionPlan::Manual { 100 } else { 0 }, Operation::Compact),
                     (if plan.partitions > 0 { 25 } else { 0 }, Operation::AddPartition),
                     (
