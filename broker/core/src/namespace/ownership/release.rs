@@ -189,7 +189,7 @@ impl Cluster {
         Ok(Some(self.metadata.put_ephemeral(&key, json.into(), expect, lease).await?))
     }
 
-    /// Deletes the bundle's ownership record, unless another lease holds it. Retries for twice the lease
+    /// Deletes the bundle's ownership record, unless another broker holds it. Retries for twice the lease
     /// time, after which etcd has removed the record anyway.
     async fn free(&self, bundle: &Bundle) -> Result<(), StoreError> {
         let end = self.clock.now() + self.lease * 2;
@@ -211,7 +211,9 @@ impl Cluster {
         let key = layout::bundle_owner(&bundle.0, bundle.1);
         let lease = *self.session.borrow();
         let Some(found) = self.metadata.get(&key).await? else { return Ok(()) };
-        if found.lease.is_none() || found.lease != lease {
+        // While the broker replaces its lease, the record may already belong to the next one.
+        let is_ours = found.lease == lease || found.bytes == self.owner_json;
+        if found.lease.is_none() || !is_ours {
             return Ok(());
         }
         match self.metadata.delete(&key, Expect::Version(found.version)).await {

@@ -285,6 +285,20 @@ async fn an_externally_deleted_ownership_record_is_rewritten() {
 }
 
 #[tokio::test]
+async fn a_release_deletes_a_record_that_already_has_the_brokers_next_lease() {
+    let store = store().await;
+    let a = broker(&store).await;
+    find(&[&a], 0, &topic("x")).await;
+    let (namespace, range) = a.cluster.held()[0].clone();
+    let key = layout::bundle_owner(&namespace, range);
+    let record = store.get(&key).await.expect("get").expect("the bundle has an owner");
+    let next = store.grant_lease(Duration::from_secs(60)).await.expect("granted");
+    store.put_ephemeral(&key, record.bytes, Expect::Any, next.id()).await.expect("rewritten");
+    a.cluster.unload(&namespace, range, None).await.expect("released");
+    assert!(store.get(&key).await.expect("get").is_none());
+}
+
+#[tokio::test]
 async fn a_split_leaves_no_hash_unserved_and_its_parts_move_by_themselves() {
     let store = store().await;
     let (a, b) = (broker(&store).await, broker(&store).await);
