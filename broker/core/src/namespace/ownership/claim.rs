@@ -1,17 +1,19 @@
 //! Claims bundles that have no owner.
 
+use std::sync::Arc;
+
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, Value};
 
 use super::boundaries::VersionedBundles;
 use super::cluster::Cluster;
+use super::session::CHECK_RETRY_DELAY;
 use super::table::Bundle;
 use crate::namespace::error::StoreError;
 
 impl Cluster {
     /// Claims the bundle if it has no owner and the namespace's boundaries still match `cut`. Otherwise does
-    /// nothing, and the caller repeats its lookup. If the store's response is lost, the next lookup finds out
-    /// whether the claim succeeded.
+    /// nothing, and the caller repeats its lookup. If the store's response is lost, [`Self::settle_claim`] follows.
     pub(super) async fn claim(&self, bundle: &Bundle, cut: &VersionedBundles) -> Result<(), StoreError> {
         let _lock = self.lock_bundle(bundle).await;
         if self.table.state(bundle).is_some() || self.draining.is_given() {
@@ -26,7 +28,12 @@ impl Cluster {
             lease: Some(lease),
         };
         let check = Op::Check { key: boundaries.clone(), expect: Expect::Version(cut.version) };
-        match self.metadata.transact(vec![check, put]).await {
+        self.open_claims.lock().insert(bundle.clone());
+        let outcome = self.metadata.transact(vec![check, put]).await;
+        if !matches!(outcome, Err(MetadataError::Unavailable(_))) {
+            self.open_claims.lock().remove(bundle);
+        }
+        match outcome {
             Ok(_) => {
                 tracing::info!(namespace = %bundle.0, range = %bundle.1, "acquired ownership of the bundle");
                 self.table.serve(bundle);
@@ -40,6 +47,41 @@ impl Cluster {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Starts serving the bundle in the background if its open claim has succeeded. Other brokers would otherwise
+    /// send their requests to an owner that rejects them, until a client happens to look the bundle up here.
+    pub(super) fn settle_claim(self: &Arc<Self>, bundle: Bundle) {
+        if !self.open_claims.lock().contains(&bundle) {
+            return;
+        }
+        let cluster = Arc::clone(self);
+        tokio::spawn(async move {
+            while let Err(error) = cluster.try_to_settle(&bundle).await {
+                if cluster.stopped.is_given() {
+                    return;
+                }
+                tracing::debug!(namespace = %bundle.0, range = %bundle.1, %error, "could not check whether the claim of a bundle succeeded; retrying");
+                cluster.clock.sleep(CHECK_RETRY_DELAY).await;
+            }
+        });
+    }
+
+    async fn try_to_settle(&self, bundle: &Bundle) -> Result<(), StoreError> {
+        // The claim holds the bundle's lock until it has a response or has timed out.
+        drop(self.lock_bundle(bundle).await);
+        if !self.open_claims.lock().contains(bundle) {
+            return Ok(());
+        }
+        self.adopt(bundle).await?;
+        // The namespace may have been deleted while its bundle was not in the table.
+        if self.metadata.get(&layout::local_policies(&bundle.0)).await?.is_none()
+            && let Err(error) = self.unload(&bundle.0, bundle.1, None).await
+        {
+            tracing::debug!(namespace = %bundle.0, range = %bundle.1, %error, "could not release a bundle of a deleted namespace");
+        }
+        self.open_claims.lock().remove(bundle);
+        Ok(())
     }
 
     /// Starts serving a bundle whose ownership record already names this broker, and moves the record to the

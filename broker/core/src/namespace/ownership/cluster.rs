@@ -5,6 +5,7 @@
 //! ledgers. Loaded topics therefore stay open while the metadata store is unreachable. If another broker has
 //! taken them over, their next write fails.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -58,6 +59,8 @@ pub struct Cluster {
     pub(super) owner_json: Bytes,
     pub(super) boundaries: Boundaries,
     pub(super) table: Table,
+    /// The bundles whose claims have no response yet, or never got one.
+    pub(super) open_claims: parking_lot::Mutex<BTreeSet<Bundle>>,
     pub(super) directory: Directory,
     pub(super) probe: Probe,
     pub(super) placement: parking_lot::Mutex<Placement>,
@@ -94,6 +97,7 @@ impl Cluster {
         Ok(Arc::new(Self {
             boundaries: Boundaries::new(Arc::clone(&metadata)),
             table: Table::default(),
+            open_claims: parking_lot::Mutex::default(),
             directory: Directory::follow(Arc::clone(&metadata), Arc::clone(&clock)).await?,
             probe: Probe::new(Arc::clone(&environment.network), Arc::clone(&clock)),
             placement: parking_lot::Mutex::default(),

@@ -20,7 +20,7 @@ const PULSE_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay between attempts to acquire a lease while the metadata store is unreachable.
 const LEASE_RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Delay before a failed check of bundle ownership is retried.
-const CHECK_RETRY_DELAY: Duration = Duration::from_secs(2);
+pub(super) const CHECK_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Maximum number of ownership records that are checked or rewritten concurrently.
 const CONCURRENCY: usize = 16;
 
@@ -208,10 +208,15 @@ impl Cluster {
                             self.check_held(vec![bundle]);
                         }
                     }
-                    Some(WatchEvent::Changed { .. }) => self.note_change(),
+                    Some(WatchEvent::Changed { key, .. }) => {
+                        self.note_change();
+                        bundle_of(&key).into_iter().for_each(|bundle| self.settle_claim(bundle));
+                    }
                     Some(WatchEvent::Resync) => {
                         self.note_change();
                         self.check_held(self.table.all());
+                        let open_claims = self.open_claims.lock().clone();
+                        open_claims.into_iter().for_each(|bundle| self.settle_claim(bundle));
                     }
                     None => return,
                 },

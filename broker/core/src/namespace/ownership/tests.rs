@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_log::managed_ledger::test_store::FailingStore;
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::bundles::{BundleRange, Bundles};
 use magnetar_common::clock::{ManualClock, SharedClock};
@@ -88,7 +89,10 @@ async fn broker(store: &MemoryStore) -> Broker {
 }
 
 async fn broker_in(store: &MemoryStore, environment: Environment) -> Broker {
-    let metadata: SharedMetadata = Arc::new(store.clone());
+    broker_on(Arc::new(store.clone()), environment).await
+}
+
+async fn broker_on(metadata: SharedMetadata, environment: Environment) -> Broker {
     let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = port.local_addr().expect("an address");
     let record = BrokerRecord {
@@ -296,6 +300,19 @@ async fn a_release_deletes_a_record_that_already_has_the_brokers_next_lease() {
     store.put_ephemeral(&key, record.bytes, Expect::Any, next.id()).await.expect("rewritten");
     a.cluster.unload(&namespace, range, None).await.expect("released");
     assert!(store.get(&key).await.expect("get").is_none());
+}
+
+#[tokio::test]
+async fn a_bundle_is_served_without_a_lookup_if_the_response_to_its_claim_was_lost() {
+    let store =
+        Arc::new(FailingStore { store: Arc::new(store().await), left: usize::MAX.into(), applies: true });
+    let a = broker_on(store.clone(), Environment::system()).await;
+    let name = topic("x");
+    let cut = a.cluster.boundaries.get(name.namespace()).await.expect("the namespace exists");
+    store.left.store(0, std::sync::atomic::Ordering::Release);
+    let claimed = a.cluster.acquire(name.namespace(), cut.bundles.of_hash(name.bundle_hash())).await;
+    assert!(claimed.is_err());
+    until("the bundle is served", async || a.cluster.is_owned(&name)).await;
 }
 
 #[tokio::test]
