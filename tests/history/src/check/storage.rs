@@ -67,8 +67,9 @@ pub(super) fn positions_are_stable(model: &Model<'_>) -> Verdict {
     Ok(())
 }
 
-/// Returns which duplicates of the message can exist at `time`.
-fn duplicates(model: &Model<'_>, message: Message, time: Duration) -> Duplicates {
+/// Returns which duplicates of the message can exist.
+fn duplicates(model: &Model<'_>, message: Message) -> Duplicates {
+    let time = model.stored_by(message).unwrap_or(Duration::MAX);
     let producer = model.producer(message);
     let suspension = Change::SuspendDeduplication { topic: producer.topic };
     match producer.duplicates {
@@ -102,7 +103,7 @@ fn may_overtake(model: &Model<'_>, message: Message, time: Duration) -> bool {
 pub(super) fn messages_are_stored_once_and_in_order(model: &Model<'_>) -> Verdict {
     let mut positions: BTreeMap<(bool, u32, Message), Position> = BTreeMap::new();
     for Sighting { at, message, partition, position, is_receipt } in sightings(model) {
-        let duplicates = duplicates(model, message, at);
+        let duplicates = duplicates(model, message);
         let is_any_copy = matches!(duplicates, Duplicates::UntilReceipt | Duplicates::AnyTime) && !is_receipt;
         if is_any_copy || may_overtake(model, message, at) {
             continue;

@@ -216,6 +216,10 @@ fn only_a_topic_without_deduplication_may_store_a_message_twice() {
     assert_eq!(twice(deduplicated()), Some(Rule::StoredOnce));
     assert_eq!(twice(deduplicated().request(Change::SuspendDeduplication { topic: 0 }, None)), None);
     assert_eq!(twice(story()), None);
+    let before_suspension = deduplicated().send(0, false, None).consume(0, 0);
+    let receipt = Event::Stored { message: message(0), partition: 0, position: Some(position(1)) };
+    let resent = before_suspension.request(Change::SuspendDeduplication { topic: 0 }, None).then(receipt);
+    assert_eq!(resent.violated_rule(), None);
 }
 
 #[test]
