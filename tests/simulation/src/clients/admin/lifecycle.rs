@@ -9,6 +9,7 @@ use magnetar_test_history::{Change, Outcome, Rule, Scope};
 use serde_json::{Value, json};
 
 use super::{NO_BODY, Response};
+use crate::clients::pulsar::consumer::subscription_name;
 use crate::clients::{Context, Retry, kafka};
 use crate::cluster::CLUSTER_NAME;
 use crate::dice::Dice;
@@ -48,10 +49,24 @@ impl Context {
         if !plan.kafka_settings().is_empty() {
             kafka::admin::alter_settings(self, topic, &plan.kafka_settings()).await?;
         }
-        for (step, subscription) in self.plan.subscriptions() {
-            if subscription.topic == topic && plan.kind != TopicKind::NonPersistent {
-                let earliest = json!({ "ledgerId": -1, "entryId": -1 });
-                self.ensure("PUT", &self.subscription_path(topic, step), &earliest).await?;
+        let earliest = json!({ "ledgerId": -1, "entryId": -1 });
+        for (step, _) in self.plan.subscriptions().filter(|(_, subscription)| subscription.topic == topic) {
+            let paths = match plan.kind {
+                TopicKind::NonPersistent => Vec::new(),
+                TopicKind::Scalable { .. } => vec![self.subscription_path(topic, step)],
+                // A request for the whole topic would auto-create a deleted topic without its partitions.
+                TopicKind::Regular | TopicKind::Migrating => {
+                    Vec::from_iter(plan.partition_indexes().map(|index| {
+                        format!(
+                            "{}/subscription/{}",
+                            self.partition_path(topic, index),
+                            subscription_name(step)
+                        )
+                    }))
+                }
+            };
+            for path in paths {
+                self.ensure("PUT", &path, &earliest).await?;
             }
         }
         Ok(())
