@@ -13,7 +13,7 @@ use crate::namespace::error::StoreError;
 
 impl Cluster {
     /// Claims the bundle if it has no owner and the namespace's boundaries still match `cut`. Otherwise does
-    /// nothing, and the caller repeats its lookup. If the store's response is lost, [`Self::settle_claim`] follows.
+    /// nothing, and the caller repeats its lookup.
     pub(super) async fn claim(&self, bundle: &Bundle, cut: &VersionedBundles) -> Result<(), StoreError> {
         let _lock = self.lock_bundle(bundle).await;
         if self.table.state(bundle).is_some() || self.draining.is_given() {
@@ -28,13 +28,8 @@ impl Cluster {
             lease: Some(lease),
         };
         let check = Op::Check { key: boundaries.clone(), expect: Expect::Version(cut.version) };
-        self.open_claims.lock().insert(bundle.clone());
-        let outcome = self.metadata.transact(vec![check, put]).await;
-        if !matches!(outcome, Err(MetadataError::Unavailable(_))) {
-            self.open_claims.lock().remove(bundle);
-        }
-        match outcome {
-            Ok(_) => {
+        match self.transact_claims(std::slice::from_ref(bundle), vec![check, put]).await {
+            Ok(()) => {
                 tracing::info!(namespace = %bundle.0, range = %bundle.1, "acquired ownership of the bundle");
                 self.table.serve(bundle);
                 Ok(())
@@ -47,6 +42,21 @@ impl Cluster {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Runs a transaction that writes this broker's ownership records for `bundles`, whose locks the caller holds.
+    /// If the response is lost, the claims stay open for [`Self::settle_claim`].
+    pub(super) async fn transact_claims(
+        &self,
+        bundles: &[Bundle],
+        ops: Vec<Op>,
+    ) -> Result<(), MetadataError> {
+        self.open_claims.lock().extend(bundles.iter().cloned());
+        let outcome = self.metadata.transact(ops).await.map(drop);
+        if !matches!(outcome, Err(MetadataError::Unavailable(_))) {
+            self.open_claims.lock().retain(|bundle| !bundles.contains(bundle));
+        }
+        outcome
     }
 
     /// Starts serving the bundle in the background if its open claim has succeeded. Other brokers would otherwise

@@ -120,8 +120,8 @@ impl Cluster {
                 expect: Expect::Version(version),
                 lease: Some(lease),
             };
-            match self.metadata.transact(vec![check, put]).await {
-                Ok(_) => {
+            match self.transact_claims(std::slice::from_ref(bundle), vec![check, put]).await {
+                Ok(()) => {
                     tracing::info!(namespace = %bundle.0, range = %bundle.1, "took over the bundle from its previous owner");
                     self.table.serve(bundle);
                     return Ok(());

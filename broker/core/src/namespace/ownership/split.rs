@@ -81,10 +81,11 @@ impl Cluster {
             own(parts[0]),
             own(parts[1]),
         ];
-        let outcome = self.metadata.transact(ops).await;
+        let claimed = parts.map(|part| (namespace.clone(), part));
+        let outcome = self.transact_claims(&claimed, ops).await;
         self.boundaries.forget(namespace);
         match outcome {
-            Ok(_) => {}
+            Ok(()) => {}
             // The response was lost, but the stored boundaries show that the split was applied.
             Err(MetadataError::Unavailable(_))
                 if self.boundaries.read(namespace).await.is_ok_and(|now| now.bundles.has(parts[1])) => {}
