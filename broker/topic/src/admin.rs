@@ -438,7 +438,7 @@ impl Topic {
             self.subscriptions.skip_to(&name, Some(last), &mut self.base).await?;
         }
         self.forget_compacted().await?;
-        self.upkeep.truncate(last);
+        self.upkeep.force_truncation(last);
         self.base.due.trim = true;
         Ok(())
     }

@@ -75,7 +75,7 @@ pub enum Change {
     Skip {
         reader: ClientId,
     },
-    /// Removes any of a topic's messages for all readers.
+    /// Removes any of a topic's messages for all readers. The topic may forget its idempotent producers.
     Purge {
         topic: TopicId,
     },

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use magnetar_broker_log::managed_ledger::Retention;
 use magnetar_broker_message::{Format, conversion};
 use magnetar_common::budget::ByteBudget;
+use magnetar_common::metadata::Expect;
 use magnetar_proto::kafka::batch;
 use magnetar_proto::kafka::record::Record;
 use serde_json::{Map, Value, json};
@@ -258,6 +259,27 @@ async fn producers_are_deduplicated_after_all_their_entries_have_expired() {
     producer.send("b");
     assert_eq!(producer.receipt().await.position, None);
     assert_eq!(bounds(&after_crash).await, (2, 2));
+}
+
+#[tokio::test]
+async fn deleted_records_stay_stored_until_their_idempotent_producers_are_saved() {
+    let world = world_with(retained(None, None)).await;
+    let mut idempotent = BytesMut::from(batch::build(&records(&["a=1"]), 0));
+    // The producer id, the epoch and the first sequence become 0.
+    idempotent[43..57].fill(0);
+    let topic = world.topic().await;
+    assert_eq!(produce_batch(&mut kafka_producer(&topic).await, idempotent.clone().freeze()).await, 0);
+    let topic = world.reload(&topic).await;
+
+    let metadata = &world.env.managed_ledgers.metadata;
+    let (key, record) = metadata.scan("/ledgers/00/", None, 1).await.unwrap().remove(0);
+    metadata.put(&key, "unreadable".into(), Expect::Any).await.unwrap();
+    topic.delete_before(1).await.unwrap();
+    // The topic tries to trim between these two requests at the latest.
+    topic.stats().await.unwrap();
+    assert_ne!(stored_bytes(&topic).await, 0);
+    metadata.put(&key, record.bytes, Expect::Any).await.unwrap();
+    assert_eq!(produce_batch(&mut kafka_producer(&topic).await, idempotent.freeze()).await, 0);
 }
 
 #[tokio::test]

@@ -107,6 +107,8 @@ pub(super) struct Upkeep {
     breach: Option<QuotaViolation>,
     /// Position up to which the log must be deleted regardless of retention.
     truncate: Option<Position>,
+    /// Whether that deletion proceeds even if the idempotent producers cannot be saved.
+    is_truncation_forced: bool,
     /// Whether entries have arrived since the last check of the compaction threshold.
     compaction_due: bool,
     compaction_checked_at: Option<Duration>,
@@ -178,6 +180,13 @@ impl Upkeep {
     /// Requests the deletion of the log up to `last`, regardless of retention.
     pub(super) fn truncate(&mut self, last: Position) {
         self.truncate = self.truncate.max(Some(last));
+    }
+
+    /// Truncates like [`Self::truncate`], but does not wait until the idempotent producers are saved. An operator
+    /// can thereby remove a ledger that cannot be read.
+    pub(super) fn force_truncation(&mut self, last: Position) {
+        self.truncate(last);
+        self.is_truncation_forced = true;
     }
 
     /// Returns the error with which producers are rejected while a backlog quota is exceeded.
@@ -300,8 +309,7 @@ impl Upkeep {
             PRODUCER_SAVE_FAILURES.failed(parts.base.now(), &parts.base.name, &error);
             self.trim_not_before = Some(parts.base.now() + TRIM_INTERVAL);
         }
-        // A truncation that an operator requested proceeds even if the producers could not be saved.
-        let may_trim = self.trim_not_before.is_none() || truncated.is_some();
+        let may_trim = self.trim_not_before.is_none() || self.is_truncation_forced;
         if !may_trim {
             self.tidy_at = None;
         }
@@ -319,6 +327,7 @@ impl Upkeep {
                 let first = ml.ledgers().iter().next().map(|(id, _)| id);
                 if first.is_none_or(|first| first > up_to.ledger_id) {
                     self.truncate = None;
+                    self.is_truncation_forced = false;
                 }
             }
             None if waits => _ = ml.trim_older(slowest, GRACE_LEDGER_AGE_MAX),

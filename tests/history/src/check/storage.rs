@@ -78,6 +78,13 @@ fn duplicates(model: &Model<'_>, message: Message) -> Duplicates {
         {
             Duplicates::UntilReceipt
         }
+        Duplicates::OnNewTopic
+            if model.may_change(model.messages[&message].sent, time, |change| {
+                *change == Change::Purge { topic: producer.topic }
+            }) =>
+        {
+            Duplicates::AnyTime
+        }
         other => other,
     }
 }

@@ -228,6 +228,8 @@ fn a_kafka_producer_may_repeat_messages_only_until_a_recreated_topic_has_confirm
         story().with(|story| story.producer.duplicates = Duplicates::OnNewTopic).apply(DELETION).store(0, 1)
     };
     assert_eq!(recreated().consume(0, 0).consume(0, 1).violated_rule(), None);
+    let purged = recreated().request(Change::Purge { topic: 0 }, None);
+    assert_eq!(purged.store(1, 3).consume(1, 2).consume(1, 3).violated_rule(), None);
     let later = recreated().store(1, 3).consume(0, 1).consume(1, 2).consume(1, 3);
     assert_eq!(later.violated_rule(), Some(Rule::StoredOnce));
 }
