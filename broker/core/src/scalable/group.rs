@@ -105,9 +105,11 @@ impl<A: Clone + PartialEq> Group<A> {
         self.layout = layout;
     }
 
-    /// Discards the progress on all segments, after the subscription was reset or the topic was recreated.
+    /// Discards the progress on all segments, after the subscription was reset or the topic was recreated. All
+    /// assignments are sent again, because a new topic has other segments under the same ids.
     pub(crate) fn forget_progress(&mut self) {
         self.progress.clear();
+        self.members.values_mut().for_each(|member| member.last_sent = None);
     }
 
     /// Records the result of a progress check on one of the [`Self::awaited`] segments.

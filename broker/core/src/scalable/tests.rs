@@ -321,3 +321,17 @@ fn every_consumer_gets_and_keeps_a_segment_within_the_bounds() {
     topic.consumers = 0;
     assert_eq!(topic.run(60, evenly(0)), 2);
 }
+
+#[test]
+fn a_member_learns_the_segments_of_a_recreated_topic_even_if_their_ids_are_the_same() {
+    let layout = |segments| Arc::new(Layout::new(segments, 0).expect("a valid number of segments"));
+    let mut group = Group::new(layout(2), Reading::Stream);
+    group.join("a", 'a');
+    group.join("b", 'b');
+    group.take_assignments();
+    group.on_layout(layout(1));
+    group.forget_progress();
+    let sent = group.take_assignments();
+    let (_, assignment) = sent.iter().find(|(member, _)| *member == 'a').expect("the member is notified");
+    assert_eq!((&assignment.segments[..], assignment.layout.segments.len()), (&[(0, false)][..], 1));
+}
