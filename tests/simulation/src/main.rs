@@ -15,6 +15,7 @@ mod search;
 mod system_calls;
 mod world;
 
+use std::num::NonZeroUsize;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ enum Command {
     /// Runs one seed, and prints its plan and its result.
     Run {
         seed: u64,
-        /// Steps of the plan to leave out.
+        /// The numbers of the steps to leave out of the plan, separated by commas.
         #[arg(long, value_delimiter = ',')]
         without: Vec<plan::StepId>,
         /// The log lines to print, for example `info,history=debug`. Logging does not change the run.
@@ -46,8 +47,8 @@ enum Command {
         #[arg(long, default_value_t = 10)]
         minutes: u64,
         /// The number of seeds that run at the same time.
-        #[arg(long, default_value_t = 2)]
-        jobs: usize,
+        #[arg(long, default_value = "2")]
+        jobs: NonZeroUsize,
         /// List every failing seed, and shrink none.
         #[arg(long)]
         keep_going: bool,
@@ -61,7 +62,7 @@ fn main() -> ExitCode {
         Command::Run { seed, without, log } => run::run(seed, &without.into_iter().collect(), log),
         Command::Search { from, seeds, minutes, jobs, keep_going } => {
             let time_limit = Duration::from_secs(minutes.saturating_mul(60));
-            search::search(from..from.saturating_add(seeds), time_limit, jobs, keep_going)
+            search::search(from..from.saturating_add(seeds), time_limit, jobs.get(), keep_going)
         }
         Command::Shrink { seed } => search::shrink(seed),
     }

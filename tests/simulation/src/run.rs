@@ -28,7 +28,12 @@ pub(crate) const FAILED: &str = "failed";
 const STACK_BYTES: usize = 64 << 20;
 
 pub(crate) fn run(seed: u64, left_out: &BTreeSet<StepId>, log: Targets) -> ExitCode {
-    let plan = Arc::new(Plan::generate(seed).without(left_out));
+    let plan = Plan::generate(seed);
+    if let Some(step) = left_out.range(plan.steps.len()..).next() {
+        eprintln!("the plan of seed {seed} has no step {step}; its last step is {}", plan.steps.len() - 1);
+        return ExitCode::FAILURE;
+    }
+    let plan = Arc::new(plan.without(left_out));
     print!("{plan}");
     let layer =
         tracing_subscriber::fmt::layer().with_timer(time_and_host as fn(&mut Writer<'_>) -> fmt::Result);

@@ -50,7 +50,7 @@ pub(crate) struct ClusterPlan {
 }
 
 /// The part of a run in which a step starts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     /// Producers send most of their messages, while faults and operations happen.
     Turbulence,
@@ -146,7 +146,9 @@ impl fmt::Display for Plan {
         for (id, topic) in self.topics.iter().enumerate() {
             writeln!(out, "topic {id}: {topic:?}")?;
         }
-        for step in &self.steps {
+        let mut steps = Vec::from_iter(&self.steps);
+        steps.sort_by_key(|step| (step.stage, step.at));
+        for step in steps {
             writeln!(out, "step {} at {:.1?} of {:?}: {:?}", step.id, step.at, step.stage, step.action)?;
         }
         Ok(())
