@@ -43,7 +43,7 @@ pub struct Session {
     pub opened: Duration,
 }
 
-/// What a deletion removes. Each topic has a namespace of its own.
+/// The extent of a deletion. Each topic has a namespace of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     Topic,

@@ -79,7 +79,7 @@ pub struct Reader {
     pub order: Order,
 }
 
-/// What a reader reads, which decides the messages that it is owed.
+/// The source of a reader's messages, which decides the messages that it is owed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// A durable subscription, which keeps every message until it is acknowledged.

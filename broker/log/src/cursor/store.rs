@@ -422,7 +422,7 @@ impl CursorStore {
         Ok(())
     }
 
-    /// Creates a ledger in the transaction that records it in the head, so that whoever writes the head next
+    /// Creates a ledger in the transaction that records it in the head, so that the next write of the head
     /// can delete it.
     async fn create_next_ledger(&mut self, draft: Draft, snapshot: &Snapshot) -> Result<Writer, CursorError> {
         let head = if self.ledger.is_some() || self.is_small(snapshot) {

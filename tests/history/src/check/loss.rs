@@ -10,12 +10,12 @@ use crate::{
     Violation,
 };
 
-/// What a reader has received and acknowledged so far.
+/// The messages that a reader has received and acknowledged so far.
 #[derive(Default)]
 struct Progress {
     last_acks: BTreeMap<Message, Duration>,
     last_sessions: BTreeMap<Message, Session>,
-    /// For each partition, the positions that were higher than all before, with the times of their deliveries.
+    /// The positions in each partition that were higher than all before, with the times of their deliveries.
     advances: BTreeMap<u32, Vec<(Position, Duration)>>,
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Application<'a> {
     mishap_at: Option<Duration>,
 }
 
-/// What the producer has to do next.
+/// The next thing that happens to a producer.
 pub(super) enum Turn {
     Burst,
     Mishap,

@@ -56,7 +56,7 @@ pub(crate) enum Batching {
     CppWithDelays,
 }
 
-/// What happens after a Pulsar producer's mishap.
+/// The way in which a Pulsar producer continues after a mishap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Recovery {
     /// The client library reconnects and resends its pending entries.
