@@ -46,6 +46,8 @@ pub struct Session {
 /// The extent of a deletion. Each topic has a namespace of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
+    /// The only partition of a partitioned topic.
+    Partition,
     Topic,
     Namespace,
 }
@@ -124,6 +126,8 @@ pub enum Event {
     /// A reader has nothing left to receive. It has acknowledged every message, except those that the session
     /// `holding` has received.
     Drained { reader: ClientId, holding: Option<Session> },
+    /// A fetch returned the partition's log start offset and its high watermark.
+    Bounds { session: Session, start: i64, end: i64 },
     /// A member of a classic Kafka group received its assignment, which lists all members of the generation.
     Assigned { group: ClientId, generation: i32, member: String, roster: String },
     /// The coordinator confirmed a classic member's commit that was sent at `sent`.

@@ -12,6 +12,8 @@ pub enum Rule {
     NothingLost,
     /// A message id or an offset always refers to the same message.
     PositionIsStable,
+    /// The log start offset and the high watermark of a partition do not move back.
+    OffsetsAdvance,
     /// A deduplicated or idempotent producer's message is stored once.
     StoredOnce,
     /// A producer's messages are stored in the order in which it sent them.

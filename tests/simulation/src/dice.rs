@@ -1,5 +1,6 @@
 //! Random choices from a seed.
 
+use std::iter::repeat_n;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -35,6 +36,12 @@ impl Dice {
 
     pub(crate) fn pick<T: Clone>(&self, choices: &[T]) -> T {
         choices[self.index(choices.len())].clone()
+    }
+
+    /// Returns one of the choices, each with a chance in proportion to its weight.
+    pub(crate) fn weighted<T: Clone>(&self, choices: &[(usize, T)]) -> T {
+        self.pick(&Vec::from_iter(choices.iter().flat_map(|(weight, choice)| repeat_n(choice, *weight))))
+            .clone()
     }
 
     pub(crate) fn millis(&self, range: RangeInclusive<u64>) -> Duration {

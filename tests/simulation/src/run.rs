@@ -113,6 +113,7 @@ fn print_violation(violation: &Violation, history: &[Entry]) {
             Event::Answered { request, .. } => !hidden.contains(request),
             Event::Read { register, .. } => is_named(&register.name),
             Event::Assigned { .. } | Event::MemberCommitted { .. } => violation.rule == Rule::OneGeneration,
+            Event::Bounds { .. } => violation.rule == Rule::OffsetsAdvance,
             Event::Owns { member, .. } => is_named(member),
             other => other.message().is_none_or(|message| violation.messages.contains(&message)),
         };

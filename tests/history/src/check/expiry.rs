@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use super::model::Delivery;
 use super::{Model, Verdict};
-use crate::{Change, Compaction, Event, Message, Retention, Rule, Source, Violation};
+use crate::{Change, Compaction, Message, Retention, Rule, Source, Violation};
 
 /// The time that a healthy cluster may take to apply retention or compaction once it is due.
 const CLEANUP_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// A session that was already open may still have the message on its way, so only later sessions count.
 pub(super) fn expired_messages_are_gone(model: &Model<'_>) -> Verdict {
-    let healed =
-        model.history.iter().find(|(_, event)| matches!(event, Event::Healed { .. })).map(|(at, _)| *at);
+    let healed = model.healed();
     for delivery in model.deliveries() {
         let Delivery { at, session, reader, message, .. } = delivery;
         let gone = match (reader.source, healed) {

@@ -21,6 +21,7 @@ pub fn check(workload: &Workload, history: &[Entry]) -> Result<(), Violation> {
     // The later checks rely on every delivered message being known.
     storage::nothing_is_invented(&model)?;
     storage::positions_are_stable(&model)?;
+    storage::offsets_advance(&model)?;
     storage::messages_are_stored_once_and_in_order(&model)?;
     storage::deleted_messages_are_gone(&model)?;
     delivery::confirmed_acks_are_durable(&model)?;

@@ -86,6 +86,11 @@ impl<'a> Model<'a> {
         2 * self.workload.clock_skew_max
     }
 
+    /// Returns the time at which the cluster first healed.
+    pub(super) fn healed(&self) -> Option<Duration> {
+        self.history.iter().find(|(_, event)| matches!(event, Event::Healed { .. })).map(|(at, _)| *at)
+    }
+
     /// Returns the deliveries from persistent topics.
     pub(super) fn deliveries(&self) -> impl Iterator<Item = Delivery<'a>> {
         self.history.iter().filter_map(|(at, event)| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::model::Delivery;
 use super::{Model, Verdict};
-use crate::{Change, Duplicates, Event, Message, Position, Rule, Source, Violation};
+use crate::{Change, Duplicates, Event, Message, Position, Rule, Session, Source, TopicId, Violation};
 
 pub(super) fn nothing_is_invented(model: &Model<'_>) -> Verdict {
     for (at, event) in model.history {
@@ -63,6 +63,32 @@ pub(super) fn positions_are_stable(model: &Model<'_>) -> Verdict {
             let details = format!("{position:?} referred to {first:?} and later to {message:?}");
             return Err(Violation::new(Rule::PositionIsStable, &[first, message], details));
         }
+    }
+    Ok(())
+}
+
+/// During faults, a former owner of the partition may still answer, and brokers may disagree on what has expired. Only
+/// the sessions that were opened on a healed cluster must therefore see the highest bounds so far.
+pub(super) fn offsets_advance(model: &Model<'_>) -> Verdict {
+    let Some(healed) = model.healed() else { return Ok(()) };
+    let mut seen: BTreeMap<(TopicId, u32), Vec<(Session, Duration, [i64; 2])>> = BTreeMap::new();
+    for (at, event) in model.history {
+        let Event::Bounds { session, start, end } = *event else { continue };
+        let own = model.workload.readers[&session.reader].topic;
+        let earlier = seen.entry((own, session.partition)).or_default();
+        let is_deletion = |change: &Change| matches!(*change, Change::Delete { topic, .. } if topic == own);
+        let higher = earlier.iter().find(|(other, other_at, bounds)| {
+            session.opened > healed.max(*other_at)
+                && (bounds[0] > start || bounds[1] > end)
+                && !model.may_change(other.opened, *at, is_deletion)
+        });
+        if let Some((_, other_at, [old_start, old_end])) = higher {
+            let details = format!(
+                "{session:?} saw the offsets {start}..{end}, but they were {old_start}..{old_end} at {other_at:?}"
+            );
+            return Err(Violation::new(Rule::OffsetsAdvance, &[], details));
+        }
+        earlier.push((session, *at, [start, end]));
     }
     Ok(())
 }

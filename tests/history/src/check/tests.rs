@@ -210,6 +210,21 @@ fn a_position_refers_to_one_message() {
 }
 
 #[test]
+fn offsets_move_back_only_during_faults_or_in_a_recreated_topic() {
+    let fetch = |story: Story, start, end| {
+        let story = story.reconnect();
+        let session = story.session;
+        story.then(Event::Bounds { session, start, end })
+    };
+    let fetched = || fetch(story(), 5, 9);
+    assert_eq!(fetch(fetched().heal(), 5, 10).violated_rule(), None);
+    assert_eq!(fetch(fetched().heal(), 4, 9).violated_rule(), Some(Rule::OffsetsAdvance));
+    assert_eq!(fetch(fetched().heal(), 5, 8).violated_rule(), Some(Rule::OffsetsAdvance));
+    assert_eq!(fetch(fetched(), 4, 8).heal().violated_rule(), None);
+    assert_eq!(fetch(fetched().apply(DELETION).heal(), 0, 0).violated_rule(), None);
+}
+
+#[test]
 fn only_a_topic_without_deduplication_may_store_a_message_twice() {
     let twice = |story: Story| story.store(0, 1).consume(0, 0).consume(0, 1).violated_rule();
     let deduplicated = || story().with(|story| story.producer.duplicates = Duplicates::Never);
@@ -310,6 +325,7 @@ fn a_read_returns_the_last_confirmed_write_or_an_unconfirmed_one() {
 fn deleting_a_topic_removes_its_own_values_and_not_those_of_its_namespace() {
     let deleted =
         |scope| story().apply(Change::Write { register: register(scope), value: 1 }).apply(DELETION);
+    assert_eq!(deleted(Scope::Partition).read(Scope::Partition, None).violated_rule(), None);
     assert_eq!(deleted(Scope::Topic).read(Scope::Topic, None).violated_rule(), None);
     assert_eq!(deleted(Scope::Topic).read(Scope::Topic, Some(1)).violated_rule(), Some(Rule::WriteIsDurable));
     assert_eq!(deleted(Scope::Namespace).read(Scope::Namespace, Some(1)).violated_rule(), None);

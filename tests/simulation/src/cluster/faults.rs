@@ -12,6 +12,8 @@ use crate::world::{now, sleep, within};
 const DISK_BYTES: u64 = 1 << 30;
 /// The time that a fault waits for the metadata write that it is to follow.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time by which a broker's isolation outlasts its power, so that nothing that was held back gets through.
+const CUT_OVERLAP: Duration = Duration::from_millis(1);
 
 impl Cluster {
     /// Injects a fault, and returns when it has ended.
@@ -23,12 +25,16 @@ impl Cluster {
                 sleep(downtime).await;
             }
             Fault::PowerCut { ref nodes, downtime } => {
-                for node in nodes {
-                    let unsynced = dice.pick(&[Unsynced::Lost, Unsynced::Torn { seed: dice.seed() }]);
-                    self.server(*node).state.lock().power_cut = Some(unsynced);
-                    self.host(*node).power_off(downtime);
-                    self.kill(*node, downtime);
-                }
+                nodes.iter().for_each(|node| self.cut_power(*node, downtime));
+                sleep(downtime).await;
+            }
+            Fault::IsolateAndCut { broker, ref from, isolation, downtime } => {
+                let host = self.host(broker);
+                from.iter()
+                    .for_each(|other| self.world.cut(host, self.host(*other), isolation + CUT_OVERLAP));
+                sleep(isolation).await;
+                from.iter().for_each(|other| self.world.reset_connections(host, self.host(*other)));
+                self.cut_power(broker, downtime);
                 sleep(downtime).await;
             }
             Fault::Restart { node } => self.server(node).terminate.notify_waiters(),
@@ -96,6 +102,14 @@ impl Cluster {
                 None => return broker.node,
             }
         }
+    }
+
+    fn cut_power(&self, node: Node, downtime: Duration) {
+        let dice = &self.world.dice;
+        let unsynced = dice.pick(&[Unsynced::Lost, Unsynced::Torn { seed: dice.seed() }]);
+        self.server(node).state.lock().power_cut = Some(unsynced);
+        self.host(node).power_off(downtime);
+        self.kill(node, downtime);
     }
 
     fn kill(&self, node: Node, downtime: Duration) {

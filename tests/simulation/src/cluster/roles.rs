@@ -19,8 +19,6 @@ use crate::plan::{ClusterPlan, Node, Plan};
 use crate::world::{sleep, within};
 
 const BOOKIE_PORT: u16 = 3181;
-/// The typical time of a journal sync.
-const SYNC_LATENCY: Duration = Duration::from_millis(2);
 
 type Exit = Result<(), Box<dyn Error + Send + Sync>>;
 
@@ -101,7 +99,7 @@ async fn run_bookie(
     };
     tokio::select! {
         exit = recover => return exit,
-        () = drive_disks(server, &bookie, &dice) => {}
+        () = drive_disks(server, &bookie, &dice, plan.sync_latency) => {}
         error = bookie.bookie().failed() => return Err(error.into()),
         () = server.terminate.notified() => {}
     }
@@ -110,10 +108,10 @@ async fn run_bookie(
 }
 
 /// Takes the place of the bookie's journal and flush threads. This function never returns.
-async fn drive_disks(server: &Server, bookie: &ThreadlessBookie, dice: &Dice) {
+async fn drive_disks(server: &Server, bookie: &ThreadlessBookie, dice: &Dice, sync_latency: Duration) {
     loop {
         within(Duration::from_secs(1), server.host.received.notified()).await;
-        sleep(dice.latency(SYNC_LATENCY)).await;
+        sleep(dice.latency(sync_latency)).await;
         bookie.sync_journal();
         if dice.percent(2) {
             bookie.flush();

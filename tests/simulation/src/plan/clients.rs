@@ -44,7 +44,8 @@ pub(crate) enum Batching {
     /// Single messages of several producers, as Apache Pulsar's geo-replicator forwards them.
     Replicator,
     Chunks,
-    /// Batches that state their lowest and highest sequence id, as Java's client sends them.
+    /// Batches as Java's client sends them. A batch states its lowest and its highest sequence id, but a batch by key
+    /// states its highest id as its only one.
     Java {
         by_key: bool,
     },

@@ -23,6 +23,13 @@ pub(crate) enum Fault {
         nodes: Vec<Node>,
         downtime: Duration,
     },
+    /// The broker is cut off from some machines, and then loses power. The traffic that was held back never arrives.
+    IsolateAndCut {
+        broker: Node,
+        from: Vec<Node>,
+        isolation: Duration,
+        downtime: Duration,
+    },
     /// The process shuts down cleanly and starts again.
     Restart {
         node: Node,

@@ -41,7 +41,9 @@ pub(crate) struct ClusterPlan {
     /// Ensemble size, write quorum and ack quorum.
     pub(crate) quorums: [u32; 3],
     pub(crate) lease: Duration,
+    /// The typical latencies of the network and of a journal sync.
     pub(crate) latency: Duration,
+    pub(crate) sync_latency: Duration,
     pub(crate) ledger_entries_max: u64,
     pub(crate) ledger_age_max: Duration,
     pub(crate) tail_cache_bytes: usize,
@@ -52,12 +54,18 @@ pub(crate) struct ClusterPlan {
 /// The part of a run in which a step starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
+    /// The namespaces exist, but their topics do not yet.
+    Preparation,
     /// Producers send most of their messages, while faults and operations happen.
     Turbulence,
     /// The cluster has healed, and no client is connected.
     Idleness,
     /// Producers send their last messages, and every backlog drains.
     Calm,
+    /// Time passes after the last message.
+    Aging,
+    /// New readers read the topics from the start.
+    Review,
     /// The tenants are deleted.
     Teardown,
 }
@@ -92,7 +100,7 @@ pub(crate) enum Action {
         operation: Operation,
     },
     Inject(Fault),
-    /// The cluster runs without clients for this long.
+    /// The cluster runs without new messages for this long.
     Idle(Duration),
     /// All clocks jump ahead, as if every machine had been suspended. This passes days at no cost.
     Suspend(Duration),
@@ -137,6 +145,15 @@ impl Plan {
     /// Returns whether any of the topic's operations is a wanted one.
     pub(crate) fn has_operation(&self, topic: TopicId, wanted: impl Fn(&Operation) -> bool) -> bool {
         self.operations().any(|(target, operation)| target == topic && wanted(operation))
+    }
+
+    /// Returns whether an operation deletes the topic and creates it again.
+    pub(crate) fn is_recreated(&self, topic: TopicId) -> bool {
+        self.has_operation(topic, |operation| matches!(operation, Operation::Recreate(_)))
+    }
+
+    pub(crate) fn steps_of(&self, stage: Stage) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(move |step| step.stage == stage)
     }
 }
 

@@ -52,6 +52,8 @@ pub(crate) enum Deletion {
     Abandoned,
     /// A deletion that the broker refuses while clients are connected.
     Unforced,
+    /// A forced deletion of a partitioned topic's only partition.
+    Partition,
     /// Kafka's DeleteTopics.
     Kafka,
     Namespace,

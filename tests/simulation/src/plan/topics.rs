@@ -19,7 +19,12 @@ pub(crate) struct TopicPlan {
     pub(crate) message_ttl: Option<Duration>,
     /// Whether the broker moves a message to a dead-letter topic after one redelivery.
     pub(crate) has_dead_letters: bool,
+    /// Whether subscriptions expire after [`SUBSCRIPTION_EXPIRY`]. Such a topic has one that is never used.
+    pub(crate) expires_subscriptions: bool,
 }
+
+/// This is longer than any outage, so that a subscription with consumers expires only during a suspension.
+pub(crate) const SUBSCRIPTION_EXPIRY: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TopicKind {

@@ -10,7 +10,7 @@ use magnetar_test_history::{Event, Rule};
 
 use self::steps::Tasks;
 use crate::clients::{Context, Phase};
-use crate::plan::{Action, Operation, ReaderClient, Stage, Step};
+use crate::plan::{Action, Operation, Stage};
 use crate::world::{now, sleep, sleep_until, within};
 
 /// The time that a healthy cluster gets for each phase.
@@ -27,6 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run(context: &Arc<Context>) -> Option<()> {
     sleep(START_TIME).await;
     let tasks_at_start = context.cluster.broker_tasks().into_iter().max().unwrap_or(0);
+    prepare(context).await?;
     set_up(context).await?;
     let mut tasks = Tasks::default();
     let end_of_turbulence = now() + context.plan.duration;
@@ -36,14 +37,11 @@ pub(crate) async fn run(context: &Arc<Context>) -> Option<()> {
     sleep_until(end_of_turbulence).await;
     heal(context).await?;
 
-    let idle_steps = Vec::from_iter(context.plan.steps.iter().filter(|step| step.stage == Stage::Idleness));
-    if !idle_steps.is_empty() {
+    if context.plan.steps_of(Stage::Idleness).next().is_some() {
         // A broker forgets an idle producer, and would then store a resent message twice.
         phase(context, "the first messages", context.all_producers_rest()).await?;
         tasks.stop_readers().await;
-        for step in idle_steps {
-            steps::perform(context, step).await;
-        }
+        perform_in_turn(context, Stage::Idleness).await;
         tasks.start(context, |step| step.stage == Stage::Turbulence && steps::is_reader(step));
     }
     tasks.start(context, |step| step.stage == Stage::Calm);
@@ -53,7 +51,14 @@ pub(crate) async fn run(context: &Arc<Context>) -> Option<()> {
     context.phase.send_replace(Phase::Draining);
     phase(context, "the readers", steps::finish(&mut tasks.readers)).await?;
     drain_subscriptions(context).await?;
-    phase(context, "the final reads", read_back(context)).await?;
+
+    perform_in_turn(context, Stage::Aging).await;
+    tasks.start(context, |step| step.stage == Stage::Review);
+    phase(context, "the final reads", steps::finish(&mut tasks.readers)).await?;
+    phase(context, "the reads of settings", read_settings(context)).await?;
+    for topic in 0..context.plan.topics.len() {
+        phase(context, "the expiry of a subscription", context.check_subscription_expiry(topic)).await?;
+    }
     if context.plan.steps.iter().any(|step| matches!(step.action, Action::DeleteTenants)) {
         teardown::run(context, tasks, tasks_at_start).await?;
     }
@@ -67,6 +72,19 @@ async fn phase<T>(context: &Context, name: &str, work: impl Future<Output = T>) 
         context.history.wrong(Rule::ClusterRecovers, details);
     }
     outcome
+}
+
+async fn perform_in_turn(context: &Context, stage: Stage) {
+    for step in context.plan.steps_of(stage) {
+        steps::perform(context, step).await;
+    }
+}
+
+async fn prepare(context: &Context) -> Option<()> {
+    for topic in 0..context.plan.topics.len() {
+        phase(context, "the setup", context.set_up_namespace(topic)).await?;
+    }
+    phase(context, "the early policies", perform_in_turn(context, Stage::Preparation)).await
 }
 
 async fn set_up(context: &Context) -> Option<()> {
@@ -109,21 +127,6 @@ async fn drain_subscriptions(context: &Context) -> Option<()> {
         context.history.record(Event::Drained { reader, holding: None });
     }
     Some(())
-}
-
-/// Reads every setting, and reads the topics of all readers from the start.
-async fn read_back(context: &Context) {
-    read_settings(context).await;
-    for step in &context.plan.steps {
-        if let Action::Read { topic, client } = step.action {
-            let client = match client {
-                ReaderClient::Kafka { .. } => ReaderClient::Kafka { commits: false },
-                other => other,
-            };
-            steps::perform(context, &Step { action: Action::Read { topic, client }, ..*step }).await;
-            context.history.record(Event::Drained { reader: step.id, holding: None });
-        }
-    }
 }
 
 async fn read_settings(context: &Context) {

@@ -4,12 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use magnetar_test_history::Event;
 use tokio::task::JoinSet;
 
 use crate::clients::kafka::consumer::Fetcher;
 use crate::clients::{Context, http_producer, kafka, pulsar};
 use crate::dice::Dice;
-use crate::plan::{Action, Fault, GroupProtocol, ProducerClient, ReaderClient, Step, SubscriptionPlan};
+use crate::plan::{
+    Action, Fault, GroupProtocol, ProducerClient, ReaderClient, Stage, Step, SubscriptionPlan,
+};
 use crate::system_calls::advance_to;
 use crate::world::{now, sleep, sleep_until, within};
 
@@ -88,6 +91,11 @@ pub(super) async fn perform(context: &Context, step: &Step) {
                 }
             };
             join_all(Vec::from_iter(context.plan.topics[topic].partition_indexes().map(read))).await;
+            // A Kafka consumer that keeps its position in a deleted topic skips records of the next one.
+            let may_skip = matches!(client, ReaderClient::Kafka { .. }) && context.plan.is_recreated(topic);
+            if step.stage == Stage::Review || !may_skip {
+                context.history.record(Event::Drained { reader: step.id, holding: None });
+            }
         }
         Action::Group { topic, members, protocol } => {
             let take_part = |_| async move {

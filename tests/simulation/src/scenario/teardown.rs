@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{join, join_all};
 use magnetar_common::metadata::MetadataStore;
 use magnetar_test_history::{Event, Rule};
 
@@ -41,13 +42,9 @@ pub(super) async fn run(context: &Arc<Context>, mut tasks: Tasks, tasks_at_start
 
     // The new tenants must inherit no message, setting or offset.
     set_up(context).await?;
-    let read_everything = async {
-        read_settings(context).await;
-        for step in context.plan.steps.iter().filter(|step| matches!(step.action, Action::Read { .. })) {
-            steps::perform(context, step).await;
-        }
-    };
-    phase(context, "the reads of new tenants", read_everything).await
+    let reads = context.plan.steps.iter().filter(|step| matches!(step.action, Action::Read { .. }));
+    let reads = join_all(Vec::from_iter(reads.map(|step| steps::perform(context, step))));
+    phase(context, "the reads of new tenants", join(read_settings(context), reads)).await.map(drop)
 }
 
 async fn wait_until_nothing_is_left(context: &Context) -> Option<()> {

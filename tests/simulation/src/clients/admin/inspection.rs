@@ -1,14 +1,20 @@
 //! Reads the state of topics and brokers, as monitoring and operators do.
 
+use std::time::Duration;
+
+use hyper::StatusCode;
+use magnetar_test_history::Rule;
 use serde_json::Value;
 
-use super::NO_BODY;
+use super::{NO_BODY, UNUSED_SUBSCRIPTION};
 use crate::clients::pulsar::consumer::subscription_name;
 use crate::clients::pulsar::dead_letters;
 use crate::clients::{Context, in_time};
 use crate::dice::Dice;
-use crate::plan::{StepId, TopicId, TopicKind};
+use crate::plan::{Action, Step, StepId, TopicId, TopicKind};
 use crate::world::sleep;
+
+const EXPIRY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 const TOPIC_PAGES: [&str; 17] = [
     "stats?getPreciseBacklog=true&subscriptionBacklogSize=true&getEarliestTimeInBacklog=true",
@@ -90,6 +96,29 @@ impl Context {
             }
         }
         true
+    }
+
+    /// Requires that the topic has its unused subscription until that expires, and waits for its deletion afterwards.
+    pub(crate) async fn check_subscription_expiry(&self, topic: TopicId) {
+        if !self.plan.topics[topic].expires_subscriptions {
+            return;
+        }
+        let path = format!("{}/subscriptions", self.partition_path(topic, 0));
+        let is_suspended = |step: &Step| matches!(step.action, Action::Suspend(_));
+        // Every suspension is longer than the expiry time, and the rest of a run is shorter.
+        let has_expired = self.plan.steps.iter().any(is_suspended);
+        loop {
+            let names = self.admin_until("GET", &path, NO_BODY, StatusCode::OK).await.body;
+            let exists = names.as_array().is_some_and(|names| names.contains(&UNUSED_SUBSCRIPTION.into()));
+            if !exists && !has_expired {
+                self.history
+                    .wrong(Rule::NothingLost, format!("a subscription of topic {topic} expired early"));
+            }
+            if !exists || !has_expired {
+                return;
+            }
+            sleep(EXPIRY_POLL_INTERVAL).await;
+        }
     }
 
     /// Returns the names of the topics that each broker has in memory.

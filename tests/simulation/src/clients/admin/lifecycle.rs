@@ -8,12 +8,14 @@ use magnetar_common::metadata::MetadataStore;
 use magnetar_test_history::{Change, Outcome, Rule, Scope};
 use serde_json::{Value, json};
 
-use super::{NO_BODY, Response};
+use super::{NO_BODY, Response, UNUSED_SUBSCRIPTION};
 use crate::clients::pulsar::consumer::subscription_name;
 use crate::clients::{Context, Retry, kafka};
 use crate::cluster::CLUSTER_NAME;
 use crate::dice::Dice;
-use crate::plan::{CompactionPlan, Deletion, RetentionPlan, TopicId, TopicKind, TopicPlan};
+use crate::plan::{
+    CompactionPlan, Deletion, RetentionPlan, SUBSCRIPTION_EXPIRY, TopicId, TopicKind, TopicPlan,
+};
 use crate::world::sleep;
 
 impl Context {
@@ -24,10 +26,16 @@ impl Context {
         }
     }
 
-    async fn try_to_set_up(&self, topic: TopicId) -> Result<(), Retry> {
+    /// Creates the topic's tenant and namespace with their policies, as far as they are missing.
+    pub(crate) async fn set_up_namespace(&self, topic: TopicId) {
+        while let Err(retry) = self.try_to_set_up_namespace(topic).await {
+            retry.back_off(&self.cluster.world.dice).await;
+        }
+    }
+
+    async fn try_to_set_up_namespace(&self, topic: TopicId) -> Result<(), Retry> {
         let plan = &self.plan.topics[topic];
         let namespace = self.namespace_path(topic);
-        let path = self.topic_path(topic);
         self.ensure(
             "PUT",
             &format!("tenants/{}", plan.tenant),
@@ -38,6 +46,13 @@ impl Context {
         for (policy, value) in namespace_policies(plan) {
             self.ensure("POST", &format!("{namespace}/{policy}"), &value).await?;
         }
+        Ok(())
+    }
+
+    async fn try_to_set_up(&self, topic: TopicId) -> Result<(), Retry> {
+        self.try_to_set_up_namespace(topic).await?;
+        let plan = &self.plan.topics[topic];
+        let path = self.topic_path(topic);
         match (plan.kind, plan.partitions) {
             (TopicKind::Scalable { .. }, count) => {
                 self.ensure("PUT", &format!("{path}?numInitialSegments={}", count.max(1)), NO_BODY).await?;
@@ -50,6 +65,10 @@ impl Context {
             kafka::admin::alter_settings(self, topic, &plan.kafka_settings()).await?;
         }
         let earliest = json!({ "ledgerId": -1, "entryId": -1 });
+        if plan.expires_subscriptions {
+            let path = format!("{}/subscription/{UNUSED_SUBSCRIPTION}", self.partition_path(topic, 0));
+            self.ensure("PUT", &path, &earliest).await?;
+        }
         for (step, _) in self.plan.subscriptions().filter(|(_, subscription)| subscription.topic == topic) {
             let paths = match plan.kind {
                 TopicKind::NonPersistent => Vec::new(),
@@ -81,7 +100,11 @@ impl Context {
 
     pub(super) async fn recreate(&self, dice: &Dice, topic: TopicId, deletion: Deletion) {
         let plan = &self.plan.topics[topic];
-        let scope = if deletion == Deletion::Namespace { Scope::Namespace } else { Scope::Topic };
+        let scope = match deletion {
+            Deletion::Partition => Scope::Partition,
+            Deletion::Namespace => Scope::Namespace,
+            _ => Scope::Topic,
+        };
         let request = self.history.request(Change::Delete { topic, scope });
         // Unlimited retention keeps the new topic's messages until its subscriptions exist. The namespace's
         // policies apply at once, but the topic's own settings are missing for a while.
@@ -90,6 +113,7 @@ impl Context {
         let reconfiguration = (scope == Scope::Namespace || !is_protected)
             .then(|| self.history.request(Change::Reconfigure { topic }));
         let path = match scope {
+            Scope::Partition => self.partition_path(topic, 0),
             Scope::Namespace => self.namespace_path(topic),
             Scope::Topic => {
                 format!("{}{}", self.topic_path(topic), if is_partitioned { "/partitions" } else { "" })
@@ -103,7 +127,7 @@ impl Context {
             }
             Deletion::Abandoned => self.attempt("DELETE", &path, NO_BODY).await.ok(),
             Deletion::Unforced => Some(self.admin("DELETE", &path, NO_BODY).await),
-            Deletion::Forced | Deletion::Namespace => {
+            Deletion::Forced | Deletion::Partition | Deletion::Namespace => {
                 Some(self.admin_until("DELETE", &path, NO_BODY, StatusCode::NOT_FOUND).await)
             }
         };
@@ -172,6 +196,10 @@ fn namespace_policies(plan: &TopicPlan) -> Vec<(&'static str, Value)> {
     );
     policies.extend(plan.message_ttl.map(|ttl| ("messageTTL", json!(ttl.as_secs()))));
     policies.extend(plan.has_dead_letters.then(|| ("deadLetterPolicy", json!({ "maxRedeliverCount": 1 }))));
+    policies.extend(
+        plan.expires_subscriptions
+            .then(|| ("subscriptionExpirationTime", json!(SUBSCRIPTION_EXPIRY.as_secs() / 60))),
+    );
     if let CompactionPlan::Threshold(bytes) = plan.compaction {
         policies.push(("compactionThreshold", json!(bytes)));
     }

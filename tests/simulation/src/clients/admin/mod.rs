@@ -18,6 +18,8 @@ use crate::cluster::HTTP_PORT;
 use crate::plan::{StepId, TopicId, TopicKind};
 
 const REDIRECTS_MAX: usize = 10;
+/// The subscription that is left to expire.
+const UNUSED_SUBSCRIPTION: &str = "unused";
 const NO_BODY: &Value = &Value::Null;
 
 pub(super) struct Response {

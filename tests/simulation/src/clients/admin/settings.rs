@@ -15,7 +15,11 @@ const VALUE_MIN: i64 = 100_000;
 const SCHEMA: &str = r#"{"type": "record", "name": "Order", "fields": []}"#;
 
 fn register(topic: TopicId, setting: Setting) -> Register {
-    let scope = if matches!(setting, Setting::NamespacePolicy(_)) { Scope::Namespace } else { Scope::Topic };
+    let scope = match setting {
+        Setting::NamespacePolicy(_) => Scope::Namespace,
+        Setting::TopicPolicy(_) | Setting::Kafka(_) | Setting::Schema => Scope::Topic,
+        Setting::Grant => Scope::Partition,
+    };
     Register { name: format!("{setting:?} of topic {topic}"), topic, scope }
 }
 

@@ -23,7 +23,7 @@ use magnetar_test_history::{Change, Outcome, RequestId};
 
 use super::{Connection, only, succeeded};
 use crate::clients::{Context, Retry};
-use crate::plan::{CompactionPlan, Operation, TopicId};
+use crate::plan::{CompactionPlan, TopicId};
 
 /// Kafka's codes for a topic as a resource, and for a setting that was made on the topic.
 const TOPIC_RESOURCE: i8 = 2;
@@ -124,8 +124,7 @@ pub(in crate::clients) async fn delete_topic(context: &Context, topic: TopicId, 
 
 pub(in crate::clients) async fn delete_records(context: &Context, topic: TopicId, partition: u32) {
     // A topic that is only compacted must refuse the request, unless it has just been recreated without its settings.
-    let is_recreated =
-        context.plan.has_operation(topic, |operation| matches!(operation, Operation::Recreate(_)));
+    let is_recreated = context.plan.is_recreated(topic);
     let refuses =
         matches!(context.plan.topics[topic].compaction, CompactionPlan::Kafka { deletes: false, .. });
     let deletion = (is_recreated || !refuses)

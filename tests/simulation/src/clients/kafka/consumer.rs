@@ -14,7 +14,7 @@ use magnetar_test_history::{Change, Event, Outcome, Position, Register, Rule, Sc
 use super::{Connection, group_name, only, records, succeeded};
 use crate::clients::{Context, Retry};
 use crate::dice::Dice;
-use crate::plan::{StepId, TopicId};
+use crate::plan::{CompactionPlan, StepId, TopicId};
 use crate::world::now;
 
 /// The timestamp with which ListOffsets asks for the first offset.
@@ -44,7 +44,7 @@ impl Fetcher<'_> {
 
     fn register(&self) -> Register {
         let name = format!("the offset of {} on partition {}", group_name(self.step), self.partition);
-        Register { name, topic: self.topic, scope: Scope::Topic }
+        Register { name, topic: self.topic, scope: Scope::Partition }
     }
 
     async fn run_connection(&self, offset: &mut i64) -> Result<(), Retry> {
@@ -58,15 +58,24 @@ impl Fetcher<'_> {
             *offset = self.committed_offset(coordinator).await?.unwrap_or(0);
         }
         let mut leader = Connection::to_leader(self.context, self.topic, self.partition).await?;
+        let mut known_bounds = None;
         loop {
             let is_draining = self.context.is_draining();
             let before = *offset;
-            let end = self.fetch(&mut leader, session, offset).await?;
-            if let Some(coordinator) = &mut coordinator
-                && *offset > before
-                && self.dice.percent(30)
-            {
-                self.commit(coordinator, *offset).await?;
+            let Some(bounds @ (start, end)) = self.fetch(&mut leader, session, offset).await? else {
+                continue;
+            };
+            if known_bounds.replace(bounds) != Some(bounds) {
+                self.context.history.record(Event::Bounds { session, start, end });
+            }
+            if let Some(coordinator) = coordinator.as_mut().filter(|_| *offset > before) {
+                // A tool that monitors the group's lag reads its offsets too.
+                if self.dice.percent(30) {
+                    self.committed_offset(coordinator).await?;
+                }
+                if self.dice.percent(40) {
+                    self.commit(coordinator, *offset).await?;
+                }
             }
             if is_draining && *offset >= end {
                 return Ok(());
@@ -79,8 +88,14 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Fetches once, moves `offset` past the records, and returns the high watermark.
-    async fn fetch(&self, leader: &mut Connection, session: Session, offset: &mut i64) -> Result<i64, Retry> {
+    /// Fetches once, and moves `offset` past the records. Returns the log start offset and the high watermark, unless
+    /// `offset` was out of range.
+    async fn fetch(
+        &self,
+        leader: &mut Connection,
+        session: Session,
+        offset: &mut i64,
+    ) -> Result<Option<(i64, i64)>, Retry> {
         let partition = FetchPartition {
             partition: self.partition as i32,
             fetch_offset: *offset,
@@ -97,7 +112,7 @@ impl Fetcher<'_> {
         if partition.error_code == Code::OffsetOutOfRange.code() {
             self.context.history.note(format!("{session:?} is out of range at offset {offset}"));
             *offset = self.list_offset(leader, EARLIEST).await?;
-            return Ok(i64::MAX);
+            return Ok(None);
         }
         succeeded(partition.error_code)?;
         let history = &self.context.history;
@@ -106,12 +121,26 @@ impl Fetcher<'_> {
             history.wrong(Rule::NothingInvented, details);
             return Err(Retry("a batch is corrupt".into()));
         };
+        // A client that advances only past the records that it gets, as kafka-go does, would never reach the end.
+        let is_compacted =
+            matches!(self.context.plan.topics[self.topic].compaction, CompactionPlan::Kafka { .. });
+        let last = fetched.messages.last().map(|(last, _)| *last);
+        if is_compacted
+            && fetched.end > *offset
+            && fetched.end == partition.high_watermark
+            && last != Some(fetched.end - 1)
+        {
+            history.wrong(
+                Rule::ProtocolIsFollowed,
+                format!("{session:?} found no record at the last offset {}", fetched.end - 1),
+            );
+        }
         // The first batch can begin before the requested offset.
         for (record_offset, message) in fetched.messages.into_iter().filter(|(found, _)| found >= offset) {
             history.read(session, message, Position::Offset(record_offset));
         }
         *offset = fetched.end.max(*offset);
-        Ok(partition.high_watermark)
+        Ok(Some((partition.log_start_offset, partition.high_watermark)))
     }
 
     async fn list_offset(&self, leader: &mut Connection, timestamp: i64) -> Result<i64, Retry> {

@@ -18,6 +18,7 @@ use crate::world::{now, sleep};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 const REBALANCE_TIMEOUT_MS: i32 = 300_000;
+const LOST_RESPONSE_PERCENT: u64 = 15;
 /// The epochs with which a member joins and leaves.
 const JOINING: i32 = 0;
 const LEAVING: i32 = -1;
@@ -100,6 +101,9 @@ impl<'a> Member<'a> {
     async fn heartbeat(&mut self, coordinator: &mut Connection) -> Result<Duration, Retry> {
         let sent = now();
         let response = send(coordinator, &self.request()).await?;
+        if self.context.is_turbulent() && self.dice.percent(LOST_RESPONSE_PERCENT) {
+            return Err(Retry("the response to a heartbeat is lost".into()));
+        }
         if [Code::UnknownMemberId, Code::FencedMemberEpoch]
             .iter()
             .any(|code| code.code() == response.error_code)

@@ -17,6 +17,11 @@ const PRODUCER_ID_AT: usize = 43;
 /// The attributes of a batch that is compressed with Zstandard.
 const ZSTD: u16 = 4;
 
+/// Returns the label, and headers that Pulsar's properties cannot express.
+fn headers(label: Bytes) -> Vec<(Bytes, Option<Bytes>)> {
+    vec![(LABEL.into(), Some(label)), ("odd".into(), None), ("odd".into(), Some(Bytes::from_static(b"\xff")))]
+}
+
 pub(super) fn build(
     contents: &[Content],
     unix_ms: i64,
@@ -28,7 +33,7 @@ pub(super) fn build(
         timestamp: unix_ms,
         key: Some(content.key.clone().into()),
         value: Some(content.value()).filter(|value| !value.is_empty()),
-        headers: vec![(LABEL.into(), Some(content.label().into()))],
+        headers: headers(content.label().into()),
     };
     let records = Vec::from_iter(contents.iter().zip(0..).map(record));
     let mut bytes = BytesMut::from(&batch::build(&records, records.len() as u32 - 1)[..]);
@@ -75,8 +80,11 @@ pub(super) fn parse(mut batches: Bytes) -> Option<Fetched> {
             _ => bytes.slice(HEADER_BYTES..),
         };
         for record in record::read_stored(&header, batch::record_count(&bytes), plain) {
-            let Record { offset_delta, key, value, headers, .. } = record.ok()?;
-            let label = headers.into_iter().find(|(name, _)| name == LABEL)?.1?;
+            let Record { offset_delta, key, value, headers: found, .. } = record.ok()?;
+            let label = found.iter().find(|(name, _)| name == LABEL)?.1.clone()?;
+            if found.iter().any(|(name, _)| name == "odd") && found != headers(label.clone()) {
+                return None;
+            }
             let (key, value) = (key?, value.unwrap_or_default());
             let message = Content::parse(str::from_utf8(&key).ok()?, str::from_utf8(&label).ok()?, &value)?;
             fetched.messages.push((base_offset + i64::from(offset_delta), message));

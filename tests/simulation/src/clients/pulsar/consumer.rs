@@ -14,12 +14,13 @@ use super::{Connection, Partition, entries, parse_entry, unexpected};
 use crate::clients::{Context, Retry, in_time};
 use crate::dice::Dice;
 use crate::plan::{Acks, StepId, SubscriptionPlan};
-use crate::world::{now, sleep_until};
+use crate::world::{now, sleep, sleep_until};
 
 /// The time between two decisions about the messages that a consumer holds.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(700);
 /// A broker pings every 30 s, so a connection that is silent for this long is dead.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
+const ABSENCE_MS_MAX: u64 = 25_000;
 
 pub(crate) fn subscription_name(step: StepId) -> String {
     format!("subscription-{step}")
@@ -40,6 +41,10 @@ pub(crate) async fn consume(
             Err(retry) => retry,
         };
         retry.back_off(dice).await;
+        // A consumer that hesitates also stays away at times, so that a backlog builds up and ages.
+        if context.is_turbulent() && dice.percent(plan.hesitation_percent) {
+            sleep(dice.millis(0..=ABSENCE_MS_MAX)).await;
+        }
     }
 }
 
@@ -74,12 +79,18 @@ impl<'a> Consumer<'a> {
         topic: &str,
     ) -> Result<Self, Retry> {
         let mut connection = Connection::to_owner(context, topic).await?;
+        // The subscription exists already. If a broker has lost it, this position skips messages, which is noticed.
+        let position = if context.plan.is_recreated(plan.topic) {
+            InitialPosition::Earliest
+        } else {
+            InitialPosition::Latest
+        };
         let subscribe = api::CommandSubscribe {
             topic: topic.into(),
             subscription: subscription_name(session.reader),
             sub_type: plan.kind.into(),
             consumer_name: Some(format!("consumer-{}", dice.index(1_000))),
-            initial_position: Some(InitialPosition::Earliest.into()),
+            initial_position: Some(position.into()),
             consumer_epoch: Some(0),
             priority_level: Some(i32::from(plan.kind != SubType::KeyShared && dice.percent(20))),
             ..Default::default()

@@ -170,9 +170,16 @@ impl EntryBuilder<'_> {
             };
             batch::encode([(single, &content.value()[..])], &mut payload);
         }
+        let (first, last) = (messages[0].0, messages[messages.len() - 1].0);
+        let (sequence_id, highest_sequence_id) = match self.client.batching {
+            Batching::Java { by_key: true } => (last, None),
+            Batching::Java { by_key: false } => (first, Some(last)),
+            _ => (first, None),
+        };
         let metadata = MessageMetadata {
             num_messages_in_batch: Some(messages.len() as i32),
-            highest_sequence_id: messages.last().map(|(id, _)| *id).filter(|_| self.is_java()),
+            sequence_id,
+            highest_sequence_id,
             properties: Vec::new(),
             ..self.metadata(&messages[0])
         };

@@ -28,8 +28,7 @@ impl Generator {
     /// Returns the steps of the subscriptions.
     pub(super) fn add_readers(&mut self, topic: TopicId) -> Vec<StepId> {
         if self.plan.topics[topic].kind == TopicKind::Regular {
-            if self.dice.percent(if matches!(self.focus, Focus::Deletion | Focus::Cleanup) { 90 } else { 35 })
-            {
+            if self.dice.percent(if matches!(self.focus, Focus::None | Focus::Resending) { 35 } else { 80 }) {
                 self.add_reader(Action::Read {
                     topic,
                     client: ReaderClient::Kafka { commits: self.dice.percent(60) },
@@ -50,6 +49,20 @@ impl Generator {
         (0..count).map(|_| self.add_reader(Action::Subscribe(self.subscription(topic)))).collect()
     }
 
+    /// Adds readers that start when the run is over. They notice the loss of a message that was delivered before.
+    pub(super) fn add_reviewers(&mut self, topic: TopicId) {
+        let plan = &self.plan.topics[topic];
+        if plan.kind != TopicKind::Regular {
+            return;
+        }
+        let reads_compacted = plan.compaction != CompactionPlan::None && self.dice.percent(70);
+        let pulsar = self.dice.percent(60).then_some(ReaderClient::Pulsar { reads_compacted });
+        let kafka = self.chance(60, Focus::Cleanup, 100).then_some(ReaderClient::Kafka { commits: false });
+        for client in pulsar.into_iter().chain(kafka) {
+            self.add(Stage::Review, Duration::ZERO, Action::Read { topic, client });
+        }
+    }
+
     fn subscription(&self, topic: TopicId) -> SubscriptionPlan {
         let dice = &self.dice;
         let plan = &self.plan.topics[topic];
@@ -66,7 +79,7 @@ impl Generator {
                 dice.between(1..=3) as u32
             },
             acks: dice.pick(if is_shared { &acks[..2] } else { &acks }),
-            ack_receipts: dice.percent(60),
+            ack_receipts: self.chance(60, Focus::Failover, 100),
             hesitation_percent: dice.pick(&[0, 5, 30]),
             seeks: plan.kind == TopicKind::Regular && dice.percent(10),
             permits: dice.pick(&[1, 10, 1_000]),
@@ -91,7 +104,7 @@ impl Generator {
                 tombstone_percent: if plan.compaction == CompactionPlan::None {
                     0
                 } else {
-                    dice.pick(&[0, 20])
+                    dice.pick(&[0, 20, 50])
                 },
                 mishap_percent: if self.chance(40, Focus::Resending, 85) {
                     dice.pick(&[5, 25, 40])
@@ -106,8 +119,7 @@ impl Generator {
     fn producer_client(&self, topic: TopicId, is_only: bool) -> ProducerClient {
         let dice = &self.dice;
         let plan = &self.plan.topics[topic];
-        let is_recreated =
-            self.plan.has_operation(topic, |operation| matches!(operation, Operation::Recreate(_)));
+        let is_recreated = self.plan.is_recreated(topic);
         match dice.index(100) {
             0..28 if plan.kind == TopicKind::Regular => {
                 ProducerClient::Kafka { is_idempotent: dice.percent(75), is_compressed: dice.percent(40) }

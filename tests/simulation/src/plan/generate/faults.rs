@@ -5,17 +5,50 @@ use std::time::Duration;
 use super::{Focus, Generator};
 use crate::plan::{Action, CLOCK_SKEW_MAX, Fault, Node, Operation, Stage};
 
-const FAULT_KINDS: usize = 15;
-/// The kinds of [`Fault::Kill`] and [`Fault::InterruptWriter`].
-const KILL: usize = 0;
-const INTERRUPTION: usize = 11;
+/// The kinds of faults that a seed can enable.
+#[derive(Clone, Copy)]
+enum Kind {
+    Kill,
+    PowerCut,
+    PowerCutOfMany,
+    IsolateAndCut,
+    Restart,
+    Pause,
+    Partition,
+    MetadataOutage,
+    ResetConnections,
+    LoseMetadataResponses,
+    FillDisk,
+    FailSync,
+    InterruptWriter,
+    SkewClock,
+}
+
+/// Each kind with its share of the faults in a seed that enables it.
+const KINDS: [(usize, Kind); 14] = [
+    (1, Kind::Kill),
+    (1, Kind::PowerCut),
+    (1, Kind::PowerCutOfMany),
+    (1, Kind::IsolateAndCut),
+    (1, Kind::Restart),
+    (1, Kind::Pause),
+    (1, Kind::Partition),
+    (1, Kind::MetadataOutage),
+    (1, Kind::ResetConnections),
+    (1, Kind::LoseMetadataResponses),
+    (1, Kind::FillDisk),
+    (1, Kind::FailSync),
+    (2, Kind::InterruptWriter),
+    (1, Kind::SkewClock),
+];
 
 impl Generator {
     pub(super) fn add_faults(&mut self, deletes_tenants: bool) {
-        let mut kinds: Vec<usize> = (0..FAULT_KINDS).filter(|_| self.dice.percent(40)).collect();
+        let mut kinds = Vec::from_iter(KINDS.into_iter().filter(|_| self.dice.percent(40)));
         kinds.extend(match self.focus {
-            Focus::Resending => &[KILL; 5][..],
-            Focus::Deletion => &[INTERRUPTION; 4],
+            Focus::Resending => &[(5, Kind::Kill)][..],
+            Focus::Deletion => &[(4, Kind::InterruptWriter)],
+            Focus::Failover => &[(8, Kind::IsolateAndCut), (6, Kind::Pause), (4, Kind::Partition)],
             Focus::None | Focus::Cleanup => &[],
         });
         if kinds.is_empty() {
@@ -28,19 +61,19 @@ impl Generator {
             _ => false,
         });
         let operation_times: Vec<Duration> = operations.map(|step| step.at).collect();
-        for _ in 0..self.dice.pick(&[1, 3, 6, 10]) {
+        for _ in 0..self.dice.pick(if self.focus == Focus::Failover { &[6, 10] } else { &[1, 3, 6, 10] }) {
             // An operation takes milliseconds, so a fault at a random time would rarely interrupt one.
             let is_aimed = !operation_times.is_empty() && self.dice.percent(35);
             let at = if is_aimed { self.dice.pick(&operation_times) } else { self.any_time() };
-            self.add(Stage::Turbulence, at, Action::Inject(self.fault(self.dice.pick(&kinds))));
+            self.add(Stage::Turbulence, at, Action::Inject(self.fault(self.dice.weighted(&kinds))));
         }
         for _ in 0..if deletes_tenants { self.dice.index(3) } else { 0 } {
             let at = self.plan.cluster.latency * self.dice.index(20) as u32;
-            self.add(Stage::Teardown, at, Action::Inject(self.fault(self.dice.pick(&kinds))));
+            self.add(Stage::Teardown, at, Action::Inject(self.fault(self.dice.weighted(&kinds))));
         }
     }
 
-    fn fault(&self, kind: usize) -> Fault {
+    fn fault(&self, kind: Kind) -> Fault {
         let dice = &self.dice;
         let cluster = &self.plan.cluster;
         let brokers: Vec<Node> = (0..cluster.brokers).map(Node::Broker).collect();
@@ -52,31 +85,39 @@ impl Generator {
         let others = [&servers[..], &[Node::Metadata, Node::Clients]].concat();
         let duration = dice.millis(0..=dice.pick(&[500, 5_000, 25_000]));
         match kind {
-            KILL => Fault::Kill { nodes: vec![node], downtime: duration },
-            1 => Fault::PowerCut { nodes: vec![node], downtime: duration },
-            2 => Fault::PowerCut { nodes: dice.pick(&[bookies, servers]), downtime: duration },
-            3 => Fault::Restart { node },
-            4 => Fault::Pause { node, duration },
-            5 => {
+            Kind::Kill => Fault::Kill { nodes: vec![node], downtime: duration },
+            Kind::PowerCut => Fault::PowerCut { nodes: vec![node], downtime: duration },
+            Kind::PowerCutOfMany => {
+                Fault::PowerCut { nodes: dice.pick(&[bookies, servers]), downtime: duration }
+            }
+            Kind::IsolateAndCut => Fault::IsolateAndCut {
+                broker,
+                from: bookies.into_iter().chain([Node::Metadata]).filter(|_| dice.percent(70)).collect(),
+                isolation: dice.millis(0..=dice.pick(&[1_000, 4_000])),
+                downtime: duration,
+            },
+            Kind::Restart => Fault::Restart { node },
+            Kind::Pause => Fault::Pause { node, duration },
+            Kind::Partition => {
                 let from = others.into_iter().filter(|other| *other != node && dice.percent(50)).collect();
                 Fault::Partition { node, from, one_way: dice.percent(30), duration }
             }
-            6 => {
+            Kind::MetadataOutage => {
                 Fault::Partition { node: Node::Metadata, from: servers, one_way: dice.percent(30), duration }
             }
-            7 => Fault::ResetConnections {
+            Kind::ResetConnections => Fault::ResetConnections {
                 node: broker,
                 with: dice.pick(&[Node::Clients, Node::Bookie(bookie)]),
             },
-            8 => Fault::LoseMetadataResponses { duration },
-            9 => Fault::FillDisk { bookie, duration },
-            10 => Fault::FailSync { bookie },
-            INTERRUPTION..=13 => Fault::InterruptWriter {
+            Kind::LoseMetadataResponses => Fault::LoseMetadataResponses { duration },
+            Kind::FillDisk => Fault::FillDisk { bookie, duration },
+            Kind::FailSync => Fault::FailSync { bookie },
+            Kind::InterruptWriter => Fault::InterruptWriter {
                 nth: dice.index(dice.pick(&[3, 12])),
                 is_killed: dice.percent(70),
                 duration,
             },
-            _ => {
+            Kind::SkewClock => {
                 let skew_ms_max = CLOCK_SKEW_MAX.as_millis() as u64;
                 Fault::SkewClock {
                     node,

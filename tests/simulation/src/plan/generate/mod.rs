@@ -16,6 +16,8 @@ use super::{
 use crate::dice::Dice;
 
 const HOUR: Duration = Duration::from_secs(3_600);
+/// Every retention time and compaction lag of a plan ends within this time, and is then applied.
+const SHORT_IDLE_TIME: Duration = Duration::from_secs(150);
 
 /// The features that a seed favours. A fault that needs four features at once is rare if each is drawn by itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,6 +29,8 @@ enum Focus {
     Deletion,
     /// Retention and compaction, with Kafka's consumers and idle time.
     Cleanup,
+    /// Confirmed messages, acknowledgements and commits that nothing may remove, while brokers lose their topics.
+    Failover,
 }
 
 struct Generator {
@@ -44,13 +48,20 @@ impl Plan {
             duration: dice.millis(5_000..=40_000),
             steps: Vec::new(),
         };
-        let focus = dice.pick(&[Focus::None, Focus::None, Focus::Resending, Focus::Deletion, Focus::Cleanup]);
+        let focus = dice.weighted(&[
+            (3, Focus::None),
+            (2, Focus::Resending),
+            (2, Focus::Deletion),
+            (2, Focus::Cleanup),
+            (1, Focus::Failover),
+        ]);
         let mut generator = Generator { dice, focus, plan };
         for topic in 0..generator.dice.pick(&[1, 1, 2, 3]) {
             generator.plan.topics.push(generator.topic(topic));
             let subscriptions = generator.add_readers(topic);
             generator.add_operations(topic, &subscriptions);
             generator.add_producers(topic);
+            generator.add_reviewers(topic);
         }
         generator.add_idle_time();
         let deletes_tenants = generator.chance(35, Focus::Deletion, 70);
@@ -72,6 +83,7 @@ fn cluster(dice: &Dice) -> ClusterPlan {
         quorums,
         lease: dice.millis(2_000..=10_000),
         latency: dice.pick(&[100, 1_000, 5_000].map(Duration::from_micros)),
+        sync_latency: dice.pick(&[200, 2_000, 2_000, 40_000].map(Duration::from_micros)),
         ledger_entries_max: dice.pick(&[3, 20, 50_000]),
         ledger_age_max: dice.pick(&[Duration::from_secs(10), 4 * HOUR, 4 * HOUR]),
         tail_cache_bytes: dice.pick(&[0, 1 << 20]),
@@ -106,30 +118,9 @@ impl Generator {
             _ => TopicKind::Regular,
         };
         let is_regular = kind == TopicKind::Regular;
-        // The lowest numbers stand for the settings that remove most.
-        let cleanup = || dice.index(if self.chance(0, Focus::Cleanup, 60) { 25 } else { 100 });
-        let retention = match cleanup() {
-            0..10 if is_regular => RetentionPlan::KafkaTime(dice.millis(1_000..=60_000)),
-            10..15 if is_regular => RetentionPlan::KafkaBytes(dice.pick(&[500, 20_000])),
-            15..25 => RetentionPlan::OneMinute,
-            25..55 => RetentionPlan::None,
-            _ => RetentionPlan::Unlimited,
-        };
-        let compaction = match cleanup() {
-            0..15 if is_regular && retention != RetentionPlan::OneMinute => CompactionPlan::Kafka {
-                deletes: match retention {
-                    RetentionPlan::None => false,
-                    RetentionPlan::Unlimited => dice.percent(50),
-                    _ => true,
-                },
-                lag_max: dice.millis(1_000..=30_000),
-                keeps_tombstones: dice.pick(&[Duration::ZERO, Duration::from_secs(10), 24 * HOUR]),
-            },
-            15..25 if is_regular => CompactionPlan::Threshold(dice.pick(&[100, 10_000])),
-            25..45 if is_regular => CompactionPlan::Manual,
-            _ => CompactionPlan::None,
-        };
-        let partitions = if self.chance(50, Focus::Deletion, 80) { dice.between(1..=2) as u32 } else { 0 };
+        let retention = self.retention(is_regular);
+        let compaction = if is_regular { self.compaction(retention) } else { CompactionPlan::None };
+        let partitions = if self.chance(50, Focus::Deletion, 80) { dice.pick(&[1, 1, 2, 2, 3]) } else { 0 };
         let tenant = format!("tenant-{}", topic % 2);
         TopicPlan {
             namespace: format!("{tenant}/namespace-{}", topic / 2),
@@ -140,31 +131,83 @@ impl Generator {
             deduplication: self.chance(50, Focus::Resending, 100),
             retention,
             compaction,
-            message_ttl: dice.percent(12).then(|| Duration::from_secs(dice.between(2..=20))),
+            message_ttl: self
+                .chance(8, Focus::Cleanup, 35)
+                .then(|| Duration::from_secs(dice.between(2..=30))),
+            expires_subscriptions: is_regular && self.chance(4, Focus::Cleanup, 15),
             // A dead letter is kept until its topic's consumer has subscribed only if the namespace has retention.
             has_dead_letters: is_regular && retention == RetentionPlan::Unlimited && dice.percent(30),
         }
     }
 
+    fn retention(&self, is_regular: bool) -> RetentionPlan {
+        let [kafka, minute, none, unlimited] = match self.focus {
+            Focus::Cleanup => [2, 2, 3, 3],
+            Focus::Failover => [0, 0, 1, 9],
+            _ => [1, 2, 6, 9],
+        };
+        let kafka = if is_regular { kafka } else { 0 };
+        self.dice.weighted(&[
+            (kafka * 3 / 2, RetentionPlan::KafkaTime(self.dice.millis(1_000..=60_000))),
+            (kafka, RetentionPlan::KafkaBytes(self.dice.pick(&[500, 20_000]))),
+            (minute, RetentionPlan::OneMinute),
+            (none, RetentionPlan::None),
+            (unlimited, RetentionPlan::Unlimited),
+        ])
+    }
+
+    fn compaction(&self, retention: RetentionPlan) -> CompactionPlan {
+        let dice = &self.dice;
+        let by_kafka = CompactionPlan::Kafka {
+            deletes: match retention {
+                RetentionPlan::None => false,
+                RetentionPlan::Unlimited => dice.percent(50),
+                _ => true,
+            },
+            lag_max: dice.millis(1_000..=30_000),
+            keeps_tombstones: dice.pick(&[Duration::ZERO, Duration::from_secs(10), 24 * HOUR]),
+        };
+        let (kafka, none) = if self.focus == Focus::Cleanup { (7, 4) } else { (2, 9) };
+        dice.weighted(&[
+            (if retention == RetentionPlan::OneMinute { 0 } else { kafka }, by_kafka),
+            (1, CompactionPlan::Threshold(dice.pick(&[100, 10_000]))),
+            (3, CompactionPlan::Manual),
+            (none, CompactionPlan::None),
+        ])
+    }
+
     fn add_idle_time(&mut self) {
-        if !self.chance(20, Focus::Cleanup, 90) {
-            return;
-        }
-        if self.dice.percent(50) {
+        let expires_subscriptions = self.plan.topics.iter().any(|topic| topic.expires_subscriptions);
+        if !expires_subscriptions && self.chance(15, Focus::Cleanup, 30) {
             // Kafka's offsets expire after seven days, which the checks do not model.
             let commits = |step: &Step| {
                 matches!(step.action, Action::Read { client: ReaderClient::Kafka { commits: true }, .. })
             };
-            let days_max = if self.plan.steps.iter().any(commits) { 5 } else { 30 };
-            let time = HOUR * self.dice.between(1..=days_max * 24) as u32;
-            self.add(Stage::Idleness, Duration::ZERO, Action::Suspend(time));
+            if self.dice.percent(50) {
+                self.add_suspension(
+                    Stage::Idleness,
+                    if self.plan.steps.iter().any(commits) { 5 } else { 30 },
+                );
+            }
+            let time = match self.dice.index(1_000) {
+                0 => 25 * HOUR,
+                1..4 => 5 * HOUR,
+                4..100 => HOUR / 4,
+                _ => SHORT_IDLE_TIME,
+            };
+            self.add(Stage::Idleness, Duration::ZERO, Action::Idle(time));
         }
-        let time = match self.dice.index(1_000) {
-            0 => 25 * HOUR,
-            1..4 => 5 * HOUR,
-            4..100 => HOUR / 4,
-            _ => Duration::from_secs(150),
-        };
-        self.add(Stage::Idleness, Duration::ZERO, Action::Idle(time));
+        if self.chance(8, Focus::Cleanup, 85) {
+            if self.dice.percent(60) {
+                self.add_suspension(Stage::Aging, 30);
+            } else {
+                self.add(Stage::Aging, Duration::ZERO, Action::Idle(SHORT_IDLE_TIME));
+            }
+        }
+    }
+
+    fn add_suspension(&mut self, stage: Stage, days_max: u64) {
+        let time = HOUR * self.dice.between(1..=days_max * 24) as u32;
+        self.add(stage, Duration::ZERO, Action::Suspend(time));
     }
 }

@@ -1,5 +1,7 @@
 //! Draws the operations on a topic.
 
+use std::time::Duration;
+
 use super::{Focus, Generator};
 use crate::plan::{
     Action, CompactionPlan, Deletion, EVICTION, Movement, Operation, Restriction, Setting, Stage, StepId,
@@ -48,10 +50,7 @@ impl Generator {
             }
         }
         let is_regular = self.plan.topics[topic].kind == TopicKind::Regular;
-        if is_regular
-            && self.plan.topics[topic].kafka_settings().is_empty()
-            && self.chance(10, Focus::Deletion, 20)
-        {
+        if is_regular && self.plan.topics[topic].kafka_settings().is_empty() && self.dice.percent(20) {
             self.add(
                 Stage::Turbulence,
                 self.any_time(),
@@ -60,12 +59,12 @@ impl Generator {
         } else if self.chance(20, Focus::Deletion, 70) {
             let at = self.any_time() / 4;
             for setting in SETTINGS {
+                let is_early =
+                    matches!(setting, Setting::TopicPolicy(_) | Setting::Schema) && self.dice.percent(20);
+                let (stage, at) =
+                    if is_early { (Stage::Preparation, Duration::ZERO) } else { (Stage::Turbulence, at) };
                 if is_regular || matches!(setting, Setting::NamespacePolicy(_)) {
-                    self.add(
-                        Stage::Turbulence,
-                        at,
-                        Action::Operate { topic, operation: Operation::Write(setting) },
-                    );
+                    self.add(stage, at, Action::Operate { topic, operation: Operation::Write(setting) });
                 }
             }
         }
@@ -84,7 +83,7 @@ impl Generator {
         let recreation = match self.focus {
             Focus::Deletion => 85,
             Focus::None => 20,
-            Focus::Resending | Focus::Cleanup => 5,
+            Focus::Resending | Focus::Cleanup | Focus::Failover => 5,
         };
         let quota = || {
             let action = dice.pick(&["producer_request_hold", "producer_exception", EVICTION]);
@@ -103,20 +102,23 @@ impl Generator {
                 operations.extend(move_cursor(&[Movement::SkipAll]).filter(|_| dice.percent(40)));
             }
             TopicKind::Regular => {
-                use Deletion::{Abandoned, Forced, Kafka, Namespace, Unforced};
+                use Deletion::{Abandoned, Forced, Kafka, Namespace, Partition, Unforced};
                 use Movement::{Expire, SkipAll, SkipSome, ToNow, ToStart};
+                let deletion = dice.weighted(&[
+                    (1, Forced),
+                    (1, Abandoned),
+                    (if plan.partitions > 1 { 3 } else { 1 }, Unforced),
+                    (if plan.partitions == 1 { 2 } else { 0 }, Partition),
+                    (1, Kafka),
+                    (1, Namespace),
+                ]);
                 operations.extend([
                     (35, Operation::UnloadTopic),
                     (30, Operation::Trim),
                     (15, Operation::Visit),
                     (4, Operation::Truncate),
                     (if self.focus == Focus::Cleanup { 35 } else { 5 }, Operation::DeleteRecords),
-                    (
-                        recreation,
-                        Operation::Recreate(
-                            dice.pick(&[Forced, Abandoned, Unforced, Unforced, Kafka, Namespace]),
-                        ),
-                    ),
+                    (recreation, Operation::Recreate(deletion)),
                     (if plan.compaction == CompactionPlan::Manual { 100 } else { 0 }, Operation::Compact),
                     (if plan.partitions > 0 { 25 } else { 0 }, Operation::AddPartition),
                     (
