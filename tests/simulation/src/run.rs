@@ -16,7 +16,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::clients::{Context, Phase};
 use crate::cluster::Cluster;
 use crate::history::History;
-use crate::plan::{Action, Plan, Step, StepId};
+use crate::plan::{Action, Plan, StepId};
 use crate::world::{self, Host, World, now, running_host};
 use crate::{scenario, system_calls};
 
@@ -59,8 +59,7 @@ pub(crate) fn run(seed: u64, left_out: &BTreeSet<StepId>, log: Targets) -> ExitC
         return ExitCode::FAILURE;
     }
     let faults = plan.steps.iter().filter(|step| matches!(step.action, Action::Inject(_))).count();
-    let suspension = |step: &Step| if let Action::Suspend(time) = step.action { time.as_secs() } else { 0 };
-    let suspended: u64 = plan.steps.iter().map(suspension).sum();
+    let suspended = plan.suspended_time().as_secs();
     let messages = history.iter().filter(|(_, event)| matches!(event, Event::Sent { .. })).count();
     println!(
         "{PASSED} seconds={} suspended={suspended} messages={messages} operations={} events={} faults={faults} trace={:016x}",

@@ -10,8 +10,10 @@ use crate::dice::Dice;
 use crate::plan::{ProducerPlan, StepId};
 use crate::world::{now, sleep, sleep_until};
 
-/// The number of different message keys.
-const KEYS: usize = 5;
+/// The number of keys that most messages share.
+const COMMON_KEYS: usize = 5;
+/// The other messages have keys that rarely recur, so that compaction must keep some old messages.
+const RARE_KEYS: usize = 1_000;
 /// The number of messages that are sent after the cluster has healed.
 const LAST_MESSAGES: u64 = 5;
 
@@ -89,7 +91,8 @@ impl<'a> Application<'a> {
             now() + dice.millis(0..=if self.context.is_turbulent() { pause_max_ms } else { 100 });
         let has_mishap = self.context.is_turbulent() && dice.percent(self.plan.mishap_percent);
         self.mishap_at = has_mishap.then(|| now() + dice.latency(self.context.plan.cluster.latency * 4));
-        (0..dice.between(1..=10)).map(|_| format!("key-{}", dice.index(KEYS))).collect()
+        let key = |_| format!("key-{}", dice.index(if dice.percent(10) { RARE_KEYS } else { COMMON_KEYS }));
+        (0..dice.between(1..=10)).map(key).collect()
     }
 
     /// Creates a message and records it as sent.

@@ -4,9 +4,10 @@ mod faults;
 mod roles;
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use magnetar_broker::broker::BrokerService;
 use magnetar_common::storage::{MemoryStorage, Unsynced};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -40,6 +41,7 @@ struct Server {
 #[derive(Default)]
 struct ServerState {
     process: Option<Arc<Process>>,
+    service: Weak<BrokerService>,
     disk: MemoryStorage,
     /// The fate of unsynced writes, if the power was cut since the last start.
     power_cut: Option<Unsynced>,
@@ -72,11 +74,14 @@ impl Cluster {
         SocketAddr::new(self.world.dice.pick(&self.brokers).host.address, port).to_string()
     }
 
-    pub(crate) fn http_addresses(&self) -> Vec<String> {
-        self.brokers
-            .iter()
-            .map(|broker| SocketAddr::new(broker.host.address, HTTP_PORT).to_string())
-            .collect()
+    /// Returns the names of the topics that each broker has in memory. No request lists those of a deleted namespace.
+    pub(crate) fn loaded_topics(&self) -> Vec<Vec<String>> {
+        let names = |broker: &Arc<Server>| {
+            let service = broker.state.lock().service.upgrade();
+            let topics = service.into_iter().flat_map(|service| service.topics.loaded());
+            topics.map(|topic| topic.name().to_string()).collect()
+        };
+        self.brokers.iter().map(names).collect()
     }
 
     /// Returns the number of tasks in each broker.

@@ -33,6 +33,7 @@ pub(super) async fn run(
     if let Node::Broker(_) = server.node {
         let config = broker_config(&server, &plan.cluster)?;
         let broker = Broker::start(config, metadata, ledgers, environment).await?;
+        server.state.lock().service = Arc::downgrade(broker.service());
         server.terminate.notified().await;
         broker.shutdown().await;
         Ok(())

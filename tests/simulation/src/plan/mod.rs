@@ -152,6 +152,12 @@ impl Plan {
         self.has_operation(topic, |operation| matches!(operation, Operation::Recreate(_)))
     }
 
+    /// Returns the time by which the plan's suspensions move the clocks.
+    pub(crate) fn suspended_time(&self) -> Duration {
+        let time = |step: &Step| if let Action::Suspend(time) = step.action { time } else { Duration::ZERO };
+        self.steps.iter().map(time).sum()
+    }
+
     pub(crate) fn steps_of(&self, stage: Stage) -> impl Iterator<Item = &Step> {
         self.steps.iter().filter(move |step| step.stage == stage)
     }

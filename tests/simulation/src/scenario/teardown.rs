@@ -10,7 +10,7 @@ use magnetar_test_history::{Event, Rule};
 use super::steps::{self, Tasks};
 use super::{PHASE_TIMEOUT, REQUEST_LIFETIME, phase, read_settings, set_up};
 use crate::clients::Context;
-use crate::plan::{Action, Operation, Stage};
+use crate::plan::{Action, Stage};
 use crate::world::{now, sleep};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -22,8 +22,8 @@ const TASK_COUNT_INTERVAL: Duration = Duration::from_millis(130);
 const PEER_POOL_TASKS: usize = 1;
 /// A broker has one connection to each bookie for writes, and one for reads.
 const TASKS_PER_BOOKIE: usize = 2;
-/// A partition of Kafka's groups has a task for its topic and one for its coordinator.
-const TASKS_PER_COORDINATOR: usize = 2;
+/// The remaining topics are those of health checks and of Kafka's groups. The latter have a task for their coordinator.
+const TASKS_PER_TOPIC: usize = 2;
 
 /// `tasks_at_start` is the number of tasks in a broker that has not been used.
 pub(super) async fn run(context: &Arc<Context>, mut tasks: Tasks, tasks_at_start: usize) -> Option<()> {
@@ -51,7 +51,7 @@ async fn wait_until_nothing_is_left(context: &Context) -> Option<()> {
     let deadline = now() + PHASE_TIMEOUT;
     loop {
         let mut left = records_of_tenants(context).await;
-        let loaded = context.loaded_topics().await.into_iter().flatten();
+        let loaded = context.cluster.loaded_topics().into_iter().flatten();
         left.extend(
             loaded.filter(|topic| topic.contains("tenant-")).map(|topic| format!("{topic} in memory")),
         );
@@ -70,7 +70,7 @@ async fn wait_until_nothing_is_left(context: &Context) -> Option<()> {
 async fn expect_no_tasks(context: &Context, tasks_at_start: usize) {
     sleep(TASK_LINGER_MAX).await;
 
-    let loaded = context.loaded_topics().await;
+    let loaded = context.cluster.loaded_topics();
     // Periodic work starts short tasks, so the lowest of several counts is taken.
     let mut lowest = vec![usize::MAX; loaded.len()];
     for _ in 0..TASK_COUNTS {
@@ -83,14 +83,10 @@ async fn expect_no_tasks(context: &Context, tasks_at_start: usize) {
             .for_each(|(lowest, tasks)| *lowest = tasks.min(*lowest));
     }
     for (broker, (tasks, topics)) in lowest.into_iter().zip(loaded).enumerate() {
-        // A health check loads a topic that the statistics do not list.
-        let is_inspected =
-            context.plan.operations().any(|(_, operation)| matches!(operation, Operation::Inspect));
         let expected = tasks_at_start
-            + usize::from(is_inspected)
             + PEER_POOL_TASKS
             + TASKS_PER_BOOKIE * context.plan.cluster.bookies
-            + TASKS_PER_COORDINATOR * topics.len();
+            + TASKS_PER_TOPIC * topics.len();
 
         if tasks > expected {
             let details =

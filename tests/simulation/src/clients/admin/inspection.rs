@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use magnetar_test_history::Rule;
-use serde_json::Value;
 
 use super::{NO_BODY, UNUSED_SUBSCRIPTION};
+use crate::clients::Context;
 use crate::clients::pulsar::consumer::subscription_name;
 use crate::clients::pulsar::dead_letters;
-use crate::clients::{Context, in_time};
 use crate::dice::Dice;
-use crate::plan::{Action, Step, StepId, TopicId, TopicKind};
-use crate::world::sleep;
+use crate::plan::{CLOCK_SKEW_MAX, SUBSCRIPTION_EXPIRY, StepId, TopicId, TopicKind};
+use crate::world::{now, sleep};
 
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -104,13 +103,12 @@ impl Context {
             return;
         }
         let path = format!("{}/subscriptions", self.partition_path(topic, 0));
-        let is_suspended = |step: &Step| matches!(step.action, Action::Suspend(_));
-        // Every suspension is longer than the expiry time, and the rest of a run is shorter.
-        let has_expired = self.plan.steps.iter().any(is_suspended);
+        // The subscription was created after the start of the run, and before the first suspension.
+        let has_expired = self.plan.suspended_time() > SUBSCRIPTION_EXPIRY + 2 * CLOCK_SKEW_MAX;
         loop {
             let names = self.admin_until("GET", &path, NO_BODY, StatusCode::OK).await.body;
             let exists = names.as_array().is_some_and(|names| names.contains(&UNUSED_SUBSCRIPTION.into()));
-            if !exists && !has_expired {
+            if !exists && now() + 2 * CLOCK_SKEW_MAX < SUBSCRIPTION_EXPIRY {
                 self.history
                     .wrong(Rule::NothingLost, format!("a subscription of topic {topic} expired early"));
             }
@@ -120,25 +118,4 @@ impl Context {
             sleep(EXPIRY_POLL_INTERVAL).await;
         }
     }
-
-    /// Returns the names of the topics that each broker has in memory.
-    pub(crate) async fn loaded_topics(&self) -> Vec<Vec<String>> {
-        let mut all = Vec::new();
-        for broker in self.cluster.http_addresses() {
-            let stats = loop {
-                match in_time(self.exchange(&broker, "GET", "broker-stats/topics", NO_BODY)).await {
-                    Ok(response) => break response.body,
-                    Err(retry) => retry.back_off(&self.cluster.world.dice).await,
-                }
-            };
-            // The statistics are nested by namespace, bundle and domain.
-            let domains = values(&stats).flat_map(values).flat_map(values).filter_map(Value::as_object);
-            all.push(domains.flat_map(|topics| topics.keys().cloned()).collect());
-        }
-        all
-    }
-}
-
-fn values(object: &Value) -> impl Iterator<Item = &Value> {
-    object.as_object().into_iter().flat_map(|fields| fields.values())
 }

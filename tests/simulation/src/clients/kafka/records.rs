@@ -16,10 +16,13 @@ const ATTRIBUTES_AT: usize = 21;
 const PRODUCER_ID_AT: usize = 43;
 /// The attributes of a batch that is compressed with Zstandard.
 const ZSTD: u16 = 4;
+/// The name of the headers that only Kafka's producers send.
+const ODD: &str = "odd";
 
-/// Returns the label, and headers that Pulsar's properties cannot express.
+/// Returns the label, and headers that would change if they were converted to Pulsar's properties and back.
 fn headers(label: Bytes) -> Vec<(Bytes, Option<Bytes>)> {
-    vec![(LABEL.into(), Some(label)), ("odd".into(), None), ("odd".into(), Some(Bytes::from_static(b"\xff")))]
+    let odd = [None, Some(Bytes::new()), Some(Bytes::from_static(b"\xff"))].map(|value| (ODD.into(), value));
+    [(LABEL.into(), Some(label))].into_iter().chain(odd).collect()
 }
 
 pub(super) fn build(
@@ -71,6 +74,11 @@ pub(super) fn parse(mut batches: Bytes) -> Option<Fetched> {
         let base_offset = head.get_i64();
         let length = LEADER_EPOCH_AT + head.get_u32() as usize;
         let bytes = (length <= batches.len()).then(|| batches.split_to(length))?;
+        // An empty batch stands for an offset that has no record.
+        if batch::record_count(&bytes) == 0 {
+            fetched.end = base_offset + 1;
+            continue;
+        }
         let header = Header::read_stored(&bytes).ok()?;
         if (&bytes[CHECKSUM_AT..]).get_u32() != crc32c(&bytes[ATTRIBUTES_AT..]) {
             return None;
@@ -82,7 +90,7 @@ pub(super) fn parse(mut batches: Bytes) -> Option<Fetched> {
         for record in record::read_stored(&header, batch::record_count(&bytes), plain) {
             let Record { offset_delta, key, value, headers: found, .. } = record.ok()?;
             let label = found.iter().find(|(name, _)| name == LABEL)?.1.clone()?;
-            if found.iter().any(|(name, _)| name == "odd") && found != headers(label.clone()) {
+            if found.iter().any(|(name, _)| name == ODD) && found != headers(label.clone()) {
                 return None;
             }
             let (key, value) = (key?, value.unwrap_or_default());

@@ -10,8 +10,8 @@ mod operations;
 use std::time::Duration;
 
 use super::{
-    Action, ClusterPlan, CompactionPlan, Plan, ReaderClient, RetentionPlan, Stage, Step, StepId, TopicId,
-    TopicKind, TopicPlan,
+    Action, ClusterPlan, CompactionPlan, Operation, Plan, ReaderClient, RetentionPlan, Stage, Step, StepId,
+    TopicId, TopicKind, TopicPlan,
 };
 use crate::dice::Dice;
 
@@ -64,6 +64,7 @@ impl Plan {
             generator.add_reviewers(topic);
         }
         generator.add_idle_time();
+        generator.add_aging();
         let deletes_tenants = generator.chance(35, Focus::Deletion, 70);
         if deletes_tenants {
             generator.add(Stage::Teardown, Duration::ZERO, Action::DeleteTenants);
@@ -134,7 +135,7 @@ impl Generator {
             message_ttl: self
                 .chance(8, Focus::Cleanup, 35)
                 .then(|| Duration::from_secs(dice.between(2..=30))),
-            expires_subscriptions: is_regular && self.chance(4, Focus::Cleanup, 15),
+            expires_subscriptions: is_regular && self.chance(4, Focus::Cleanup, 25),
             // A dead letter is kept until its topic's consumer has subscribed only if the namespace has retention.
             has_dead_letters: is_regular && retention == RetentionPlan::Unlimited && dice.percent(30),
         }
@@ -197,12 +198,28 @@ impl Generator {
             };
             self.add(Stage::Idleness, Duration::ZERO, Action::Idle(time));
         }
-        if self.chance(8, Focus::Cleanup, 85) {
-            if self.dice.percent(60) {
-                self.add_suspension(Stage::Aging, 30);
-            } else {
-                self.add(Stage::Aging, Duration::ZERO, Action::Idle(SHORT_IDLE_TIME));
+    }
+
+    fn add_aging(&mut self) {
+        if !self.chance(8, Focus::Cleanup, 85) {
+            return;
+        }
+        match self.dice.index(5) {
+            0 => _ = self.add(Stage::Aging, Duration::ZERO, Action::Idle(SHORT_IDLE_TIME)),
+            // Timers must keep running although their topics are reloaded.
+            1 => {
+                for _ in 0..2 {
+                    self.add(Stage::Aging, Duration::ZERO, Action::Suspend(HOUR / 3));
+                    for topic in 0..self.plan.topics.len() {
+                        self.add(
+                            Stage::Aging,
+                            Duration::ZERO,
+                            Action::Operate { topic, operation: Operation::UnloadNamespace },
+                        );
+                    }
+                }
             }
+            _ => self.add_suspension(Stage::Aging, 30),
         }
     }
 
