@@ -1,6 +1,7 @@
 //! Helpers shared by the unit tests of several modules, for building entries and for reading and damaging
 //! files.
 
+mod snapshots;
 mod store;
 
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ use crate::files::create_replacing;
 use crate::identity::InstanceId;
 use crate::metrics::Metrics;
 
+pub(crate) use self::snapshots::SnapshottingStorage;
 pub(crate) use self::store::{BODY_BYTES, JOURNAL, LEDGERS, Store, copy_of, log_bytes};
 
 pub(crate) const KEY: [u8; 20] = [1; 20];

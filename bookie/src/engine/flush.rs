@@ -1,6 +1,6 @@
-//! Runs the flush thread. A flush writes the write cache's active generation to an entry log, updates the
-//! checkpoint, and then frees the journal segments that the checkpoint covers. Each step is durable before
-//! the next step starts.
+//! Runs the flush thread. A flush writes the write cache's active generation to an entry log, or
+//! [adopts](super::adoption) its journal segments. It then updates the checkpoint, and frees the journal
+//! segments that the checkpoint covers. Each step is durable before the next step starts.
 
 use tokio::sync::watch;
 
@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
+use super::adoption::Unflushed;
 use super::checkpointer::{CheckpointOutcome, Checkpointer, JournalCoverage};
 use super::disk::OpenLog;
 use super::flush_pace::FlushPace;
@@ -38,6 +39,7 @@ pub(super) struct FlushProgress {
     checkpointer: Checkpointer,
     /// A generation that was taken from the write cache but could not yet be written to an entry log.
     pending: Option<FlushJob>,
+    unflushed: Unflushed,
 }
 
 /// The speed at which a generation is written to its entry log.
@@ -56,6 +58,8 @@ pub(super) struct FlushJob {
     pub(super) sequence: u64,
     /// The id of the entry log to write.
     pub(super) log: u64,
+    /// Whether the journal was asked to end its segment after the generation's last record.
+    pub(super) ends_segment: bool,
 }
 
 impl FlushProgress {
@@ -66,7 +70,7 @@ impl FlushProgress {
         checkpointer: Checkpointer,
         pending: Option<FlushJob>,
     ) -> Self {
-        FlushProgress { covered, checkpointer, pending }
+        FlushProgress { covered, checkpointer, pending, unflushed: Unflushed::default() }
     }
 }
 
@@ -228,30 +232,18 @@ impl<T: Send + 'static> Engine<T> {
         let taken = match progress.pending.take() {
             // Take a new log id. A compaction may have started since the failed attempt, and these entries
             // must be in a log with a higher id to override its copies.
-            Some(taken) => FlushJob { log: self.lock().take_log_id(), ..taken },
-            None => self.take_generation(),
+            Some(taken) => FlushJob { log: self.lock().take_log_id(), ends_segment: false, ..taken },
+            None => self.take_generation(self.expects_adoption(&mut progress.unflushed)),
         };
-        let FlushJob { generation, sequence, log } = taken;
-        if !generation.is_empty() {
-            let begun = self.metrics.now();
-            let (cache_bytes, bytes) = (self.limits.write_cache_bytes as u64, generation.bytes() as u64);
-            let generation_bytes = (cache_bytes / 2).min(cache_bytes.saturating_sub(bytes)).max(1);
-            let pace = FlushPace { begun, bytes, generation_bytes };
-            let written = self.write_log(log, &generation, &|written| match speed {
-                FlushSpeed::Paced => self.keep_pace(&pace, written),
-                FlushSpeed::Unthrottled => entry_log::CHUNK_BYTES,
-            });
-            self.metrics.storage.flush_log.ended(self.metrics.now() - begun, &written);
-            let Some((open, runs)) = written? else {
-                progress.pending = Some(FlushJob { generation, sequence, log });
-                self.flush.stuck.store(true, Ordering::Relaxed);
-                self.found_no_space();
-                return Ok(false);
-            };
-            self.metrics.storage.flush_bytes.record(open.log.bytes);
-            self.index_log(open, &runs);
+        let is_flushed = self.adopt(&taken, &mut progress.unflushed)? || self.write_sorted(&taken, speed)?;
+        if !is_flushed {
+            progress.pending = Some(taken);
+            self.flush.stuck.store(true, Ordering::Relaxed);
+            self.found_no_space();
+            return Ok(false);
         }
-        drop(generation);
+        let sequence = taken.sequence;
+        drop(taken);
         // Release the generation only after the log is indexed, so that a reader always finds each entry in
         // either the cache or the index.
         let released = self.lock().cache.release();
@@ -283,6 +275,28 @@ impl<T: Send + 'static> Engine<T> {
         Ok(recorded)
     }
 
+    /// Writes a generation to a sorted entry log, and adds that to the index. Returns false if the disks are
+    /// full.
+    fn write_sorted(&self, job: &FlushJob, speed: FlushSpeed) -> Result<bool, FatalError> {
+        if job.generation.is_empty() {
+            return Ok(true);
+        }
+        let begun = self.metrics.now();
+        let cache_bytes = self.limits.write_cache_bytes as u64;
+        let bytes = job.generation.bytes() as u64;
+        let generation_bytes = (cache_bytes / 2).min(cache_bytes.saturating_sub(bytes)).max(1);
+        let pace = FlushPace { begun, bytes, generation_bytes };
+        let written = self.write_log(job.log, &job.generation, &|written| match speed {
+            FlushSpeed::Paced => self.keep_pace(&pace, written),
+            FlushSpeed::Unthrottled => entry_log::CHUNK_BYTES,
+        });
+        self.metrics.storage.flush_log.ended(self.metrics.now() - begun, &written);
+        let Some((open, runs)) = written? else { return Ok(false) };
+        self.metrics.storage.flush_bytes.record(open.log.bytes);
+        self.index_log(open, &runs);
+        Ok(true)
+    }
+
     /// Sleeps until the next piece of the entry log should be written, and returns the size of that piece.
     pub(super) fn keep_pace(&self, pace: &FlushPace, written: u64) -> usize {
         if self.cache_permits.available_permits() == 0 {
@@ -300,7 +314,7 @@ impl<T: Send + 'static> Engine<T> {
         self.journal.queue.sync_time.pause(self.metrics.now())
     }
 
-    fn take_generation(&self) -> FlushJob {
+    fn take_generation(&self, ends_segment: bool) -> FlushJob {
         let mut state = self.lock();
         state.journal_bytes = 0;
         // Clear the request, because adds have been requesting this same flush. A leftover request would
@@ -309,7 +323,10 @@ impl<T: Send + 'static> Engine<T> {
         // Every entry in this generation, and every change to the ledger table so far, has a sequence number
         // no higher than this.
         let sequence = self.journal.queue.last_assigned();
-        FlushJob { generation: state.cache.swap(), sequence, log: state.take_log_id() }
+        if ends_segment {
+            self.journal.queue.end_segment();
+        }
+        FlushJob { generation: state.cache.swap(), sequence, log: state.take_log_id(), ends_segment }
     }
 
     /// Writes a generation to an entry log in one of the ledger directories. Returns `None` if all of them
@@ -322,13 +339,8 @@ impl<T: Send + 'static> Engine<T> {
     ) -> Result<Option<(OpenLog, Vec<Run>)>, FatalError> {
         let write = |dir| {
             let written = self.disk.write_log(dir, log, generation.sorted(), pace)?;
-            // If the directory was removed or replaced during the write, a restart would not find the log.
-            match self.presence.lost_ledgers(dir) {
-                Some(problem) => {
-                    Err(io::Error::new(io::ErrorKind::NotFound, format!("the directory {problem}")).into())
-                }
-                None => Ok(written),
-            }
+            self.check_ledger_dir(dir)?;
+            Ok(written)
         };
         self.dirs.in_some_dir(log, entry_log::OpenError::io, write).map_err(FatalError::entry_log)
     }

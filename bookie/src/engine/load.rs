@@ -222,7 +222,7 @@ impl<'a> Loader<'a> {
                 "no ledger directory has space to flush the replayed journal; starting read-only with the \
                  rest of the journal in memory; the bookie becomes writable once space is freed"
             );
-            self.pending = Some(FlushJob { generation, sequence: covered, log });
+            self.pending = Some(FlushJob { generation, sequence: covered, log, ends_segment: false });
             return Ok(());
         };
         self.state.add_log(open, &runs);

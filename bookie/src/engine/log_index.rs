@@ -96,9 +96,11 @@ impl State {
         self.next_log - 1
     }
 
+    /// Leaves out the slots of adopted logs, whose distances are not the sizes of entries. The sizes of their
+    /// parts are estimated instead.
     pub(super) fn offsets(&self, slots: &[Slot]) -> PendingSlots {
         let log = |slot: &Slot| Some((*slot, self.logs.get(&u64::from(slot.log))?.log.clone()));
-        PendingSlots(slots.iter().filter_map(log).collect())
+        PendingSlots(slots.iter().filter_map(log).filter(|(_, log)| !log.is_adopted()).collect())
     }
 }
 

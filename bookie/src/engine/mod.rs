@@ -3,6 +3,7 @@
 //! the turn's changes are durable once its token is completed. The engine must never know about sockets or
 //! wire formats, and must never block while holding its lock.
 
+mod adoption;
 pub(crate) mod background;
 #[cfg(test)]
 mod checkpoint_tests;

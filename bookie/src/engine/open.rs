@@ -108,6 +108,7 @@ impl<T: Send + 'static> Engine<T> {
             mode,
             findings: Findings::default(),
         });
+        engine.enable_adoption();
         if engine.lock().incomplete {
             // Persist the `incomplete` flag immediately, because the next flush may free the segments that
             // show the damage.

@@ -94,6 +94,15 @@ fn is_gone(error: &io::Error) -> bool {
 }
 
 impl<T: Send + 'static> Engine<T> {
+    /// Fails if ledger directory `dir` was removed or replaced, because a restart would not find a log that was
+    /// just written to it. Blocks on disk I/O.
+    pub(super) fn check_ledger_dir(&self, dir: usize) -> io::Result<()> {
+        match self.presence.lost_ledgers(dir) {
+            Some(problem) => Err(io::Error::new(io::ErrorKind::NotFound, format!("the directory {problem}"))),
+            None => Ok(()),
+        }
+    }
+
     /// Checks that the data directories still exist. Losing the journal directory or the last ledger
     /// directory is fatal. If one of several ledger directories is lost, the bookie continues without it.
     /// Blocks on disk I/O.

@@ -136,6 +136,8 @@ fn low_space_accepts_only_recovery_and_high_priority_adds_and_exhausted_space_ac
 fn accepted_entries_become_durable_when_another_program_fills_the_disk() {
     let storage = storage();
     let running = open(&storage, &DIRS[1..]);
+    // An adoption would need no space, and this test needs a flush that fails.
+    running.engine.journal.queue.placements.disable();
     storage.set_free(3 * RESERVE);
     running.engine.check_space();
     // The disk fills up completely between two free-space checks.

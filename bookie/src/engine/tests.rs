@@ -443,9 +443,12 @@ fn a_damaged_entry_spoils_neither_those_before_it_nor_those_after() {
         running.turn(|turn| turn.add(large(entry, entry as u8 + 1))).unwrap();
     }
     running.engine.close().unwrap();
-    let path = files(&storage, LEDGERS, ".elog").remove(0);
-    let mut bytes = content(&storage, &path);
-    let at = bytes.windows(100).position(|window| window.iter().all(|byte| *byte == 8)).unwrap();
+    let find = |path: std::path::PathBuf| {
+        let bytes = content(&storage, &path);
+        let at = bytes.windows(100).position(|window| window.iter().all(|byte| *byte == 8))?;
+        Some((path, bytes, at))
+    };
+    let (path, mut bytes, at) = files(&storage, LEDGERS, ".elog").into_iter().find_map(find).unwrap();
     bytes[at] ^= 1;
     overwrite(&storage, &path, &bytes);
     let again = open(&storage).unwrap();

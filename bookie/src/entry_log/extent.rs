@@ -20,6 +20,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use magnetar_common::storage::{ALIGNMENT, align_up};
 
+use super::adopted::{self, GAP_BYTES_MAX};
 use super::format::{SLOT_BYTES, decode_entry};
 use super::reader::{Log, Unreadable};
 use crate::cache::BufferPool;
@@ -40,23 +41,24 @@ const DIRECT_BYTES_MIN: u64 = 64 << 10;
 /// The byte range of consecutive entries in an entry log.
 pub(crate) struct Extent {
     start: u64,
-    /// The end offset of each entry's record, in ascending order. Never empty.
-    ends: Vec<u64>,
+    /// The byte range of each entry's record, in ascending order. Never empty. In an adopted log, other bytes
+    /// can lie between two records.
+    records: Vec<Range<u64>>,
 }
 
 impl Extent {
     pub(crate) fn count(&self) -> u64 {
-        self.ends.len() as u64
+        self.records.len() as u64
     }
 
     /// Returns the number of bytes that [`Log::load`] allocates for this extent.
     pub(crate) fn memory(&self) -> usize {
         let (start, end) = self.aligned();
-        BufferPool::capacity((end - start) as usize) + self.ends.len() * size_of::<Bytes>()
+        BufferPool::capacity((end - start) as usize) + self.records.len() * size_of::<Bytes>()
     }
 
     fn end(&self) -> u64 {
-        *self.ends.last().expect("an extent has at least one entry")
+        self.records.last().expect("an extent has at least one entry").end
     }
 
     fn aligned(&self) -> (u64, u64) {
@@ -77,43 +79,50 @@ impl Log {
         }
         self.read_slots(&mut slots, slot_at)?;
         let entries_end = self.entries_end();
-        let mut slots = &slots[..];
-        let start = slots.get_u64();
-        let mut ends = Vec::with_capacity(wanted);
-        let mut end = start;
-        while slots.has_remaining() {
-            let next = slots.get_u64();
-            if next <= end || next > entries_end || (!ends.is_empty() && next - start > max_bytes as u64) {
+        let mut records: Vec<Range<u64>> = Vec::with_capacity(wanted);
+        for mut pair in slots.windows(2 * SLOT_BYTES).step_by(SLOT_BYTES) {
+            let slot = pair.get_u64();
+            let record = if self.is_adopted() { adopted::decode_slot(slot) } else { slot..pair.get_u64() };
+            let continues = records.first().zip(records.last()).is_none_or(|(first, last)| {
+                (last.end..=last.end + GAP_BYTES_MAX).contains(&record.start)
+                    && record.end.saturating_sub(first.start) <= max_bytes as u64
+            });
+            if record.is_empty() || record.end > entries_end || !continues {
                 break;
             }
-            end = next;
-            ends.push(end);
+            records.push(record);
         }
-        if ends.is_empty() || end - start > u64::from(u32::MAX) {
+        let start = records.first().ok_or(damaged(slot_at))?.start;
+        let extent = Extent { start, records };
+        if extent.end() - start > u64::from(u32::MAX) {
             return Err(damaged(slot_at));
         }
         if wanted > 1 {
-            let next = slot_at + (ends.len() * SLOT_BYTES) as u64;
+            let next = slot_at + (extent.records.len() * SLOT_BYTES) as u64;
             if let Some(slots) = slots_ahead(slot_at..next, self.runs_at) {
                 self.prefetch_slots(slots);
             }
         }
-        Ok(Extent { start, ends })
+        Ok(extent)
     }
 
     /// Reads the entries of an extent, using a pooled buffer for a large read. Stops before the first damaged
     /// entry, and returns an error if no entry could be read. Blocks on disk I/O.
     pub(crate) fn load(&self, extent: &Extent, buffers: &Arc<BufferPool>) -> Result<Vec<Bytes>, Unreadable> {
-        let (mut records, mut offset) = (self.bytes_of(extent, buffers)?, extent.start);
-        let mut bodies = Vec::with_capacity(extent.ends.len());
-        for end in &extent.ends {
-            let record = records.split_to((end - offset) as usize);
-            match decode_entry(self.id, offset, &record) {
+        let bytes = self.bytes_of(extent, buffers)?;
+        let mut bodies = Vec::with_capacity(extent.records.len());
+        for &Range { start: offset, end } in &extent.records {
+            let record = bytes.slice((offset - extent.start) as usize..(end - extent.start) as usize);
+            let decoded = if self.is_adopted() {
+                adopted::decode_entry(&record)
+            } else {
+                decode_entry(self.id, offset, &record)
+            };
+            match decoded {
                 Ok(body) => bodies.push(body),
                 Err(_) if !bodies.is_empty() => break,
                 Err(_) => return Err(Unreadable::Damaged { offset }),
             }
-            offset = *end;
         }
         Ok(bodies)
     }

@@ -1,4 +1,4 @@
-//! Defines the file format of an entry log.
+//! Defines the file format of a sorted entry log. An [adopted](super::adopted) log shares its runs and footer.
 //!
 //! ```text
 //! header   magic[8] | version:u32 | instance[16] | log:u64 | crc32c:u32                                    (40 bytes)
@@ -32,8 +32,11 @@ pub(crate) const RUN_BYTES: usize = 40;
 const RUN_BYTES_V1: usize = 32;
 pub(crate) const FOOTER_BYTES: usize = 68;
 
-/// The entry log format version that this code writes. Versions `1..=VERSION` can be read.
+/// The format version of the sorted logs that this code writes.
 pub(crate) const VERSION: u32 = 2;
+
+/// The format version of an adopted journal segment, and the highest version that can be read.
+pub(crate) const ADOPTED_VERSION: u32 = 3;
 
 /// The first format version in which each run stores its length in bytes.
 const VERSION_WITH_BYTES: u32 = 2;
@@ -206,7 +209,9 @@ fn runs_are_valid(footer: &Footer, runs: &[Run]) -> bool {
         entries = entries.saturating_add(run.count);
         bytes = bytes.saturating_add(run.bytes);
     }
-    sorted && entries == footer.entries && (bytes == slots_at || !footer.has_run_bytes())
+    let fills_log =
+        if footer.is_adopted() { bytes <= slots_at } else { bytes == slots_at || !footer.has_run_bytes() };
+    sorted && entries == footer.entries && fills_log
 }
 
 impl Footer {
@@ -220,6 +225,10 @@ impl Footer {
     /// Returns whether this format version stores the byte length of each run.
     pub(crate) fn has_run_bytes(&self) -> bool {
         self.version >= VERSION_WITH_BYTES
+    }
+
+    pub(crate) fn is_adopted(&self) -> bool {
+        self.version == ADOPTED_VERSION
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -246,7 +255,7 @@ impl Footer {
         }
         let mut rest = &bytes[8..checked];
         let version = rest.get_u32();
-        if version > VERSION {
+        if version > ADOPTED_VERSION {
             return Err(FormatError::Newer { version });
         }
         let mut instance = [0; 16];

@@ -1,8 +1,9 @@
-//! Reads and writes entry logs: immutable files of entries sorted by ledger id and entry id, each with its
-//! own index. The flush thread writes them. The engine reads entries from them and rebuilds its index from
-//! them at startup. This module must never know about the journal, the write cache, or which ledgers still
-//! exist.
+//! Reads and writes entry logs: immutable files of entries, each with its own index. A log is either sorted by
+//! ledger id and entry id, or an [`adopted`] journal segment. The flush thread writes them. The engine reads
+//! entries from them and rebuilds its index from them at startup. This module must never know about the write
+//! cache, which ledgers still exist, or anything of the journal beyond its file format.
 
+pub(crate) mod adopted;
 mod extent;
 pub(crate) mod format;
 #[cfg(test)]

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use magnetar_common::storage::{File, Storage};
 
-use super::format::{FOOTER_BYTES, Footer, FormatError, HEADER_BYTES, Run, SLOT_BYTES, VERSION, decode_runs};
+use super::format::{
+    ADOPTED_VERSION, FOOTER_BYTES, Footer, FormatError, HEADER_BYTES, Run, SLOT_BYTES, VERSION, decode_runs,
+};
 use super::salvage::{Salvaged, salvage};
 use crate::identity::InstanceId;
 
@@ -138,7 +140,7 @@ impl Log {
         let runs_at = salvaged.slots.len() as u64 * SLOT_BYTES as u64;
         let runs = salvaged.runs.clone();
         let footer = Footer {
-            version: VERSION,
+            version: if salvaged.is_adopted { ADOPTED_VERSION } else { VERSION },
             instance,
             log: id,
             runs_at,
@@ -151,6 +153,11 @@ impl Log {
         let (storage, path) = (storage.clone(), path.to_owned());
         let log = Log { id, bytes, entries, storage, path, file, footer, slots_at: 0, runs_at, rebuilt };
         Ok((log, runs, complete))
+    }
+
+    /// Returns whether the log is an [adopted](super::adopted) journal segment.
+    pub(crate) fn is_adopted(&self) -> bool {
+        self.footer.is_adopted()
     }
 
     /// Reads the log's runs, sorted by ledger id and first entry id. Blocks on disk I/O.
@@ -199,8 +206,9 @@ impl Log {
     }
 
     /// Reads the offset stored in a slot, without validating it. The offset is the start of an entry's record
-    /// or, in the last slot, the end of the entries. Blocks on disk I/O.
+    /// or, in the last slot, the end of the entries. The log must be sorted. Blocks on disk I/O.
     pub(crate) fn offset(&self, slot: u32) -> io::Result<u64> {
+        assert!(!self.is_adopted(), "only the slots of a sorted log are plain offsets");
         let mut offset = [0; SLOT_BYTES];
         self.read_slots(&mut offset, self.slot_at(slot))?;
         Ok(u64::from_be_bytes(offset))

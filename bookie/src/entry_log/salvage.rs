@@ -9,10 +9,13 @@ use std::sync::Arc;
 
 use magnetar_common::storage::Storage;
 
+use super::adopted::{IntactRecord, SegmentScan, encode_slot};
 use super::format::{Run, SLOT_BYTES};
 use super::reader::OpenError;
 use super::scan::{Scan, ScanItem};
+use super::writer::IndexBuilder;
 use crate::identity::InstanceId;
+use crate::journal::record;
 
 /// The index of an entry log, rebuilt from its records.
 #[derive(Debug)]
@@ -30,6 +33,8 @@ pub(crate) struct Salvaged {
     pub(crate) failed: Vec<(Range<u64>, io::Error)>,
     /// Whether `runs` is known to contain every entry that was written to the log.
     pub(crate) complete: bool,
+    /// Whether the log is an adopted journal segment. Its `slots` then have the encoding of that format.
+    pub(crate) is_adopted: bool,
 }
 
 /// Scans a whole entry log and rebuilds its index. Damage is reported in the result; a log from another
@@ -41,6 +46,9 @@ pub(crate) fn salvage(
     id: u64,
     instance: InstanceId,
 ) -> Result<Salvaged, OpenError> {
+    if let Some(scan) = SegmentScan::run(storage, path, id, instance)? {
+        return Ok(salvage_adopted(scan));
+    }
     let mut scan = Scan::open(storage, path, id, instance)?;
     let mut runs: Vec<Run> = Vec::new();
     let mut slots: Vec<u64> = Vec::new();
@@ -73,7 +81,25 @@ pub(crate) fn salvage(
     let counted = scan.footer().is_none_or(|footer| footer.entries == slots.len() as u64);
     let complete = scan.end_known() && unreadable.is_empty() && counted;
     slots.push(end);
-    Ok(Salvaged { runs, slots, unreadable, failed: scan.take_failed(), complete })
+    Ok(Salvaged { runs, slots, unreadable, failed: scan.take_failed(), complete, is_adopted: false })
+}
+
+fn salvage_adopted(mut scan: SegmentScan) -> Salvaged {
+    let mut index = IndexBuilder::default();
+    for IntactRecord { id: (ledger, entry), bytes } in scan.newest_records() {
+        index.add(ledger, entry, encode_slot(&bytes), bytes.end - bytes.start - record::HEADER_BYTES as u64);
+    }
+    let IndexBuilder { mut slots, runs } = index;
+    slots.push(0);
+    let complete = scan.is_complete();
+    Salvaged {
+        runs,
+        slots,
+        unreadable: scan.unreadable,
+        failed: scan.window.take_failed(),
+        complete,
+        is_adopted: true,
+    }
 }
 
 #[cfg(test)]

@@ -63,10 +63,7 @@ pub(crate) struct Writer {
     instance: InstanceId,
     log: u64,
     out: Output,
-    slots: Vec<u64>,
-    /// The runs written so far. Until the log is finished, each `slots_at` holds a slot number, because the
-    /// file offset of the slots is not yet known.
-    runs: Vec<Run>,
+    index: IndexBuilder,
 }
 
 impl Writer {
@@ -77,37 +74,16 @@ impl Writer {
         instance: InstanceId,
         log: u64,
     ) -> io::Result<Writer> {
-        let file = create_direct_replacing(&**storage, path)?;
-        let mut out = Output {
-            file,
-            flushed: 0,
-            chunk_bytes: CHUNK_BYTES,
-            chunk: AlignedBuffer::with_capacity(CHUNK_BYTES),
-        };
+        let mut out = Output::new(create_direct_replacing(&**storage, path)?, 0);
         out.put(&encode_header(instance, log))?;
-        Ok(Writer { instance, log, out, slots: Vec::new(), runs: Vec::new() })
+        Ok(Writer { instance, log, out, index: IndexBuilder::default() })
     }
 
     /// Appends an entry, which must sort after all earlier entries by ledger id and entry id. Blocks on disk
     /// I/O.
     pub(crate) fn add(&mut self, ledger: LedgerId, entry: EntryId, body: &Bytes) -> io::Result<()> {
         let offset = self.out.position();
-        let bytes = (ENTRY_HEADER_BYTES + body.len()) as u64;
-        match self.runs.last_mut() {
-            Some(run) if run.ledger == ledger && run.first.0 + run.count == entry.0 => {
-                run.count += 1;
-                run.bytes += bytes;
-            }
-            last => {
-                assert!(
-                    last.is_none_or(|run| (run.ledger, run.last()) < (ledger, entry)),
-                    "entries must be added to an entry log in ascending order"
-                );
-                let slots_at = self.slots.len() as u64;
-                self.runs.push(Run { ledger, first: entry, count: 1, slots_at, bytes });
-            }
-        }
-        self.slots.push(offset);
+        self.index.add(ledger, entry, offset, body.len() as u64);
         self.out.put(&entry_header(self.log, offset, body))?;
         self.out.put(body)
     }
@@ -151,7 +127,51 @@ impl Writer {
 
     /// Writes the index and the footer, syncs the file, and returns its size in bytes. Blocks on disk I/O.
     pub(crate) fn finish(self) -> io::Result<u64> {
-        let Writer { instance, log, mut out, mut slots, mut runs } = self;
+        let entries_end = self.out.position();
+        self.index.finish(self.out, VERSION, self.instance, self.log, entries_end)
+    }
+}
+
+/// Collects the slots and runs of an entry log.
+#[derive(Default)]
+pub(super) struct IndexBuilder {
+    pub(super) slots: Vec<u64>,
+    /// The runs so far. Each `slots_at` is counted from the first slot, whose file offset is not yet known.
+    pub(super) runs: Vec<Run>,
+}
+
+impl IndexBuilder {
+    /// Adds an entry, which must sort after all earlier entries by ledger id and entry id.
+    pub(super) fn add(&mut self, ledger: LedgerId, entry: EntryId, slot: u64, body_bytes: u64) {
+        let bytes = ENTRY_HEADER_BYTES as u64 + body_bytes;
+        match self.runs.last_mut() {
+            Some(run) if run.ledger == ledger && run.first.0 + run.count == entry.0 => {
+                run.count += 1;
+                run.bytes += bytes;
+            }
+            last => {
+                assert!(
+                    last.is_none_or(|run| (run.ledger, run.last()) < (ledger, entry)),
+                    "entries must be added to an entry log in ascending order"
+                );
+                let slots_at = (self.slots.len() * SLOT_BYTES) as u64;
+                self.runs.push(Run { ledger, first: entry, count: 1, slots_at, bytes });
+            }
+        }
+        self.slots.push(slot);
+    }
+
+    /// Writes the index and the footer to `out`, syncs the file, and returns its size in bytes. Blocks on disk
+    /// I/O.
+    pub(super) fn finish(
+        self,
+        mut out: Output,
+        version: u32,
+        instance: InstanceId,
+        log: u64,
+        last_slot: u64,
+    ) -> io::Result<u64> {
+        let IndexBuilder { mut slots, mut runs } = self;
         let entries = slots.len() as u64;
         let slots_at = out.position();
         debug_assert_eq!(
@@ -159,18 +179,17 @@ impl Writer {
             entries,
             "the runs of an entry log must list every entry that was written"
         );
-        slots.push(slots_at);
+        slots.push(last_slot);
         for slot in slots {
             out.put(&slot.to_be_bytes())?;
         }
         for run in &mut runs {
-            run.slots_at = slots_at + run.slots_at * SLOT_BYTES as u64;
+            run.slots_at += slots_at;
         }
         let section = encode_runs(&runs);
         let (runs_at, runs_crc) = (out.position(), crc32c(&section));
         out.put(&section)?;
-        let footer =
-            Footer { version: VERSION, instance, log, runs_at, runs: runs.len() as u64, entries, runs_crc };
+        let footer = Footer { version, instance, log, runs_at, runs: runs.len() as u64, entries, runs_crc };
         out.put(&footer.encode())?;
         let bytes = out.position();
         out.finish()?;
@@ -180,7 +199,7 @@ impl Writer {
 
 /// The buffered output file of an entry log. Every write except the last is one whole chunk, so that offsets
 /// stay aligned for direct I/O.
-struct Output {
+pub(super) struct Output {
     file: Arc<dyn File>,
     flushed: u64,
     /// Size of the next write. Always a multiple of [`ALIGNMENT`], and at least the length of `chunk`.
@@ -189,11 +208,21 @@ struct Output {
 }
 
 impl Output {
-    fn position(&self) -> u64 {
+    /// Creates an output that writes from `offset`, which must be a multiple of [`ALIGNMENT`].
+    pub(super) fn new(file: Arc<dyn File>, offset: u64) -> Self {
+        Output {
+            file,
+            flushed: offset,
+            chunk_bytes: CHUNK_BYTES,
+            chunk: AlignedBuffer::with_capacity(CHUNK_BYTES),
+        }
+    }
+
+    pub(super) fn position(&self) -> u64 {
         self.flushed + self.chunk.len() as u64
     }
 
-    fn put(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn put(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while self.chunk.len() + bytes.len() >= self.chunk_bytes {
             let (fitting, rest) = bytes.split_at(self.chunk_bytes - self.chunk.len());
             self.chunk.extend_from_slice(fitting);
@@ -212,15 +241,14 @@ impl Output {
         Ok(())
     }
 
-    /// Writes the last chunk with padding, truncates the padding so that the footer ends the file, and syncs
-    /// the file.
+    /// Writes the last chunk with padding, truncates the file so that the footer ends it, and syncs it.
     fn finish(mut self) -> io::Result<()> {
         let bytes = self.position();
         if !self.chunk.is_empty() {
             self.chunk.pad();
             self.flush()?;
-            self.file.truncate(bytes)?;
         }
+        self.file.truncate(bytes)?;
         self.file.sync_data()
     }
 }

@@ -64,6 +64,10 @@ impl ActiveSegment {
         !self.is_empty() && self.position + bytes > self.segment_bytes
     }
 
+    pub(super) fn position(&self) -> u64 {
+        self.position
+    }
+
     /// Returns whether no record has been written to this segment.
     pub(super) fn is_empty(&self) -> bool {
         self.position == self.first_record
@@ -82,8 +86,8 @@ impl ActiveSegment {
 
     /// Prepares the blocks for a batch of `bytes` and advances the write position. Returns the file and the
     /// offset for the batch. If the disk is full (see [`is_full`]), nothing changes and the call may be
-    /// retried.
-    pub(super) fn advance(&mut self, bytes: u64) -> io::Result<(Arc<dyn File>, u64)> {
+    /// retried. Under bulk load, no batch has its blocks zeroed first.
+    pub(super) fn advance(&mut self, bytes: u64, is_bulk: bool) -> io::Result<(Arc<dyn File>, u64)> {
         let offset = self.position;
         let end = offset + bytes;
         // Only the padding of the last block may extend past the segment size.
@@ -92,7 +96,7 @@ impl ActiveSegment {
             "a batch must fit in its segment unless it is the segment's first batch"
         );
         if end > self.written {
-            if !Self::is_large(bytes) {
+            if !is_bulk && !Self::is_large(bytes) {
                 self.fill(end)?;
             } else if end > self.allocated {
                 let wanted = end.max((self.allocated + ALLOCATE_STEP_BYTES).min(self.segment_bytes));
@@ -151,7 +155,7 @@ mod tests {
         let file = RealStorage.create(&dir.path().join("segment")).unwrap();
         let mut active = ActiveSegment::new(1, file.clone(), BLOCK, SEGMENT).unwrap();
         let large = LARGE_BATCH_BYTES + BLOCK;
-        let (_, offset) = active.advance(large).unwrap();
+        let (_, offset) = active.advance(large, false).unwrap();
         file.write_all_at(&vec![7; (BLOCK + large) as usize], 0).unwrap();
         file.sync_data().unwrap();
         assert_eq!((offset, active.allocated), (BLOCK, SEGMENT));
@@ -160,7 +164,7 @@ mod tests {
         assert_eq!(recycled().written, BLOCK + large, "the remaining blocks are allocated but not written");
         let mut active = recycled();
         while active.position < SEGMENT {
-            active.advance(BLOCK).unwrap();
+            active.advance(BLOCK, false).unwrap();
         }
         assert_eq!(recycled().written, SEGMENT);
     }

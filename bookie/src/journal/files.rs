@@ -3,7 +3,8 @@
 //!
 //! A free file is recycled by renaming it, and the segment id in each record identifies stale records. The
 //! directory is synced when a file gets a live name, but not when it loses one. If a crash restores the old
-//! name, that segment is below the checkpoint's floor and is freed again.
+//! name, that segment is below the checkpoint's floor and is freed again. A file that has a second name has
+//! become an entry log, and is never recycled.
 
 use std::collections::VecDeque;
 use std::io;
@@ -57,6 +58,8 @@ pub(crate) struct Files {
     direct: bool,
     pub(super) segment_bytes: u64,
     state: Mutex<State>,
+    /// Held while [`Files::reserve`] grows files, which must not include a segment that is becoming an entry log.
+    growing: Mutex<()>,
 }
 
 impl Files {
@@ -69,7 +72,14 @@ impl Files {
     ) -> Self {
         let Replayed { live, free, next_free_number, .. } = found;
         let state = State { live: live.into(), free, next_free_number, reserved: (false, false) };
-        Files { storage, dir: dir.to_owned(), direct, segment_bytes, state: Mutex::new(state) }
+        Files {
+            storage,
+            dir: dir.to_owned(),
+            direct,
+            segment_bytes,
+            state: Mutex::new(state),
+            growing: Mutex::default(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -154,7 +164,10 @@ impl Files {
         request: PreallocationRequest,
         is_urgent: &dyn Fn() -> bool,
     ) -> io::Result<Option<Arc<dyn File>>> {
-        let recycled = self.lock().free.pop();
+        let recycled = {
+            let free = &mut self.lock().free;
+            if free.len() > usize::from(request.keeps_last_spare) { free.pop() } else { None }
+        };
         let (from, opened) = match recycled {
             Some(free) => {
                 let opened = self.open(&free);
@@ -217,6 +230,7 @@ impl Files {
     /// segment that a restart can use. The journal can then continue even if other programs fill the disk.
     /// The reservation survives a crash, and most calls have nothing to do. Blocks on disk I/O.
     pub(crate) fn reserve(&self) -> io::Result<()> {
+        let _growing = self.growing.lock().expect("the lock for growing files is not poisoned");
         let (last, free, spare, (this, next)) = {
             let state = self.lock();
             (state.live.back().copied(), state.free.len(), state.free.last().cloned(), state.reserved)
@@ -276,7 +290,7 @@ impl Files {
 
     /// Creates a small spare file, so that the bookie can restart even if other programs fill the disk. Does
     /// nothing if a free file exists or the disk is already full. Blocks on disk I/O.
-    pub(super) fn keep_short_spare(&self) -> io::Result<()> {
+    pub(crate) fn keep_short_spare(&self) -> io::Result<()> {
         if !self.lock().free.is_empty() {
             return Ok(());
         }
@@ -332,6 +346,28 @@ impl Files {
         Ok(())
     }
 
+    /// Gives the file of a closed segment the second name `to`. Blocks on disk I/O.
+    pub(crate) fn link(&self, segment: u64, to: &Path) -> io::Result<()> {
+        let _not_growing = self.growing.lock().expect("the lock for growing files is not poisoned");
+        let is_closed = self.lock().live.back().is_some_and(|last| last.segment > segment);
+        assert!(is_closed, "the segment that is being written must not become an entry log");
+        self.storage.link(&self.dir.join(file_name(segment)), to)
+    }
+
+    /// Removes the journal's names of the free files that are also entry logs, which a crash can leave behind.
+    /// Blocks on disk I/O.
+    pub(super) fn remove_linked_spares(&self) -> io::Result<()> {
+        let found = std::mem::take(&mut self.lock().free);
+        for path in found {
+            if self.storage.link_count(&path)? > 1 {
+                self.storage.remove(&path)?;
+            } else {
+                self.lock().free.push(path);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether the file of any live segment is missing. Blocks on disk I/O.
     pub(crate) fn has_missing_segment(&self) -> bool {
         let live: Vec<u64> = self.lock().live.iter().map(|live| live.segment).collect();
@@ -371,11 +407,11 @@ impl Files {
                 }
             };
             match to {
-                Some(to) => {
+                Some(to) if self.storage.link_count(&from)? == 1 => {
                     self.storage.rename(&from, &to)?;
                     self.lock().free.push(to);
                 }
-                None => self.storage.remove(&from)?,
+                _ => self.storage.remove(&from)?,
             }
         }
     }

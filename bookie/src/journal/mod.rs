@@ -1,6 +1,6 @@
 //! The write-ahead log, which persists records in order and replays them at startup. The engine queues and
 //! replays the records, and the flush thread frees the segments that a checkpoint covers. The journal must
-//! never know about connections, caches, or the meaning of a record.
+//! never know about connections, caches, or the meaning of a record beyond an entry's ids.
 
 mod active;
 mod damage;
@@ -10,6 +10,7 @@ mod fault_tests;
 mod files;
 #[cfg(test)]
 mod measure;
+mod placements;
 mod preallocation;
 #[cfg(test)]
 mod preallocation_tests;
@@ -39,6 +40,7 @@ use parking_lot::Mutex;
 pub(crate) use self::damage::Damage;
 pub(crate) use self::device::DeviceOptions;
 pub use self::device::JournalDevice;
+pub(crate) use self::placements::{ClosedSegment, Placement, Written};
 use self::preallocation::Preallocation;
 pub(crate) use self::queue::Submission;
 pub use self::replay::ReplayError;
@@ -111,6 +113,7 @@ impl<T: Send + 'static> Journal<T> {
         let (next_segment, unused) = (replayed.last_segment + 1, replayed.unused);
         let files =
             Arc::new(files::Files::new(storage, dir, device.is_direct(), options.segment_bytes, replayed));
+        files.remove_linked_spares()?;
         let preallocation = Arc::new(Preallocation::new(files.clone(), !options.stepped));
         let mut writer = Writer::new(
             queue.clone(),

@@ -33,6 +33,9 @@ pub(super) struct PreallocationRequest {
     pub(super) segment: u64,
     /// Whether to fill unwritten blocks with zeros, which pays off when batches are small.
     pub(super) filled: bool,
+    /// Whether the last free file must stay free. A segment that becomes an entry log does not return to the
+    /// journal, and a bookie needs one spare file to recover from a full disk.
+    pub(super) keeps_last_spare: bool,
 }
 
 #[derive(Default)]

@@ -111,8 +111,10 @@ fn a_segment_that_is_needed_while_it_is_being_made_is_written_no_further() {
     let dir = tempfile::tempdir().unwrap();
     let storage: Arc<dyn Storage> = Arc::new(RealStorage);
     let journal = SteppedJournal::start(&storage, dir.path());
-    let (calls, request) =
-        (std::cell::Cell::new(0), PreallocationRequest { instance: instance(), segment: 2, filled: true });
+    let (calls, request) = (
+        std::cell::Cell::new(0),
+        PreallocationRequest { instance: instance(), segment: 2, filled: true, keeps_last_spare: false },
+    );
     let is_urgent = || calls.replace(calls.get() + 1) == 1;
     let file = journal.journal.files.prepare(request, &is_urgent).unwrap().unwrap();
     let hole = file.first_hole(0).unwrap();
@@ -158,7 +160,12 @@ fn a_failed_preallocation_behind_the_last_batch_is_a_failure_of_the_journal() {
         if fails {
             disk.fail_nth_sync(1);
         }
-        preallocation.request(PreallocationRequest { instance: instance(), segment: 2, filled: false });
+        preallocation.request(PreallocationRequest {
+            instance: instance(),
+            segment: 2,
+            filled: false,
+            keeps_last_spare: false,
+        });
         queue.stop();
         assert_eq!(writer.run(&mut |tokens| completed.append(tokens)).is_err(), fails);
         assert_eq!(completed, [1]);

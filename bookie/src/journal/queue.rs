@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
+use super::placements::Placements;
 use super::record::Record;
 use super::sync_time::SyncTime;
 
@@ -23,6 +24,8 @@ pub(crate) struct Submission<T> {
 
 struct State<T> {
     waiting: VecDeque<Submission<T>>,
+    /// The number of waiting submissions after which the segment must end, if that was requested.
+    before_segment_end: Option<usize>,
     /// The sequence number to assign to the next record.
     next_sequence: u64,
     /// The sequence number up to which all records are durable. Invariant: `durable < next_sequence`.
@@ -39,17 +42,26 @@ struct State<T> {
 }
 
 impl<T> State<T> {
-    /// Moves the next batch of submissions, up to [`BATCH_BYTES_MAX`] but at least one if any is queued, to
-    /// `into`.
+    fn has_work(&self) -> bool {
+        !self.waiting.is_empty() || self.is_at_segment_end()
+    }
+
+    fn is_at_segment_end(&self) -> bool {
+        self.before_segment_end == Some(0)
+    }
+
+    /// Moves the next batch of submissions to `into`. A batch has at most [`BATCH_BYTES_MAX`], unless it is a
+    /// single submission, and it stops at a requested end of the segment.
     fn take(&mut self, into: &mut Vec<Submission<T>>) {
         let mut bytes = 0;
-        while let Some(next) = self.waiting.front() {
+        while let Some(next) = self.waiting.front().filter(|_| !self.is_at_segment_end()) {
             let size: usize = next.records.iter().map(Record::encoded_len).sum();
             if !into.is_empty() && bytes + size > BATCH_BYTES_MAX {
                 break;
             }
             bytes += size;
             into.extend(self.waiting.pop_front());
+            self.before_segment_end = self.before_segment_end.map(|count| count - 1);
         }
     }
 }
@@ -64,6 +76,7 @@ pub(crate) struct Queue<T> {
     /// Number of padding bytes written since the last call to [`Queue::take_padding_bytes`].
     padding_bytes: AtomicU64,
     pub(crate) sync_time: SyncTime,
+    pub(crate) placements: Placements,
 }
 
 /// The error returned when the journal fails or stops before a record becomes durable.
@@ -75,6 +88,7 @@ impl<T> Queue<T> {
         Queue {
             state: Mutex::new(State {
                 waiting: VecDeque::new(),
+                before_segment_end: None,
                 next_sequence,
                 durable: next_sequence - 1,
                 waiting_for_progress: 0,
@@ -87,6 +101,7 @@ impl<T> Queue<T> {
             progress: Condvar::new(),
             padding_bytes: AtomicU64::new(0),
             sync_time: SyncTime::default(),
+            placements: Placements::default(),
         }
     }
 
@@ -120,11 +135,41 @@ impl<T> Queue<T> {
         last
     }
 
-    /// Blocks until there is work, and then moves at least one submission to `into`. Returns false if the
-    /// journal is stopping and the queue is empty.
+    /// Asks the journal to start a new segment after the records that are queued now. Replaces an earlier
+    /// request.
+    pub(crate) fn end_segment(&self) {
+        let mut state = self.lock();
+        if !state.stopping {
+            state.before_segment_end = Some(state.waiting.len());
+            self.work.notify_one();
+        }
+    }
+
+    /// Returns whether all submissions before a requested end of the segment have been taken.
+    pub(super) fn is_at_segment_end(&self) -> bool {
+        self.lock().is_at_segment_end()
+    }
+
+    pub(super) fn set_segment_ended(&self) {
+        self.lock().before_segment_end.take_if(|count| *count == 0);
+        self.progress.notify_all();
+    }
+
+    /// Blocks until the requested end of the segment is durable, or until the journal is waiting for disk
+    /// space.
+    pub(crate) fn wait_for_segment_end(&self) -> Result<(), NotDurable> {
+        let is_pending = |state: &mut State<T>| {
+            state.before_segment_end.is_some() && !state.short_of_space && !state.failed
+        };
+        let state = self.progress.wait_while(self.lock(), is_pending);
+        if state.expect("the journal queue lock is not poisoned").failed { Err(NotDurable) } else { Ok(()) }
+    }
+
+    /// Blocks until there is work, and then moves a batch to `into`. The batch is empty if only the segment
+    /// must end. Returns false if the journal is stopping and has no work.
     pub(super) fn take(&self, into: &mut Vec<Submission<T>>) -> bool {
         let mut state = self.lock();
-        while state.waiting.is_empty() {
+        while !state.has_work() {
             if state.stopping {
                 return false;
             }
@@ -135,11 +180,12 @@ impl<T> Queue<T> {
         true
     }
 
-    /// Moves one batch of queued submissions to `into` without blocking. Returns false if the queue is empty.
+    /// Moves one batch of queued submissions to `into` without blocking. Returns false if there is no work.
     pub(super) fn try_take(&self, into: &mut Vec<Submission<T>>) -> bool {
         let mut state = self.lock();
+        let has_work = state.has_work();
         state.take(into);
-        !into.is_empty()
+        has_work
     }
 
     /// Records that all records up to `sequence` are durable. Returns false if the journal has failed, in
@@ -207,6 +253,7 @@ impl<T> Queue<T> {
         let mut state = self.lock();
         (state.failed, state.stopping) = (true, true);
         state.waiting.clear();
+        state.before_segment_end = None;
         self.work.notify_all();
         self.progress.notify_all();
     }

@@ -17,7 +17,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use magnetar_proto_base::checksum::{crc32c, crc32c_parts};
-use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 /// Size of the header that precedes a record's body.
 pub(crate) const HEADER_BYTES: usize = 29;
@@ -85,6 +85,13 @@ impl Record {
     /// Returns the encoded size of the record, including its header.
     pub(crate) fn encoded_len(&self) -> usize {
         HEADER_BYTES + self.body_len()
+    }
+
+    /// Returns the ledger id and the entry id if the record is an entry.
+    pub(super) fn entry_ids(&self) -> Option<(LedgerId, EntryId)> {
+        let Record::Entry(body) = self else { return None };
+        let mut ids = &body[..];
+        Some((LedgerId(ids.try_get_u64().ok()?), EntryId(ids.try_get_u64().ok()?)))
     }
 
     fn body_len(&self) -> usize {

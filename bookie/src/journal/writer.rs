@@ -15,6 +15,7 @@ use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, is_full};
 use super::active::ActiveSegment;
 use super::device::Device;
 use super::files::Files;
+use super::placements::{ClosedSegment, Placement};
 use super::preallocation::{Preallocation, PreallocationRequest};
 use super::queue::{Queue, Submission};
 use super::record::RecordPosition;
@@ -52,6 +53,8 @@ pub(super) struct Writer<T> {
     synced_end: u64,
     /// The reusable buffer in which each batch is encoded.
     buffer: AlignedBuffer,
+    /// The entries of the batch that is being written, if the engine has asked for them.
+    placed: Vec<Placement>,
     metrics: Arc<Metrics>,
 }
 
@@ -79,6 +82,7 @@ impl<T> Writer<T> {
             active: None,
             next_segment,
             buffer: AlignedBuffer::default(),
+            placed: Vec::new(),
             metrics,
         }
     }
@@ -130,6 +134,12 @@ impl<T> Writer<T> {
         if self.queue.set_durable(self.next_sequence - 1) {
             complete(&mut tokens);
         }
+        if self.queue.is_at_segment_end() {
+            if self.active.as_ref().is_some_and(|active| !active.is_empty()) {
+                self.with_space(Self::begin_segment)?;
+            }
+            self.queue.set_segment_ended();
+        }
         Ok(())
     }
 
@@ -148,7 +158,7 @@ impl<T> Writer<T> {
         let mut bytes = std::mem::take(&mut self.buffer);
         bytes.clear();
         bytes.reserve(length);
-        self.encode(batch, &mut bytes);
+        self.encode(batch, offset, &mut bytes);
         if self.device.is_direct() {
             bytes.pad();
             self.queue.add_padding_bytes((length - size) as u64);
@@ -166,6 +176,7 @@ impl<T> Writer<T> {
         let written = self.device.write(&*file, &bytes, offset);
         if written.is_ok() {
             self.synced_end = self.next_sequence;
+            self.queue.placements.add_batch(size as u64, &mut self.placed);
         }
         let ended = self.metrics.now();
         self.metrics.journal.synced(records, length as u64, ended - since, written.is_ok());
@@ -177,10 +188,24 @@ impl<T> Writer<T> {
         written
     }
 
-    fn encode(&mut self, batch: &[Submission<T>], bytes: &mut AlignedBuffer) {
+    /// Encodes a batch that will be written at file offset `batch_at`.
+    fn encode(&mut self, batch: &[Submission<T>], batch_at: u64, bytes: &mut AlignedBuffer) {
+        let reports_entries = self.queue.placements.is_enabled();
         let segment = self.active().segment;
         for (batch_offset, record) in (0..).zip(batch.iter().flat_map(|s| &s.records)) {
             let place = RecordPosition { segment, sequence: self.next_sequence, batch_offset };
+            if let Some((ledger, entry)) = record.entry_ids().filter(|_| reports_entries) {
+                let offset = batch_at + bytes.len() as u64;
+                let bytes = record.encoded_len() as u64;
+                self.placed.push(Placement {
+                    ledger,
+                    entry,
+                    sequence: place.sequence,
+                    segment,
+                    offset,
+                    bytes,
+                });
+            }
             record.encode(place, |part| bytes.extend_from_slice(part));
             self.next_sequence += 1;
         }
@@ -216,24 +241,28 @@ impl<T> Writer<T> {
     /// Reserves space for a batch of `bytes`, and returns the file and offset. If the active segment cannot
     /// grow because the disk is full, switches to the next segment, which may have reserved space.
     fn reserve_batch(&mut self, bytes: u64) -> io::Result<(Arc<dyn File>, u64)> {
-        match self.active().advance(bytes) {
+        let is_bulk = self.queue.placements.is_bulk();
+        match self.active().advance(bytes, is_bulk) {
             Err(error) if self.waits_for_space && is_full(&error) && !self.active().is_empty() => {
                 self.begin_segment()?;
-                self.active().advance(bytes)
+                self.active().advance(bytes, is_bulk)
             }
             advanced => advanced,
         }
     }
 
     /// Requests the next segment's file once the active segment is half full, which keeps a new journal small
-    /// on disk. A preallocation failure is fatal for the journal.
+    /// on disk. Under bulk load a flush may end the segment sooner, so the file is requested at once. A
+    /// preallocation failure is fatal for the journal.
     fn preallocate(&mut self, batch_bytes: u64) -> io::Result<()> {
-        if !self.preallocating && self.active().is_half_full() {
+        let is_bulk = self.queue.placements.is_bulk();
+        if !self.preallocating && (is_bulk || self.active().is_half_full()) {
             let (instance, segment) = (self.instance, self.next_segment);
             self.preallocation.request(PreallocationRequest {
                 instance,
                 segment,
-                filled: !ActiveSegment::is_large(batch_bytes),
+                filled: !is_bulk && !ActiveSegment::is_large(batch_bytes),
+                keeps_last_spare: is_bulk,
             });
             self.preallocating = true;
         }
@@ -257,7 +286,15 @@ impl<T> Writer<T> {
         let begun = self.preallocation.take().and_then(|file| self.files.begin(&header, file));
         self.metrics.journal.began_segment(self.metrics.now() - since, &begun);
         let (file, first_record) = begun?;
-        self.active = Some(ActiveSegment::new(segment, file, first_record, self.files.segment_bytes)?);
+        let active = ActiveSegment::new(segment, file, first_record, self.files.segment_bytes)?;
+        if let Some(closed) = self.active.replace(active) {
+            let closed = ClosedSegment {
+                segment: closed.segment,
+                bytes: closed.position(),
+                end_sequence: first_sequence,
+            };
+            self.queue.placements.add_closed(closed);
+        }
         self.next_segment = segment + 1;
         self.preallocating = false;
         Ok(())

@@ -23,6 +23,8 @@ pub(crate) struct Storage {
     pub(crate) flush_log: Operation,
     /// The sizes of the entry logs written by flushes, in bytes.
     pub(crate) flush_bytes: Sizes,
+    /// Total size of the journal segments that became entry logs without being copied.
+    pub(crate) adopted_bytes: Counter,
     /// The duration of checkpoint writes.
     pub(crate) checkpoint: Operation,
     /// Total bytes of checkpoint data written to all directories.
@@ -66,6 +68,8 @@ impl Storage {
             &[],
             &self.flush_bytes,
         );
+        let help = "Bytes of journal segments that became entry logs without being written again";
+        text.counter("magnetar_bookie_adopted_bytes", help, &[], &self.adopted_bytes);
         let help = "Duration of checkpoint writes (ms)";
         text.operation("magnetar_bookie_checkpoint", help, &[], &self.checkpoint);
         let help = "Bytes of checkpoint data written to all directories";

@@ -9,6 +9,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::report::{Finding, FindingKind, Severity, Verified};
 use super::store::{LogFile, Store};
+use crate::entry_log::adopted::SegmentScan;
 use crate::entry_log::format::{ENTRY_HEADER_BYTES, FormatError, SLOT_BYTES};
 use crate::entry_log::{Found, Log, OpenError, Run, Scan, ScanItem, Window};
 
@@ -41,8 +42,7 @@ impl LogCheck<'_> {
             return;
         }
         self.verified.logs += 1;
-        let scan = Scan::open(&self.store.storage, &self.file.path, self.file.log, self.store.instance);
-        if let Err(error) = scan.and_then(|scan| self.check(scan)) {
+        if let Err(error) = self.check() {
             let (weight, what) = match &error {
                 OpenError::Io(_) => (Severity::CannotTell, FindingKind::Io),
                 OpenError::Format(FormatError::Newer { .. }) => (Severity::CannotTell, FindingKind::Foreign),
@@ -53,7 +53,7 @@ impl LogCheck<'_> {
         }
     }
 
-    fn found(&mut self, finding: Finding) {
+    pub(super) fn found(&mut self, finding: Finding) {
         self.verified.count(&finding);
         (self.find)(finding);
     }
@@ -62,9 +62,25 @@ impl LogCheck<'_> {
         self.found(Finding::damage(what, &self.file.path, detail));
     }
 
-    fn check(&mut self, mut scan: Scan) -> Result<(), OpenError> {
-        self.verified.bytes += scan.file_bytes();
-        if !scan.header_valid() {
+    fn check(&mut self) -> Result<(), OpenError> {
+        let Store { storage, instance, .. } = self.store;
+        let LogFile { path, log, .. } = self.file;
+        if let Some(scan) = SegmentScan::run(storage, path, *log, *instance)? {
+            return self.check_adopted(scan);
+        }
+        let mut scan = Scan::open(storage, path, *log, *instance)?;
+        self.check_header_and_size(scan.header_valid(), scan.file_bytes());
+        match self.open_index()? {
+            Some((log, runs)) => IndexedCheck::new(self, &scan, log, &runs)?.check(&mut scan)?,
+            None => self.check_unindexed(&mut scan)?,
+        }
+        self.report_failed_reads(scan.take_failed());
+        Ok(())
+    }
+
+    pub(super) fn check_header_and_size(&mut self, header_valid: bool, file_bytes: u64) {
+        self.verified.bytes += file_bytes;
+        if !header_valid {
             let finding = Finding::damage(
                 FindingKind::LogHeader,
                 &self.file.path,
@@ -72,26 +88,31 @@ impl LogCheck<'_> {
             );
             self.found(finding.at(0, 0).harmless(true));
         }
-        if let Some(row) = self.file.row.filter(|row| row.bytes != scan.file_bytes()) {
-            let detail =
-                format!("the file has {} bytes, but the checkpoint records {}", scan.file_bytes(), row.bytes);
+        if let Some(row) = self.file.row.filter(|row| row.bytes != file_bytes) {
+            let detail = format!("the file has {file_bytes} bytes, but the checkpoint records {}", row.bytes);
             self.found(Finding::damage(FindingKind::LogSize, &self.file.path, detail).harmless(true));
         }
+    }
+
+    /// Opens the log with its index, or reports that the index cannot be used and returns `None`.
+    pub(super) fn open_index(&mut self) -> Result<Option<(Log, Vec<Run>)>, OpenError> {
         match Log::open(&self.store.storage, &self.file.path, self.file.log, self.store.instance) {
-            Ok((log, runs)) => IndexedCheck::new(self, &scan, log, &runs)?.check(&mut scan)?,
+            Ok(opened) => Ok(Some(opened)),
             Err(error @ (OpenError::Io(_) | OpenError::Format(FormatError::Damaged))) => {
                 let detail = format!("the index cannot be used ({error}); the entry log needs repair");
                 self.damage(FindingKind::LogIndex, detail);
-                self.check_unindexed(&mut scan)?;
+                Ok(None)
             }
-            Err(error) => return Err(error),
+            Err(error) => Err(error),
         }
-        for (range, error) in scan.take_failed() {
+    }
+
+    pub(super) fn report_failed_reads(&mut self, failed: Vec<(Range<u64>, io::Error)>) {
+        for (range, error) in failed {
             let finding =
                 Finding::new(Severity::CannotTell, FindingKind::Io, &self.file.path, error.to_string());
             self.found(finding.at(range.start, range.end - range.start));
         }
-        Ok(())
     }
 
     /// Verifies a log that has no usable index. Each unreadable range is described by the entries before and

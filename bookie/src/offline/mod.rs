@@ -5,6 +5,7 @@
 //! The tools must never report an entry as intact if the engine could not serve it, and must never skip bytes
 //! without reporting them.
 
+mod adopted_check;
 mod bit_flip;
 mod inspect;
 mod inventory;

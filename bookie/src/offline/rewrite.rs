@@ -1,7 +1,7 @@
-//! Rewrites a damaged entry log from its intact entries.
+//! Rewrites a damaged entry log from its intact entries. The new log is always a sorted one.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -9,6 +9,7 @@ use magnetar_common::storage::Storage;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::store::{LogFile, Store};
+use crate::entry_log::adopted::{IntactRecord, SegmentScan};
 use crate::entry_log::format::temporary_name;
 use crate::entry_log::{Log, OpenError, Scan, ScanItem, Writer};
 
@@ -34,8 +35,7 @@ pub(super) fn rewrite(
     lost: &[(u64, u64)],
     write: bool,
 ) -> io::Result<RewriteResult> {
-    let scan = Scan::open(&store.storage, &source.path, source.log, store.instance).map_err(into_io)?;
-    let mut intact = IntactEntries { scan, entries: 0, failed: None };
+    let mut intact = IntactEntries::open(store, &source.path, source.log).map_err(into_io)?;
     if !write {
         let entries = intact.by_ref().count() as u64;
         return intact.failed.map_or(Ok(RewriteResult { entries, written: None }), Err);
@@ -51,8 +51,7 @@ pub(super) fn rewrite(
         return Err(error);
     }
     invalidate_placeholders(store, storage, source.log, &path, lost)?;
-    let again = Scan::open(&store.storage, &path, source.log, store.instance).map_err(into_io)?;
-    let found = IntactEntries { scan: again, entries: 0, failed: None }.count() as u64;
+    let found = IntactEntries::open(store, &path, source.log).map_err(into_io)?.count() as u64;
     if found != entries {
         return Err(io::Error::other(
             "the rewritten entry log does not contain the entries that were written to it",
@@ -67,7 +66,7 @@ fn invalidate_placeholders(
     store: &Store,
     storage: &Arc<dyn Storage>,
     log: u64,
-    path: &std::path::Path,
+    path: &Path,
     lost: &[(u64, u64)],
 ) -> io::Result<()> {
     if lost.is_empty() {
@@ -91,29 +90,51 @@ fn invalidate_placeholders(
 /// An iterator over the intact entries of a log, in order. It stops at the first I/O error and stores that
 /// error.
 struct IntactEntries {
-    scan: Scan,
+    source: Source,
     entries: u64,
     failed: Option<io::Error>,
+}
+
+enum Source {
+    Sorted(Scan),
+    Adopted(SegmentScan, std::vec::IntoIter<IntactRecord>),
+}
+
+impl IntactEntries {
+    fn open(store: &Store, path: &Path, log: u64) -> Result<Self, OpenError> {
+        let source = match SegmentScan::run(&store.storage, path, log, store.instance)? {
+            Some(scan) => {
+                let records = scan.newest_records().into_iter();
+                Source::Adopted(scan, records)
+            }
+            None => Source::Sorted(Scan::open(&store.storage, path, log, store.instance)?),
+        };
+        Ok(IntactEntries { source, entries: 0, failed: None })
+    }
+
+    fn read_next(&mut self) -> io::Result<Option<(LedgerId, EntryId, Bytes)>> {
+        match &mut self.source {
+            Source::Adopted(scan, records) => {
+                records.next().map(|record| Ok((record.id.0, record.id.1, scan.body(&record)?))).transpose()
+            }
+            Source::Sorted(scan) => loop {
+                match scan.next()? {
+                    Some(ScanItem::Entry(found)) => return Ok(Some((found.ledger, found.entry, found.body))),
+                    Some(ScanItem::Unreadable(_)) => {}
+                    None => return Ok(None),
+                }
+            },
+        }
+    }
 }
 
 impl Iterator for IntactEntries {
     type Item = (LedgerId, EntryId, Bytes);
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            match self.scan.next() {
-                Ok(Some(ScanItem::Entry(found))) => {
-                    self.entries += 1;
-                    return Some((found.ledger, found.entry, found.body));
-                }
-                Ok(Some(ScanItem::Unreadable(_))) => {}
-                Ok(None) => return None,
-                Err(error) => {
-                    self.failed = Some(error);
-                    return None;
-                }
-            }
-        }
+        let next = self.read_next().map_err(|error| self.failed = Some(error)).ok().flatten();
+        self.entries += u64::from(next.is_some());
+        next
     }
 }
 

@@ -87,6 +87,18 @@ pub trait Storage: Send + Sync + 'static {
     /// Renames a file, replacing `to` atomically. The rename is durable only after
     /// [`sync_dir`](Self::sync_dir).
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Gives a file the second name `to`, which must not exist. The new name is durable only after
+    /// [`sync_dir`](Self::sync_dir). Fails if the names are on different mounts, or if the file system has no
+    /// hard links.
+    fn link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns the number of names that the file at `path` has.
+    fn link_count(&self, _path: &Path) -> io::Result<u64> {
+        Ok(1)
+    }
+
     /// Unlinks a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Returns whether a file or directory exists at `path`. If that cannot be determined, returns an error

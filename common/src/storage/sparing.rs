@@ -163,6 +163,14 @@ impl Storage for SparingStorage {
         self.below.rename(from, to)
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.below.link(from, to)
+    }
+
+    fn link_count(&self, path: &Path) -> io::Result<u64> {
+        self.below.link_count(path)
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.shared.long.keep_readable(path);
         self.below.remove(path)

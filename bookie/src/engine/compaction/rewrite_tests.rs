@@ -2,15 +2,16 @@
 //! concurrent writes.
 
 use std::io;
-use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use magnetar_common::storage::{DirLock, File, MemoryStorage, Space, Storage, Unsynced};
+use magnetar_common::storage::{MemoryStorage, Storage};
 use magnetar_proto_base::ids::LedgerId;
 
 use super::CompactError;
 use crate::engine::Engine;
-use crate::testing::{JOURNAL, LEDGERS, Store, content, copy_of, files, log_bytes, overwrite};
+use crate::testing::{
+    JOURNAL, LEDGERS, SnapshottingStorage, Store, content, copy_of, files, log_bytes, overwrite,
+};
 
 fn memory() -> MemoryStorage {
     let storage = MemoryStorage::new();
@@ -169,101 +170,12 @@ fn a_checkpoint_that_finds_no_space_keeps_the_old_logs() {
     holds_what_is_live(&Store::open(&storage));
 }
 
-/// A storage wrapper that, before each modifying operation, saves a snapshot of what a power failure would
-/// leave.
-struct SnapshottingStorage {
-    inner: MemoryStorage,
-    images: Arc<Mutex<Vec<MemoryStorage>>>,
-}
-
-struct SnapshottingFile {
-    inner: Arc<dyn File>,
-    storage: Arc<SnapshottingStorage>,
-}
-
-impl SnapshottingStorage {
-    fn snapshot(&self) {
-        let torn = (0..4).map(|seed| Unsynced::Torn { seed });
-        let fates = torn.chain([Unsynced::Lost, Unsynced::Kept]);
-        self.images.lock().unwrap().extend(fates.map(|fate| self.inner.crash(fate)));
-    }
-
-    fn file(&self, inner: Arc<dyn File>) -> Arc<dyn File> {
-        let storage = SnapshottingStorage { inner: self.inner.clone(), images: self.images.clone() };
-        Arc::new(SnapshottingFile { inner, storage: Arc::new(storage) })
-    }
-}
-
-impl Storage for SnapshottingStorage {
-    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.snapshot();
-        Ok(self.file(self.inner.create(path)?))
-    }
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(self.file(self.inner.open(path)?))
-    }
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.inner.list(dir)
-    }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.snapshot();
-        self.inner.rename(from, to)
-    }
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        self.snapshot();
-        self.inner.remove(path)
-    }
-    fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.inner.exists(path)
-    }
-    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.inner.create_dir_all(dir)
-    }
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.snapshot();
-        self.inner.sync_dir(dir)
-    }
-    fn space(&self, dir: &Path) -> io::Result<Space> {
-        self.inner.space(dir)
-    }
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
-        self.inner.lock(path)
-    }
-}
-
-impl File for SnapshottingFile {
-    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.inner.read_exact_at(buffer, offset)
-    }
-    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.storage.snapshot();
-        self.inner.write_all_at(bytes, offset)
-    }
-    fn sync_data(&self) -> io::Result<()> {
-        self.storage.snapshot();
-        self.inner.sync_data()
-    }
-    fn len(&self) -> io::Result<u64> {
-        self.inner.len()
-    }
-    fn allocate(&self, length: u64) -> io::Result<()> {
-        self.inner.allocate(length)
-    }
-    fn truncate(&self, length: u64) -> io::Result<()> {
-        self.storage.snapshot();
-        self.inner.truncate(length)
-    }
-}
-
 #[test]
 fn a_power_failure_at_any_step_of_a_rewrite_loses_nothing() {
-    let images = Arc::new(Mutex::new(Vec::new()));
-    let photographed = SnapshottingStorage { inner: memory(), images: images.clone() };
-    let storage: Arc<dyn Storage> = Arc::new(photographed);
+    let snapshotting = SnapshottingStorage::new(memory());
+    let storage: Arc<dyn Storage> = Arc::new(snapshotting.clone());
     let store = half_dead(&storage);
-    let before = images.lock().unwrap().len();
-    rewrite(&store.engine, &[1, 2, 3]).unwrap();
-    let images = images.lock().unwrap().split_off(before);
+    let images = snapshotting.images_during(|| _ = rewrite(&store.engine, &[1, 2, 3]).unwrap());
     assert!(images.len() > 6 * 10, "{} images", images.len());
     for (number, image) in images.into_iter().enumerate() {
         let storage: Arc<dyn Storage> = Arc::new(image);

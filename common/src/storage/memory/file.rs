@@ -44,6 +44,8 @@ struct FileState {
     fail_syncs: bool,
     /// Whether the file was unlinked, after which its bytes do not count as used space.
     unlinked: bool,
+    /// The number of the file's names beyond the first, or `None` if it never had a second name.
+    links: Option<u64>,
 }
 
 impl FileState {
@@ -102,9 +104,25 @@ impl MemoryFile {
         self.lock().fail_syncs = true;
     }
 
-    /// Marks the file as unlinked and frees its disk space.
+    pub(super) fn link(&self) {
+        *self.lock().links.get_or_insert(0) += 1;
+    }
+
+    pub(super) fn link_count(&self) -> u64 {
+        1 + self.lock().links.unwrap_or(0)
+    }
+
+    pub(super) fn was_linked(&self) -> bool {
+        self.lock().links.is_some()
+    }
+
+    /// Removes one of the file's names. The last one frees its disk space.
     pub(super) fn unlink(&self) {
         let mut state = self.lock();
+        if let Some(links @ 1..) = &mut state.links {
+            *links -= 1;
+            return;
+        }
         self.disk.shrink(state.bytes.len() as u64);
         state.unlinked = true;
     }

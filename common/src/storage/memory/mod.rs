@@ -40,6 +40,19 @@ struct Inner {
     failing: Vec<PathBuf>,
 }
 
+impl Inner {
+    /// Fails unless `path` is a free name in an existing directory.
+    fn check_unused(&self, path: &Path) -> io::Result<()> {
+        if self.names.contains_key(path) {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, path.display().to_string()));
+        }
+        if !path.parent().is_some_and(|dir| self.dirs.contains(dir)) {
+            return Err(missing(path));
+        }
+        Ok(())
+    }
+}
+
 /// The effect of a simulated crash on unsynced data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unsynced {
@@ -74,12 +87,7 @@ impl MemoryStorage {
 
     fn add(&self, path: &Path) -> io::Result<Arc<MemoryFile>> {
         let mut inner = self.lock();
-        if inner.names.contains_key(path) {
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, path.display().to_string()));
-        }
-        if !path.parent().is_some_and(|dir| inner.dirs.contains(dir)) {
-            return Err(missing(path));
-        }
+        inner.check_unused(path)?;
         let fail_syncs = inner.failing.iter().any(|prefix| path.starts_with(prefix));
         let file = Arc::new(MemoryFile::new(self.disk.clone(), fail_syncs));
         inner.names.insert(path.to_owned(), file.clone());
@@ -98,14 +106,23 @@ impl MemoryStorage {
         let inner = self.lock();
         let disk = Arc::new(Disk::default());
         let mut copies = BTreeMap::new();
+        let mut linked: Vec<(&Arc<MemoryFile>, Arc<MemoryFile>)> = Vec::new();
         let paths: BTreeSet<_> = inner.names.keys().chain(inner.durable_names.keys()).collect();
         for path in paths {
             let (now, durable) = (inner.names.get(path), inner.durable_names.get(path));
             let same = matches!((now, durable), (Some(now), Some(durable)) if Arc::ptr_eq(now, durable));
             let named = if same || policy.keeps() { now } else { durable };
-            if let Some(file) = named {
-                copies.insert(path.clone(), Arc::new(file.after_crash(&mut policy, disk.clone())));
-            }
+            let Some(file) = named else { continue };
+            // The names of a file with hard links still share one file after the crash.
+            let copy = match linked.iter().find(|(original, _)| Arc::ptr_eq(original, file)) {
+                Some((_, copy)) => {
+                    copy.link();
+                    Arc::clone(copy)
+                }
+                None => Arc::new(file.after_crash(&mut policy, disk.clone())),
+            };
+            linked.extend(file.was_linked().then(|| (file, Arc::clone(&copy))));
+            copies.insert(path.clone(), copy);
         }
         let inner = Inner {
             dirs: inner.dirs.clone(),
@@ -235,6 +252,19 @@ impl Storage for MemoryStorage {
             replaced.unlink();
         }
         Ok(())
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let file = self.file(from)?;
+        let mut inner = self.lock();
+        inner.check_unused(to)?;
+        file.link();
+        inner.names.insert(to.to_owned(), file);
+        Ok(())
+    }
+
+    fn link_count(&self, path: &Path) -> io::Result<u64> {
+        Ok(self.file(path)?.link_count())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
