@@ -69,6 +69,9 @@ struct RecoveryAttempt<'a> {
     /// The ensemble changes to store when the ledger is closed, keyed by first entry. No key is below the
     /// start of the last stored segment.
     segments: BTreeMap<EntryId, Vec<BookieId>>,
+    /// The bookies that this attempt has replaced. None is chosen again, or two bookies that are down but still
+    /// registered would replace each other forever.
+    replaced: Vec<BookieId>,
 }
 
 impl<'a> RecoveryAttempt<'a> {
@@ -80,6 +83,7 @@ impl<'a> RecoveryAttempt<'a> {
             constraints: Constraints::from_metadata(record),
             sending,
             segments: BTreeMap::new(),
+            replaced: Vec::new(),
         }
     }
 
@@ -137,7 +141,8 @@ impl<'a> RecoveryAttempt<'a> {
         required: bool,
     ) -> Option<Slots> {
         let trust = if required { Trust::First } else { Trust::Only };
-        let (before, mut ineligible) = (self.sending.ensemble(), Vec::new());
+        let before = self.sending.ensemble();
+        let mut ineligible = self.replaced.clone();
         let (ensemble, changed) = loop {
             let (ensemble, changed) =
                 placement::replace(self.client, &self.constraints, &before, failed, &ineligible, trust);
@@ -159,6 +164,7 @@ impl<'a> RecoveryAttempt<'a> {
         let previous_start =
             self.segments.last_key_value().map_or(record.last_segment().0, |(start, _)| *start);
         assert!(first_entry >= previous_start, "a new segment must not start before the previous one");
+        self.replaced.extend(changed.iter().map(|slot| before[slot].clone()));
         self.sending.replace(changed, &ensemble);
         self.segments.insert(first_entry, ensemble);
         Some(changed)
