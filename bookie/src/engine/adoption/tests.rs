@@ -349,6 +349,7 @@ fn a_log_without_its_index_reports_absence_only_if_every_record_is_intact() {
         let cases = [
             (without_footer.to_vec(), 0..=0, true),
             (zeroed(0..512), 0..=0, false),
+            (zeroed(0..8_192), 1..=2, false),
             (zeroed(16_384..32_768), 2..=3, false),
             (intact[..intact.len() / 2].to_vec(), 8..=11, false),
         ];

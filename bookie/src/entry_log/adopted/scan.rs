@@ -12,7 +12,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::{COPY_SEQUENCE, END_BYTES, END_MAGIC, decode_entry, encode_end};
 use crate::entry_log::format::{FOOTER_BYTES, Footer, FormatError};
-use crate::entry_log::{OpenError, Window};
+use crate::entry_log::{OpenError, Scan, ScanItem, Window};
 use crate::identity::InstanceId;
 use crate::journal::record::{self, BODY_BYTES_MAX, Header, Record, RecordPosition};
 use crate::journal::segment::{self, HeaderError, SegmentHeader};
@@ -68,10 +68,11 @@ impl SegmentScan {
             (Err(FormatError::Newer { version }), _) | (_, Err(HeaderError::Newer { version })) => {
                 return Err(FormatError::Newer { version }.into());
             }
-            (Err(FormatError::Damaged), Err(HeaderError::Damaged)) if !starts_with_record(&mut window)? => {
-                return Ok(None);
-            }
             _ => {}
+        }
+        let is_unidentified = footer.is_err() && header.is_err() && !starts_with_record(&mut window)?;
+        if is_unidentified && is_sorted_log(storage, path, log, instance)? {
+            return Ok(None);
         }
         let mut scan = SegmentScan {
             records: Vec::new(),
@@ -86,7 +87,7 @@ impl SegmentScan {
         while offset < scan.window.file_bytes() {
             offset += scan.step(offset)?;
         }
-        Ok(Some(scan))
+        Ok(Some(scan).filter(|scan| !(is_unidentified && scan.records.is_empty())))
     }
 
     /// Returns whether every record of the segment is known to be intact.
@@ -163,6 +164,26 @@ impl SegmentScan {
         let end_sequence = (&bytes[END_MAGIC.len() + size_of::<u64>()..]).get_u64();
         Ok((bytes == encode_end(segment, end_sequence)).then_some(end_sequence))
     }
+}
+
+/// Returns whether the file has the header or any entry of a sorted log. The checksum of such an entry covers
+/// the log's id and the entry's offset, so the messages in an adopted segment are not mistaken for one.
+fn is_sorted_log(
+    storage: &Arc<dyn Storage>,
+    path: &Path,
+    log: u64,
+    instance: InstanceId,
+) -> Result<bool, OpenError> {
+    let mut scan = Scan::open(storage, path, log, instance)?;
+    if scan.header_valid() {
+        return Ok(true);
+    }
+    while let Some(item) = scan.next()? {
+        if matches!(item, ScanItem::Entry(_)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns whether a journal record is where a segment's first record is, with buffered or with direct I/O.
