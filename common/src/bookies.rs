@@ -4,15 +4,15 @@
 //! BookKeeper's format, so Apache's clients find Magnetar's bookies and vice versa.
 
 use crate::layout;
-use crate::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Value, Version, Watch};
+use crate::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Value, Version, Watch, WatchEvent};
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::future::try_join_all;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{
     BookieServiceInfoFormat, bookie_service_info_format::Endpoint,
 };
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -239,24 +239,27 @@ async fn watch_registrations(
     let mut stale = false;
     loop {
         let mut waiting = Vec::new();
-        let changed = async {
-            // A failed listing is retried even if no further change arrives.
-            let wait = if stale { RETRY_DELAY } else { Duration::MAX };
-            match tokio::time::timeout(wait, watch.next()).await {
-                Ok(event) => event.is_some(),
-                Err(_elapsed) => true,
+        // A failed listing is retried even if no further change arrives.
+        let wait = if stale { RETRY_DELAY } else { Duration::MAX };
+        let event = tokio::select! {
+            event = tokio::time::timeout(wait, watch.next()) => match event {
+                Ok(Some(event)) => event,
+                Ok(None) => return,
+                Err(_elapsed) => WatchEvent::Resync,
+            },
+            Some(refresh) = refreshes.recv() => {
+                waiting.push(refresh);
+                WatchEvent::Resync
             }
-        };
-        tokio::select! {
-            alive = changed => if !alive { return },
-            Some(refresh) = refreshes.recv() => waiting.push(refresh),
             () = sender.closed() => return,
-        }
-        // The list is short, so any change reloads all of it. One listing covers all queued events and
-        // refresh requests.
-        while watch.next().now_or_never().flatten().is_some() {}
+        };
+        // One update covers all queued events and refresh requests.
+        let changed = watch.changed_keys(event, list.before.writable.len() + list.before.read_only.len());
         waiting.extend(std::iter::from_fn(|| refreshes.try_recv().ok()));
-        let listed = list.reload().await;
+        let listed = match changed.filter(|_| !stale && waiting.is_empty()) {
+            Some(keys) => list.update(&keys).await,
+            None => list.reload().await,
+        };
         stale = listed.is_err();
         let answer = listed.map(|bookies| drop(sender.send_replace(bookies)));
         if let Err(error) = &answer {
@@ -286,6 +289,34 @@ impl Listing {
         }
         self.before = Arc::new(bookies);
         Ok(self.before.clone())
+    }
+
+    /// Reads only the registrations of the bookies that `keys` name.
+    async fn update(&mut self, keys: &BTreeSet<String>) -> Result<Arc<Bookies>, MetadataError> {
+        let ids =
+            BTreeSet::from_iter(keys.iter().filter_map(|key| BookieId::new(key.rsplit_once('/')?.1).ok()));
+        let found = try_join_all(ids.iter().map(|id| self.read(id))).await?;
+        let mut bookies = Bookies::clone(&self.before);
+        for id in &ids {
+            bookies.writable.remove(id);
+            bookies.read_only.remove(id);
+        }
+        for (key, value) in found.into_iter().flatten() {
+            self.add(&mut bookies, &key, value);
+        }
+        self.before = Arc::new(bookies);
+        Ok(self.before.clone())
+    }
+
+    /// Returns a bookie's registration with its key. A bookie that changes its mode writes its new key before it
+    /// deletes the old one. It can do so between two reads, so the first key is read twice.
+    async fn read(&self, id: &BookieId) -> Result<Option<(String, Value)>, MetadataError> {
+        for key in [layout::bookie(id), layout::bookie_read_only(id), layout::bookie(id)] {
+            if let Some(value) = self.store.get(&key).await? {
+                return Ok(Some((key, value)));
+            }
+        }
+        Ok(None)
     }
 
     fn add(&mut self, bookies: &mut Bookies, key: &str, value: Value) {
@@ -323,6 +354,29 @@ impl Listing {
 mod tests {
     use super::*;
     use crate::metadata::MemoryStore;
+
+    #[tokio::test]
+    async fn a_large_directory_agrees_with_a_listing_after_every_kind_of_change() {
+        let store: SharedMetadata = Arc::new(MemoryStore::new());
+        let lease = store.grant_lease(Duration::MAX).await.expect("a lease");
+        let id = |number: usize| BookieId::new(&format!("bookie-{number}")).expect("an id");
+        let info = ServiceInfo { host: "localhost".into(), port: 1, tls: false, rack: None };
+        for number in 0..100 {
+            register(&store, &id(number), &info, lease.id()).await.expect("registered");
+        }
+        let mut directory = BookieDirectory::follow(store.clone()).await.expect("a directory");
+        let before = directory.now();
+        register(&store, &id(100), &info, lease.id()).await.expect("registered");
+        register_read_only(&store, &id(1), &info, lease.id()).await.expect("registered");
+        store.delete(&layout::bookie(&id(2)), Expect::Any).await.expect("deleted");
+        while directory.now().is_registered(&id(2)) {
+            directory.changed().await;
+        }
+        let (now, listed) = (directory.now(), Bookies::read(&store).await.expect("a listing"));
+        assert!(now.writable().eq(listed.writable()) && now.read_only().eq(listed.read_only()));
+        assert_eq!(now.registration(&id(0)), before.registration(&id(0)));
+        assert_ne!(now.registration(&id(1)), before.registration(&id(1)));
+    }
 
     #[tokio::test]
     async fn the_directory_follows_bookies_that_come_go_and_turn_read_only() {

@@ -99,7 +99,7 @@ impl Client {
     /// behind.
     pub async fn create(&self, options: LedgerOptions) -> Result<Writer, LedgerError> {
         loop {
-            let id = self.new_id().await?;
+            let id = self.reserve_id().await?;
             if let Some(writer) = self.create_as(id, options.clone()).await? {
                 return Ok(writer);
             }
@@ -115,6 +115,13 @@ impl Client {
         reused_ids::new_id(self).await
     }
 
+    /// Allocates a ledger id for [`Self::create_as`] or [`Self::draft_reserved`]. Unlike [`Self::new_id`], this
+    /// does not ask every bookie of a large cluster, because those functions ask the ledger's ensemble.
+    #[magnetar_common::boxed]
+    pub async fn reserve_id(&self) -> Result<LedgerId, LedgerError> {
+        reused_ids::reserve_id(self).await
+    }
+
     /// Creates a ledger like [`Self::create`], but with an id from [`Self::new_id`]. A caller that stores the
     /// id first can find the ledger again after a crash. Returns `None` if the id is in use or cannot be
     /// shown to be unused.
@@ -124,7 +131,7 @@ impl Client {
         id: LedgerId,
         options: LedgerOptions,
     ) -> Result<Option<Writer>, LedgerError> {
-        if !reused_ids::wait_for_eligible(self, id, options.ensemble as usize).await? {
+        if !reused_ids::wait_for_eligible(self, id, &options).await? {
             return Ok(None);
         }
         let draft = self.draft(id, options)?;

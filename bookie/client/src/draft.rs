@@ -6,7 +6,7 @@ use crate::error::LedgerError;
 use crate::metadata::VersionedMetadata;
 use crate::placement::{self, Constraints, PlacementError};
 use crate::protocol::quorum::Quorum;
-use crate::reused_ids;
+use crate::reused_ids::{self, IdCheck};
 use crate::writer::Writer;
 use magnetar_common::metadata::{Expect, MetadataError, Op, Version};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -68,13 +68,23 @@ impl Client {
         Ok(Draft { id, quorum, record, is_new: eligible.is_some() })
     }
 
+    /// Prepares a ledger like [`draft`](Self::draft), but with an id from [`reserve_id`](Self::reserve_id).
+    #[magnetar_common::boxed]
+    pub async fn draft_reserved(&self, id: LedgerId, options: LedgerOptions) -> Result<Draft, LedgerError> {
+        let is_unchecked = self.reused_ids().eligible(id).is_some_and(|eligible| eligible.is_empty());
+        if is_unchecked && reused_ids::check_for(self, id, &options, false).await == IdCheck::InUse {
+            self.ids().start_new_range(id).await?;
+        }
+        self.draft(id, options)
+    }
+
     /// Allocates an id and prepares a ledger with it. Like [`create`](Self::create), this waits a short time
     /// for enough bookies to register.
     #[magnetar_common::boxed]
     pub async fn new_draft(&self, options: LedgerOptions) -> Result<Draft, LedgerError> {
         loop {
-            let id = self.new_id().await?;
-            if reused_ids::wait_for_eligible(self, id, options.ensemble as usize).await? {
+            let id = self.reserve_id().await?;
+            if reused_ids::wait_for_eligible(self, id, &options).await? {
                 return self.draft(id, options);
             }
             tracing::warn!(ledger = %id, "the ledger id may already be in use; retrying with a new id");

@@ -3,9 +3,13 @@
 //!
 //! Before a bookie joins an ensemble or receives replicas, it must confirm that it has no ledger with that
 //! id. An inconclusive response is not a confirmation. The responses are cached until the ledger is created.
+//!
+//! In a small cluster every bookie is asked, which detects a restore at the first reused id. In a large cluster
+//! only the ledger's ensemble is asked.
 
-use crate::client::Client;
+use crate::client::{Client, LedgerOptions};
 use crate::error::LedgerError;
+use crate::placement::{self, Constraints};
 use crate::reader::Reader;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -27,6 +31,10 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of ledger ids whose eligible bookies are cached. The bookies are queried again for an
 /// evicted id.
 const CACHED_IDS_MAX: usize = 16_384;
+/// The largest cluster in which every bookie is asked about every new id.
+const SMALL_CLUSTER_BOOKIES_MAX: usize = 16;
+/// Number of ensembles that are tried in a large cluster before every bookie is asked.
+const ENSEMBLE_ATTEMPTS: usize = 3;
 /// Number of entries that are compared to decide whether a bookie's data belongs to this ledger. In an
 /// ensemble of up to this size, every bookie stores at least one of them.
 const COMPARED_ENTRIES: u64 = 16;
@@ -42,6 +50,14 @@ enum IdStatus {
     Inconclusive,
     /// The bookie did not respond.
     NoResponse,
+}
+
+impl IdStatus {
+    /// Returns whether a bookie with this response may store the ledger. An id from a new range is known to be
+    /// unused.
+    fn is_eligible(self, client: &Client, id: LedgerId) -> bool {
+        self == IdStatus::Free || (self == IdStatus::Inconclusive && client.ids().is_in_new_range(id))
+    }
 }
 
 /// A cache of the bookies that confirmed that a newly allocated ledger id is unused.
@@ -104,9 +120,58 @@ pub(crate) async fn new_id(client: &Client) -> Result<LedgerId, LedgerError> {
     }
 }
 
+/// Allocates a ledger id like [`new_id`]. In a large cluster, no bookie is eligible for the id until
+/// [`check_for`] has asked the ledger's ensemble.
+pub(crate) async fn reserve_id(client: &Client) -> Result<LedgerId, LedgerError> {
+    if !is_large_cluster(client) {
+        return new_id(client).await;
+    }
+    loop {
+        let id = client.ids().allocate().await?;
+        if !is_counter_reset(client, id).await? {
+            client.reused_ids().insert(id, Vec::new());
+            return Ok(id);
+        }
+        client.ids().start_new_range(id).await?;
+    }
+}
+
+fn is_large_cluster(client: &Client) -> bool {
+    client.directory().now().writable().nth(SMALL_CLUSTER_BOOKIES_MAX).is_some()
+}
+
+/// Checks whether a ledger id is in use, like [`check_id`]. In a large cluster, this chooses an ensemble for
+/// `options` and asks only its bookies.
+pub(crate) async fn check_for(
+    client: &Client,
+    id: LedgerId,
+    options: &LedgerOptions,
+    wait_for_failed: bool,
+) -> IdCheck {
+    let constraints = Constraints::from_options(options);
+    let mut excluded = Vec::new();
+    for _ in 0..if is_large_cluster(client) { ENSEMBLE_ATTEMPTS } else { 0 } {
+        let size = options.ensemble as usize;
+        let Ok(mut ensemble) = placement::ensemble(client, &constraints, size, &excluded) else { break };
+        let statuses = join_all(ensemble.iter().map(|bookie| query_id(client, bookie, id))).await;
+        if statuses.contains(&IdStatus::InUse) {
+            return IdCheck::InUse;
+        }
+        if statuses.iter().all(|status| status.is_eligible(client, id)) {
+            ensemble.sort_unstable();
+            client.reused_ids().insert(id, ensemble);
+            return IdCheck::Free { eligible: size, inconclusive: 0 };
+        }
+        let rejected =
+            ensemble.into_iter().zip(statuses).filter(|(_, status)| !status.is_eligible(client, id));
+        excluded.extend(rejected.map(|(bookie, _)| bookie));
+    }
+    check_id(client, id, wait_for_failed).await
+}
+
 /// Checks on all bookies whether a ledger id is in use, and caches the bookies that may store the ledger.
 /// Waits for recently failed bookies only if `wait_for_failed` is set.
-pub(crate) async fn check_id(client: &Client, id: LedgerId, wait_for_failed: bool) -> IdCheck {
+async fn check_id(client: &Client, id: LedgerId, wait_for_failed: bool) -> IdCheck {
     let bookies = client.directory().now();
     let all = bookies.writable().chain(bookies.read_only()).map(|(bookie, _)| bookie);
     let mut awaited = 0;
@@ -134,22 +199,23 @@ pub(crate) async fn check_id(client: &Client, id: LedgerId, wait_for_failed: boo
     found
 }
 
-/// Waits up to `registration_wait` until `count` bookies may store the ledger. Returns false if the caller
+/// Waits up to `registration_wait` until enough bookies may store the ledger. Returns false if the caller
 /// must allocate another id.
 pub(crate) async fn wait_for_eligible(
     client: &Client,
     id: LedgerId,
-    count: usize,
+    options: &LedgerOptions,
 ) -> Result<bool, LedgerError> {
     /// Delay before the bookies are queried again.
     const RETRY_DELAY: Duration = Duration::from_millis(100);
+    let count = options.ensemble as usize;
     if client.reused_ids().eligible(id).is_none() {
         client.reused_ids().insert(id, Vec::new());
     }
     let enough = async {
         while client.reused_ids().eligible(id).is_none_or(|eligible| eligible.len() < count) {
             client.directory().wait_for_writable(count).await;
-            match check_id(client, id, true).await {
+            match check_for(client, id, options, true).await {
                 IdCheck::InUse => {
                     client.ids().start_new_range(id).await?;
                     return Ok(false);
@@ -180,9 +246,7 @@ pub(crate) async fn ineligible(
 ) -> Vec<BookieId> {
     let asked = bookies.into_iter().filter(|bookie| !is_in_any_ensemble(record, bookie));
     let statuses = asked.map(|bookie| async move {
-        let status = query_id(client, &bookie, id).await;
-        let eligible = status == IdStatus::Free
-            || (status == IdStatus::Inconclusive && client.ids().is_in_new_range(id));
+        let eligible = query_id(client, &bookie, id).await.is_eligible(client, id);
         (!eligible).then_some(bookie)
     });
     join_all(statuses).await.into_iter().flatten().collect()
@@ -269,7 +333,7 @@ async fn is_counter_reset(client: &Client, id: LedgerId) -> Result<bool, LedgerE
         return Ok(false);
     }
     let bookies = client.directory().now();
-    let queries = bookies.writable().map(|(bookie, _)| async move {
+    let queries = bookies.writable().take(SMALL_CLUSTER_BOOKIES_MAX).map(|(bookie, _)| async move {
         let queries =
             sample_later_ids(id).map(|later| async move { (later, query_id(client, bookie, later).await) });
         join_all(queries).await

@@ -220,6 +220,20 @@ impl Handle {
         self.ask(Message::HandOver).await.unwrap_or_default()
     }
 
+    /// Closes the topic if another broker has opened it since it was loaded here. Its clients then reconnect
+    /// to a reloaded topic.
+    ///
+    /// # Errors
+    ///
+    /// Fails only if the metadata store could not be read, in which case the topic stays open.
+    pub async fn close_if_taken_over(&self) -> Result<(), TopicError> {
+        match self.run(|topic| topic.base.check_owner().boxed()).await {
+            Err(error @ TopicError::Metadata(_)) => Err(error),
+            // Every other error means that the topic is closing or is not persistent.
+            _ => Ok(()),
+        }
+    }
+
     /// Disconnects producers and consumers, persists the cursors, closes the ledger (or deletes all data) and
     /// ends the task. Closing a closed topic succeeds, unless `reason` is a deletion.
     pub async fn close(&self, reason: CloseReason) -> Result<(), TopicError> {

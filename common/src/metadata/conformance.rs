@@ -33,6 +33,7 @@ pub async fn run_all<S: MetadataStore>(make: impl AsyncFn() -> Arc<S>) {
     a_transaction_is_all_or_nothing(make().await).await;
     sequences_never_repeat(make().await).await;
     watches_report_changes_in_order(make().await).await;
+    a_watch_of_deletions_reports_every_deletion_in_its_range(make().await).await;
     a_watch_left_unread_ends_in_a_resync(make().await).await;
     ephemeral_keys_end_with_their_lease(make().await).await;
     a_put_without_a_lease_makes_an_ephemeral_key_persistent(make().await).await;
@@ -147,6 +148,21 @@ async fn watches_report_changes_in_order(store: SharedMetadata) {
     assert_eq!(watch.next().await, Some(changed(second, false)));
     assert_eq!(watch.next().await, Some(WatchEvent::Deleted { key: "/w/a".into() }));
     assert_eq!(watch.next().await, Some(changed(third, true)));
+}
+
+async fn a_watch_of_deletions_reports_every_deletion_in_its_range(store: SharedMetadata) {
+    let mut watch = store.watch_deletions("/d/0".."/d/:");
+    for key in ["/other", "/d/0", "/d/9/a"] {
+        store.put(key, bytes("1"), Expect::Any).await.expect("put");
+        store.delete(key, Expect::Any).await.expect("delete");
+    }
+    let mut deleted = Vec::new();
+    while deleted.len() < 2 {
+        if let WatchEvent::Deleted { key } = watch.next().await.expect("an event") {
+            deleted.push(key);
+        }
+    }
+    assert_eq!(deleted, ["/d/0", "/d/9/a"]);
 }
 
 /// Checks that an unread watch overflows with a `Resync`. The contract does not fix how many events precede

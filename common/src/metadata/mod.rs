@@ -27,6 +27,7 @@ pub use watch::{Watch, WatchEvent};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +71,12 @@ pub trait MetadataStore: Send + Sync + 'static {
 
     /// Starts watching the changes to keys that start with `prefix`. See [`Watch`].
     fn watch(&self, prefix: &str) -> Watch;
+
+    /// Starts watching the deletions of the keys in a range. A store that cannot filter events also reports
+    /// other changes, so the caller must ignore those.
+    fn watch_deletions(&self, keys: Range<&str>) -> Watch {
+        self.watch(watch::common_prefix(&keys))
+    }
 
     /// Grants a lease, which is kept alive in the background until it is dropped or lost.
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>>;

@@ -2,12 +2,18 @@
 
 use super::ops::Version;
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 /// Maximum number of events queued for one watcher. On overflow the watcher receives [`WatchEvent::Resync`],
 /// which keeps memory bounded.
 const EVENTS_MAX: usize = 1024;
+
+/// A listing of this many keys costs the store about as much as reading one key by itself.
+const LISTED_KEYS_PER_READ: usize = 16;
 
 /// A change below a watched prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +54,30 @@ impl Watch {
     pub async fn next(&mut self) -> Option<WatchEvent> {
         self.events.recv().await
     }
+
+    /// Takes the events that have already arrived, and returns the keys that they and `first` name. Returns
+    /// `None` if the caller should list all of its `known` keys instead, because events were lost or because one
+    /// listing is cheaper than reading these keys.
+    #[doc(hidden)]
+    pub fn changed_keys(&mut self, first: WatchEvent, known: usize) -> Option<BTreeSet<String>> {
+        let keys =
+            std::iter::once(first).chain(std::iter::from_fn(|| self.events.try_recv().ok())).map(|event| {
+                match event {
+                    WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key } => Some(key),
+                    WatchEvent::Resync => None,
+                }
+            });
+        // All events are taken even after a `Resync`, because the listing covers them.
+        let keys: Vec<Option<String>> = keys.take(EVENTS_MAX).collect();
+        let keys: BTreeSet<String> = keys.into_iter().collect::<Option<_>>()?;
+        (keys.len() * LISTED_KEYS_PER_READ <= known).then_some(keys)
+    }
+}
+
+/// Returns the longest prefix that all keys in the range have.
+pub(super) fn common_prefix<'a>(keys: &Range<&'a str>) -> &'a str {
+    let shared = keys.start.chars().zip(keys.end.chars()).take_while(|(one, other)| one == other);
+    &keys.start[..shared.map(|(shared, _)| shared.len_utf8()).sum()]
 }
 
 /// The watchers of a store.

@@ -112,3 +112,19 @@ async fn a_member_that_is_down_is_skipped() -> Result<()> {
     ran("a member down");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_watch_of_deletions_receives_no_writes_and_nothing_outside_its_range() -> Result<()> {
+    let Some(etcd) = etcd()? else { return Ok(()) };
+    let store = store(&etcd.address()).await;
+    let mut watch = store.watch_deletions("/ledgers/0".."/ledgers/:");
+    for key in ["/ledgers/available/b1", "/ledgers/00/0000/L0001", "/ledgers/922/3372/L0001"] {
+        store.put(key, bytes("x"), Expect::Missing).await?;
+        store.delete(key, Expect::Any).await?;
+    }
+    for expected in ["-/ledgers/00/0000/L0001", "-/ledgers/922/3372/L0001"] {
+        assert_eq!(event_text(within_timeout("a deletion", watch.next()).await), expected);
+    }
+    ran("watches of deletions");
+    Ok(())
+}

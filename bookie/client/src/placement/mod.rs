@@ -176,6 +176,7 @@ fn choose(
 ) -> Result<Vec<(usize, BookieId)>, PlacementError> {
     let (bookies, topology, policy) =
         (client.directory().now(), client.topology().now(), client.placement_policy());
+    let excluded = std::collections::BTreeSet::from_iter(excluded);
     let eligible = bookies.writable().filter(|(id, _)| !excluded.contains(id));
     let candidate = |(id, info): (&BookieId, &ServiceInfo)| {
         Some(Candidate {

@@ -1,6 +1,7 @@
 //! Provides a metadata store that simulates etcd's latency, and counts the requests and bytes that etcd would
 //! handle.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -25,11 +26,13 @@ pub(crate) struct Metered {
     inner: MemoryStore,
     clock: SharedClock,
     traffic: Mutex<Traffic>,
+    /// The key range of each watch of deletions. Like etcd, the store sends those no other event.
+    deletion_watches: Mutex<Vec<Range<String>>>,
 }
 
 impl Metered {
     pub(crate) fn over(inner: MemoryStore, clock: SharedClock) -> Arc<Self> {
-        Arc::new(Metered { inner, clock, traffic: Mutex::default() })
+        Arc::new(Metered { inner, clock, traffic: Mutex::default(), deletion_watches: Mutex::default() })
     }
 
     /// Returns the traffic since the previous call, and resets the counters.
@@ -47,9 +50,11 @@ impl Metered {
     }
 
     fn event_bytes(&self, op: &Op) -> usize {
+        let of_deletions =
+            |key| self.deletion_watches.lock().unwrap().iter().filter(|keys| keys.contains(key)).count();
         match op {
             Op::Put { key, value, .. } => size(key, value) * self.inner.watches_of(key),
-            Op::Delete { key, .. } => size(key, &[]) * self.inner.watches_of(key),
+            Op::Delete { key, .. } => size(key, &[]) * (self.inner.watches_of(key) + of_deletions(key)),
             Op::Check { .. } => 0,
         }
     }
@@ -101,6 +106,12 @@ impl MetadataStore for Metered {
 
     fn watch(&self, prefix: &str) -> Watch {
         self.inner.watch(prefix)
+    }
+
+    /// Counts the events of the watch, but delivers none.
+    fn watch_deletions(&self, keys: Range<&str>) -> Watch {
+        self.deletion_watches.lock().unwrap().push(keys.start.into()..keys.end.into());
+        self.inner.watch("no key has this prefix")
     }
 
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>> {

@@ -3,10 +3,12 @@
 
 use crate::cluster::{Cluster, append, confirmed, failure, options, payload, payloads, read_all};
 use bytes::Bytes;
+use magnetar_common::bookies::{self, Bookies as Registered};
 use magnetar_common::metadata::MetadataError;
 use magnetar_ledger::{Client, LedgerError, LedgerOptions, Writer};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::entry::BodyHeader;
+use std::time::Duration;
 
 fn foreign(number: u64) -> Bytes {
     Bytes::from(format!("another ledger's entry {number}"))
@@ -119,6 +121,26 @@ async fn write_directly(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_a_large_cluster_the_ensemble_reveals_an_id_that_is_in_use() {
+    let cluster = Cluster::start(17).await;
+    let reserve_used_id = async || {
+        let id = cluster.client.reserve_id().await.expect("an id");
+        // Every ensemble of three includes one of these bookies.
+        for number in 0..15 {
+            write_directly(&cluster, &magnetar_test_bookies::Bookies::id(number), id, 0, &foreign(0)).await;
+        }
+        id
+    };
+    let id = reserve_used_id().await;
+    assert!(cluster.client.create_as(id, options()).await.expect("a response").is_none());
+    assert!(cluster.client.draft_reserved(reserve_used_id().await, options()).await.is_err());
+
+    let mut writer = cluster.client.create(options()).await.expect("a ledger");
+    append(&mut writer, 0..5).await;
+    assert_eq!(recovered(&cluster, writer.id()).await, payloads(5));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bookie_with_another_ledger_of_the_same_id_is_never_a_replacement() {
     let mut cluster = Cluster::start(4).await;
     let mut writer = with_conflicting_spare(&cluster, options()).await;
@@ -167,6 +189,28 @@ async fn a_recovery_goes_on_where_an_earlier_one_has_left_copies() {
     write_directly(&cluster, &third, id, 10, &payload(10)).await;
     assert_eq!(recovered(&cluster, id).await, payloads(11));
     assert!(cluster.spares_of(id).await.is_empty());
+}
+
+/// A bookie that is in one of the ledger's ensembles is not asked about the id, so nothing else rules it out.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_fails_instead_of_alternating_between_bookies_that_are_down_but_registered() {
+    let mut cluster = Cluster::start(3).await;
+    let both = LedgerOptions { ensemble: 2, write_quorum: 2, ack_quorum: 2, ..options() };
+    let mut writer = cluster.client.create(both).await.expect("a ledger");
+    append(&mut writer, 0..5).await;
+    let registered = Registered::read(&cluster.metadata).await.expect("the bookies");
+    cluster.stop_first_of(&writer).await;
+    append(&mut writer, 5..10).await;
+    let record = cluster.client.metadata(writer.id()).await.expect("metadata");
+    write_directly(&cluster, &record.last_segment().1[1], writer.id(), 10, &payload(10)).await;
+    cluster.stop_first_of(&writer).await;
+    let lease = cluster.metadata.grant_lease(Duration::MAX).await.expect("a lease");
+    for (bookie, info) in registered.writable() {
+        bookies::register(&cluster.metadata, bookie, info, lease.id()).await.expect("registered");
+    }
+    let (id, client) = (writer.id(), Cluster::client(&cluster.metadata).await);
+    let failed = client.recover(id, b"").await.err();
+    assert!(matches!(failed, Some(LedgerError::NotEnoughBookies { .. })), "{failed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use magnetar_bookie::{Bookie, Config};
-use magnetar_common::bookies::{self, ServiceInfo};
+use magnetar_common::bookies::{self, BookieDirectory, ServiceInfo};
 use magnetar_common::clock::{Clock, ManualClock, SystemClock};
-use magnetar_common::metadata::{Expect, Lease, MemoryStore, SharedMetadata};
+use magnetar_common::metadata::{Expect, Lease, MemoryStore, MetadataStore, SharedMetadata};
 use magnetar_common::net::PrivateNetwork;
 use magnetar_common::{Environment, layout};
 use magnetar_ledger::placement::{Candidate, Location, PlacementPolicy, RackRule, Slot, Trust, place};
@@ -25,6 +26,7 @@ use magnetar_proto_bookkeeper::paths::ledger_path;
 use magnetar_test_bookies::Bookies;
 use tokio::sync::Notify;
 
+use crate::cluster::options;
 use crate::metered::Metered;
 use crate::replication::{undamaged, without_delays};
 
@@ -45,7 +47,7 @@ struct World {
     store: SharedMetadata,
     metered: Arc<Metered>,
     env: Environment,
-    _lease: Lease,
+    lease: Lease,
 }
 
 /// Runs a scenario in simulated time, which advances whenever no task can run.
@@ -58,7 +60,7 @@ fn simulate(scene: impl AsyncFnOnce(World)) {
         let config = Config::new(dir.path().join("journal"), vec![dir.path().join("ledgers")]);
         let bookie = Bookie::start(config, Arc::new(MemoryStore::new()), env.clone()).await.unwrap();
         let store: SharedMetadata = Arc::new(memory.clone());
-        let _lease = store.grant_lease(Duration::MAX).await.unwrap();
+        let lease = store.grant_lease(Duration::MAX).await.unwrap();
         for number in 0..count() {
             let info = ServiceInfo {
                 host: "localhost".into(),
@@ -66,10 +68,10 @@ fn simulate(scene: impl AsyncFnOnce(World)) {
                 tls: false,
                 rack: Some(rack(number)),
             };
-            bookies::register(&store, &Bookies::id(number), &info, _lease.id()).await.unwrap();
+            bookies::register(&store, &Bookies::id(number), &info, lease.id()).await.unwrap();
         }
         let env = Environment { clock: clock.clone(), ..env };
-        let world = World { store, metered: Metered::over(memory, clock.clone()), env, _lease };
+        let world = World { store, metered: Metered::over(memory, clock.clone()), env, lease };
         tokio::spawn(async move {
             loop {
                 idle.notified().await;
@@ -143,7 +145,8 @@ impl World {
         let (concerned, clock) = (self.fill(&lost).await, &self.env.clock);
         let running = self.start(workers, without_delays()).await;
         // These watches simulate the garbage collector of each bookie.
-        let _watches: Vec<_> = running.iter().map(|_| self.store.watch("/ledgers/")).collect();
+        let _watches: Vec<_> =
+            running.iter().map(|_| self.metered.watch_deletions("/ledgers/0".."/ledgers/:")).collect();
         clock.sleep(Duration::from_secs(5)).await;
         let (begun, _) = (clock.now(), self.metered.take_traffic());
         for bookie in &lost {
@@ -177,6 +180,51 @@ fn workers_share_the_ledgers_of_a_lost_rack_instead_of_contending_for_each() {
         // A repair needs five writes: mark, lock, metadata update, unmark and unlock. Every bookie also
         // retries the auditor election twice a minute.
         assert!(writes <= 7 + count() / 100, "{writes} metadata writes per ledger");
+    });
+}
+
+#[test]
+fn a_process_reads_only_the_registration_of_the_bookie_that_has_changed() {
+    simulate(async |world| {
+        let mut directory = BookieDirectory::follow(world.metered.clone()).await.unwrap();
+        let listing = world.metered.take_traffic().bytes_out;
+        world.store.delete(&layout::bookie(&Bookies::id(1)), Expect::Any).await.unwrap();
+        directory.changed().await;
+        let info = directory.now().info(&Bookies::id(0)).unwrap().clone();
+        bookies::register(&world.store, &Bookies::id(1), &info, world.lease.id()).await.unwrap();
+        directory.changed().await;
+        assert_eq!(directory.now().writable().count(), count());
+        let restart = world.metered.take_traffic();
+        println!(
+            "a listing of {} bookies has {listing} bytes; a restart costs each process {restart:?}",
+            count()
+        );
+        assert!(restart.bytes_out < 2 * listing / count());
+    });
+}
+
+#[test]
+fn a_new_ledger_does_not_wait_for_bookies_outside_its_ensemble() {
+    simulate(async |world| {
+        let placement = PlacementPolicy { weigh_free_space: false, ..PlacementPolicy::default() };
+        let config = ClientConfig { placement, ..ClientConfig::default() };
+        let client = Client::new(world.metered.clone(), world.env.clone(), config).await.unwrap();
+        // This bookie accepts connections and never responds.
+        let silent = world.env.network.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let info = ServiceInfo {
+            host: "localhost".into(),
+            port: silent.local_addr().port(),
+            tls: false,
+            rack: None,
+        };
+        let id = BookieId::new("silent").unwrap();
+        bookies::register_read_only(&world.store, &id, &info, world.lease.id()).await.unwrap();
+        world.env.clock.sleep(Duration::from_secs(1)).await;
+
+        client.create(options()).await.unwrap();
+        let reserved = client.reserve_id().await.unwrap();
+        client.draft_reserved(reserved, options()).await.unwrap();
+        assert!(silent.accept().now_or_never().is_none(), "the bookie was asked");
     });
 }
 

@@ -6,7 +6,9 @@
 //! A watch reports deletions immediately. A periodic sweep finds the deletions that the watch missed, because
 //! the bookie was down or a burst of events overflowed the watch. The sweep lists the metadata folder of each
 //! local ledger, with one request per 10,000 consecutive ledger ids, and treats unlisted ledgers as
-//! candidates. A sweep of a million ledgers costs a hundred requests.
+//! candidates. A sweep of a million ledgers costs a hundred requests. In a large cluster, a listing holds
+//! mostly the ledgers of other bookies, so the bookie reads its own ledgers instead. It reads all of them
+//! only if it has a reason to, and otherwise the share that each sweep checks for over-replication.
 //!
 //! Ledgers that have been re-replicated away from this bookie are dropped too; see `overreplicated`.
 
@@ -40,6 +42,11 @@ use crate::identity::Identity;
 /// Maximum number of concurrent point reads of the metadata store. This allows tens of thousands of reads per
 /// second at 1 ms latency, without flooding a slower store.
 const READS_MAX: usize = 32;
+
+/// A sweep stops listing folders once it has received this many names for each of its own ledgers, beyond
+/// [`LISTED_NAMES_FREE`]. A ledger's record is about as long as this many names.
+const LISTED_NAMES_PER_LEDGER: usize = 8;
+const LISTED_NAMES_FREE: usize = 10_000;
 
 /// Delay before a failed round is retried. Also the minimum interval between sweeps triggered by a broken
 /// watch.
@@ -86,6 +93,16 @@ pub(crate) enum GcError {
     UnknownBookie,
 }
 
+/// The ledgers that a round checks in addition to those that the watch has reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sweep {
+    None,
+    /// The ledgers in as many folders as are worth listing.
+    Routine,
+    /// All ledgers, because the watch has missed events, an operator has asked, or space is low.
+    Complete,
+}
+
 /// Ledgers that may have been deleted.
 #[derive(Debug, Default)]
 struct Candidates {
@@ -114,7 +131,9 @@ impl<T: Send + 'static> Collector<T> {
     /// if it ends.
     async fn listen(&self, deletions: &Deletions) {
         loop {
-            let mut watch = self.metadata.watch(&format!("{}/", paths::ROOT));
+            // The keys of ledgers continue with a digit. The other keys below the root are bookies and repairs.
+            let [first, end] = ['0', ':'].map(|next| format!("{}/{next}", paths::ROOT));
+            let mut watch = self.metadata.watch_deletions(&first..&end);
             // The watch does not report deletions from before it started, so request a sweep.
             deletions.request_sweep();
             while let Some(event) = watch.next().await {
@@ -135,6 +154,7 @@ impl<T: Send + 'static> Collector<T> {
         let (mut candidates, mut overreplicated) = (Candidates::default(), Overreplicated::default());
         let (mut last_sweep, mut next_sweep) = (None, self.clock.now());
         let mut mode = self.engine.mode();
+        let mut has_missed = true;
         loop {
             if mode.borrow_and_update().is_low_on_space() {
                 next_sweep =
@@ -151,19 +171,27 @@ impl<T: Send + 'static> Collector<T> {
             }
             let (deleted, missed) = deletions.drain();
             candidates.new.extend(deleted);
+            has_missed |= missed;
             if missed {
                 next_sweep = next_sweep.min(last_sweep.map_or(Duration::ZERO, |last| last + RETRY_DELAY));
             }
             let sweep = self.clock.now() >= next_sweep;
             let begun = self.clock.now();
-            let mut round = self.round(&mut candidates, sweep).await;
+            let is_urgent = has_missed || mode.borrow().is_low_on_space();
+            let extent = match (sweep, is_urgent) {
+                (false, _) => Sweep::None,
+                (true, false) => Sweep::Routine,
+                (true, true) => Sweep::Complete,
+            };
+            let mut round = self.round(&mut candidates, extent).await;
             if sweep && round.is_ok() {
-                round = self.drop_overreplicated(&mut overreplicated).await;
+                round = self.drop_overreplicated(&mut overreplicated, &mut candidates).await;
             }
             self.engine.metrics().gc.round.ended(self.clock.now() - begun, &round);
             match round {
                 Ok(()) if sweep => {
                     last_sweep = Some(self.clock.now());
+                    has_missed = false;
                     if self.sweep_request.is_pending() {
                         self.sweep_request.done();
                         self.freed.notify_one();
@@ -183,12 +211,12 @@ impl<T: Send + 'static> Collector<T> {
     }
 
     /// Reads the metadata of every candidate that is due, and drops the ledgers whose deletion is confirmed.
-    async fn round(&self, candidates: &mut Candidates, sweep: bool) -> Result<(), GcError> {
-        if sweep {
+    async fn round(&self, candidates: &mut Candidates, sweep: Sweep) -> Result<(), GcError> {
+        if sweep != Sweep::None {
             let (engine, now_ms) = (self.engine.clone(), self.clock.unix_ms());
             // The blocking task fails only if the runtime is shutting down.
             let _ = spawn_blocking(move || engine.expire_deleted(now_ms)).await;
-            candidates.new.append(&mut self.unlisted().await?);
+            candidates.new.append(&mut self.unlisted(sweep).await?);
         }
         let new: Vec<_> = candidates.new.iter().copied().collect();
         for (ledger, present) in self.read(new).await? {
@@ -214,8 +242,9 @@ impl<T: Send + 'static> Collector<T> {
         Ok(())
     }
 
-    /// Returns this bookie's ledgers that are missing from the metadata store's listings.
-    async fn unlisted(&self) -> Result<BTreeSet<LedgerId>, GcError> {
+    /// Returns this bookie's ledgers that are missing from the metadata store's listings. A complete sweep
+    /// also returns those whose folders were not worth listing.
+    async fn unlisted(&self, sweep: Sweep) -> Result<BTreeSet<LedgerId>, GcError> {
         let mut folders: BTreeMap<String, Vec<LedgerId>> = BTreeMap::new();
         // Collect the local ledgers before listing the store. A ledger's metadata exists before its first
         // add, so in this order a new ledger cannot appear to be deleted.
@@ -224,8 +253,15 @@ impl<T: Send + 'static> Collector<T> {
         }
         let mut unlisted = BTreeSet::new();
         // List the folders one at a time, because a sweep is not urgent.
+        let (mut names, mut names_max) = (0, LISTED_NAMES_FREE);
         for (folder, ledgers) in folders {
+            if names >= names_max {
+                unlisted.extend(ledgers.into_iter().filter(|_| sweep == Sweep::Complete));
+                continue;
+            }
             let listed: HashSet<String> = self.metadata.children(&folder).await?.into_iter().collect();
+            names += listed.len();
+            names_max += LISTED_NAMES_PER_LEDGER * ledgers.len();
             unlisted
                 .extend(ledgers.into_iter().filter(|ledger| !listed.contains(&folder_and_name(*ledger).1)));
         }

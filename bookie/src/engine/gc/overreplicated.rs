@@ -21,7 +21,7 @@ use magnetar_proto_bookkeeper::paths::ledger_path;
 use magnetar_proto_bookkeeper::underreplication::lock_path;
 
 use super::removal::StoredEntries;
-use super::{Collector, GcError, READS_MAX};
+use super::{Candidates, Collector, GcError, READS_MAX};
 
 /// Time for which an over-replicated ledger must stay unchanged before it is dropped. A replication worker
 /// never pauses this long between adds, and updates the metadata right after its last add.
@@ -91,16 +91,27 @@ impl Overreplicated {
 
 impl<T: Send + 'static> Collector<T> {
     /// Checks this sweep's share of the ledgers, and drops the entries of those confirmed to be
-    /// over-replicated.
+    /// over-replicated. A ledger without metadata becomes a candidate for deletion.
     pub(super) async fn drop_overreplicated(
         &self,
         overreplicated: &mut Overreplicated,
+        candidates: &mut Candidates,
     ) -> Result<(), GcError> {
         let mut all = self.engine.ledgers();
         all.sort_unstable();
         let mut proven = Vec::new();
         let now = self.clock.now();
-        for (ledger, version) in self.read_versions(overreplicated.turn(&all, now)).await? {
+        let mut reads = stream::iter(overreplicated.turn(&all, now))
+            .map(|ledger| async move {
+                Ok::<_, GcError>((ledger, self.metadata.get(&ledger_path(ledger)).await?))
+            })
+            .buffer_unordered(READS_MAX);
+        while let Some((ledger, record)) = reads.try_next().await? {
+            if record.is_none() {
+                candidates.absent.entry(ledger).or_insert(self.clock.now());
+            }
+            let version =
+                record.filter(|record| self.is_overreplicated(&record.bytes)).map(|record| record.version);
             let holding = self.engine.holding(ledger);
             let found = version.zip(holding.filter(|holding| holding.is_at_rest()));
             if overreplicated.record_check(ledger, now, found) {
@@ -128,21 +139,6 @@ impl<T: Send + 'static> Collector<T> {
         );
         self.freed.notify_one();
         Ok(())
-    }
-
-    /// Reads each ledger's metadata, and returns its version if the ledger is closed and none of its
-    /// ensembles includes this bookie.
-    async fn read_versions(
-        &self,
-        ledgers: Vec<LedgerId>,
-    ) -> Result<Vec<(LedgerId, Option<Version>)>, GcError> {
-        let reads = stream::iter(ledgers).map(|ledger| async move {
-            let value = self.metadata.get(&ledger_path(ledger)).await?;
-            let version =
-                value.filter(|value| self.is_overreplicated(&value.bytes)).map(|value| value.version);
-            Ok((ledger, version))
-        });
-        reads.buffer_unordered(READS_MAX).try_collect().await
     }
 
     /// Returns whether `record` describes a closed ledger whose ensembles do not include this bookie. Returns

@@ -1,7 +1,7 @@
 //! Tests that deleted ledgers are dropped promptly, and that a ledger whose deletion is unconfirmed is never
 //! dropped.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -30,6 +30,7 @@ const INTERVAL: Duration = Duration::from_secs(900);
 struct Flaky {
     inner: MemoryStore,
     fails: AtomicBool,
+    listings: AtomicUsize,
 }
 
 impl MetadataStore for Flaky {
@@ -40,6 +41,7 @@ impl MetadataStore for Flaky {
         self.inner.get(key)
     }
     fn children<'a>(&'a self, key: &'a str) -> BoxFuture<'a, MetadataResult<Vec<String>>> {
+        self.listings.fetch_add(1, Ordering::Relaxed);
         self.inner.children(key)
     }
     fn scan<'a>(
@@ -80,7 +82,11 @@ impl Fixture {
             storage.create_dir_all(dir.as_ref()).unwrap();
         }
         let store = Store::open(&storage);
-        let metadata = Arc::new(Flaky { inner: MemoryStore::new(), fails: AtomicBool::new(false) });
+        let metadata = Arc::new(Flaky {
+            inner: MemoryStore::new(),
+            fails: AtomicBool::new(false),
+            listings: AtomicUsize::new(0),
+        });
         let bookie = BookieId::new("bookie-1").unwrap();
         let cookie = Cookie {
             bookie_id: bookie.to_string(),
@@ -314,5 +320,24 @@ async fn a_deletion_missed_by_the_watch_is_found_by_the_next_sweep() {
     assert_eq!(fixture.ledgers(), [1, 2, 7]);
     fixture.pass(INTERVAL).await;
     assert_eq!(fixture.ledgers(), [1, 2]);
+    fixture.background.end().await;
+}
+
+#[tokio::test]
+async fn a_bookie_in_a_large_cluster_stops_listing_other_ledgers_and_still_finds_missed_deletions() {
+    let fixture = Fixture::with(1..2).await;
+    for ledger in 2..50_000 {
+        fixture.metadata.put(&ledger_path(LedgerId(ledger)), Bytes::new(), Expect::Any).await.unwrap();
+    }
+    // The last of these ledgers has no metadata.
+    for ledger in [10_001, 20_001, 30_001, 40_001, 50_001] {
+        fixture.store.engine.turn().fence(LedgerId(ledger), &[1; 20]).unwrap();
+    }
+    fixture.pass(2 * GRACE).await;
+    fixture.store.engine.turn().fence(LedgerId(60_001), &[1; 20]).unwrap();
+    fixture.metadata.listings.store(0, Ordering::Relaxed);
+    fixture.pass(INTERVAL + GRACE).await;
+    assert_eq!(fixture.ledgers(), [1, 10_001, 20_001, 30_001, 40_001]);
+    assert_eq!(fixture.metadata.listings.load(Ordering::Relaxed), 2);
     fixture.background.end().await;
 }

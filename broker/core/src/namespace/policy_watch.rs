@@ -1,6 +1,6 @@
 //! Applies policy changes to the loaded topics, including changes made through other brokers.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use magnetar_broker_topic::policies::{PolicyError, PolicySource};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{SharedMetadata, Watch, WatchEvent};
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use super::marks::MARKS;
 use super::records::PolicyChanges;
@@ -24,6 +24,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Maximum number of queued policy changes. Beyond it, the queue is replaced by a single update of all
 /// topics.
 const QUEUED_CHANGES_MAX: usize = 64;
+
+/// Maximum number of namespaces whose changes are remembered by name.
+const CHANGED_NAMESPACES_MAX: usize = 4096;
 
 /// The topics that a policy change affects.
 enum AffectedTopics {
@@ -42,6 +45,47 @@ impl AffectedTopics {
                     || *key == topic_policies_key(topic)
             }
         }
+    }
+
+    /// Records the namespaces of the affected topics. A tenant's record affects none.
+    fn note_in(&self, changed: &mut ChangedNamespaces) {
+        let AffectedTopics::Key(key) = self else { return changed.add_all() };
+        let roots = [layout::POLICIES, layout::LOCAL_POLICIES, TOPIC_POLICIES];
+        let path = roots.iter().find_map(|root| key.strip_prefix(root)?.strip_prefix('/'));
+        let mut names = path.unwrap_or_default().split('/');
+        let namespace =
+            names.next().zip(names.next()).and_then(|(tenant, name)| NamespaceName::new(tenant, name).ok());
+        namespace.into_iter().for_each(|namespace| changed.add(namespace));
+    }
+}
+
+/// The namespaces in which policies have changed.
+#[derive(Debug, Default)]
+pub(crate) struct ChangedNamespaces {
+    some: HashSet<NamespaceName>,
+    /// Whether a change affected every namespace, or `some` became too large.
+    is_all: bool,
+}
+
+impl ChangedNamespaces {
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.is_all && self.some.is_empty()
+    }
+
+    pub(crate) fn contains(&self, namespace: &NamespaceName) -> bool {
+        self.is_all || self.some.contains(namespace)
+    }
+
+    fn add(&mut self, namespace: NamespaceName) {
+        if self.some.len() < CHANGED_NAMESPACES_MAX {
+            self.some.insert(namespace);
+        } else {
+            self.add_all();
+        }
+    }
+
+    fn add_all(&mut self) {
+        *self = ChangedNamespaces { some: HashSet::new(), is_all: true };
     }
 }
 
@@ -130,6 +174,7 @@ async fn run(
         // The cache is cleared before the loaded topics are listed, so a topic that is added later reads the
         // new policies.
         on_change();
+        affected.note_in(&mut topics.changed_namespaces());
         if updating.is_terminated() {
             updating = update_topics(affected, &topics, &*source, &clock).boxed().fuse();
         } else if queued.len() < QUEUED_CHANGES_MAX {
@@ -217,6 +262,25 @@ mod tests {
             self.reads.fetch_add(1, Ordering::Relaxed);
             ready(Err(PolicyError::Unavailable("lost in this test".into()))).boxed()
         }
+    }
+
+    #[test]
+    fn a_change_is_noted_only_for_the_namespaces_that_it_affects() {
+        let topic: TopicName = "persistent://a/b/t".parse().expect("a name");
+        let noted = |key: String| {
+            let mut changed = ChangedNamespaces::default();
+            affected_by(key).note_in(&mut changed);
+            [topic.namespace(), &"a/c".parse().expect("a name")].map(|namespace| changed.contains(namespace))
+        };
+        for key in [
+            layout::namespace(topic.namespace()),
+            layout::local_policies(topic.namespace()),
+            topic_policies_key(&topic),
+        ] {
+            assert_eq!(noted(key), [true, false]);
+        }
+        assert_eq!(noted(format!("{}/a", layout::POLICIES)), [false, false]);
+        assert_eq!(noted(layout::DYNAMIC_CONFIGURATION.into()), [true, true]);
     }
 
     /// Regression test: the cache stayed stale for all namespaces while the update of one topic kept failing.

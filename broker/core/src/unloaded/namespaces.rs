@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use crate::namespace::{StoreError, TOPIC_POLICIES};
 use crate::service::BrokerService;
 
-/// Minimum interval between the full rescans that policy changes trigger.
+/// Minimum interval between the rescans that policy changes trigger.
 const RESCAN_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// Interval between full rescans without any policy change, which catch missed changes.
@@ -25,13 +25,14 @@ pub(super) struct Namespaces {
     /// The queued namespaces, each with the earliest time at which it may be scanned.
     waiting: BTreeMap<NamespaceName, Duration>,
     held: Vec<(NamespaceName, BundleRange)>,
-    /// The policy change count and the time at which all namespaces were last queued.
-    seen: Option<(u64, Duration)>,
+    /// The times at which all namespaces, and those with changed policies, were last queued.
+    queued_all: Option<Duration>,
+    queued_changed: Duration,
     now: Duration,
 }
 
 impl Namespaces {
-    /// Queues the namespaces of newly acquired bundles, and all namespaces if policies have changed.
+    /// Queues the namespaces of newly acquired bundles, and those whose policies have changed.
     pub(super) async fn follow(&mut self, service: &BrokerService) -> Result<(), StoreError> {
         self.now = service.clock.now();
         if let Some(cluster) = &service.cluster {
@@ -44,15 +45,18 @@ impl Namespaces {
                 service.unloaded.retain(|topic| service.ownership.is_owned(topic));
             }
         }
-        let changes = service.store.policy_changes().count();
-        let is_due = self.seen.is_none_or(|(seen, at)| {
-            self.now >= at + FULL_SCAN_INTERVAL || (seen != changes && self.now >= at + RESCAN_INTERVAL_MIN)
-        });
-        if is_due {
-            for namespace in all(service).await? {
+        let is_all_due = self.queued_all.is_none_or(|at| self.now >= at + FULL_SCAN_INTERVAL);
+        let has_changes = !service.topics.changed_namespaces().is_empty();
+        if is_all_due || (has_changes && self.now >= self.queued_changed + RESCAN_INTERVAL_MIN) {
+            let all = all(service).await?;
+            let changed = std::mem::take(&mut *service.topics.changed_namespaces());
+            for namespace in all.into_iter().filter(|namespace| is_all_due || changed.contains(namespace)) {
                 self.enqueue(namespace, self.now);
             }
-            self.seen = Some((changes, self.now));
+            self.queued_changed = self.now;
+            if is_all_due {
+                self.queued_all = Some(self.now);
+            }
         }
         Ok(())
     }

@@ -210,7 +210,7 @@ impl CursorStore {
         if wait_for_bookies {
             client.new_draft(options).await
         } else {
-            client.draft(client.new_id().await?, options)
+            client.draft_reserved(client.reserve_id().await?, options).await
         }
     }
 

@@ -71,7 +71,7 @@ impl ManagedLedger {
         // cursor may point into a deleted ledger, and would treat the entries of a ledger with a lower id as
         // consumed.
         let id = if for_writing {
-            env.ledgers.new_id().await.inspect_err(|error| log_create_failure(name, error)).ok()
+            env.ledgers.reserve_id().await.inspect_err(|error| log_create_failure(name, error)).ok()
         } else {
             None
         };
@@ -144,7 +144,10 @@ async fn take_over(
             }
             Err(error) => return Err(error),
         };
-        let draft = found.id.and_then(|id| draft(env, name, config, &record, id));
+        let draft = match found.id {
+            Some(id) => draft(env, name, config, &record, id).await,
+            None => None,
+        };
         if let Some(draft) = &draft {
             if record.list.is_empty() {
                 record.list.begin(env.clock.unix_ms());
@@ -184,11 +187,11 @@ async fn take_over(
 }
 
 /// Prepares the metadata of a new ledger for appends. Returns `None` if no ledger can be created now.
-fn draft(env: &MlEnv, name: &str, config: &MlConfig, record: &Record, id: LedgerId) -> Option<Draft> {
+async fn draft(env: &MlEnv, name: &str, config: &MlConfig, record: &Record, id: LedgerId) -> Option<Draft> {
     if record.terminated.is_some() || !record.list.may_follow(id) {
         return None;
     }
-    let drafted = env.ledgers.draft(id, config.ledger_options(name, None));
+    let drafted = env.ledgers.draft_reserved(id, config.ledger_options(name, None)).await;
     drafted.inspect_err(|error| log_create_failure(name, error)).ok()
 }
 

@@ -152,7 +152,7 @@ impl Job {
             delete(&self.client, *leftover, &self.options).await?;
         }
         let newest = Arc::new(self.find_newest().await?);
-        let ledger = self.client.new_id().await?;
+        let ledger = self.client.reserve_id().await?;
         match self.fill(ledger, &newest).await {
             Ok((removed, summary)) => {
                 let took = self.clock.now().saturating_sub(began);

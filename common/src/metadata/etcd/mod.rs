@@ -136,7 +136,17 @@ impl MetadataStore for EtcdStore {
     }
 
     fn watch(&self, prefix: &str) -> Watch {
-        watch::start(self.link.clone(), prefix, self.closed.clone(), &self.runtime)
+        watch::start(
+            self.link.clone(),
+            watch::Scope::Prefix(prefix.into()),
+            self.closed.clone(),
+            &self.runtime,
+        )
+    }
+
+    fn watch_deletions(&self, keys: std::ops::Range<&str>) -> Watch {
+        let scope = watch::Scope::Deletions(keys.start.into()..keys.end.into());
+        watch::start(self.link.clone(), scope, self.closed.clone(), &self.runtime)
     }
 
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>> {

@@ -1,14 +1,15 @@
 //! Runs one watch as a task that reads etcd's watch stream. If the stream ends, the task resumes after the
 //! last change that it delivered.
 
-use super::super::watch::{Watch, WatchEvent, Watcher};
+use super::super::watch::{Watch, WatchEvent, Watcher, common_prefix};
 use super::failure::describe;
 use super::history::ClusterView;
 use super::link::{Link, RESPONSE_BYTES_MAX, RequestContext, with_timeout};
 use super::range::key_of;
 use super::transaction::version_of;
 use crate::shutdown::Signal;
-use etcd_client::{Error, EventType, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{Error, EventType, WatchFilterType, WatchOptions, WatchResponse, WatchStream};
+use std::ops::Range;
 use std::time::Duration;
 use tonic::Code;
 
@@ -20,6 +21,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(4);
 struct Task {
     link: Link,
     watcher: Watcher,
+    scope: Scope,
     /// The first revision that has not been delivered yet.
     next: i64,
     /// The view of the cluster that `next` belongs to, used to detect a restore.
@@ -27,6 +29,14 @@ struct Task {
     /// Delay before the next attempt to reopen the stream. It stays at the minimum while the watch is
     /// healthy.
     backoff: Duration,
+}
+
+/// The changes that etcd sends to a watch.
+pub(super) enum Scope {
+    /// All changes of the keys with this prefix.
+    Prefix(String),
+    /// The deletions of the keys in this range.
+    Deletions(Range<String>),
 }
 
 /// The reason why a watch stream ended.
@@ -45,10 +55,13 @@ enum StreamEnd {
 /// Starts a watch after the newest known revision, which runs until the watch is dropped or the store is
 /// closed. A response's revision is recorded before its caller gets it, so the watch sees every change made
 /// after this call.
-pub(super) fn start(link: Link, prefix: &str, closed: Signal, runtime: &tokio::runtime::Handle) -> Watch {
-    let (watcher, watch) = Watcher::new(prefix);
+pub(super) fn start(link: Link, scope: Scope, closed: Signal, runtime: &tokio::runtime::Handle) -> Watch {
+    let (watcher, watch) = Watcher::new(match &scope {
+        Scope::Prefix(prefix) => prefix,
+        Scope::Deletions(keys) => common_prefix(&(&keys.start[..]..&keys.end[..])),
+    });
     let known = link.history().known();
-    let task = Task { link, watcher, next: known.newest + 1, known, backoff: BACKOFF_MIN };
+    let task = Task { link, watcher, scope, next: known.newest + 1, known, backoff: BACKOFF_MIN };
     runtime.spawn(task.run(closed));
     watch
 }
@@ -114,10 +127,16 @@ impl Task {
     }
 
     async fn stream(&mut self) -> StreamEnd {
-        let options = WatchOptions::new().with_prefix().with_start_revision(self.next);
+        let options = WatchOptions::new().with_start_revision(self.next);
+        let (key, options) = match &self.scope {
+            Scope::Prefix(prefix) => (prefix, options.with_prefix()),
+            Scope::Deletions(keys) => {
+                (&keys.start, options.with_range(keys.end.as_str()).with_filters([WatchFilterType::NoPut]))
+            }
+        };
         let mut client = self.link.client().watch_client().max_decoding_message_size(RESPONSE_BYTES_MAX);
         let (context, opened) = (self.link.context(), self.link.clock().now());
-        let open = client.watch(self.watcher.prefix(), Some(options));
+        let open = client.watch(key.as_str(), Some(options));
         let mut stream: WatchStream = match with_timeout(&**self.link.clock(), self.link.limit(), open).await
         {
             Some(Ok(stream)) => stream,

@@ -61,6 +61,8 @@ pub struct Cluster {
     pub(super) table: Table,
     /// The bundles whose claims have no response yet, or never got one.
     pub(super) open_claims: parking_lot::Mutex<BTreeSet<Bundle>>,
+    /// The held bundles whose ownership record was found missing, and whose topics have not been checked since.
+    pub(super) lapsed: parking_lot::Mutex<BTreeSet<Bundle>>,
     pub(super) directory: Directory,
     pub(super) probe: Probe,
     pub(super) placement: parking_lot::Mutex<Placement>,
@@ -98,6 +100,7 @@ impl Cluster {
             boundaries: Boundaries::new(Arc::clone(&metadata)),
             table: Table::default(),
             open_claims: parking_lot::Mutex::default(),
+            lapsed: parking_lot::Mutex::default(),
             directory: Directory::follow(Arc::clone(&metadata), Arc::clone(&clock)).await?,
             probe: Probe::new(Arc::clone(&environment.network), Arc::clone(&clock)),
             placement: parking_lot::Mutex::default(),

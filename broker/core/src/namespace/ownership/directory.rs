@@ -1,13 +1,13 @@
 //! Tracks the registered brokers and their latest load.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::future::try_join_all;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
-use magnetar_common::metadata::{MetadataError, SharedMetadata, Watch};
+use magnetar_common::metadata::{MetadataError, SharedMetadata, Value, Watch, WatchEvent};
 use tokio::sync::watch;
 
 use crate::balance::BrokerRecord;
@@ -64,9 +64,9 @@ async fn keep_following(
     loop {
         let wait =
             async { if stale { clock.sleep(RETRY_DELAY).await } else { std::future::pending().await } };
-        tokio::select! {
-            event = watch.next() => if event.is_none() { return },
-            () = wait => {}
+        let event = tokio::select! {
+            event = watch.next() => if let Some(event) = event { event } else { return },
+            () = wait => WatchEvent::Resync,
             reported = loads.changed() => {
                 if reported.is_err() {
                     return;
@@ -75,10 +75,11 @@ async fn keep_following(
                 continue;
             }
             () = sender.closed() => return,
-        }
-        // All pending events are handled with one listing, which is cheap because the list is short.
-        while watch.next().now_or_never().flatten().is_some() {}
-        let listed = list(&metadata).await;
+        };
+        let listed = match watch.changed_keys(event, registered.len()).filter(|_| !stale) {
+            Some(keys) => update(&metadata, &registered, &keys).await,
+            None => list(&metadata).await,
+        };
         stale = listed.is_err();
         match listed {
             Ok(brokers) => {
@@ -104,17 +105,71 @@ fn with_loads(registered: &Arc<Brokers>, loads: &Brokers) -> Arc<Brokers> {
 }
 
 async fn list(metadata: &SharedMetadata) -> Result<Brokers, MetadataError> {
-    let prefix = format!("{}/", layout::BROKERS);
-    let found = metadata.scan(&prefix, None, BROKERS_MAX).await?;
-    let parse = |(key, value): &(String, magnetar_common::metadata::Value)| {
-        let id = key.strip_prefix(&prefix)?;
-        match serde_json::from_slice::<BrokerRecord>(&value.bytes) {
-            Ok(record) => Some((id.to_owned(), BrokerRecord { broker_id: id.to_owned(), ..record })),
-            Err(error) => {
-                tracing::warn!(key, %error, "could not decode a broker's registration; ignoring that broker");
-                None
-            }
+    let found = metadata.scan(&format!("{}/", layout::BROKERS), None, BROKERS_MAX).await?;
+    Ok(found.iter().filter_map(|(key, value)| parse(key, value)).collect())
+}
+
+/// Returns `brokers` with the current registrations at `keys`.
+async fn update(
+    metadata: &SharedMetadata,
+    brokers: &Brokers,
+    keys: &BTreeSet<String>,
+) -> Result<Brokers, MetadataError> {
+    let values = try_join_all(keys.iter().map(|key| metadata.get(key))).await?;
+    let mut brokers = brokers.clone();
+    for (key, value) in keys.iter().zip(values) {
+        id_of(key).and_then(|id| brokers.remove(id));
+        brokers.extend(value.and_then(|value| parse(key, &value)));
+    }
+    Ok(brokers)
+}
+
+fn id_of(key: &str) -> Option<&str> {
+    key.strip_prefix(layout::BROKERS)?.strip_prefix('/')
+}
+
+fn parse(key: &str, value: &Value) -> Option<(String, BrokerRecord)> {
+    let id = id_of(key)?;
+    match serde_json::from_slice::<BrokerRecord>(&value.bytes) {
+        Ok(record) => Some((id.to_owned(), BrokerRecord { broker_id: id.to_owned(), ..record })),
+        Err(error) => {
+            tracing::warn!(key, %error, "could not decode a broker's registration; ignoring that broker");
+            None
         }
-    };
-    Ok(found.iter().filter_map(parse).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use magnetar_common::clock::ManualClock;
+    use magnetar_common::metadata::{Expect, MemoryStore};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_directory_agrees_with_a_listing_after_every_kind_of_change() {
+        let metadata: SharedMetadata = Arc::new(MemoryStore::new());
+        let register = async |id: &str, start_timestamp| {
+            let record = serde_json::to_vec(&BrokerRecord { start_timestamp, ..BrokerRecord::default() });
+            metadata
+                .put(&layout::broker(id), record.expect("JSON").into(), Expect::Any)
+                .await
+                .expect("a put");
+        };
+        for number in 0..100 {
+            register(&format!("broker-{number}"), 1).await;
+        }
+        let mut directory =
+            Directory::follow(Arc::clone(&metadata), ManualClock::new()).await.expect("a list");
+        register("broker-100", 1).await;
+        register("broker-1", 2).await;
+        metadata.put(&layout::broker("broker-2"), "no record".into(), Expect::Any).await.expect("a put");
+        metadata.delete(&layout::broker("broker-3"), Expect::Any).await.expect("a deletion");
+        drop(directory.brokers.wait_for(|brokers| !brokers.contains_key("broker-3")).await);
+        let starts = |brokers: &Brokers| {
+            Vec::from_iter(brokers.iter().map(|(id, record)| (id.clone(), record.start_timestamp)))
+        };
+        assert_eq!(starts(&directory.now()), starts(&list(&metadata).await.expect("a list")));
+        assert_eq!(directory.now().len(), 99);
+    }
 }

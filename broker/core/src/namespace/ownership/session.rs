@@ -130,9 +130,13 @@ impl Cluster {
     pub(super) async fn reaffirm(&self, bundle: Bundle, lease: LeaseId) -> Result<(), MetadataError> {
         let lock = self.lock_bundle(&bundle).await;
         // A bundle that is already being released is left to that release.
-        if self.table.state(&bundle) != Some(State::Serving) || self.hold(&bundle, lease).await? {
+        if self.table.state(&bundle) != Some(State::Serving) {
             return Ok(());
         }
+        if self.hold(&bundle, lease).await? {
+            return self.close_outdated_topics(&bundle).await;
+        }
+        self.lapsed.lock().remove(&bundle);
         tracing::warn!(namespace = %bundle.0, range = %bundle.1, "another broker has taken this bundle; closing its topics");
         self.table.begin_release(&bundle);
         if let Some(topics) = self.topics() {
@@ -140,6 +144,18 @@ impl Cluster {
         }
         self.table.remove(&bundle);
         drop(lock);
+        Ok(())
+    }
+
+    /// Closes the topics that another broker opened while the bundle had no ownership record of this broker.
+    /// That broker may have stored messages and acknowledgements, which the topics in memory do not know.
+    async fn close_outdated_topics(&self, bundle: &Bundle) -> Result<(), MetadataError> {
+        let has_lapsed = self.lapsed.lock().contains(bundle);
+        if has_lapsed && let Some(topics) = self.topics() {
+            let checked = topics.close_taken_over(&bundle.0, bundle.1).await;
+            checked.map_err(|error| MetadataError::Unavailable(error.to_string()))?;
+        }
+        self.lapsed.lock().remove(bundle);
         Ok(())
     }
 
@@ -160,6 +176,7 @@ impl Cluster {
                 Some(found) if found.bytes == self.owner_json => vec![put(Expect::Version(found.version))],
                 Some(_) => return Ok(false),
                 None => {
+                    self.lapsed.lock().insert(bundle.clone());
                     let cut = match self.boundaries.read(&bundle.0).await {
                         Ok(cut) => cut,
                         Err(StoreError::Metadata(reason)) => return Err(MetadataError::Unavailable(reason)),

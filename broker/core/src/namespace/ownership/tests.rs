@@ -1,4 +1,4 @@
-//! Tests bundle ownership with several brokers that share an in-memory store and cannot load topics.
+//! Tests bundle ownership with several brokers that share an in-memory store.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_log::managed_ledger::test_store::FailingStore;
+use magnetar_broker_topic::testing::World;
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::bundles::{BundleRange, Bundles};
 use magnetar_common::clock::{ManualClock, SharedClock};
@@ -23,6 +24,7 @@ use crate::namespace::{
     AutoCreate, ClusterData, LoadTopic, NamespaceStore, Policies, Purpose, TopicRegistry, bootstrap,
     heartbeat_of,
 };
+use crate::service::loader::Loader;
 
 /// Timeout for operations that normally take milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -93,6 +95,14 @@ async fn broker_in(store: &MemoryStore, environment: Environment) -> Broker {
 }
 
 async fn broker_on(metadata: SharedMetadata, environment: Environment) -> Broker {
+    broker_loading(metadata, environment, Arc::new(NoTopics)).await
+}
+
+async fn broker_loading(
+    metadata: SharedMetadata,
+    environment: Environment,
+    loader: Arc<dyn LoadTopic>,
+) -> Broker {
     let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = port.local_addr().expect("an address");
     let record = BrokerRecord {
@@ -105,8 +115,7 @@ async fn broker_on(metadata: SharedMetadata, environment: Environment) -> Broker
     let cluster = Cluster::join(Arc::clone(&metadata), &environment, settings).await.expect("joined");
     let auto_create = AutoCreate { topics: true, partitions_max: 10 };
     let ownership = Arc::clone(&cluster) as Arc<dyn Ownership>;
-    let topics =
-        TopicRegistry::new(NamespaceStore::new(metadata), Arc::new(NoTopics), auto_create, ownership);
+    let topics = TopicRegistry::new(NamespaceStore::new(metadata), loader, auto_create, ownership);
     cluster.register(&topics, Arc::new(InProcessPeers)).await.expect("registered");
     brokers_of_all_tests().insert(cluster.id().to_owned(), Arc::downgrade(&cluster));
     Broker { cluster, topics, _port: port }
@@ -286,6 +295,27 @@ async fn an_externally_deleted_ownership_record_is_rewritten() {
     store.delete(&key, Expect::Any).await.expect("deleted");
     until("the record", async || store.get(&key).await.expect("get").is_some()).await;
     assert!(a.cluster.is_owned(&name));
+}
+
+#[tokio::test]
+async fn reclaiming_a_bundle_closes_only_the_topics_that_another_broker_opened_in_the_meantime() {
+    let world = World::start().await;
+    let store = Arc::clone(&world.env.managed_ledgers.metadata);
+    bootstrap(&store, "c", &ClusterData::default(), 1).await.expect("first records");
+    let loader = Arc::new(Loader(world.env.clone()));
+    let a = broker_loading(Arc::clone(&store), Environment::system(), loader.clone()).await;
+    let (opened, untouched) = (topic("opened"), topic("untouched"));
+    find(&[&a], 0, &opened).await;
+    let outdated = a.topics.get_or_load(&opened, true).await.expect("loaded");
+    let current = a.topics.get_or_load(&untouched, true).await.expect("loaded");
+    // Another broker owned the bundle briefly, opened one topic, and then lost its own lease.
+    let _elsewhere = loader.load(opened.clone(), Purpose::Read).await.expect("loaded");
+    let (namespace, range) = a.cluster.held()[0].clone();
+    store.delete(&layout::bundle_owner(&namespace, range), Expect::Any).await.expect("deleted");
+    until("the outdated topic is closed", async || outdated.is_closed()).await;
+    until("every topic is checked", async || a.cluster.lapsed.lock().is_empty()).await;
+    assert!(!current.is_closed());
+    assert!(a.cluster.is_owned(&opened));
 }
 
 #[tokio::test]

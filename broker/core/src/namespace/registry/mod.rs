@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, join_all};
-use futures::stream::{self, StreamExt};
+use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_log::managed_ledger::Conditions;
 use magnetar_broker_topic::{CloseReason, Departed, Handle, TopicError};
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use self::admission::{Intent, existing};
@@ -23,6 +23,7 @@ use super::error::{LoadError, StoreError};
 use super::loading::{LoadTopic, Purpose};
 use super::marks::Target;
 use super::ownership::Ownership;
+use super::policy_watch::ChangedNamespaces;
 use super::store::NamespaceStore;
 
 /// Maximum number of attempts to load a topic while the records that it depends on keep changing.
@@ -60,6 +61,7 @@ struct Slots {
     segments: Vec<Handle>,
     /// The topics that were unloaded since the last call of [`TopicRegistry::take_departed`].
     departed: HashSet<TopicName>,
+    changed_namespaces: ChangedNamespaces,
     /// The topics that are being deleted, including their policies and schemas. Each signal fires when its
     /// deletion ends.
     deleted: HashMap<TopicName, Signal>,
@@ -190,6 +192,11 @@ impl TopicRegistry {
         std::mem::take(&mut self.slots().departed)
     }
 
+    /// Returns the namespaces whose policies have changed since their unloaded topics were last inspected.
+    pub(crate) fn changed_namespaces(&self) -> MappedMutexGuard<'_, ChangedNamespaces> {
+        MutexGuard::map(self.slots(), |slots| &mut slots.changed_namespaces)
+    }
+
     /// Excludes a topic from the next [`Self::take_departed`], because that function's caller unloaded the
     /// topic itself.
     pub(crate) fn ignore_departure(&self, topic: &TopicName) {
@@ -257,6 +264,22 @@ impl TopicRegistry {
         };
         let closed = join_all(self.of_bundle(namespace, range).into_iter().map(close)).await;
         closed.into_iter().flatten().collect()
+    }
+
+    /// Closes those loaded topics of a bundle that another broker has opened since they were loaded here.
+    pub(super) async fn close_taken_over(
+        &self,
+        namespace: &NamespaceName,
+        range: BundleRange,
+    ) -> Result<(), TopicError> {
+        let check = |topic: TopicName| async move {
+            match self.settled(&topic).await {
+                Some(handle) => handle.close_if_taken_over().await,
+                None => Ok(()),
+            }
+        };
+        let topics = stream::iter(self.of_bundle(namespace, range));
+        topics.map(Ok).try_for_each_concurrent(CONCURRENT_LOADS_MAX, check).await
     }
 
     /// Preloads topics before their clients arrive. For topics whose flag is true, also opens a ledger for
