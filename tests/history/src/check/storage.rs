@@ -71,7 +71,8 @@ pub(super) fn positions_are_stable(model: &Model<'_>) -> Verdict {
 /// the sessions that were opened on a healed cluster must therefore see the highest bounds so far.
 pub(super) fn offsets_advance(model: &Model<'_>) -> Verdict {
     let Some(healed) = model.healed() else { return Ok(()) };
-    let mut seen: BTreeMap<(TopicId, u32), Vec<(Session, Duration, [i64; 2])>> = BTreeMap::new();
+    type Observation = (Session, Duration, [i64; 2]);
+    let mut seen: BTreeMap<(TopicId, u32), Vec<Observation>> = BTreeMap::new();
     for (at, event) in model.history {
         let Event::Bounds { session, start, end } = *event else { continue };
         let own = model.workload.readers[&session.reader].topic;
