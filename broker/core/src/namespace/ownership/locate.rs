@@ -70,7 +70,18 @@ impl Ownership for Cluster {
         })
     }
 
-    fn is_shared(&self) -> bool {
+        fn continuity_check<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, Result<bool, StoreError>> {
+        let lease = *self.session.borrow();
+        Box::pin(async move {
+            match lease {
+                _ if is_heartbeat(topic) => Ok(true),
+                Some(lease) => self.is_recorded_owner(topic, lease).await,
+                None => Ok(false),
+            }
+        })
+    }
+
+fn is_shared(&self) -> bool {
         true
     }
 }

@@ -1,8 +1,8 @@
 //! Determines which broker serves each bundle, and coordinates bundle ownership across a cluster.
 //!
 //! The protocol handlers and the admin API consult this module for every lookup and before every topic load.
-//! Ownership is only an optimization, and message safety must never depend on it: the broker that opens a
-//! topic fences its ledgers.
+//! Two brokers may both believe that they own a bundle. No message is lost then, because the broker that opens
+//! a topic fences its ledgers. Ownership decides only which of two overlapping loads may be served.
 
 mod boundaries;
 mod claim;
@@ -87,7 +87,14 @@ pub trait Ownership: Send + Sync + 'static {
     /// Waits until this broker has finished any handover of the topic's bundle, or until a timeout expires.
     fn settled<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, ()>;
 
-    /// Returns whether other brokers may serve topics too.
+        /// Returns a check that the metadata store has named this broker as the topic's owner from this call until
+    /// the check is awaited. [`Self::is_owned`] cannot show that, because a broker learns late that its lease
+    /// has ended. The default suits a broker that is the only one.
+    fn continuity_check<'a>(&'a self, _topic: &'a TopicName) -> BoxFuture<'a, Result<bool, StoreError>> {
+        Box::pin(async { Ok(true) })
+    }
+
+/// Returns whether other brokers may serve topics too.
     fn is_shared(&self) -> bool;
 }
 

@@ -9,7 +9,7 @@ use futures::stream::{self, StreamExt};
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Lease, LeaseId, MetadataError, Op, Watch, WatchEvent};
-use magnetar_common::topic_name::NamespaceName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use super::cluster::Cluster;
 use super::table::{Bundle, State};
@@ -147,7 +147,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// Closes the topics that another broker opened while the bundle had no ownership record of this broker.
+        /// Returns whether the ownership record of the topic's bundle belongs to `lease`.
+    pub(super) async fn is_recorded_owner(&self, topic: &TopicName, lease: LeaseId) -> Result<bool, StoreError> {
+        let (namespace, hash) = (topic.namespace(), topic.bundle_hash());
+        let Some(range) = self.table.range(namespace, hash) else { return Ok(false) };
+        let mut record = self.metadata.get(&layout::bundle_owner(namespace, range)).await?;
+        if record.is_none() {
+            // A split replaces the record before it updates the table.
+            let range = self.boundaries.read(namespace).await?.bundles.of_hash(hash);
+            record = self.metadata.get(&layout::bundle_owner(namespace, range)).await?;
+        }
+        Ok(record.is_some_and(|record| record.lease == Some(lease)))
+    }
+
+/// Closes the topics that another broker opened while the bundle had no ownership record of this broker.
     /// That broker may have stored messages and acknowledgements, which the topics in memory do not know.
     async fn close_outdated_topics(&self, bundle: &Bundle) -> Result<(), MetadataError> {
         let has_lapsed = self.lapsed.lock().contains(bundle);

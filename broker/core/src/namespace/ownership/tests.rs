@@ -318,6 +318,40 @@ async fn reclaiming_a_bundle_closes_only_the_topics_that_another_broker_opened_i
     assert!(a.cluster.is_owned(&opened));
 }
 
+/// A loader that gives each topic's bundle to another broker while it loads the topic.
+struct LosingLoader {
+    loader: Loader,
+    store: SharedMetadata,
+}
+
+impl LoadTopic for LosingLoader {
+    fn load(&self, topic: TopicName, purpose: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>> {
+        let (store, loading) = (Arc::clone(&self.store), self.loader.load(topic, purpose));
+        async move {
+            let loaded = loading.await;
+            for (key, _) in store.scan(layout::BUNDLE_OWNERS, None, 100).await.expect("listed") {
+                store.put(&key, "{}".into(), Expect::Any).await.expect("replaced");
+            }
+            loaded
+        }
+        .boxed()
+    }
+}
+
+#[tokio::test]
+async fn a_topic_is_not_served_if_its_bundle_changed_owner_during_the_load() {
+    let world = World::start().await;
+    let store = Arc::clone(&world.env.managed_ledgers.metadata);
+    bootstrap(&store, "c", &ClusterData::default(), 1).await.expect("first records");
+    let loader = LosingLoader { loader: Loader(world.env.clone()), store: Arc::clone(&store) };
+    let a = broker_loading(store, Environment::system(), Arc::new(loader)).await;
+    let name = topic("x");
+    find(&[&a], 0, &name).await;
+    let error = a.topics.get_or_load(&name, true).await.expect_err("another broker owns the topic");
+    assert!(error.to_string().contains("no longer owns"), "{error}");
+    assert!(a.topics.get(&name).is_none());
+}
+
 #[tokio::test]
 async fn a_release_deletes_a_record_that_already_has_the_brokers_next_lease() {
     let store = store().await;

@@ -463,7 +463,7 @@ impl TopicRegistry {
                 deletion.given().await;
             }
             let permit = registry.loads.acquire().await;
-            let result = registry.loader.load_if(topic.clone(), purpose, conditions).await;
+            let result = registry.load_as_owner(&topic, purpose, conditions).await;
             drop(permit);
             registry.settle(&topic, &result);
             if let Ok(handle) = &result {
@@ -482,7 +482,30 @@ impl TopicRegistry {
         outcome.boxed().shared()
     }
 
-    fn settle(&self, topic: &TopicName, result: &Result<Handle, TopicError>) {
+        /// Loads a topic, and closes it again unless this broker was its owner during the whole load.
+    ///
+    /// A load takes the ledgers and each cursor over separately. If the loads of two brokers overlapped, or a
+    /// former owner loaded last, one broker could confirm acknowledgements that the other one does not know.
+    async fn load_as_owner(
+        &self,
+        topic: &TopicName,
+        purpose: Purpose,
+        conditions: Conditions,
+    ) -> Result<Handle, TopicError> {
+        let stayed_owner = self.ownership.continuity_check(topic);
+        let handle = self.loader.load_if(topic.clone(), purpose, conditions).await?;
+        let reason = match stayed_owner.await {
+            Ok(true) => return Ok(handle),
+            Ok(false) => "this broker no longer owns the topic; look it up again".to_owned(),
+            Err(error) => format!("could not check that this broker still owns the topic: {error}"),
+        };
+        if let Err(error) = handle.close(CloseReason::Unload).await {
+            tracing::debug!(%topic, %error, "topic was not closed cleanly; its next load recovers it");
+        }
+        Err(TopicError::NotReady(reason))
+    }
+
+fn settle(&self, topic: &TopicName, result: &Result<Handle, TopicError>) {
         let mut slots = self.slots();
         if slots.closed {
             // The shutdown holds this load's future and closes the resulting topic.
