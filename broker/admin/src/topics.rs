@@ -94,14 +94,19 @@ async fn offload(service: Service, Topic(topic): Topic) -> AdminResult<NoContent
     Err(not_implemented("ledger offloading"))
 }
 
-/// Creates a non-partitioned topic. The body may contain the topic's properties.
-async fn create(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<NoContent> {
+/// Creates a non-partitioned topic. The body may contain the topic's properties. A broker that adds
+/// partitions sets `magnetarAddPartition`, so that none is created for a topic that has been deleted meanwhile.
+async fn create(service: Service, Topic(topic): Topic, params: Params, body: Body) -> AdminResult<NoContent> {
     if service.store.partitions(&topic).await?.is_some() {
         return Err(AdminError::conflict(format!("partitioned topic {topic} already exists")));
     }
     let properties = body.optional_json::<BTreeMap<String, String>>()?.unwrap_or_default();
     check_source(&properties)?;
-    let handle = service.topics.create(&topic).await?;
+    let handle = if params.flag("magnetarAddPartition") {
+        service.topics.add_partition(&topic).await?
+    } else {
+        service.topics.create(&topic).await?
+    };
     if !properties.is_empty() {
         handle.change_properties(changes(properties)).await?;
     }

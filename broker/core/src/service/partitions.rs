@@ -216,7 +216,7 @@ async fn create_one(
                 _ => Err(ChangeError::Refused(answer)),
             }
         };
-        put(path.clone(), json!({})).await?;
+        put(format!("{path}?magnetarAddPartition=true"), json!({})).await?;
         for (name, subscription) in subscriptions {
             let name = encode(name);
             let earliest =
@@ -225,7 +225,7 @@ async fn create_one(
         }
         return Ok(());
     }
-    let handle = match service.topics.create(&partition).await {
+    let handle = match service.topics.add_partition(&partition).await {
         Err(LoadError::Store(StoreError::Exists(_))) => service.topics.get_or_load(&partition, false).await?,
         created => created?,
     };

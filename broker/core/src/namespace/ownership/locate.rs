@@ -70,7 +70,7 @@ impl Ownership for Cluster {
         })
     }
 
-        fn continuity_check<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, Result<bool, StoreError>> {
+    fn continuity_check<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, Result<bool, StoreError>> {
         let lease = *self.session.borrow();
         Box::pin(async move {
             match lease {
@@ -81,7 +81,7 @@ impl Ownership for Cluster {
         })
     }
 
-fn is_shared(&self) -> bool {
+    fn is_shared(&self) -> bool {
         true
     }
 }

@@ -87,14 +87,14 @@ pub trait Ownership: Send + Sync + 'static {
     /// Waits until this broker has finished any handover of the topic's bundle, or until a timeout expires.
     fn settled<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, ()>;
 
-        /// Returns a check that the metadata store has named this broker as the topic's owner from this call until
+    /// Returns a check that the metadata store has named this broker as the topic's owner from this call until
     /// the check is awaited. [`Self::is_owned`] cannot show that, because a broker learns late that its lease
     /// has ended. The default suits a broker that is the only one.
     fn continuity_check<'a>(&'a self, _topic: &'a TopicName) -> BoxFuture<'a, Result<bool, StoreError>> {
         Box::pin(async { Ok(true) })
     }
 
-/// Returns whether other brokers may serve topics too.
+    /// Returns whether other brokers may serve topics too.
     fn is_shared(&self) -> bool;
 }
 

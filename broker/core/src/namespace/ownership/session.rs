@@ -147,8 +147,12 @@ impl Cluster {
         Ok(())
     }
 
-        /// Returns whether the ownership record of the topic's bundle belongs to `lease`.
-    pub(super) async fn is_recorded_owner(&self, topic: &TopicName, lease: LeaseId) -> Result<bool, StoreError> {
+    /// Returns whether the ownership record of the topic's bundle belongs to `lease`.
+    pub(super) async fn is_recorded_owner(
+        &self,
+        topic: &TopicName,
+        lease: LeaseId,
+    ) -> Result<bool, StoreError> {
         let (namespace, hash) = (topic.namespace(), topic.bundle_hash());
         let Some(range) = self.table.range(namespace, hash) else { return Ok(false) };
         let mut record = self.metadata.get(&layout::bundle_owner(namespace, range)).await?;
@@ -160,7 +164,7 @@ impl Cluster {
         Ok(record.is_some_and(|record| record.lease == Some(lease)))
     }
 
-/// Closes the topics that another broker opened while the bundle had no ownership record of this broker.
+    /// Closes the topics that another broker opened while the bundle had no ownership record of this broker.
     /// That broker may have stored messages and acknowledgements, which the topics in memory do not know.
     async fn close_outdated_topics(&self, bundle: &Bundle) -> Result<(), MetadataError> {
         let has_lapsed = self.lapsed.lock().contains(bundle);

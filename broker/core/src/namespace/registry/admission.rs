@@ -27,8 +27,17 @@ pub(super) enum Intent {
     UseOrCreate,
     /// An administrator creates a topic that must not exist.
     Create,
+    /// A partition that must not exist is created for a partitioned topic, which must exist.
+    AddPartition,
     /// A scalable topic's controller uses or creates a segment, which its record may not list yet.
     Control,
+}
+
+impl Intent {
+    /// Returns whether the load fails if the topic already exists.
+    pub(super) fn is_creation(self) -> bool {
+        matches!(self, Intent::Create | Intent::AddPartition)
+    }
 }
 
 /// Returns the conditions for loading a topic that is known to exist.
@@ -104,14 +113,14 @@ impl TopicRegistry {
         let expect = found.as_ref().map_or(Expect::Missing, |(_, version)| Expect::Version(*version));
         let mut checks = vec![Op::Check { key, expect }];
         let record = found.map(|(record, _)| record);
-        if record.as_ref().is_some_and(|record| record.deleted) {
+        if record.as_ref().map_or(intent == Intent::AddPartition, |record| record.deleted) {
             return Err(LoadError::NotFound(topic.clone()));
         }
         let partitions = record.map(|record| record.partitions);
         let is_partitioned = partitions.is_some() && topic.partition().is_none();
         let is_counted = topic.partition().zip(partitions).is_some_and(|(number, count)| number < count);
 
-        if intent == Intent::Create {
+        if intent.is_creation() {
             if is_partitioned || self.store.topic_exists(topic).await? {
                 return Err(StoreError::Exists(format!("topic {topic}")).into());
             }
@@ -134,7 +143,7 @@ impl TopicRegistry {
         // recreated partitions would accept messages that no consumer of the topic reads.
         let is_auto_created =
             intent == Intent::UseOrCreate && topic.partition().is_none() && self.may_create(policies);
-        if intent != Intent::Create && !is_auto_created {
+        if !intent.is_creation() && !is_auto_created {
             return Err(LoadError::NotFound(topic.clone()));
         }
         // Non-persistent topics do not count against the namespace's limit, and they never collide with scalable ones.

@@ -158,6 +158,12 @@ impl TopicRegistry {
         self.load_admitted(topic, Purpose::Read, Intent::Create).await
     }
 
+    /// Creates a partition like [`Self::create`], but fails with `NotFound` if its partitioned topic has been
+    /// deleted. The partition would otherwise remain, and keep the topic from being created again.
+    pub async fn add_partition(self: &Arc<Self>, partition: &TopicName) -> Result<Handle, LoadError> {
+        self.load_admitted(partition, Purpose::Read, Intent::AddPartition).await
+    }
+
     /// Returns the topic's handle if the topic is loaded.
     pub fn get(&self, topic: &TopicName) -> Option<Handle> {
         match self.slots().topics.get(topic) {
@@ -355,7 +361,7 @@ impl TopicRegistry {
     ) -> Result<Handle, LoadError> {
         for _ in 0..LOAD_ATTEMPTS {
             self.check_owned(topic).await?;
-            let loading = match self.loading(topic).filter(|_| intent != Intent::Create) {
+            let loading = match self.loading(topic).filter(|_| !intent.is_creation()) {
                 Some(loading) => loading,
                 None => {
                     self.wait_until_closed(topic).await;
@@ -482,7 +488,7 @@ impl TopicRegistry {
         outcome.boxed().shared()
     }
 
-        /// Loads a topic, and closes it again unless this broker was its owner during the whole load.
+    /// Loads a topic, and closes it again unless this broker was its owner during the whole load.
     ///
     /// A load takes the ledgers and each cursor over separately. If the loads of two brokers overlapped, or a
     /// former owner loaded last, one broker could confirm acknowledgements that the other one does not know.
@@ -505,7 +511,7 @@ impl TopicRegistry {
         Err(TopicError::NotReady(reason))
     }
 
-fn settle(&self, topic: &TopicName, result: &Result<Handle, TopicError>) {
+    fn settle(&self, topic: &TopicName, result: &Result<Handle, TopicError>) {
         let mut slots = self.slots();
         if slots.closed {
             // The shutdown holds this load's future and closes the resulting topic.

@@ -190,3 +190,14 @@ async fn a_topic_that_ends_by_itself_is_reported_as_departed_once() {
     }
     assert_eq!(registry.loaded().len(), 1);
 }
+
+#[tokio::test]
+async fn a_partition_is_added_only_while_its_partitioned_topic_exists() {
+    let (registry, loader, store) = registry(Loader::default()).await;
+    loader.go.give();
+    let partition = topic("p-partition-2");
+    assert!(matches!(registry.add_partition(&partition).await, Err(LoadError::NotFound(_))));
+    let record = PartitionedTopicMetadata { partitions: 2, ..Default::default() };
+    store.create_partitioned(&topic("p"), &record, 100).await.expect("a new topic");
+    registry.add_partition(&partition).await.expect("the topic exists");
+}
