@@ -20,6 +20,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The registration records of brokers, by broker id.
 pub type Brokers = BTreeMap<String, BrokerRecord>;
 
+/// The ids of brokers with their new registrations, or with `None` if they have left.
+type Changes = Vec<(String, Option<BrokerRecord>)>;
+
 /// A live view of the registered brokers. Clones share one background task, which ends with the last clone.
 #[derive(Clone)]
 pub struct Directory {
@@ -60,7 +63,7 @@ async fn keep_following(
     sender: watch::Sender<Arc<Brokers>>,
 ) {
     let mut stale = false;
-    let mut registered = sender.borrow().clone();
+    let mut registered = Brokers::clone(&sender.borrow());
     loop {
         let wait =
             async { if stale { clock.sleep(RETRY_DELAY).await } else { std::future::pending().await } };
@@ -76,32 +79,46 @@ async fn keep_following(
             }
             () = sender.closed() => return,
         };
-        let listed = match watch.changed_keys(event, registered.len()).filter(|_| !stale) {
-            Some(keys) => update(&metadata, &registered, &keys).await,
-            None => list(&metadata).await,
-        };
-        stale = listed.is_err();
-        match listed {
-            Ok(brokers) => {
-                registered = Arc::new(brokers);
+        let updated = match watch.changed_keys(event, registered.len()).filter(|_| !stale) {
+            Some(keys) => read(&metadata, &keys).await.map(|changes| {
+                // The published list is copied only if somebody holds it, so a change costs little in a large cluster.
+                let loads = loads.borrow();
+                sender.send_modify(|brokers| apply(changes, &loads, &mut registered, Arc::make_mut(brokers)));
+            }),
+            None => list(&metadata).await.map(|brokers| {
+                registered = brokers;
                 sender.send_replace(with_loads(&registered, &loads.borrow()));
-            }
-            Err(error) => tracing::warn!(%error, "cannot list the brokers; keeping the last list"),
+            }),
+        };
+        stale = updated.is_err();
+        if let Err(error) = updated {
+            tracing::warn!(%error, "cannot list the brokers; keeping the last list");
         }
     }
 }
 
-/// Combines the addresses from the registrations with the load from the reports.
-fn with_loads(registered: &Arc<Brokers>, loads: &Brokers) -> Arc<Brokers> {
-    if loads.is_empty() {
-        return Arc::clone(registered);
+fn apply(changes: Changes, loads: &Brokers, registered: &mut Brokers, published: &mut Brokers) {
+    for (id, record) in changes {
+        if let Some(record) = record {
+            published.insert(id.clone(), with_load(&record, loads));
+            registered.insert(id, record);
+        } else {
+            published.remove(&id);
+            registered.remove(&id);
+        }
     }
-    let with_load = |(id, record): (&String, &BrokerRecord)| {
-        // A report from an earlier process at the same address is ignored.
-        let reported = loads.get(id).filter(|reported| reported.start_timestamp == record.start_timestamp);
-        (id.clone(), reported.map_or_else(|| record.clone(), |reported| record.with_load_of(reported)))
-    };
-    Arc::new(registered.iter().map(with_load).collect())
+}
+
+fn with_loads(registered: &Brokers, loads: &Brokers) -> Arc<Brokers> {
+    Arc::new(registered.iter().map(|(id, record)| (id.clone(), with_load(record, loads))).collect())
+}
+
+/// Combines the addresses from a registration with the load from the broker's report.
+fn with_load(record: &BrokerRecord, loads: &Brokers) -> BrokerRecord {
+    // A report from an earlier process at the same address is ignored.
+    let reported =
+        loads.get(&record.broker_id).filter(|reported| reported.start_timestamp == record.start_timestamp);
+    reported.map_or_else(|| record.clone(), |reported| record.with_load_of(reported))
 }
 
 async fn list(metadata: &SharedMetadata) -> Result<Brokers, MetadataError> {
@@ -109,19 +126,14 @@ async fn list(metadata: &SharedMetadata) -> Result<Brokers, MetadataError> {
     Ok(found.iter().filter_map(|(key, value)| parse(key, value)).collect())
 }
 
-/// Returns `brokers` with the current registrations at `keys`.
-async fn update(
-    metadata: &SharedMetadata,
-    brokers: &Brokers,
-    keys: &BTreeSet<String>,
-) -> Result<Brokers, MetadataError> {
+/// Reads the current registrations at `keys`.
+async fn read(metadata: &SharedMetadata, keys: &BTreeSet<String>) -> Result<Changes, MetadataError> {
     let values = try_join_all(keys.iter().map(|key| metadata.get(key))).await?;
-    let mut brokers = brokers.clone();
-    for (key, value) in keys.iter().zip(values) {
-        id_of(key).and_then(|id| brokers.remove(id));
-        brokers.extend(value.and_then(|value| parse(key, &value)));
-    }
-    Ok(brokers)
+    let change = |(key, value): (&String, Option<Value>)| {
+        let record = value.and_then(|value| parse(key, &value));
+        Some((id_of(key)?.to_owned(), record.map(|(_, record)| record)))
+    };
+    Ok(keys.iter().zip(values).filter_map(change).collect())
 }
 
 fn id_of(key: &str) -> Option<&str> {

@@ -347,7 +347,7 @@ async fn a_topic_is_not_served_if_its_bundle_changed_owner_during_the_load() {
     let a = broker_loading(store, Environment::system(), Arc::new(loader)).await;
     let name = topic("x");
     find(&[&a], 0, &name).await;
-    let error = a.topics.get_or_load(&name, true).await.expect_err("another broker owns the topic");
+    let error = a.topics.get_or_load(&name, true).await.err().expect("another broker owns the topic");
     assert!(error.to_string().contains("no longer owns"), "{error}");
     assert!(a.topics.get(&name).is_none());
 }
