@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_common::clock::SharedClock;
-use magnetar_common::net::{Stream, WriteHalf, vectored};
+use magnetar_common::net::{Buffers, Stream, WriteHalf, vectored};
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 
@@ -21,7 +21,7 @@ use super::{Peer, Shared, wait_until};
 
 /// Serves a connection until the peer closes it, the peer violates the protocol or a limit, or the server
 /// shuts down.
-pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) {
+pub(super) async fn serve(shared: Arc<Shared>, stream: Stream, buffers: Option<Buffers>) {
     let peer = Arc::new(Peer::new(stream.peer.clone()));
     let mut closing = shared.closing.subscribe();
     // `tasks` holds the writer task and the read queue task. Both are aborted when this function returns.
@@ -29,7 +29,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) {
     let reason = tokio::select! {
         biased;
         () = wait_until(&mut closing, |closing| *closing) => Ok(()),
-        result = read(&shared, &peer, stream, &mut tasks) => result,
+        result = read(&shared, &peer, stream, buffers, &mut tasks) => result,
     };
     match reason {
         Ok(()) => {}
@@ -65,9 +65,11 @@ async fn read(
     shared: &Arc<Shared>,
     peer: &Arc<Peer>,
     stream: Stream,
+    buffers: Option<Buffers>,
     tasks: &mut JoinSet<()>,
 ) -> Result<(), ConnectionError> {
-    let Some(OpenConnection { mut receiver, writer, plain, first }) = open(shared, stream).await? else {
+    let Some(OpenConnection { mut receiver, writer, plain, first }) = open(shared, stream, buffers).await?
+    else {
         return Ok(());
     };
     peer.outbound.open(writer, plain);

@@ -5,7 +5,7 @@
 
 use bytes::BytesMut;
 use magnetar_common::identity::Credentials;
-use magnetar_common::net::{ADMISSION_TIME, Stream, WriteHalf};
+use magnetar_common::net::{ADMISSION_TIME, Buffers, Stream, WriteHalf};
 use magnetar_proto_bookkeeper::v3;
 use tokio::io::AsyncWriteExt;
 
@@ -30,13 +30,17 @@ pub(super) struct OpenConnection {
 
 /// Waits for the first request, and performs the TLS upgrade and authentication if needed. Returns `None` if
 /// the peer disconnects without sending a request.
-pub(super) async fn open(shared: &Shared, stream: Stream) -> Result<Option<OpenConnection>, ConnectionError> {
+pub(super) async fn open(
+    shared: &Shared,
+    stream: Stream,
+    buffers: Option<Buffers>,
+) -> Result<Option<OpenConnection>, ConnectionError> {
     if shared.tls.as_ref().is_none_or(|tls| tls.authenticator.is_none()) {
-        return begin(shared, stream, shared.limits.frame_bytes_max).await;
+        return begin(shared, stream, buffers, shared.limits.frame_bytes_max).await;
     }
     tokio::select! {
         biased;
-        opened = begin(shared, stream, UNAUTHENTICATED_FRAME_BYTES_MAX) => opened,
+        opened = begin(shared, stream, buffers, UNAUTHENTICATED_FRAME_BYTES_MAX) => opened,
         () = shared.clock.sleep(ADMISSION_TIME) => Err(ConnectionError::AuthenticationTimeout),
     }
 }
@@ -44,10 +48,11 @@ pub(super) async fn open(shared: &Shared, stream: Stream) -> Result<Option<OpenC
 async fn begin(
     shared: &Shared,
     stream: Stream,
+    buffers: Option<Buffers>,
     first_bytes_max: usize,
 ) -> Result<Option<OpenConnection>, ConnectionError> {
     let Stream { reader, mut writer, peer } = stream;
-    let mut receiver = Receiver::new(reader, first_bytes_max);
+    let mut receiver = Receiver::new(reader, buffers, first_bytes_max);
     let first = loop {
         if !receiver.receive(shared).await? {
             return Ok(None);
@@ -80,6 +85,6 @@ async fn begin(
         }
     }
     let Stream { reader, writer, .. } = stream;
-    let receiver = Receiver::new(reader, shared.limits.frame_bytes_max);
+    let receiver = Receiver::new(reader, None, shared.limits.frame_bytes_max);
     Ok(Some(OpenConnection { receiver, writer, plain: false, first: None }))
 }

@@ -73,6 +73,12 @@ impl Inbound {
         &mut self.buffer
     }
 
+    /// Replaces the empty buffer with one that holds the next bytes of the connection.
+    pub(super) fn continue_with(&mut self, buffer: BytesMut) {
+        assert!(self.is_empty(), "undecoded bytes must not be discarded");
+        self.buffer = buffer;
+    }
+
     /// Returns whether the buffer holds no undecoded bytes.
     pub(super) fn is_empty(&self) -> bool {
         self.buffer.is_empty()

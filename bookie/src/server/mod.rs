@@ -27,6 +27,7 @@ use magnetar_common::identity::Authenticator;
 use magnetar_common::net::Listener;
 use magnetar_common::net::tls::TlsServer;
 use magnetar_common::open_files::RejectionCounter;
+use magnetar_common::runtime::chained;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -167,12 +168,12 @@ async fn accept(shared: Arc<Shared>, listener: Box<dyn Listener>) {
                 break;
             }
             Some(_) = connections.join_next() => {}
-            accepted = listener.accept() => match accepted {
-                Ok(stream) if connections.len() < connections_max => {
+            accepted = listener.accept_with_buffers() => match accepted {
+                Ok((stream, buffers)) if connections.len() < connections_max => {
                     rejecting = false;
-                    connections.spawn(connection::serve(shared.clone(), stream));
+                    connections.spawn(chained(connection::serve(shared.clone(), stream, buffers)));
                 }
-                Ok(stream) => {
+                Ok((stream, _)) => {
                     if !std::mem::replace(&mut rejecting, true) {
                         tracing::warn!(
                             peer = %stream.peer, connections_max,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use magnetar_common::budget::Ticket;
 use magnetar_common::identity::Rejected;
-use magnetar_common::net::ReadHalf;
+use magnetar_common::net::{Buffers, ReadHalf};
 use tokio::io::AsyncReadExt;
 
 use super::Shared;
@@ -45,6 +45,8 @@ pub(super) enum ConnectionError {
 /// The incoming side of one connection: its socket and its request decoder.
 pub(super) struct Receiver {
     reader: ReadHalf,
+    /// The buffers of a connection within this process, which save a copy of each request.
+    buffers: Option<Buffers>,
     inbound: Inbound,
     /// The memory budget and the deadline of the frame being received, if that frame is larger than one
     /// ordinary read.
@@ -57,13 +59,17 @@ struct LargeFrame {
 }
 
 impl Receiver {
-    pub(super) fn new(reader: ReadHalf, frame_bytes_max: usize) -> Self {
-        Receiver { reader, inbound: Inbound::new(frame_bytes_max), large_frame: None }
+    pub(super) fn new(reader: ReadHalf, buffers: Option<Buffers>, frame_bytes_max: usize) -> Self {
+        Receiver { reader, buffers, inbound: Inbound::new(frame_bytes_max), large_frame: None }
     }
 
     /// Reads once from the socket. Returns false if the peer has closed the connection. For a large frame,
     /// first waits for the server's memory budget.
     pub(super) async fn receive(&mut self, shared: &Shared) -> Result<bool, ConnectionError> {
+        if let Some(buffers) = self.buffers.as_ref().filter(|_| self.inbound.is_empty()) {
+            self.inbound.continue_with(buffers.next().await);
+            return Ok(!self.inbound.is_empty());
+        }
         let Some(bytes) = self.inbound.large_frame() else {
             return Ok(self.reader.read_buf(self.inbound.space()).await? > 0);
         };

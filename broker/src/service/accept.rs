@@ -11,6 +11,7 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_common::net::tls::TlsServer;
 use magnetar_common::net::{ADMISSION_TIME, Link, Stream, quic};
 use magnetar_common::open_files::RejectionCounter;
+use magnetar_common::runtime::chained;
 use magnetar_common::shutdown::{Gate, GateGuard, Signal};
 
 use super::http::HttpGreeting;
@@ -61,7 +62,7 @@ impl Acceptor {
             match port.listener.accept().await {
                 Ok(stream) => {
                     if let Some(slot) = self.enter() {
-                        tokio::spawn(Arc::clone(self).open(stream, port.tls.clone(), slot));
+                        tokio::spawn(chained(Arc::clone(self).open(stream, port.tls.clone(), slot)));
                     }
                 }
                 Err(error) => {
@@ -138,10 +139,10 @@ impl Acceptor {
             if let Some(slot) = self.enter() {
                 let serving = Arc::clone(&self).serve(stream, connection.link.clone(), self.deadline(), slot);
                 let in_use = streams.enter();
-                tokio::spawn(async move {
+                tokio::spawn(chained(async move {
                     serving.await;
                     drop(in_use);
-                });
+                }));
             }
         }
     }

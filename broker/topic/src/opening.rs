@@ -8,6 +8,7 @@ use magnetar_broker_log::cursor::{CursorStore, TakenOver};
 use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger, MlConfig, MlEnv};
 use magnetar_common::Environment;
 use magnetar_common::metadata::MetadataError;
+use magnetar_common::runtime::chained;
 use magnetar_common::topic_name::{Domain, TopicName};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -175,7 +176,7 @@ pub async fn open_if(
     topic.write_gauges(None);
     let handle = Handle::new(status, sender);
     TOPIC_FAILURES.succeeded();
-    tokio::spawn(run(topic, mailbox, reported));
+    tokio::spawn(chained(run(topic, mailbox, reported)));
     Ok(handle)
 }
 

@@ -3,12 +3,14 @@
 
 pub mod http;
 mod link;
+mod pipe;
 mod private;
 pub mod quic;
 pub mod tls;
 pub mod vectored;
 
 pub use link::{ADMISSION_TIME, Link};
+pub use pipe::Buffers;
 pub use private::PrivateNetwork;
 
 use crate::clock::{Clock, SystemClock};
@@ -60,6 +62,10 @@ pub trait Listener: Send + Sync {
     /// Waits for the next connection. Cancel-safe. Connections beyond the limit of open files are closed and
     /// logged. An error concerns the port or the network, and the caller should retry after a delay.
     fn accept(&self) -> BoxFuture<'_, io::Result<Stream>>;
+    /// Accepts like [`accept`](Self::accept). For a connection within this process, also returns its [`Buffers`].
+    fn accept_with_buffers(&self) -> BoxFuture<'_, io::Result<(Stream, Option<Buffers>)>> {
+        Box::pin(async { Ok((self.accept().await?, None)) })
+    }
     /// Returns the address that the listener is bound to, with the actual port.
     fn local_addr(&self) -> SocketAddr;
 }

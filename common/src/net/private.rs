@@ -6,26 +6,26 @@ use std::net::SocketAddr;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::io::{DuplexStream, duplex};
+
 use tokio::sync::mpsc;
 
-use super::{BACKLOG, BindError, Listener, Network, Stream};
-
-/// Capacity of one pipe, in bytes. It fits what a busy writer produces in one poll, and is small enough to
-/// stay in the CPU cache until it is read.
-const PIPE_BYTES: usize = 256 << 10;
+use super::pipe::{Reader, Writer, pipe};
+use super::{BACKLOG, BindError, Buffers, Listener, Network, Stream};
 
 /// An in-process network. It assigns port numbers sequentially from 1, and ignores host names.
 #[derive(Default)]
-pub struct PrivateNetwork(Mutex<Vec<mpsc::Sender<Stream>>>);
+pub struct PrivateNetwork(Mutex<Vec<mpsc::Sender<Dialled>>>);
+
+/// The ends of a new connection that belong to the listener.
+type Dialled = (Reader, Writer);
 
 struct Port {
     address: SocketAddr,
-    dialled: tokio::sync::Mutex<mpsc::Receiver<Stream>>,
+    dialled: tokio::sync::Mutex<mpsc::Receiver<Dialled>>,
 }
 
 impl PrivateNetwork {
-    fn port(&self, address: &str) -> Option<mpsc::Sender<Stream>> {
+    fn port(&self, address: &str) -> Option<mpsc::Sender<Dialled>> {
         let number: usize = address.rsplit_once(':')?.1.parse().ok()?;
         self.0.lock().get(number.checked_sub(1)?).cloned()
     }
@@ -36,8 +36,8 @@ impl Network for PrivateNetwork {
         Box::pin(async move {
             let port = self.port(address).ok_or(io::ErrorKind::ConnectionRefused)?;
             // Each direction has its own pipe, so that dropping one half closes only that direction.
-            let (there, back) = (duplex(PIPE_BYTES), duplex(PIPE_BYTES));
-            port.send(stream(there.1, back.0)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+            let (there, back) = (pipe(), pipe());
+            port.send((there.1, back.0)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
             Ok(stream(back.1, there.0))
         })
     }
@@ -58,7 +58,18 @@ impl Network for PrivateNetwork {
 
 impl Listener for Port {
     fn accept(&self) -> BoxFuture<'_, io::Result<Stream>> {
-        Box::pin(async { Ok(self.dialled.lock().await.recv().await.ok_or(io::ErrorKind::NetworkDown)?) })
+        Box::pin(async { Ok(self.accept_with_buffers().await?.0) })
+    }
+
+    fn accept_with_buffers(&self) -> BoxFuture<'_, io::Result<(Stream, Option<Buffers>)>> {
+        Box::pin(async {
+            // Once the network has been dropped, nobody can connect any more. That is normal during a shutdown.
+            let Some((reader, writer)) = self.dialled.lock().await.recv().await else {
+                return std::future::pending().await;
+            };
+            let buffers = reader.buffers();
+            Ok((stream(reader, writer), Some(buffers)))
+        })
     }
 
     fn local_addr(&self) -> SocketAddr {
@@ -66,6 +77,6 @@ impl Listener for Port {
     }
 }
 
-fn stream(reader: DuplexStream, writer: DuplexStream) -> Stream {
+fn stream(reader: Reader, writer: Writer) -> Stream {
     Stream { reader: Box::new(reader), writer: Box::new(writer), peer: "this process".into() }
 }

@@ -1,6 +1,7 @@
 //! Builds the process's async runtime, and runs CPU-heavy work on separate threads so that it does not block
 //! the runtime.
 
+mod chain;
 mod coalescing;
 mod workers;
 
@@ -15,6 +16,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::runtime::{Builder, Runtime};
 
+use self::chain::SLEEPING_WORKERS;
+pub use self::chain::chained;
 use self::coalescing::{Coalescing, Received};
 pub use self::workers::{Job, JobFailed, Workers, in_background, install_workers, spawn_blocking};
 use crate::clock::{Clock, SystemClock};
@@ -39,10 +42,17 @@ impl Settings {
         if let Some(threads) = self.threads {
             builder.worker_threads(threads.get());
         }
-        if !self.coalescing.is_zero() {
-            let (clock, machine) = (SystemClock::default(), Mutex::new(Coalescing::new(self.coalescing)));
-            builder.on_thread_park(move || pause_if_coalescing(&machine, &clock));
-        }
+        let clock = SystemClock::default();
+        let machine = (!self.coalescing.is_zero()).then(|| Mutex::new(Coalescing::new(self.coalescing)));
+        builder.on_thread_park(move || {
+            if let Some(machine) = &machine {
+                pause_if_coalescing(machine, &clock);
+            }
+            SLEEPING_WORKERS.fetch_add(1, Ordering::Relaxed);
+        });
+        builder.on_thread_unpark(|| {
+            SLEEPING_WORKERS.fetch_sub(1, Ordering::Relaxed);
+        });
         builder.enable_all().build()
     }
 }

@@ -19,6 +19,7 @@ use magnetar_common::Environment;
 use magnetar_common::bookies::BookieDirectory;
 use magnetar_common::net::Stream;
 use magnetar_common::net::tls::TlsClient;
+use magnetar_common::runtime::chained;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::v2::{Flags, MasterKey};
@@ -149,7 +150,7 @@ impl Connection {
             adds: load::AddCounters::default(),
             next_batch: AtomicI64::new(0),
         });
-        tokio::spawn(task::run(bookie, shared.clone()));
+        tokio::spawn(chained(task::run(bookie, shared.clone())));
         Self { _close_guard: Arc::new(CloseGuard(shared.clone())), shared }
     }
 

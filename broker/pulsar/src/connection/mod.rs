@@ -26,6 +26,7 @@ use magnetar_broker_topic::PUBLISH_COST_BYTES;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::identity::Rejected;
 use magnetar_common::net::{Link, ReadHalf, Stream};
+use magnetar_common::runtime::chained;
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::frame::{Decoder, FRAME_PADDING, Frame, FrameError};
 use tokio::io::AsyncReadExt;
@@ -121,7 +122,7 @@ pub(crate) async fn serve(
     let writer = {
         let sessions = Arc::clone(&context.sessions);
         let resume = move || sessions.consumed_topics().iter().for_each(|topic| topic.writable(connection));
-        tokio::spawn(write_frames(outbound.clone(), stream.writer, resume))
+        tokio::spawn(chained(write_frames(outbound.clone(), stream.writer, resume)))
     };
     let mut reader = Reader {
         context,
