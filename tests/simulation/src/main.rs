@@ -10,6 +10,7 @@ mod dice;
 mod history;
 mod plan;
 mod run;
+mod scale;
 mod scenario;
 mod search;
 mod system_calls;
@@ -55,6 +56,18 @@ enum Command {
     },
     /// Removes steps from a failing seed's plan while it still fails, and prints the shortest run.
     Shrink { seed: u64 },
+    /// Runs a large cluster through a few events, and prints the load on the metadata store.
+    Scale {
+        /// The number of brokers and of namespaces. There are three times as many bookies.
+        #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u16).range(2..=5_000))]
+        brokers: u16,
+        /// The number of topics in each namespace.
+        #[arg(long, default_value_t = 32)]
+        topics: usize,
+        /// The log lines to print, for example `warn`.
+        #[arg(long, default_value = "off")]
+        log: Targets,
+    },
 }
 
 fn main() -> ExitCode {
@@ -64,6 +77,7 @@ fn main() -> ExitCode {
             let time_limit = Duration::from_secs(minutes.saturating_mul(60));
             search::search(from..from.saturating_add(seeds), time_limit, jobs.get(), keep_going)
         }
+        Command::Scale { brokers, topics, log } => run::run_large(brokers.into(), topics, log),
         Command::Shrink { seed } => search::shrink(seed),
     }
 }

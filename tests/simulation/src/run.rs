@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use magnetar_test_history::{Change, Entry, Event, Rule, Violation, check};
 use tokio::sync::{Semaphore, watch};
@@ -18,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::history::History;
 use crate::plan::{Action, Plan, StepId};
 use crate::world::{self, Host, World, now, running_host};
-use crate::{scenario, system_calls};
+use crate::{scale, scenario, system_calls};
 
 /// The first word of the last line of a run that passed, and of one that failed. The rule follows the latter.
 pub(crate) const PASSED: &str = "passed";
@@ -26,6 +27,8 @@ pub(crate) const FAILED: &str = "failed";
 
 /// Unoptimized futures are large, and the simulation polls all of them on one stack.
 const STACK_BYTES: usize = 64 << 20;
+/// The shortest step of time in a large cluster.
+const LARGE_STEP: Duration = Duration::from_millis(2);
 
 pub(crate) fn run(seed: u64, left_out: &BTreeSet<StepId>, log: Targets) -> ExitCode {
     let plan = Plan::generate(seed);
@@ -35,25 +38,9 @@ pub(crate) fn run(seed: u64, left_out: &BTreeSet<StepId>, log: Targets) -> ExitC
     }
     let plan = Arc::new(plan.without(left_out));
     print!("{plan}");
-    let layer =
-        tracing_subscriber::fmt::layer().with_timer(time_and_host as fn(&mut Writer<'_>) -> fmt::Result);
-    tracing_subscriber::registry().with(log).with(layer).init();
-    // Tokio catches the panic of a task, but in a broker or bookie every panic is a bug.
-    std::panic::set_hook(Box::new(|panic| {
-        println!("{FAILED} Panic: at {:.3?}, {}", now(), panic.to_string().replace('\n', " "));
-        std::process::exit(1);
-    }));
-
-    system_calls::take_over(seed);
-    let world = World::new(seed, plan.cluster.latency);
-    let history = Arc::new(History::default());
-    // A new thread draws new keys for its hash maps, and these come from the seed.
-    std::thread::scope(|threads| {
-        let builder = std::thread::Builder::new().stack_size(STACK_BYTES);
-        builder.spawn_scoped(threads, || simulate(&world, &plan, &history)).expect("a thread can be started");
+    let (world, history) = simulate(seed, &plan, log, Duration::ZERO, |context| async move {
+        scenario::run(&context).await;
     });
-
-    let history = history.take();
     if let Err(violation) = check(&plan.workload(), &history) {
         print_violation(&violation, &history);
         return ExitCode::FAILURE;
@@ -71,15 +58,41 @@ pub(crate) fn run(seed: u64, left_out: &BTreeSet<StepId>, log: Targets) -> ExitC
     ExitCode::SUCCESS
 }
 
-fn simulate(world: &Arc<World>, plan: &Arc<Plan>, history: &Arc<History>) {
-    let clients = Host::new("clients".into(), Ipv4Addr::new(10, 0, 0, 1));
+/// Runs a large cluster through the events of [`scale::run`].
+pub(crate) fn run_large(brokers: usize, topics_per_namespace: usize, log: Targets) -> ExitCode {
+    let plan = Arc::new(scale::plan(brokers));
+    simulate(0, &plan, log, LARGE_STEP, move |context| scale::run(context, topics_per_namespace));
+    ExitCode::SUCCESS
+}
+
+/// Starts the plan's cluster and runs `clients` to its end. Returns the world and what the clients have recorded.
+fn simulate<F: Future<Output = ()> + Send>(
+    seed: u64,
+    plan: &Arc<Plan>,
+    log: Targets,
+    step_min: Duration,
+    clients: impl FnOnce(Arc<Context>) -> F + Send + 'static,
+) -> (Arc<World>, Vec<Entry>) {
+    let layer =
+        tracing_subscriber::fmt::layer().with_timer(time_and_host as fn(&mut Writer<'_>) -> fmt::Result);
+    tracing_subscriber::registry().with(log).with(layer).init();
+    // Tokio catches the panic of a task, but in a broker or bookie every panic is a bug.
+    std::panic::set_hook(Box::new(|panic| {
+        println!("{FAILED} Panic: at {:.3?}, {}", now(), panic.to_string().replace('\n', " "));
+        std::process::exit(1);
+    }));
+
+    system_calls::take_over(seed);
+    let world = World::new(seed, plan.cluster.latency, step_min);
+    let (host, history) =
+        (Host::new("clients".into(), Ipv4Addr::new(10, 0, 0, 1)), Arc::new(History::default()));
     let main = {
-        let (world, clients) = (Arc::clone(world), Arc::clone(&clients));
-        let (plan, history) = (Arc::clone(plan), Arc::clone(history));
+        let (world, host) = (Arc::clone(&world), Arc::clone(&host));
+        let (plan, history) = (Arc::clone(plan), Arc::clone(&history));
         async move {
-            let cluster = Cluster::start(&world, &clients, &plan);
+            let cluster = Cluster::start(&world, &host, &plan);
             let phase = watch::Sender::new(Phase::Turbulent);
-            scenario::run(&Arc::new(Context {
+            clients(Arc::new(Context {
                 plan,
                 cluster,
                 history,
@@ -89,7 +102,12 @@ fn simulate(world: &Arc<World>, plan: &Arc<Plan>, history: &Arc<History>) {
             .await;
         }
     };
-    world::run(world, &clients, main);
+    // A new thread draws new keys for its hash maps, and these come from the seed.
+    std::thread::scope(|threads| {
+        let builder = std::thread::Builder::new().stack_size(STACK_BYTES);
+        builder.spawn_scoped(threads, || world::run(&world, &host, main)).expect("a thread can be started");
+    });
+    (world, history.take())
 }
 
 fn time_and_host(out: &mut Writer<'_>) -> fmt::Result {

@@ -33,3 +33,9 @@ fn no_guarantee_is_violated_under_fixed_seeds() {
     let report = simulate(&["search", "--seeds", seeds, "--minutes", "60", "--jobs", "1"]);
     assert!(report.starts_with(&format!("0 of {seeds} seeds failed")), "{report}");
 }
+
+#[test]
+fn a_larger_cluster_keeps_its_messages_and_rereplicates_them_after_it_loses_a_rack() {
+    let last_phase = summary(&["scale", "--brokers", "8", "--topics", "4"]);
+    assert!(last_phase.starts_with("| every topic is written and read |"), "{last_phase}");
+}

@@ -8,7 +8,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use magnetar_broker::broker::BrokerService;
+
+use magnetar_common::metadata::MetadataStore;
 use magnetar_common::storage::{MemoryStorage, Unsynced};
+use magnetar_proto::bookkeeper::paths;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -52,7 +55,8 @@ impl Cluster {
     /// Starts all servers. The metadata store and the supervisors run within the calling process.
     pub(crate) fn start(world: &Arc<World>, clients: &Arc<Host>, plan: &Arc<Plan>) -> Arc<Self> {
         let server = |node, role: &str, subnet, index: usize| {
-            let host = Host::new(format!("{role}-{index}"), Ipv4Addr::new(10, 0, subnet, index as u8));
+            let [.., high, low] = index.to_be_bytes();
+            let host = Host::new(format!("{role}-{index}"), Ipv4Addr::new(10, high, subnet, low));
             Arc::new(Server { node, host, terminate: Notify::new(), state: Mutex::default() })
         };
         let cluster = Arc::new(Self {
@@ -90,6 +94,17 @@ impl Cluster {
             .iter()
             .map(|broker| broker.state.lock().process.as_ref().map_or(0, |process| process.tasks()))
             .collect()
+    }
+
+    /// Returns the number of ledgers whose metadata names one of these bookies.
+    pub(crate) async fn ledgers_on(&self, bookies: impl Iterator<Item = usize>) -> usize {
+        let address = |index: usize| SocketAddr::new(self.bookies[index].host.address, roles::BOOKIE_PORT);
+        let ids: Vec<_> = bookies.map(|index| address(index).to_string()).collect();
+        let records =
+            self.metadata.store.scan(paths::ROOT, None, usize::MAX).await.expect("the store is open");
+        let ledgers = records.iter().filter(|(key, _)| paths::parse_ledger_path(key).is_some());
+        let texts = ledgers.map(|(_, value)| String::from_utf8_lossy(&value.bytes));
+        texts.filter(|text| ids.iter().any(|id| text.contains(id))).count()
     }
 
     fn server(&self, node: Node) -> &Arc<Server> {

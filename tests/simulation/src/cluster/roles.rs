@@ -18,7 +18,7 @@ use crate::dice::Dice;
 use crate::plan::{ClusterPlan, Node, Plan};
 use crate::world::{sleep, within};
 
-const BOOKIE_PORT: u16 = 3181;
+pub(super) const BOOKIE_PORT: u16 = 3181;
 
 type Exit = Result<(), Box<dyn Error + Send + Sync>>;
 
@@ -79,7 +79,7 @@ async fn run_bookie(
         bind: SocketAddr::new(server.host.address, BOOKIE_PORT),
         segment_bytes: 64 << 10,
         free_bytes_min: 1 << 20,
-        gc_interval: Duration::from_secs(20),
+        gc_interval: plan.gc_interval,
         gc_grace: Duration::from_secs(3),
         lease_ttl: plan.lease,
         ..magnetar_bookie::Config::new("/journal".into(), vec!["/ledgers".into()])

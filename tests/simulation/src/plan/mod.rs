@@ -49,6 +49,7 @@ pub(crate) struct ClusterPlan {
     pub(crate) tail_cache_bytes: usize,
     pub(crate) idle_topics: Option<Duration>,
     pub(crate) lost_bookie_delay: Duration,
+    pub(crate) gc_interval: Duration,
 }
 
 /// The part of a run in which a step starts.

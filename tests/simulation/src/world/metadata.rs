@@ -5,6 +5,7 @@
 //! expires when its holder stops renewing it.
 
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +13,13 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use magnetar_common::metadata::{
     Lease, MemoryStore, MetadataError, MetadataStore, Op, Result, SharedMetadata, Value, Version, Watch,
+    WatchEvent,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
+use super::traffic::{Traffic, record_bytes};
 use super::{Host, World, extend, now, sleep, sleep_until, within};
 
 /// The timeout of a request, as in the client for etcd.
@@ -30,6 +33,7 @@ pub(crate) struct MetadataServer {
     pub(crate) store: MemoryStore,
     /// Announces the sender of each transaction that has been applied.
     pub(crate) writers: broadcast::Sender<IpAddr>,
+    pub(crate) traffic: Mutex<Traffic>,
     world: Arc<World>,
     runtime: Handle,
     /// Until this time a third of all responses are lost.
@@ -43,6 +47,7 @@ impl MetadataServer {
             host,
             store: MemoryStore::new(),
             writers: broadcast::Sender::new(EVENTS_MAX),
+            traffic: Mutex::default(),
             world: Arc::clone(world),
             runtime: Handle::current(),
             lossy_until: Mutex::default(),
@@ -96,6 +101,52 @@ impl Client {
         })
     }
 
+    /// Runs a read like [`Self::call`], and counts it with the `size` of its result.
+    fn read<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
+        &self,
+        operation: impl FnOnce(MemoryStore) -> F + Send + 'static,
+        size: impl FnOnce(&T) -> usize + Send + 'static,
+    ) -> BoxFuture<'static, Result<T>> {
+        let server = Arc::clone(&self.server);
+        self.call(async move |store| {
+            operation(store).await.inspect(|found| server.traffic.lock().add_read(size(found)))
+        })
+    }
+
+    /// Passes the wanted events of `source` over the network.
+    fn relay(&self, mut source: Watch, is_wanted: impl Fn(&WatchEvent) -> bool + Send + 'static) -> Watch {
+        let Self { server, host } = self.clone();
+        let (sender, events) = mpsc::channel(EVENTS_MAX);
+        self.server.runtime.spawn(async move {
+            let mut has_waited = true;
+            loop {
+                let queued = source.next().now_or_never().flatten();
+                has_waited |= queued.is_none();
+                let Some(event) = (if queued.is_some() { queued } else { source.next().await }) else {
+                    return;
+                };
+                if !is_wanted(&event) {
+                    continue;
+                }
+                // Where time moves in steps, a delay for each event would limit a watch to one event in each step.
+                if std::mem::take(&mut has_waited) || server.world.step_min.is_zero() {
+                    sleep_until(server.world.arrival(server.host.address, host.address)).await;
+                }
+                let bytes = match &event {
+                    WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key } => {
+                        record_bytes(key, server.store.get(key).await.ok().flatten().as_ref())
+                    }
+                    WatchEvent::Resync => 0,
+                };
+                server.traffic.lock().add_watch_event(bytes);
+                if sender.send(event).await.is_err() {
+                    return;
+                }
+            }
+        });
+        Watch::from_events(events)
+    }
+
     /// Renews a lease until `release` completes or the lease may have expired.
     async fn keep_alive(
         self,
@@ -110,7 +161,7 @@ impl Client {
                 let request = async {
                     loop {
                         let lease = Arc::clone(&lease);
-                        match self.call(async move |_| Ok(lease.renew())).await {
+                        match self.read(async move |_| Ok(lease.renew()), |_| 0).await {
                             Ok(is_alive) => return is_alive,
                             Err(_) => sleep(Duration::from_millis(300)).await,
                         }
@@ -160,13 +211,18 @@ impl ServerLease {
 
 impl MetadataStore for Client {
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<Value>>> {
-        let key = key.to_owned();
-        self.call(async move |store| store.get(&key).await)
+        let (key, sent_key) = (key.to_owned(), key.to_owned());
+        self.read(
+            async move |store| store.get(&key).await,
+            move |found| record_bytes(&sent_key, found.as_ref()),
+        )
     }
 
     fn children<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
-        let key = key.to_owned();
-        self.call(async move |store| store.children(&key).await)
+        let (key, parent_bytes) = (key.to_owned(), key.len());
+        let size =
+            move |names: &Vec<String>| names.iter().map(|name| parent_bytes + record_bytes(name, None)).sum();
+        self.read(async move |store| store.children(&key).await, size)
     }
 
     fn scan<'a>(
@@ -176,35 +232,39 @@ impl MetadataStore for Client {
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<(String, Value)>>> {
         let (prefix, start_after) = (prefix.to_owned(), start_after.map(str::to_owned));
-        self.call(async move |store| store.scan(&prefix, start_after.as_deref(), limit).await)
+        let size = |found: &Vec<(String, Value)>| {
+            found.iter().map(|(key, value)| record_bytes(key, Some(value))).sum()
+        };
+        self.read(async move |store| store.scan(&prefix, start_after.as_deref(), limit).await, size)
     }
 
     fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {
+        self.server.traffic.lock().add_write();
         let (writers, address) = (self.server.writers.clone(), self.host.address);
         self.call(async move |store| store.transact(ops).await.inspect(|_| drop(writers.send(address))))
     }
 
     fn next_sequence<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Result<u64>> {
+        self.server.traffic.lock().add_write();
         let parent = parent.to_owned();
         self.call(async move |store| store.next_sequence(&parent).await)
     }
 
     fn watch(&self, prefix: &str) -> Watch {
-        let Self { server, host } = self.clone();
-        let mut source = server.store.watch(prefix);
-        let (sender, events) = mpsc::channel(EVENTS_MAX);
-        self.server.runtime.spawn(async move {
-            while let Some(event) = source.next().await {
-                sleep_until(server.world.arrival(server.host.address, host.address)).await;
-                if sender.send(event).await.is_err() {
-                    return;
-                }
-            }
-        });
-        Watch::from_events(events)
+        self.relay(self.server.store.watch(prefix), |_| true)
+    }
+
+    fn watch_deletions(&self, keys: Range<&str>) -> Watch {
+        let range = keys.start.to_owned()..keys.end.to_owned();
+        self.relay(self.server.store.watch_deletions(keys), move |event| match event {
+            WatchEvent::Changed { .. } => false,
+            WatchEvent::Deleted { key } => range.contains(key),
+            WatchEvent::Resync => true,
+        })
     }
 
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>> {
+        self.server.traffic.lock().add_write();
         let sent = now();
         let grant = self.call(async move |store| {
             let lease = store.grant_lease(ttl).await?;

@@ -8,6 +8,7 @@ mod metadata;
 mod network;
 mod scheduler;
 mod time;
+mod traffic;
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -27,6 +28,7 @@ use tokio::sync::Notify;
 pub(crate) use self::metadata::MetadataServer;
 pub(crate) use self::scheduler::{Process, run, running_host};
 pub(crate) use self::time::{sleep, sleep_until, within};
+pub(crate) use self::traffic::Load;
 use crate::dice::Dice;
 use crate::system_calls::START_UNIX;
 pub(crate) use crate::system_calls::now;
@@ -87,6 +89,8 @@ pub(crate) struct World {
     pub(crate) dice: Dice,
     /// The typical one-way latency of the network.
     latency: Duration,
+    /// The shortest step of time. A large world needs one, because each step visits every process.
+    step_min: Duration,
     /// The time at which each cut link, from one address to another, works again.
     cut_until: Mutex<BTreeMap<(IpAddr, IpAddr), Duration>>,
     sockets: Mutex<network::Sockets>,
@@ -96,10 +100,11 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, latency: Duration) -> Arc<Self> {
+    pub(crate) fn new(seed: u64, latency: Duration, step_min: Duration) -> Arc<Self> {
         Arc::new(Self {
             dice: Dice::new(seed),
             latency,
+            step_min,
             cut_until: Mutex::default(),
             sockets: Mutex::default(),
             processes: Mutex::default(),

@@ -134,7 +134,9 @@ pub(crate) fn run(world: &Arc<World>, host: &Arc<Host>, main: impl Future<Output
             }
         }
         if !has_run {
-            advance_to(time::next_deadline().unwrap_or(Duration::MAX).min(now() + TICK));
+            advance_to(
+                time::next_deadline().unwrap_or(Duration::MAX).clamp(now() + world.step_min, now() + TICK),
+            );
             time::wake_due_timers();
         }
     }

@@ -83,6 +83,11 @@ impl Context {
         }
     }
 
+    /// Retries a request until it succeeds or reports that its object already exists, and returns the response's body.
+    pub(crate) async fn demand(&self, method: &str, path: &str, body: &Value) -> Value {
+        self.admin_until(method, path, body, StatusCode::CONFLICT).await.body
+    }
+
     /// Sends a request once, to any broker. A path without a leading slash is below `/admin/v2`.
     pub(super) async fn attempt(&self, method: &str, path: &str, body: &Value) -> Result<Response, Retry> {
         in_time(self.exchange(&self.cluster.any_broker(HTTP_PORT), method, path, body)).await

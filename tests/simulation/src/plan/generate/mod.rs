@@ -90,6 +90,7 @@ fn cluster(dice: &Dice) -> ClusterPlan {
         tail_cache_bytes: dice.pick(&[0, 1 << 20]),
         idle_topics: dice.pick(&[None, Some(Duration::from_secs(2))]),
         lost_bookie_delay: Duration::from_secs(dice.pick(&[1, 300])),
+        gc_interval: Duration::from_secs(20),
     }
 }
 
