@@ -7,6 +7,7 @@
 //! - `peer`: one bookie compared with Apache BookKeeper's.
 //! - `cluster`: many topics on two brokers.
 //! - `fanout`: the cost of consumers.
+//! - `floor`: a standalone and separate processes, compared with the least that this machine needs.
 //! - `ledger`: the ledger client.
 //! - `security`: TLS, QUIC and noisy neighbours.
 //! - `pulsar`: a standalone compared with Apache Pulsar's.
@@ -22,6 +23,7 @@
 mod bookie;
 mod cluster;
 mod fanout;
+mod floor;
 mod kafka;
 mod ledger;
 mod load;
@@ -55,6 +57,7 @@ fn main() -> Result<()> {
         Some((command, rest)) if command == "bookie" => bookie::run(rest),
         Some((command, rest)) if command == "cluster" => cluster::run(rest),
         Some((command, rest)) if command == "fanout" => fanout::run(rest),
+        Some((command, rest)) if command == "floor" => floor::run(rest),
         Some((command, rest)) if command == "kafka" => kafka::run(rest),
         Some((command, rest)) if command == "ledger" => ledger::run(rest),
         Some((command, rest)) if command == "peer" => peer::run(rest),
@@ -138,7 +141,7 @@ fn parse_seconds(arguments: &[String]) -> Result<u64> {
         [] => Ok(LOAD_SECONDS),
         ["--seconds", number] => number.parse().context("--seconds takes a whole number"),
         _ => anyhow::bail!(
-            "usage: bench [--seconds N] | bench bookie | bench cluster | bench fanout | bench ledger | bench peer | bench pulsar | bench scalable | bench security | bench sim | bench soak | bench topics (each with --help)"
+            "usage: bench [--seconds N] | bench bookie | bench cluster | bench fanout | bench floor | bench kafka | bench ledger | bench peer | bench pulsar | bench scalable | bench security | bench sim | bench soak | bench topics (each with --help)"
         ),
     }
 }

@@ -45,21 +45,35 @@ impl Drop for Running {
     }
 }
 
-/// A running `magnetar standalone` with three bookies, on free ports.
+/// A running `magnetar standalone` on free ports.
 pub(crate) struct Server {
     child: Child,
     service_url: String,
 }
 
 impl Server {
+    /// Starts a standalone with three bookies, like [`Self::start_with`].
+    pub(crate) fn start(binary: &Path, data_dir: &Path) -> Result<(Self, Duration)> {
+        Self::start_with(binary, data_dir, 3)
+    }
+
     /// Starts a standalone in `data_dir`. Also returns the time from the spawn to the ready line.
     #[expect(clippy::disallowed_methods, reason = "a bench measures the real time")]
-    pub(crate) fn start(binary: &Path, data_dir: &Path) -> Result<(Self, Duration)> {
+    pub(crate) fn start_with(binary: &Path, data_dir: &Path, bookies: u32) -> Result<(Self, Duration)> {
         fs::create_dir_all(data_dir)?;
         let log = File::create(data_dir.with_extension("log"))?;
         let started = Instant::now();
         let mut child = Command::new(binary)
-            .args(["standalone", "--bookies", "3", "--broker-port", "0", "--http-port", "0", "--data-dir"])
+            .args([
+                "standalone",
+                "--bookies",
+                &bookies.to_string(),
+                "--broker-port",
+                "0",
+                "--http-port",
+                "0",
+                "--data-dir",
+            ])
             .arg(data_dir)
             .stdout(Stdio::piped())
             .stderr(log)
@@ -74,6 +88,10 @@ impl Server {
             bail!("no ready line; {}; log:\n{log}", child.wait()?);
         };
         Ok((Self { child, service_url }, ready))
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
     }
 
     pub(crate) fn service_url(&self) -> &str {

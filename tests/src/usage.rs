@@ -82,6 +82,15 @@ fn status_mb(pid: u32, name: &str) -> Result<f64> {
     Ok(kib * 1024.0 / 1e6)
 }
 
+/// Returns how often the live threads of a process have been scheduled so far.
+pub fn context_switches(pid: u32) -> Result<u64> {
+    let of_thread = |thread: fs::DirEntry| {
+        let stat = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        stat.split_whitespace().nth(2)?.parse::<u64>().ok()
+    };
+    Ok(fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(of_thread).sum())
+}
+
 /// Returns the number of open file descriptors of a process.
 pub fn open_files(pid: u32) -> Result<usize> {
     Ok(fs::read_dir(format!("/proc/{pid}/fd"))?.count())

@@ -16,7 +16,7 @@ use serde_json::Value;
 /// Number of syncs over which the sync latency is measured.
 const SYNCS: u64 = 3000;
 /// Size of the smallest write that a disk makes durable.
-pub(super) const SYNC_BLOCK: usize = 4096;
+pub(crate) const SYNC_BLOCK: usize = 4096;
 const SYNC_FILE_BYTES: usize = 8 << 20;
 
 pub(crate) struct Probe {
@@ -92,6 +92,12 @@ impl Probe {
         Ok(f64::max(growing, overwriting))
     }
 
+    /// Returns the bytes per second of direct 1 MiB writes to a new file with a sync after each, which is what a
+    /// log that keeps its data must do.
+    pub(crate) fn durable_appends(&self) -> Result<f64> {
+        self.sequential("write", 1 << 20, &["--direct=1", "--fdatasync=1"], false)
+    }
+
     /// Returns the bytes per second of sequential 1 MiB O_DIRECT reads or writes. Measures queue depths 1 and
     /// 4, and returns the faster.
     pub(super) fn raw(&self, direction: &str) -> Result<f64> {
@@ -157,7 +163,7 @@ impl Probe {
                 "read" => file.read_exact_at(buffer.bytes(), done)?,
                 _ => file.write_all_at(buffer.bytes(), done)?,
             }
-            if !direct {
+            if options.contains(&"--fdatasync=1") {
                 file.sync_data()?;
             }
             done += block as u64;
@@ -177,20 +183,20 @@ impl Probe {
 }
 
 /// A buffer with the alignment that O_DIRECT requires.
-struct Aligned {
+pub(crate) struct Aligned {
     memory: Vec<u8>,
     start: usize,
     len: usize,
 }
 
 impl Aligned {
-    fn new(len: usize) -> Self {
+    pub(crate) fn new(len: usize) -> Self {
         let memory = vec![0x5a; len + SYNC_BLOCK];
         let start = memory.as_ptr().align_offset(SYNC_BLOCK);
         Self { memory, start, len }
     }
 
-    fn bytes(&mut self) -> &mut [u8] {
+    pub(crate) fn bytes(&mut self) -> &mut [u8] {
         &mut self.memory[self.start..self.start + self.len]
     }
 }

@@ -1,8 +1,8 @@
-//! Fetches Apache Kafka's jars and builds the command lines of its server and tools.
+//! Fetches Apache Kafka's jars and builds the command line of its server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
@@ -13,49 +13,47 @@ const SERVER_OPTIONS: &str =
 /// An arbitrary cluster id: 16 bytes in Base64.
 const CLUSTER_ID: &str = "bWFnbmV0YXItYmVuY2gtMQ";
 
+/// When Kafka writes records to the disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Durability {
+    /// Kafka acknowledges records that are only in the page cache.
+    AsShipped,
+    SyncEachBatch,
+}
+
 pub(super) struct Apache {
     server: PathBuf,
-    tools: PathBuf,
 }
 
 impl Apache {
     pub(super) fn fetch() -> Result<Self> {
-        Ok(Self { server: jars("kafka_2.13")?, tools: jars("kafka-tools")? })
+        Ok(Self { server: jars("kafka_2.13")? })
     }
 
-    /// Returns the command for a Kafka tool. The JVM's optimising compiler is disabled because it would
-    /// occupy a core for a whole turn.
-    pub(super) fn tool(&self, name: &str, line: &str) -> Command {
-        let mut command = Command::new("java");
-        command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]).arg(&self.tools);
-        command.arg(format!("org.apache.kafka.tools.{name}")).args(line.split(' ')).stderr(Stdio::null());
-        command
-    }
-
-    /// Formats the storage of node 0, 1 or 2 in `dir`, and returns the command that starts the node. The
-    /// three client ports start at `first`, followed by the three controller ports.
-    pub(super) fn broker(&self, dir: &Path, node: u16, first: u16) -> Result<Command> {
-        let voters = [0, 1, 2].map(|node| format!("{node}@127.0.0.1:{}", first + 3 + node)).join(",");
+    /// Formats the storage in `dir`, and returns the command that starts a broker. Its controller uses the port
+    /// after `port`.
+    pub(super) fn broker(&self, dir: &Path, port: u16, durability: Durability) -> Result<Command> {
+        let controller = format!("127.0.0.1:{}", port + 1);
+        let sync = if durability == Durability::SyncEachBatch { "log.flush.interval.messages=1" } else { "" };
+        // The files of deleted topics are removed at once, so that they do not fill the disk.
         let settings = format!(
-            "process.roles=broker,controller\nnode.id={node}\ncontroller.quorum.voters={voters}\n\
-             listeners=PLAINTEXT://127.0.0.1:{},CONTROLLER://127.0.0.1:{}\ncontroller.listener.names=CONTROLLER\n\
-             log.dirs=data-{node}\nlog.flush.interval.messages=1\nmin.insync.replicas=2\n\
-             offsets.topic.num.partitions=3\ngroup.initial.rebalance.delay.ms=0\n",
-            first + node,
-            first + 3 + node,
+            "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@{controller}\n\
+             listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://{controller}\ncontroller.listener.names=CONTROLLER\n\
+             log.dirs=data\noffsets.topic.replication.factor=1\ngroup.initial.rebalance.delay.ms=0\n\
+             log.segment.delete.delay.ms=0\n{sync}\n"
         );
-        let file = format!("{node}.properties");
-        fs::write(dir.join(&file), settings)?;
+        let file = "server.properties";
+        fs::write(dir.join(file), settings)?;
         let java = || {
             let mut command = Command::new("java");
             command.args(SERVER_OPTIONS.split(' ')).arg("-cp").arg(&self.server).current_dir(dir);
             command
         };
         let formatted =
-            java().args(["kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", &file]).output()?;
-        ensure!(formatted.status.success(), "format node {node}: {formatted:?}");
+            java().args(["kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", file]).output()?;
+        ensure!(formatted.status.success(), "format the storage: {formatted:?}");
         let mut command = java();
-        command.args(["kafka.Kafka", &file]);
+        command.args(["kafka.Kafka", file]);
         Ok(command)
     }
 }

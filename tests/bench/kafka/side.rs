@@ -1,5 +1,5 @@
-//! Runs the servers of one side of the comparison. They stay running during the other side's turns, because
-//! suspended Kafka brokers would lose their sessions.
+//! Runs the server of one side of the comparison. It keeps running during the other sides' turns, because a
+//! suspended Kafka broker would lose its session.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -11,53 +11,52 @@ use magnetar_tests::process::free_block;
 use magnetar_tests::{usage, wait};
 use tempfile::TempDir;
 
-use super::apache::Apache;
+use super::apache::{Apache, Durability};
 use crate::server::Running;
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Side {
-    processes: Vec<Running>,
+    process: Running,
     pub(super) bootstrap: String,
-    /// The data directory. It is the last field, so that it is removed after the processes are killed.
-    _dir: TempDir,
+    /// The data directory. It is the last field, so that it is removed after the process is killed.
+    dir: TempDir,
 }
 
 impl Side {
     pub(super) fn magnetar(binary: &Path) -> Result<Self> {
         let (dir, port) = (tempfile::tempdir()?, free_block(1)?);
-        let line = format!("standalone --bookies 3 --broker-port 0 --http-port 0 --kafka-port {port}");
+        let line = format!("standalone --broker-port 0 --http-port 0 --kafka-port {port}");
         let mut command = Command::new(binary.canonicalize()?);
         command.args(line.split(' ')).current_dir(&dir);
-        Self::start(vec![command], port, dir)
+        Self::start(command, port, dir)
     }
 
-    pub(super) fn kafka(apache: &Apache) -> Result<Self> {
-        let (dir, first) = (tempfile::tempdir()?, free_block(6)?);
-        let brokers = (0..3).map(|node| apache.broker(dir.path(), node, first)).collect::<Result<_>>()?;
-        Self::start(brokers, first, dir)
+    pub(super) fn kafka(apache: &Apache, durability: Durability) -> Result<Self> {
+        let (dir, port) = (tempfile::tempdir()?, free_block(2)?);
+        Self::start(apache.broker(dir.path(), port, durability)?, port, dir)
     }
 
-    /// Starts the servers and waits until they listen. Their ports are consecutive, starting at `first`.
-    fn start(commands: Vec<Command>, first: u16, dir: TempDir) -> Result<Self> {
-        let (log, mut processes) = (File::create(dir.path().join("log"))?, Vec::new());
-        for mut command in commands {
-            processes.push(Running(command.stdout(log.try_clone()?).stderr(log.try_clone()?).spawn()?));
-        }
-        for port in (first..).take(processes.len()) {
-            let is_up = wait::holds_within(START_TIMEOUT, || {
-                std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
-            });
-            ensure!(is_up, "nothing listens on {port}:\n{}", fs::read_to_string(dir.path().join("log"))?);
-        }
-        Ok(Self { processes, bootstrap: format!("127.0.0.1:{first}"), _dir: dir })
+    /// Starts the server and waits until it listens on `port`.
+    fn start(mut command: Command, port: u16, dir: TempDir) -> Result<Self> {
+        let log = File::create(dir.path().join("log"))?;
+        let process = Running(command.stdout(log.try_clone()?).stderr(log).spawn()?);
+        let is_up =
+            wait::holds_within(START_TIMEOUT, || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
+        ensure!(is_up, "nothing listens on {port}:\n{}", fs::read_to_string(dir.path().join("log"))?);
+        Ok(Self { process, bootstrap: format!("127.0.0.1:{port}"), dir })
     }
 
     pub(super) fn cpu_seconds(&self) -> Result<f64> {
-        self.processes.iter().map(|process| usage::cpu_seconds(process.0.id())).sum()
+        usage::cpu_seconds(self.process.0.id())
     }
 
     pub(super) fn resident_mb(&self) -> Result<f64> {
-        self.processes.iter().map(|process| usage::rss_mb(process.0.id())).sum()
+        usage::rss_mb(self.process.0.id())
+    }
+
+    /// Writes the server's dirty pages, which would otherwise slow another side's turn.
+    pub(super) fn sync_files(&self) -> Result<()> {
+        Ok(rustix::fs::syncfs(File::open(&self.dir)?)?)
     }
 }

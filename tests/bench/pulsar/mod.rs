@@ -28,7 +28,7 @@ const USAGE: &str = "usage: bench pulsar [FLAG VALUE]...
   --rows     a comma-separated subset of 10k,topics,1k,shared,keys,fanout,tls,large,waiting,small,batched,drain,many
   --bookies  number of bookies on each side, 1 or 3 (default 3)
   --rounds   rounds of four turns for each row (default 2)
-  --seconds  duration of a turn (default 10)
+  --seconds  duration of a turn (default 20)
   --warmup   seconds of JVM warm-up before each row, six times as long before the first (default 15)
 Needs Maven, and for Pulsar 5 a JDK 25. Writes up to 60 GB below TMPDIR. Set MAGNETAR_BIN to use another magnetar binary.";
 const HEAD: &str =
@@ -56,7 +56,7 @@ impl Options {
             rows: ROWS.into(),
             bookies: 3,
             rounds: 2,
-            seconds: 10,
+            seconds: 20,
             warmup: 15,
         };
         let row = |id| ROWS.into_iter().find(|row| row.id == id).with_context(|| format!("unknown row {id}"));
