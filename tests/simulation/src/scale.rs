@@ -105,7 +105,7 @@ async fn phase(context: &Context, name: &str, work: impl Future<Output = ()>) {
     let first = now().as_secs();
     within(PHASE_TIMEOUT, work).await.unwrap_or_else(|| panic!("the phase '{name}' did not finish"));
     sleep(Duration::from_secs(1)).await;
-    let loads = context.cluster.metadata.traffic.lock().since(first).to_vec();
+    let loads = context.cluster.metadata.traffic.lock().since(first);
     let cell = |figure: fn(&Load) -> u64, unit: f64, digits: usize| {
         let mean = loads.iter().map(figure).sum::<u64>() as f64 / loads.len() as f64;
         let peak = loads.iter().map(figure).max().unwrap_or(0) as f64;

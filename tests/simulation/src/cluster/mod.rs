@@ -8,7 +8,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use magnetar_broker::broker::BrokerService;
-
 use magnetar_common::metadata::MetadataStore;
 use magnetar_common::storage::{MemoryStorage, Unsynced};
 use magnetar_proto::bookkeeper::paths;

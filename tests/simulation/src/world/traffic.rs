@@ -1,5 +1,7 @@
 //! Counts the load on the simulated metadata store.
 
+use std::collections::BTreeMap;
+
 use magnetar_common::metadata::Value;
 
 use super::now;
@@ -18,9 +20,9 @@ pub(crate) struct Load {
     pub(crate) bytes: u64,
 }
 
-/// The load in each second since the start.
+/// The load in each second that had any. A run may skip days.
 #[derive(Default)]
-pub(crate) struct Traffic(Vec<Load>);
+pub(crate) struct Traffic(BTreeMap<u64, Load>);
 
 impl Traffic {
     pub(super) fn add_read(&mut self, bytes: usize) {
@@ -36,14 +38,12 @@ impl Traffic {
     }
 
     /// Returns the load in each second from `first` to the last complete one.
-    pub(crate) fn since(&mut self, first: u64) -> &[Load] {
-        self.0.resize(now().as_secs() as usize + 1, Load::default());
-        &self.0[first as usize..self.0.len() - 1]
+    pub(crate) fn since(&self, first: u64) -> Vec<Load> {
+        (first..now().as_secs()).map(|second| self.0.get(&second).copied().unwrap_or_default()).collect()
     }
 
     fn current(&mut self, bytes: usize) -> &mut Load {
-        self.0.resize(now().as_secs() as usize + 1, Load::default());
-        let load = self.0.last_mut().expect("the current second has been added");
+        let load = self.0.entry(now().as_secs()).or_default();
         load.bytes += (OVERHEAD_BYTES + bytes) as u64;
         load
     }
