@@ -136,8 +136,8 @@ impl Feeds {
     }
 }
 
-/// Watches the records of scalable topics, and notifies layout followers and the review scheduler of changes
-/// by any broker. The watch starts with this call and runs until `stop` is signalled.
+/// Watches the records of scalable topics, and notifies layout followers, the review scheduler and the
+/// supervisor of changes by any broker. The watch starts with this call and runs until `stop` is signalled.
 pub fn follow_records(service: Arc<BrokerService>, stop: Signal) -> impl Future<Output = ()> + Send {
     let mut watch = service.metadata.watch(layout::SCALABLE_TOPICS);
     async move {
@@ -154,6 +154,7 @@ pub fn follow_records(service: Arc<BrokerService>, stop: Signal) -> impl Future<
                 Some(WatchEvent::Resync) => {
                     feeds.note_all();
                     review_requests.add_all();
+                    service.scalable.changed_records.add_all();
                     continue;
                 }
             };
@@ -165,6 +166,7 @@ pub fn follow_records(service: Arc<BrokerService>, stop: Signal) -> impl Future<
                 .filter(|_| is_listed_anew)
                 .inspect(|changes| changes.note());
             review_requests.add(&topic);
+            service.scalable.changed_records.add(&topic);
         }
     }
 }

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 
 use super::requests::{Request, request};
 use super::review::{ReviewHistory, review};
+use super::supervisor::supervise;
 use crate::namespace::StoreError;
 use crate::scalable::Record;
 use crate::service::BrokerService;
@@ -97,10 +98,11 @@ pub async fn run_maintenance(service: Arc<BrokerService>, stop: Signal) {
         reviews: JoinSet::new(),
     };
     tokio::select! {
-        () = stop.given() => {}
-        () = keeper.run() => {}
-        () = find_topics(&service) => {}
-    }
+           () = stop.given() => {}
+           () = keeper.run() => {}
+           () = find_topics(&service) => {}
+    () = supervise(&service) => {}
+       }
 }
 
 impl Scheduler {

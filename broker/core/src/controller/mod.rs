@@ -18,6 +18,7 @@ mod placement;
 mod requests;
 mod review;
 mod subscriptions;
+mod supervisor;
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +41,7 @@ pub struct Scalable {
     pub groups: groups::Groups,
     locks: control::TopicLocks,
     review_requests: keeper::ReviewRequests,
+    changed_records: supervisor::ChangedRecords,
 }
 
 /// Creates a scalable topic by writing its record. The segments are created on first use. Any broker may call

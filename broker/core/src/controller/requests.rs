@@ -45,7 +45,7 @@ pub enum Request {
     SkipAll {
         name: Option<String>,
     },
-    /// Requests a review of the topic, because one of its segments is hot.
+    /// Requests a review of the topic, because one of its segments is hot or an operation has stalled.
     Review,
 }
 

@@ -84,9 +84,11 @@ impl Record {
     /// Returns whether the topic has a single segment and no operation in progress, so that its controller
     /// has nothing to do.
     pub(crate) fn is_settled(&self) -> bool {
-        self.layout.segments.len() == 1
-            && self.pending.is_none()
-            && self.leftovers.is_empty()
-            && !self.deleted
+        self.layout.segments.len() == 1 && !self.has_operation_in_progress()
+    }
+
+    /// Returns whether a split, a merge or a deletion has started and not finished.
+    pub(crate) fn has_operation_in_progress(&self) -> bool {
+        self.pending.is_some() || !self.leftovers.is_empty() || self.deleted
     }
 }

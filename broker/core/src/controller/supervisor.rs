@@ -1,0 +1,111 @@
+//! Finds interrupted operations on scalable topics that have no controller.
+//!
+//! A bundle gets its owner when a client looks it up. No client looks up a topic that is being deleted, so after
+//! a crash of its controller the deletion would never finish. The leader therefore follows every topic with an
+//! operation in progress. If the operation stalls, the leader requests a review, which assigns the bundle.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_common::metadata::Version;
+use magnetar_common::topic_name::TopicName;
+use parking_lot::Mutex;
+
+use super::requests::{Request, request};
+use crate::namespace::StoreError;
+use crate::scalable::Record;
+use crate::service::BrokerService;
+use crate::service::partitions::TOPICS_AT_A_TIME;
+
+/// Interval between rounds. An operation has stalled if its record is unchanged in two consecutive rounds.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+static FAILURES: FailureLog = FailureLog::new("resume an interrupted operation on a scalable topic");
+
+/// The topics whose records have changed since the previous round.
+#[derive(Default)]
+pub(super) struct ChangedRecords {
+    topics: Mutex<BTreeSet<TopicName>>,
+    /// Whether changes may have been missed, so that all records must be scanned.
+    is_incomplete: AtomicBool,
+}
+
+impl ChangedRecords {
+    pub(super) fn add(&self, topic: &TopicName) {
+        self.topics.lock().insert(topic.clone());
+    }
+
+    pub(super) fn add_all(&self) {
+        self.is_incomplete.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The topics that may have an operation in progress, each with the version that the previous round read.
+type Followed = BTreeMap<TopicName, Option<Version>>;
+
+/// Resumes stalled operations whenever this broker is the leader. This function never returns.
+pub(super) async fn supervise(service: &Arc<BrokerService>) {
+    let (changes, mut followed) = (&service.scalable.changed_records, Followed::new());
+    changes.add_all();
+    loop {
+        let changed = std::mem::take(&mut *changes.topics.lock());
+        if service.cluster.as_ref().is_some_and(|cluster| cluster.is_leader()) {
+            followed.extend(changed.into_iter().map(|topic| (topic, None)));
+            if changes.is_incomplete.swap(false, Ordering::Relaxed) {
+                scan(service, &mut followed).await;
+            }
+            followed = stream::iter(followed)
+                .map(|(topic, seen)| visit(service, topic, seen))
+                .buffer_unordered(TOPICS_AT_A_TIME)
+                .filter_map(std::future::ready)
+                .collect()
+                .await;
+        } else {
+            // The changes are dropped, so this broker starts with a scan if it becomes the leader.
+            followed.clear();
+            changes.add_all();
+        }
+        service.clock.sleep(INTERVAL).await;
+    }
+}
+
+/// Follows every topic that has an operation in progress. After a failure, the next round scans again.
+async fn scan(service: &BrokerService, followed: &mut Followed) {
+    let in_progress = |record: &Record| record.has_operation_in_progress().then_some(None);
+    match service.store.scan_scalable(None, in_progress).await {
+        Ok(topics) => followed.extend(topics),
+        Err(error) => {
+            FAILURES.failed(service.clock.now(), "the records of scalable topics", &error);
+            service.scalable.changed_records.add_all();
+        }
+    }
+}
+
+/// Requests a review if the topic's operation has stalled. Returns `None` when the topic has no operation in
+/// progress.
+async fn visit(
+    service: &Arc<BrokerService>,
+    topic: TopicName,
+    seen: Option<Version>,
+) -> Option<(TopicName, Option<Version>)> {
+    let version = match service.store.scalable(&topic).await {
+        Ok(found) => found.filter(|(record, _)| record.has_operation_in_progress())?.1,
+        // No broker can act on such a record, and its repair is reported as a change.
+        Err(StoreError::Corrupt { .. }) => return None,
+        Err(error) => {
+            FAILURES.failed(service.clock.now(), topic.as_str(), &error);
+            return Some((topic, seen));
+        }
+    };
+    if seen == Some(version) {
+        match request(service, &topic, Request::Review).await {
+            Ok(()) => FAILURES.succeeded(),
+            Err(error) => FAILURES.failed(service.clock.now(), topic.as_str(), &error),
+        }
+    }
+    Some((topic, Some(version)))
+}
