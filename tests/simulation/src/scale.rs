@@ -28,6 +28,7 @@ pub(crate) fn plan(brokers: usize) -> Plan {
         brokers,
         is_alone: false,
         bookies: brokers * BOOKIES_PER_BROKER,
+        racks: RACKS,
         quorums: [3, 3, 2],
         lease: bookie.lease_ttl,
         latency: Duration::from_micros(500),

@@ -33,7 +33,7 @@ use std::collections::BTreeMap;
 pub struct PlacementPolicy {
     /// Minimum number of racks that the replicas of each entry should span, like BookKeeper's
     /// `minNumRacksPerWriteQuorum`. Default 2. A higher value tolerates more rack failures, but fills small
-    /// racks sooner.
+    /// racks sooner. If there are enough racks of similar size, each replica gets its own rack anyway.
     pub min_racks_per_write_quorum: usize,
     /// Whether placement fails when it cannot span the minimum number of racks. Default false: replicas then
     /// span as many racks as possible.

@@ -111,7 +111,8 @@ pub fn place(
             if pool.len() < needed {
                 continue;
             }
-            let found = (least..=most)
+            let widest = if has_even_racks(&pool, write_quorum) { write_quorum.max(most) } else { most };
+            let found = (least..=widest)
                 .rev()
                 .find_map(|racks| Search::new(slots, write_quorum, &pool, racks, seed).run());
             if let Some(found) = found {
@@ -124,6 +125,21 @@ pub fn place(
     }
     let racks: BTreeSet<&str> = largest.iter().map(|candidate| candidate.location.rack()).collect();
     Err(PlacementError::TooFewRacks { needed: most, found: racks.len() })
+}
+
+/// Returns whether each replica of an entry can be in a rack of its own, without giving the bookies of the small
+/// racks more than twice their share of the writes. The loss of a rack then costs an entry only one replica, which
+/// leaves enough bookies to recover an open ledger.
+fn has_even_racks(pool: &[&Candidate], write_quorum: usize) -> bool {
+    let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
+    pool.iter().for_each(|candidate| *sizes.entry(candidate.location.rack()).or_default() += 1);
+    let mut sizes: Vec<usize> = sizes.into_values().collect();
+    sizes.sort_unstable_by(|a, b| b.cmp(a));
+    // The largest racks take at most one replica each, so the remaining bookies must take all the others.
+    (1..write_quorum).all(|largest| {
+        let remaining: usize = sizes.iter().skip(largest).sum();
+        (write_quorum - largest) * pool.len() <= 2 * write_quorum * remaining
+    })
 }
 
 /// A backtracking search that fills the empty slots of an ensemble one at a time.
@@ -190,8 +206,8 @@ impl<'a> Search<'a> {
 
     /// Returns the racks that still have candidates, best first. Racks are ordered by how rare their region
     /// is among the slots that share a write set with `slot`; then, while those slots span too few racks, by
-    /// how rare the rack is; then by the weighted draw. The search does not prefer more racks than the rule
-    /// requires, because a small rack would then get a replica of every entry.
+    /// how rare the rack is; then by the weighted draw. The search does not prefer more racks than it was asked
+    /// for, because a small rack would then get a replica of every entry.
     fn preferred(&self, slot: usize) -> Vec<&'a str> {
         let near: Vec<&Location> =
             self.neighbours(slot).filter_map(|neighbour| self.places[neighbour]).collect();

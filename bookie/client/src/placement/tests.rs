@@ -80,6 +80,17 @@ fn a_small_rack_is_not_in_every_ensemble_once_the_rule_holds() {
 }
 
 #[test]
+fn each_replica_gets_its_own_rack_if_the_racks_have_similar_sizes() {
+    for racks in ["a a a b b b c c c", "a a a a b b b b c c", "a a b b c c d d e"] {
+        let candidates = candidates(racks);
+        for seed in 0..100 {
+            let chosen = new_ensemble(3, 3, &candidates, rule(2, false), seed).expect("an ensemble");
+            assert_eq!(racks_of_write_sets(&chosen, &candidates, 3), [3; 3], "{racks}: {chosen:?}");
+        }
+    }
+}
+
+#[test]
 fn a_replacement_considers_the_racks_of_the_remaining_bookies() {
     let candidates = candidates("a a a b");
     let at = |rack| Slot::Kept(Location::parse(rack));

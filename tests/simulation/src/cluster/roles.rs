@@ -75,8 +75,10 @@ async fn run_bookie(
     ledgers: Client,
 ) -> Exit {
     let dice = Dice::new(environment.random.next_u64());
+    let Node::Bookie(index) = server.node else { unreachable!("only bookies run this function") };
     let config = magnetar_bookie::Config {
         bind: SocketAddr::new(server.host.address, BOOKIE_PORT),
+        rack: (plan.racks > 1).then(|| format!("/rack-{}", index % plan.racks)),
         segment_bytes: 64 << 10,
         free_bytes_min: 1 << 20,
         gc_interval: plan.gc_interval,

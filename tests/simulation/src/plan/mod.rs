@@ -38,6 +38,8 @@ pub(crate) struct ClusterPlan {
     /// Whether the only broker serves every topic without a lease, as in a standalone.
     pub(crate) is_alone: bool,
     pub(crate) bookies: usize,
+    /// The number of racks, to which the bookies are assigned in turn.
+    pub(crate) racks: usize,
     /// Ensemble size, write quorum and ack quorum.
     pub(crate) quorums: [u32; 3],
     pub(crate) lease: Duration,

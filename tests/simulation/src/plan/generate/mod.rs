@@ -81,6 +81,7 @@ fn cluster(dice: &Dice) -> ClusterPlan {
         brokers,
         is_alone: brokers == 1 && dice.percent(50),
         bookies: quorums[0] as usize + dice.index(3),
+        racks: 1,
         quorums,
         lease: dice.millis(2_000..=10_000),
         latency: dice.pick(&[100, 1_000, 5_000].map(Duration::from_micros)),
