@@ -13,6 +13,8 @@ mod protocols;
 mod relay_tests;
 mod start;
 #[cfg(test)]
+mod supervisor_tests;
+#[cfg(test)]
 mod tests;
 mod wrong_port;
 

@@ -206,6 +206,19 @@ async fn a_sealed_segment_goes_when_it_is_consumed_and_past_its_retention_and_ne
 }
 
 #[tokio::test]
+async fn a_topic_that_is_being_deleted_is_not_reported_as_existing() {
+    let world = world().await;
+    let broker = broker(&world);
+    let topic = scalable(&broker, "t").await;
+    let refusal = async || create(&broker, &topic, 1, Properties::new()).await.unwrap_err().to_string();
+    assert!(refusal().await.contains("exists"));
+    let mut control = Control::take(&broker, &topic).await.unwrap();
+    control.record.deleted = true;
+    control.write().await.unwrap();
+    assert!(refusal().await.contains("is being deleted"));
+}
+
+#[tokio::test]
 async fn the_original_of_a_migrated_topic_cannot_be_deleted_or_created_separately() {
     let world = world().await;
     let broker = broker(&world);

@@ -134,7 +134,11 @@ impl NamespaceStore {
         match metadata.transact(ops).await {
             Ok(_) => Ok(()),
             Err(MetadataError::Conflict { key: failed }) => Err(match failed {
-                _ if failed == key => StoreError::Exists(describe(topic)),
+                // "Exists" would let the caller rely on a topic that is about to disappear.
+                _ if failed == key => match self.scalable_in_use(topic).await? {
+                    Some(_) => StoreError::Exists(describe(topic)),
+                    None => Target::Topic(topic.scalable()).being_deleted(),
+                },
                 _ if failed == parent => StoreError::Contended(format!("namespace {namespace}")),
                 _ => match Target::of_mark_key(&failed) {
                     Some(deleted) => deleted.being_deleted(),
