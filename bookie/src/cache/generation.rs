@@ -1,8 +1,7 @@
 //! One generation of the write cache, with its entries grouped by ledger and sorted by entry id.
 
-use std::collections::HashMap;
-
 use bytes::Bytes;
+use magnetar_common::collections::HashMap;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -36,7 +35,11 @@ impl Generation {
 
     pub(crate) fn get(&self, ledger: LedgerId, entry: EntryId) -> Option<&Bytes> {
         let entries = self.ledgers.get(&ledger)?;
-        let at = entries.binary_search_by_key(&entry, |(id, _)| *id).ok()?;
+        // Unless the ledger is striped, its ids are consecutive, and the position follows from the first id.
+        let distance = usize::try_from(entry.0.checked_sub(entries.first()?.0.0)?).ok();
+        let at = distance
+            .filter(|at| entries.get(*at).is_some_and(|(id, _)| *id == entry))
+            .or_else(|| entries.binary_search_by_key(&entry, |(id, _)| *id).ok())?;
         Some(&entries[at].1)
     }
 
@@ -98,6 +101,16 @@ mod tests {
         }
         let order: Vec<_> = generation.sorted().map(|(l, e, b)| (l.0, e.0, b[0])).collect();
         assert_eq!(order, [(1, 0, 0), (1, 3, 3), (2, 1, 1), (2, 5, 5), (2, 9, 9)]);
+    }
+
+    #[test]
+    fn an_entry_is_found_among_consecutive_ids_and_after_gaps() {
+        let (mut generation, ids) = (Generation::default(), [3, 4, 5, 8, 9, 20]);
+        ids.into_iter().for_each(|id| generation.insert(LedgerId(1), EntryId(id.into()), body(id)));
+        for id in 0..25 {
+            let expected = ids.contains(&id).then(|| body(id));
+            assert_eq!(generation.get(LedgerId(1), EntryId(id.into())), expected.as_ref(), "entry {id}");
+        }
     }
 
     #[test]

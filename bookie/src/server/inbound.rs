@@ -77,6 +77,8 @@ impl Inbound {
     pub(super) fn continue_with(&mut self, buffer: BytesMut) {
         assert!(self.is_empty(), "undecoded bytes must not be discarded");
         self.buffer = buffer;
+        // A cached entry keeps its whole buffer in memory, so the reads between two such buffers start small again.
+        self.read_bytes = READ_BYTES_FIRST;
     }
 
     /// Returns whether the buffer holds no undecoded bytes.

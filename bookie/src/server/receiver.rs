@@ -45,7 +45,7 @@ pub(super) enum ConnectionError {
 /// The incoming side of one connection: its socket and its request decoder.
 pub(super) struct Receiver {
     reader: ReadHalf,
-    /// The buffers of a connection within this process, which save a copy of each request.
+    /// The buffers of a connection within this process, which save a copy of large requests.
     buffers: Option<Buffers>,
     inbound: Inbound,
     /// The memory budget and the deadline of the frame being received, if that frame is larger than one
@@ -66,9 +66,11 @@ impl Receiver {
     /// Reads once from the socket. Returns false if the peer has closed the connection. For a large frame,
     /// first waits for the server's memory budget.
     pub(super) async fn receive(&mut self, shared: &Shared) -> Result<bool, ConnectionError> {
-        if let Some(buffers) = self.buffers.as_ref().filter(|_| self.inbound.is_empty()) {
-            self.inbound.continue_with(buffers.next().await);
-            return Ok(!self.inbound.is_empty());
+        if let Some(buffers) = self.buffers.as_ref().filter(|_| self.inbound.is_empty())
+            && let Some(buffer) = buffers.next_large().await
+        {
+            self.inbound.continue_with(buffer);
+            return Ok(true);
         }
         let Some(bytes) = self.inbound.large_frame() else {
             return Ok(self.reader.read_buf(self.inbound.space()).await? > 0);

@@ -21,6 +21,10 @@ const CAPACITY_BYTES: usize = 256 << 10;
 /// Maximum number of unread buffers, which bounds the overhead of very small writes.
 const BUFFERS_MAX: usize = 1024;
 
+/// Minimum size of a buffer that the reader may take over. Smaller ones are cheap to copy, and a reader that keeps
+/// thousands of them fragments the heap.
+const LARGE_BYTES: usize = 32 << 10;
+
 #[derive(Default)]
 struct Pipe {
     /// The unread buffers. None of them is empty.
@@ -47,9 +51,11 @@ pub(super) fn pipe() -> (Writer, Reader) {
 }
 
 impl Buffers {
-    /// Returns the next bytes of the connection, or an empty buffer at its end. Cancel-safe.
-    pub async fn next(&self) -> BytesMut {
-        poll_fn(|context| poll_take(&self.0, context, std::mem::take)).await.unwrap_or_default()
+    /// Waits for the next buffer, and takes it if it is large. Returns `None` for a small buffer and at the end of
+    /// the connection, which the caller then reads in the usual way. Cancel-safe.
+    pub async fn next_large(&self) -> Option<BytesMut> {
+        let take = |buffer: &mut BytesMut| (buffer.len() >= LARGE_BYTES).then(|| std::mem::take(buffer));
+        poll_fn(|context| poll_take(&self.0, context, take)).await.flatten()
     }
 }
 
@@ -214,7 +220,7 @@ mod tests {
         let (buffers, mut received, mut few) = (reader.buffers(), Vec::new(), [0; 1000]);
         while let bytes @ 1.. = reader.read(&mut few).await.expect("read") {
             received.extend_from_slice(&few[..bytes]);
-            received.extend_from_slice(&buffers.next().await);
+            received.extend_from_slice(&buffers.next_large().await.unwrap_or_default());
         }
         assert!(received == sent);
     }
@@ -222,12 +228,12 @@ mod tests {
     #[tokio::test]
     async fn a_writer_waits_for_a_reader_that_falls_behind() {
         for length in [1, 100_000, 5 * CAPACITY_BYTES] {
-            let ((mut writer, reader), bytes) = (pipe(), vec![7; length]);
+            let ((mut writer, mut reader), bytes) = (pipe(), vec![7; length]);
             while coop::unconstrained(writer.write(&bytes)).now_or_never().is_some() {
                 let pipe = reader.0.lock();
                 assert!(pipe.bytes < 2 * CAPACITY_BYTES && pipe.buffers.len() <= BUFFERS_MAX);
             }
-            reader.buffers().next().await;
+            assert!(reader.read(&mut vec![0; 2 * CAPACITY_BYTES]).await.expect("read") > 0);
             assert!(writer.write(&bytes).await.expect("written") > 0);
         }
     }

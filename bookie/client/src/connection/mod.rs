@@ -5,6 +5,7 @@
 //! unreachable, or the connection breaks or times out, every request on it fails with an unknown outcome.
 //! This module must never contain quorum logic.
 
+mod in_flight;
 mod live;
 mod load;
 mod outstanding;

@@ -5,9 +5,10 @@
 //! read, or a fenced writer's add with a recovery's add. Only one request per key is therefore in flight, and
 //! the others are queued behind it.
 
+use super::in_flight::InFlight;
 use super::request::{AddReply, BatchReadResponse, OutgoingRequest, ReadResponse, RequestKey};
 use magnetar_common::collections::HashMap;
-use magnetar_common::collections::hash_map::Entry;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -44,7 +45,7 @@ pub(super) struct MatchedRequest {
 /// The in-flight requests of one connection, and the requests that are queued behind one with the same key.
 #[derive(Default)]
 pub(super) struct OutstandingRequests {
-    sent: HashMap<RequestKey, SentRequest>,
+    sent: InFlight<SentRequest>,
     /// The requests that wait for an in-flight request with the same key, with their arrival times. No queue
     /// is empty. There can be tens of thousands of requests when many ledgers are created right after
     /// startup.
@@ -69,28 +70,25 @@ impl OutstandingRequests {
         now: Duration,
         encode: impl FnOnce(&OutgoingRequest),
     ) -> Admission {
-        match self.sent.entry(request.key()) {
-            Entry::Occupied(_) => {
-                self.held.entry(request.key()).or_default().push_back((request, now));
-                Admission::Held
-            }
-            Entry::Vacant(place) => {
-                encode(&request);
-                let bytes = request.bytes();
-                let waiting = match request {
-                    OutgoingRequest::Add(add) => PendingReply::Add(add.reply, bytes),
-                    OutgoingRequest::Read(read) => PendingReply::Read(read.reply),
-                    OutgoingRequest::BatchRead(read) => PendingReply::BatchRead(read.reply),
-                };
-                place.insert(SentRequest { waiting, at: now });
-                Admission::Send
-            }
+        let key = request.key();
+        if self.sent.contains(key) {
+            self.held.entry(key).or_default().push_back((request, now));
+            return Admission::Held;
         }
+        encode(&request);
+        let bytes = request.bytes();
+        let waiting = match request {
+            OutgoingRequest::Add(add) => PendingReply::Add(add.reply, bytes),
+            OutgoingRequest::Read(read) => PendingReply::Read(read.reply),
+            OutgoingRequest::BatchRead(read) => PendingReply::BatchRead(read.reply),
+        };
+        self.sent.insert(key, SentRequest { waiting, at: now });
+        Admission::Send
     }
 
     /// Removes and returns the in-flight request that matches a response's key.
     pub(super) fn take_matching(&mut self, key: RequestKey) -> Option<MatchedRequest> {
-        let SentRequest { waiting, at: sent } = self.sent.remove(&key)?;
+        let SentRequest { waiting, at: sent } = self.sent.remove(key)?;
         let mut held = self.held.remove(&key).unwrap_or_default();
         let next = held.pop_front().map(|(request, _)| request);
         if !held.is_empty() {
@@ -124,7 +122,7 @@ impl OutstandingRequests {
     /// this releases.
     pub(super) fn fail_all(&mut self) -> usize {
         let freed = self.expire(Duration::MAX);
-        self.sent.clear();
+        self.sent = InFlight::default();
         freed
     }
 
