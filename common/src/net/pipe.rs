@@ -21,8 +21,8 @@ const CAPACITY_BYTES: usize = 256 << 10;
 /// Maximum number of unread buffers, which bounds the overhead of very small writes.
 const BUFFERS_MAX: usize = 1024;
 
-/// Minimum size of a buffer that the reader may take over. Smaller ones are cheap to copy, and a reader that keeps
-/// thousands of them fragments the heap.
+/// Minimum size of a buffer that the reader may take over. Smaller ones are cheap to copy, and a reader that kept
+/// them would hold thousands of small allocations.
 const LARGE_BYTES: usize = 32 << 10;
 
 #[derive(Default)]

@@ -8,7 +8,6 @@
 use super::in_flight::InFlight;
 use super::request::{AddReply, BatchReadResponse, OutgoingRequest, ReadResponse, RequestKey};
 use magnetar_common::collections::HashMap;
-
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::oneshot;

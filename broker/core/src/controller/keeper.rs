@@ -98,11 +98,11 @@ pub async fn run_maintenance(service: Arc<BrokerService>, stop: Signal) {
         reviews: JoinSet::new(),
     };
     tokio::select! {
-           () = stop.given() => {}
-           () = keeper.run() => {}
-           () = find_topics(&service) => {}
-    () = supervise(&service) => {}
-       }
+        () = stop.given() => {}
+        () = keeper.run() => {}
+        () = find_topics(&service) => {}
+        () = supervise(&service) => {}
+    }
 }
 
 impl Scheduler {
