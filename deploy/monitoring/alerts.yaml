@@ -51,6 +51,12 @@ groups:
         annotations:
           summary: "Backlog quotas are blocking producers on broker {{ $labels.instance }}"
           description: "Consume or clear the backlogs, or raise the quotas. List the affected topics with: magnetar admin top"
+      - alert: MagnetarOldTransaction
+        expr: magnetar_txn_oldest_age_seconds > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "A transaction at coordinator {{ $labels.coordinator_id }} has held up its readers for over five minutes"
+          description: "Find its role and its topics with: magnetar admin transactions list"
       - alert: MagnetarOldBacklog
         expr: pulsar_storage_backlog_age_seconds > 3600
         for: 10m

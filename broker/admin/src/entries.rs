@@ -161,7 +161,11 @@ async fn entry_response(topic: &Handle, entry: Entry) -> AdminResult<Response> {
     let describe = |entry: &Entry, expansion: &mut Expansion| {
         open_within(&entry.bytes, expansion).map(|(metadata, _)| headers(entry.position, &metadata))
     };
+    let is_aborted = topic.is_aborted(entry.position).await?;
     let mut headers = topic.converter().await?.run(entry, describe).await?.map_err(AdminError::internal)?;
+    if is_aborted {
+        headers.insert("x-pulsar-txn-aborted", HeaderValue::from_static("true"));
+    }
     headers.insert(header::CONTENT_LENGTH, payload.len().into());
     let starts = (0..payload.len()).step_by(CHUNK_BYTES);
     let pieces =
@@ -199,6 +203,9 @@ fn headers(position: Position, metadata: &MessageMetadata) -> HeaderMap {
     }
     set("x-pulsar-is-encrypted", (!metadata.encryption_keys.is_empty()).to_string());
     set("x-pulsar-null-value", metadata.null_value().to_string());
+    if let Some(kind) = metadata.marker_type {
+        set("x-pulsar-marker-type", kind.to_string());
+    }
     if !metadata.properties.is_empty() {
         let pairs = metadata.properties.iter().map(|property| (&property.key, &property.value));
         set("x-pulsar-property", ascii(&json!(pairs.collect::<BTreeMap<_, _>>()).to_string()));

@@ -27,6 +27,8 @@ const HEAD: &[u8] = b"HTTP/1.1 204 No Content\r\n\
     X-Pulsar-batch-size:\r\n\
     X-Pulsar-Is-Encrypted:\r\n\
     X-Pulsar-null-value:\r\n\
+    X-Pulsar-marker-type:\r\n\
+    X-Pulsar-txn-aborted:\r\n\
     X-Pulsar-PROPERTY:\r\n\r\n";
 
 /// Makes the server write the response's `X-Pulsar-*` header names in Pulsar's letter case.

@@ -66,6 +66,7 @@ mod tenants;
 mod tests;
 mod top;
 mod topics;
+mod transactions;
 mod unsupported;
 mod v1;
 mod why;
@@ -161,6 +162,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
     Routes::new()
         .nest("/admin/v2", admin)
         .merge(v1::routes())
+        .merge(transactions::routes())
         .merge(lookup::routes())
         .merge(publishing::routes())
         .route("/metrics", get(Metrics, || async { Redirect::temporary("/metrics/") }))

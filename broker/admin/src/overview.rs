@@ -57,8 +57,9 @@ async fn overview(
         }
         last.0.clone()
     };
-    let (summary, storage) = join(cluster_summary(service.clone(), uri, params), storage).await;
-    Ok(Json(Overview::new(summary?.0, storage)))
+    let summary = cluster_summary(service.clone(), uri, params);
+    let (summary, (storage, old)) = join(summary, join(storage, super::transactions::alerts(&service))).await;
+    Ok(Json(Overview::new(summary?.0, storage, old)))
 }
 
 async fn cluster_summary(service: Service, uri: OriginalUri, params: Params) -> AdminResult<Json<Summary>> {

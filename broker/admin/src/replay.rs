@@ -186,6 +186,9 @@ impl<'a> Replay<'a> {
 
     async fn one(&mut self, change: Change) -> AdminResult<()> {
         let id = change.id;
+        if self.history.is_aborted(id.position) {
+            return Err(AdminError::precondition(format!("{id} belongs to an aborted transaction")));
+        }
         let stored = self.history.entry(id.position).await?.ok_or_else(|| missing(self.topic, id))?.bytes;
         let no_letter =
             || AdminError::precondition(format!("{id} is not a dead letter: it names no original topic"));

@@ -475,7 +475,7 @@ async fn unsupported_features_return_a_reason_for_any_body_size() {
     let long = "x".repeat(3 << 20);
     for (method, path, body, text) in [
         ("POST", "/admin/v3/functions/a/b/c", long.as_str(), "Pulsar Functions are not part of Magnetar"),
-        ("GET", "/admin/v3/transactions/coordinators", "", "not part of Magnetar"),
+        ("GET", "/admin/v3/transactions/coordinatorInternalStats/0", "", "not part of Magnetar"),
         ("GET", "/proxy-stats/connections", "", "not part of Magnetar"),
         ("POST", "/admin/v2/namespaces/public/default/offloadThreshold", "5", "not part of Magnetar"),
         ("POST", "/admin/v2/clusters/standalone/migrate?migrated=true", "{}", "not part of Magnetar"),

@@ -12,7 +12,7 @@ use super::routes::Requirement::Login;
 use super::routes::get;
 
 /// Path prefixes of unimplemented features, each with the subject of its error message.
-const PATHS: [(&str, &str); 13] = [
+const PATHS: [(&str, &str); 12] = [
     ("/admin/v2/functions", "Pulsar Functions are"),
     ("/admin/v2/sinks", "Pulsar IO is"),
     ("/admin/v2/sources", "Pulsar IO is"),
@@ -24,7 +24,6 @@ const PATHS: [(&str, &str); 13] = [
     ("/admin/v3/sinks", "Pulsar IO is"),
     ("/admin/v3/source", "Pulsar IO is"),
     ("/admin/v3/sources", "Pulsar IO is"),
-    ("/admin/v3/transactions", "the transaction coordinator is"),
     ("/proxy-stats", "the Pulsar proxy is"),
 ];
 

@@ -19,4 +19,5 @@ pub mod protocol;
 pub mod scalable;
 pub mod service;
 pub mod session;
+pub mod transactions;
 pub mod unloaded;

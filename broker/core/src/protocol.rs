@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_broker_topic::ConsumerUsage;
+use magnetar_broker_topic::transactions::{Decision, TransactionError};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
@@ -158,6 +159,18 @@ pub trait Groups: Send + Sync {
         topics: Vec<String>,
     ) -> BoxFuture<'a, Result<BTreeMap<String, ConsumerUsage>, GroupsError>>;
 
+    /// Returns the topic whose owner coordinates the group with this full name.
+    fn state_topic_of(&self, group: &str) -> TopicName;
+
+    /// Durably applies or drops the offsets that a transaction has committed for a group of this broker. Afterwards
+    /// the group can store nothing more for the transaction. Idempotent.
+    fn end_transaction<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        group: &'a str,
+        decision: Decision,
+    ) -> BoxFuture<'a, Result<(), TransactionError>>;
+
     /// Returns the groups that this broker has in memory. Groups whose coordinator does not respond within
     /// `timeout` are omitted.
     fn in_memory(&self, timeout: Duration) -> BoxFuture<'_, Vec<Group>>;
@@ -207,8 +220,11 @@ impl BrokerService {
         self.protocols.iter().find(|known| known.name() == protocol)?.groups()
     }
 
-    /// Calls [`Groups::forget`] for every protocol.
+    /// Calls [`Groups::forget`] for every protocol, and forgets a deleted namespace's transactional ids.
     pub async fn forget_groups(self: &Arc<Self>, deleted: Deleted<'_>) -> Result<(), StoreError> {
+        if let Deleted::Namespace(namespace) = deleted {
+            crate::transactions::forget_namespace(self, namespace).await?;
+        }
         for protocol in &self.protocols {
             if let Some(groups) = protocol.groups() {
                 groups.forget(self, deleted).await?;

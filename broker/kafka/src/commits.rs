@@ -21,6 +21,7 @@ use magnetar_proto::kafka::{Code, Text, text};
 use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
 use super::error::{KafkaError, RETRIABLE, error_fields};
 use crate::group_requests::{identity, non_empty};
+use crate::groups::JoinedTransaction;
 use crate::groups::{CommittedOffset, Coordinator, GroupName, MemberIdentity, Partition};
 
 /// Maximum size of the metadata string of a committed offset. Kafka has the same limit.
@@ -86,7 +87,7 @@ impl Context {
             request.generation_id_or_member_epoch,
         );
         if let Ok((coordinator, group)) = found
-            && let Err(refused) = self.commit(&coordinator, group, identity, offsets).await
+            && let Err(refused) = self.commit(&coordinator, group, identity, offsets, None).await
         {
             let taken = topics
                 .iter_mut()
@@ -97,21 +98,24 @@ impl Context {
         OffsetCommitResponseData { topics, ..Default::default() }
     }
 
-    async fn commit(
+    pub(super) async fn commit(
         &self,
         coordinator: &Coordinator,
         group: GroupName,
         identity: MemberIdentity,
         offsets: Vec<(Partition, CommittedOffset)>,
+        transaction: Option<JoinedTransaction>,
     ) -> Result<(), Code> {
-        let Some(first) = coordinator.commit(group.clone(), identity.clone(), offsets, None).await? else {
+        let Some(first) =
+            coordinator.commit(group.clone(), identity.clone(), offsets, transaction, None).await?
+        else {
             return Ok(());
         };
         let admission = self.admit_offsets(coordinator, &group, first.topics).await.map_err(code)?;
-        coordinator.commit(group, identity, first.offsets, Some(admission)).await.map(drop)
+        coordinator.commit(group, identity, first.offsets, transaction, Some(admission)).await.map(drop)
     }
 
-    async fn committed(
+    pub(super) async fn committed(
         &self,
         coordinator: &Coordinator,
         name: &str,
@@ -157,7 +161,8 @@ impl Context {
                 // All offsets of a group are returned only once. Otherwise a small request that repeats the
                 // group could cause a huge response.
                 if requested.is_some() || seen.insert(group.group_id.clone()) {
-                    let found = self.offsets(group.group_id.as_str(), requested).await;
+                    let found =
+                        self.offsets(group.group_id.as_str(), requested, request.require_stable).await;
                     let error_code = error_fields(&found).0;
                     groups.push(OffsetFetchResponseGroup {
                         group_id: group.group_id,
@@ -172,7 +177,7 @@ impl Context {
         let requested: Option<RequestedPartitions> = request
             .topics
             .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
-        let found = self.offsets(request.group_id.as_str(), requested.clone()).await;
+        let found = self.offsets(request.group_id.as_str(), requested.clone(), request.require_stable).await;
         let error_code = error_fields(&found).0;
         // Version 1 has no top-level error code, so the error is also reported for each partition.
         let refused = |(name, numbers): (Text, Vec<i32>)| {
@@ -196,18 +201,22 @@ impl Context {
     }
 
     /// Returns the group's committed offsets for the `requested` partitions or, if that is `None`, for all
-    /// topics that the caller may see.
+    /// topics that the caller may see. With `requires_stable`, a partition with a pending offset gets an error instead.
     async fn offsets(
         &self,
         group: &str,
         requested: Option<RequestedPartitions>,
+        requires_stable: bool,
     ) -> Result<Vec<OffsetFetchResponseTopics>, KafkaError> {
         let (coordinator, group) = self.coordinator(group).await?;
-        let (offsets, is_all) = (coordinator.offsets(group).await?, requested.is_none());
+        let (offsets, mut unstable) = coordinator.offsets(group).await?;
+        unstable.retain(|_| requires_stable);
+        let is_all = requested.is_none();
         let requested = requested.unwrap_or_else(|| {
             let mut all = BTreeMap::<_, Vec<_>>::new();
             offsets
                 .keys()
+                .chain(&unstable)
                 .for_each(|(topic, number)| all.entry(self.short_name(topic)).or_default().push(*number));
             all.into_iter().map(|(name, numbers)| (text(name), numbers)).collect()
         });
@@ -230,13 +239,19 @@ impl Context {
                 let topic = topic.as_ref()?;
                 offsets.get(&(topic.name.clone(), number)).filter(|committed| committed.topic_id == topic.id)
             };
+            let is_unstable =
+                |number| topic.as_ref().is_some_and(|topic| unstable.contains(&(topic.name.clone(), number)));
+            let partition = |number| {
+                if is_unstable(number) {
+                    partition_of(number, Code::UnstableOffsetCommit.code(), None)
+                } else {
+                    partition_of(number, refused.code(), committed(number))
+                }
+            };
             let numbers = BTreeSet::from_iter(numbers)
                 .into_iter()
-                .filter(|number| !is_all || committed(*number).is_some());
-            topics.push(topic_of(
-                name,
-                numbers.map(|number| partition_of(number, refused.code(), committed(number))),
-            ));
+                .filter(|number| !is_all || committed(*number).is_some() || is_unstable(*number));
+            topics.push(topic_of(name, numbers.map(partition)));
         }
         topics.retain(|topic| !is_all || !topic.partitions.is_empty());
         Ok(topics)

@@ -11,11 +11,14 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use magnetar_broker_core::service;
 use magnetar_broker_core::session::{Evicted, Intake, Payer, UNCHARGED_BYTES};
+use magnetar_broker_core::transactions::Origin;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::net::{Link, Stream, vectored};
 use magnetar_common::shutdown::Signal;
 use magnetar_proto::kafka::frame::{Header, LENGTH_BYTES, RequestError};
 use magnetar_proto::kafka::messages::api_versions_response;
+use magnetar_proto::kafka::text;
+use magnetar_proto::kafka::transactions;
 use magnetar_proto::kafka::{Api, Code, ProtocolError, produce};
 use tokio::io::AsyncReadExt;
 
@@ -100,7 +103,12 @@ pub(crate) async fn serve(handler: Arc<KafkaHandler>, stream: Stream, link: Link
         producing: ProduceState::new(link.peer.clone()),
         fetching: FetchState::default(),
         last_request_at: service.clock.now(),
-        authentication: Authentication::new(Arc::clone(&handler), link.clone(), closed.clone()),
+        authentication: Authentication::new(
+            Arc::clone(&handler),
+            link.clone(),
+            Origin { connection: id, accepted_at: service.clock.now() },
+            closed.clone(),
+        ),
         link: link.clone(),
         handler,
         stream,
@@ -248,24 +256,24 @@ impl Connection {
         if let Some(mechanism) = self.authentication.take_bare_mechanism() {
             return self.authentication.on_bare_message(mechanism, &frame, &mut self.out).await;
         }
+        if let Some(header) = transactions::Header::read(&mut frame)? {
+            self.finish_produce_requests().await?;
+            let context = self.authentication.context().await?;
+            let _deferred = self.authentication.defer_close();
+            return Box::pin(context.handle_transaction_request(&header, frame, &mut self.out)).await;
+        }
         let (header, versions) = match Header::read(&mut frame) {
             Err(RequestError::LaterApiVersions(header)) => (header, Code::UnsupportedVersion),
             header => (header?, Code::None),
         };
         if header.api == Api::Produce {
             let context = self.authentication.context().await?;
+            let transactional_id = produce::transactional_id(&frame, header.version);
             let request = produce::read(frame, header.version, REQUEST_ITEMS_MAX)?;
-            self.producing.produce(&context, header, request).await;
+            self.producing.produce(&context, header, transactional_id, request).await;
             return Ok(());
         }
-        while self.producing.write_responses(&mut self.out)? {
-            let clock = &self.handler.service.clock;
-            tokio::select! {
-                () = self.producing.receive_events() => {}
-                () = clock.sleep(TICK_INTERVAL) => self.producing.on_tick(clock.now()),
-            }
-        }
-        self.flush().await?;
+        self.finish_produce_requests().await?;
         match header.api {
             Api::ApiVersions => self.on_versions(&header, versions),
             Api::SaslHandshake => self.authentication.on_handshake(&header, frame, &mut self.out),
@@ -283,19 +291,52 @@ impl Connection {
         }
     }
 
+    /// Sends the responses to all earlier Produce requests.
+    async fn finish_produce_requests(&mut self) -> Result<(), CloseReason> {
+        while self.producing.write_responses(&mut self.out)? {
+            let clock = &self.handler.service.clock;
+            tokio::select! {
+                () = self.producing.receive_events() => {}
+                () = clock.sleep(TICK_INTERVAL) => self.producing.on_tick(clock.now()),
+            }
+        }
+        self.flush().await
+    }
+
     fn on_versions(&mut self, header: &Header, code: Code) -> Result<(), CloseReason> {
-        use api_versions_response::{ApiVersion, ApiVersionsResponseData};
-        let api_keys = Api::announced().map(|(api_key, min_version, max_version)| ApiVersion {
-            api_key,
-            min_version,
-            max_version,
-            ..Default::default()
-        });
-        let response = ApiVersionsResponseData {
+        use api_versions_response::{
+            ApiVersion, ApiVersionsResponseData, FinalizedFeatureKey, SupportedFeatureKey,
+        };
+        let api_keys = Api::announced().chain(transactions::Api::announced()).map(
+            |(api_key, min_version, max_version)| ApiVersion {
+                api_key,
+                min_version,
+                max_version,
+                ..Default::default()
+            },
+        );
+        let mut response = ApiVersionsResponseData {
             error_code: code.code(),
             api_keys: api_keys.collect(),
             ..Default::default()
         };
+        if header.version >= 3 {
+            let (name, level) = (text(crate::transactions::FEATURE.0), crate::transactions::FEATURE.1);
+            // Older clients reject a minimum version of 0.
+            response.supported_features = vec![SupportedFeatureKey {
+                name: name.clone(),
+                min_version: 1,
+                max_version: level,
+                ..Default::default()
+            }];
+            response.finalized_features = vec![FinalizedFeatureKey {
+                name,
+                min_version_level: level,
+                max_version_level: level,
+                ..Default::default()
+            }];
+            response.finalized_features_epoch = 0;
+        }
         Ok(header.answer(&mut self.out, |out, version| response.write(out, version))?)
     }
 

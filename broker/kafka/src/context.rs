@@ -8,6 +8,7 @@ use magnetar_broker_core::access::{Denied, Permission, Scope, Subscriptions, aud
 use magnetar_broker_core::namespace::{LoadError, Purpose, recording};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::Session;
+use magnetar_broker_core::transactions::{Origin, is_state_topic};
 use magnetar_broker_topic::Handle;
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -33,6 +34,7 @@ pub(super) struct Context {
     pub(super) handler: Arc<KafkaHandler>,
     pub(super) service: Arc<BrokerService>,
     pub(super) link: Link,
+    pub(super) origin: Origin,
     pub(super) session: Session,
     /// The namespace of this connection's groups, and of topics that it names without a namespace.
     pub(super) namespace: NamespaceName,
@@ -92,11 +94,11 @@ impl Context {
         operation: Operation,
     ) -> Result<(), KafkaError> {
         if matches!(operation, Operation::Produce | Operation::Administer)
-            && *topic.namespace() == groups_namespace()
+            && (*topic.namespace() == groups_namespace() || is_state_topic(topic))
         {
             return Err(KafkaError::new(
                 Code::InvalidTopicException,
-                "the namespace of this topic is reserved for the brokers; clients cannot produce to it or \
+                "this topic or its namespace is reserved for the brokers; clients cannot produce to it or \
                  administer it",
             ));
         }

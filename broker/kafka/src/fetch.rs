@@ -8,7 +8,9 @@ use bytes::Bytes;
 use futures::future::select_all;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_message::marker;
 use magnetar_broker_message::{Entry, Form};
+use magnetar_broker_topic::Isolation;
 use magnetar_broker_topic::{IndexReader, Read};
 use magnetar_common::budget::Ticket;
 use magnetar_proto::kafka::fetch::{self, Partition};
@@ -54,6 +56,9 @@ struct PartitionFetch {
     response: Partition,
     /// The partition's reader. `None` after an error on this partition.
     session: Option<Session>,
+    isolation: Isolation,
+    /// The partition's last stable offset, or -1 if there is an error.
+    stable: i64,
     next: i64,
     /// Number of bytes that this partition may still add to the response.
     bytes_left: usize,
@@ -72,6 +77,11 @@ struct FetchProgress {
     resumes_at: Option<Duration>,
     /// The time at which the client's `max_wait_ms` expires, on the broker's clock.
     deadline: Duration,
+}
+
+/// Converts the `isolation_level` of a request.
+pub(super) fn isolation(level: i8) -> Isolation {
+    if level == 0 { Isolation::Uncommitted } else { Isolation::Committed }
 }
 
 impl FetchState {
@@ -138,6 +148,7 @@ impl FetchState {
             }
         }
         let (used_at, mut responses) = (clock.now(), Vec::with_capacity(parts.len()));
+        let stable = Vec::from_iter(parts.iter().map(|part| part.stable));
         for PartitionFetch { response, session, .. } in parts {
             let key = || owned(&(response.topic.clone(), response.index));
             self.sessions.extend(
@@ -147,7 +158,7 @@ impl FetchState {
             );
             responses.push(response);
         }
-        Ok((fetch::answer(header, Code::None, &responses), progress.ticket))
+        Ok((fetch::answer_with_stable(header, Code::None, &responses, stable.into_iter()), progress.ticket))
     }
 
     /// Returns the initial state of each partition in the request, and opens a reader for each partition that
@@ -170,6 +181,8 @@ impl FetchState {
                     batches: Vec::new(),
                 },
                 session: session.filter(|session| !session.reader.topic().is_closed()),
+                isolation: isolation(request.isolation_level),
+                stable: -1,
                 next: requested.fetch_offset,
                 bytes_left: requested.partition_max_bytes.max(0).unsigned_abs() as usize,
             });
@@ -236,9 +249,11 @@ impl PartitionFetch {
         if !(self.response.start..=self.response.end).contains(&self.next) {
             return Err(Code::OffsetOutOfRange.into());
         }
-        while self.next < self.response.end && progress.has_capacity(self.bytes_left) {
+        let end = bounds.end_for(self.isolation).cast_signed();
+        self.stable = bounds.stable.cast_signed();
+        while self.next < end && progress.has_capacity(self.bytes_left) {
             let wanted = progress.reserve(context, self.bytes_left);
-            let read = session.reader.read(self.next.unsigned_abs(), wanted).await?;
+            let read = session.reader.read(self.next.unsigned_abs(), wanted, self.isolation).await?;
             let mut appender = BatchAppender {
                 response: &mut self.response,
                 next: &mut self.next,
@@ -253,6 +268,12 @@ impl PartitionFetch {
                         break;
                     }
                 }
+                // Nothing can be read at the offset yet.
+                Read::Gap(gap_end) if gap_end.cast_signed() <= *appender.next => break,
+                // No record follows a gap that transactions have left at the end of a compacted partition.
+                Read::Gap(gap_end) if gap_end.cast_signed() >= end => {
+                    _ = appender.add(gap_end - 1, gap_end, marker::filler_batch())
+                }
                 // An empty batch advances the consumer past the gap in the offsets.
                 Read::Gap(end) => _ = appender.add(end - 1, end, batch::build(&[], 0)),
                 Read::Wait(until) => {
@@ -266,7 +287,10 @@ impl PartitionFetch {
         }
         progress.ticket.iter_mut().for_each(|ticket| ticket.keep(progress.bytes));
         self.response.end = self.response.end.max(self.next);
-        progress.is_behind |= self.next < self.response.end && !progress.has_capacity(self.bytes_left);
+        if self.isolation == Isolation::Committed && !self.response.batches.is_empty() {
+            self.stable = self.stable.max(self.next);
+        }
+        progress.is_behind |= self.next < end && !progress.has_capacity(self.bytes_left);
         Ok(())
     }
 }

@@ -29,6 +29,7 @@ mod sasl;
 mod settings;
 mod state;
 mod topics;
+mod transactions;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_broker_core::access::Login;
 use magnetar_broker_core::session::{Renewal, Session};
+use magnetar_broker_core::transactions::Origin;
 use magnetar_common::identity::Rejected;
 use magnetar_common::net::Link;
 use magnetar_common::shutdown::{Gate, GateGuard, Signal};
@@ -35,6 +36,7 @@ pub(super) struct Authentication {
     /// The requests in progress that the expiry of the session must not interrupt.
     uninterruptible: Gate,
     handshake: Option<Handshake>,
+    origin: Origin,
     context: Option<Arc<Context>>,
 }
 
@@ -73,8 +75,8 @@ impl From<LoginError> for CloseReason {
 impl Authentication {
     /// Creates the state of a connection that has not logged in yet. `closed` is signalled when the session
     /// ends.
-    pub(super) fn new(handler: Arc<KafkaHandler>, link: Link, closed: Signal) -> Self {
-        Self { handler, link, closed, uninterruptible: Gate::new(), handshake: None, context: None }
+    pub(super) fn new(handler: Arc<KafkaHandler>, link: Link, origin: Origin, closed: Signal) -> Self {
+        Self { origin, handler, link, closed, uninterruptible: Gate::new(), handshake: None, context: None }
     }
 
     /// Returns the context for a request. A client that has not used SASL is identified by its certificate,
@@ -186,8 +188,14 @@ impl Authentication {
             tokio::spawn(close_at_end(session.clone(), self.uninterruptible.clone(), self.closed.clone()));
         }
         let handler = Arc::clone(&self.handler);
-        self.context =
-            Some(Arc::new(Context { handler, service, link: self.link.clone(), session, namespace }));
+        self.context = Some(Arc::new(Context {
+            handler,
+            service,
+            link: self.link.clone(),
+            origin: self.origin,
+            session,
+            namespace,
+        }));
         Ok(())
     }
 }

@@ -8,6 +8,7 @@ use futures::stream::{self, StreamExt};
 use magnetar_broker_core::access::{Permission, Scope};
 use magnetar_broker_core::namespace::topic_list::is_system;
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_core::transactions;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::kafka::frame::Header;
@@ -231,19 +232,27 @@ impl Context {
 
     async fn coordinating(&self, key: &str, kind: i8) -> Result<Endpoint, KafkaError> {
         const KEY_TYPE_GROUP: i8 = 0;
-        if kind != KEY_TYPE_GROUP {
-            // Clients would retry on any other error code until they time out.
-            return Err(KafkaError::new(
-                Code::TransactionalIdAuthorizationFailed,
-                "Magnetar does not support transactions; do not set transactional.id",
-            ));
-        }
-        let topic = shard_topic(self.group(key).await?.shard());
-        self.handler
-            .kafka
-            .prepare_groups()
-            .await
-            .map_err(|error| KafkaError::new(Code::CoordinatorNotAvailable, error))?;
+        const KEY_TYPE_TRANSACTION: i8 = 1;
+        let (topic, prepared) = match kind {
+            KEY_TYPE_GROUP => (
+                shard_topic(self.group(key).await?.shard()),
+                self.handler.kafka.prepare_state_topic(crate::groups::STATE_TOPIC).await,
+            ),
+            KEY_TYPE_TRANSACTION => {
+                let state = transactions::STATE_TOPIC;
+                let shard = state.shard_of(&self.transactional_name(key).await?);
+                // This is the only response of a starting producer that can carry the reason.
+                transactions::check_cluster(&self.service)?;
+                (state.shard_topic(shard), self.handler.kafka.prepare_state_topic(state).await)
+            }
+            _ => {
+                return Err(KafkaError::new(
+                    Code::InvalidRequest,
+                    "Magnetar has coordinators only for groups and transactions",
+                ));
+            }
+        };
+        prepared.map_err(|error| KafkaError::new(Code::CoordinatorNotAvailable, error))?;
         let owner = self.owners(vec![topic]).await.pop().flatten();
         Ok(owner.and_then(|owner| self.nodes().remove(&*owner)).ok_or(Code::CoordinatorNotAvailable)?)
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_topic::Isolation;
 use magnetar_proto::kafka::Code;
 use magnetar_proto::kafka::frame::Header;
 use magnetar_proto::kafka::messages::delete_records_request::DeleteRecordsRequestData;
@@ -40,11 +41,12 @@ impl Context {
         request: ListOffsetsRequestData,
         _: &Header,
     ) -> ListOffsetsResponseData {
+        let isolation = crate::fetch::isolation(request.isolation_level);
         let mut topics = Vec::new();
         for topic in request.topics {
             let name = topic.name.as_str();
             let one = |(partition_index, time)| async move {
-                let found = self.offset(name, partition_index, time).await;
+                let found = self.offset(name, partition_index, time, isolation).await;
                 let (error_code, (offset, timestamp)) =
                     (error_fields(&found).0, found.unwrap_or((NONE, NONE)));
                 ListOffsetsPartitionResponse {
@@ -66,7 +68,13 @@ impl Context {
 
     /// Resolves one ListOffsets query. Returns the offset and, for a search by timestamp, the timestamp of
     /// the record that was found.
-    async fn offset(&self, name: &str, number: i32, time: i64) -> Result<(i64, i64), KafkaError> {
+    async fn offset(
+        &self,
+        name: &str,
+        number: i32,
+        time: i64,
+        isolation: Isolation,
+    ) -> Result<(i64, i64), KafkaError> {
         let operation =
             if time >= 0 || time == LARGEST_TIME { Operation::Consume } else { Operation::Describe };
         let mut reader = self
@@ -74,7 +82,7 @@ impl Context {
             .await?;
         let bounds = reader.bounds().ok_or(RETRIABLE)?;
         let search = match time {
-            LATEST => return Ok((bounds.end.cast_signed(), NONE)),
+            LATEST => return Ok((bounds.end_for(isolation).cast_signed(), NONE)),
             EARLIEST | EARLIEST_LOCAL => return Ok((bounds.start.cast_signed(), NONE)),
             LARGEST_TIME => reader.latest().boxed(),
             0.. => reader.first_since(time.unsigned_abs()).boxed(),
@@ -82,6 +90,7 @@ impl Context {
         };
         let found =
             tokio::time::timeout(SEARCH_TIMEOUT, search).await.map_err(|_| Code::RequestTimedOut)??;
+        let found = found.filter(|(index, _)| isolation == Isolation::Uncommitted || *index < bounds.stable);
         Ok(found.map_or((NONE, NONE), |(index, time)| (index.cast_signed(), time)))
     }
 

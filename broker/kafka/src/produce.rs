@@ -9,6 +9,8 @@ use futures::stream::{self, StreamExt};
 use magnetar_broker_core::client::{ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_message::Format;
+use magnetar_broker_topic::TopicError;
+use magnetar_broker_topic::transactions::{Claim, ProducerEpoch};
 use magnetar_broker_topic::{Bounds, Converter};
 use magnetar_proto::kafka::batch::{self, Sequence};
 use magnetar_proto::kafka::frame::Header;
@@ -39,6 +41,9 @@ const PIPELINED_BATCHES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Number of producer ids that a broker reserves at a time.
 const PRODUCER_ID_BLOCK_SIZE: u64 = 1_000;
+/// The first version of Produce that adds its partitions to a transaction by itself (KIP-890).
+const IMPLICIT_ADD: i16 = 12;
+
 const PRODUCER_ID_COUNTER: &str = "/counters/kafka-producer";
 
 /// A topic name as the client wrote it, and a partition number.
@@ -63,11 +68,20 @@ struct PendingRequest {
     slots: Vec<PendingBatch>,
 }
 
+/// The transactional id of a Produce request.
+struct Transactional {
+    /// The id's full name, or the reason why the client may not use it.
+    name: Result<String, KafkaError>,
+    is_implicit: bool,
+}
+
 struct PendingBatch {
     key: Key,
     sequence: Option<Sequence>,
     start: i64,
     append_time_ms: i64,
+    /// The code on which the client aborts its transaction, if the batch is part of one.
+    abort_code: Option<Code>,
     outcome: Option<Result<u64, KafkaError>>,
 }
 
@@ -119,13 +133,26 @@ impl ProduceState {
 
     /// Sends each batch of the request to its topic, or records why it was rejected. Waits while a topic has
     /// no capacity for the batch.
-    pub(super) async fn produce(&mut self, context: &Context, header: Header, request: Produce) {
+    pub(super) async fn produce(
+        &mut self,
+        context: &Context,
+        header: Header,
+        transactional_id: Option<Text>,
+        request: Produce,
+    ) {
         self.now = context.service.clock.now();
         self.drain_events();
         let keys = request.partitions.iter().map(|partition| (partition.topic.clone(), partition.index));
         let unopened = match keys.filter(|key| !self.sessions.contains_key(key)).collect::<HashSet<_>>() {
             missing if missing.is_empty() => HashMap::new(),
             missing => Box::pin(self.open(context, missing)).await,
+        };
+        let transaction = match transactional_id {
+            Some(id) => Some(Transactional {
+                name: Box::pin(context.transactional_name(id.as_str())).await,
+                is_implicit: header.version >= IMPLICIT_ADD,
+            }),
+            None => None,
         };
         let mut pending = PendingRequest {
             header,
@@ -137,13 +164,20 @@ impl ProduceState {
         for partition in request.partitions {
             let key = (partition.topic, partition.index);
             let sequence = batch::Header::read(&partition.batch).ok().and_then(|header| header.sequence);
-            let mut slot = PendingBatch { key, sequence, start: -1, append_time_ms: -1, outcome: None };
+            let mut slot = PendingBatch {
+                key,
+                sequence,
+                start: -1,
+                append_time_ms: -1,
+                abort_code: None,
+                outcome: None,
+            };
             let sent = match unopened.get(&slot.key) {
                 _ if !(-1..=1).contains(&request.acks) => {
                     Err(KafkaError::new(Code::InvalidRequiredAcks, "acks must be -1, 0 or 1"))
                 }
                 Some(error) => Err(error.clone()),
-                None => self.publish(context, &mut slot, partition.batch).await,
+                None => self.publish(context, &mut slot, partition.batch, transaction.as_ref()).await,
             };
             if let Err(error) = sent {
                 slot.fail(error, &mut self.failed_first_batches, self.now);
@@ -209,6 +243,7 @@ impl ProduceState {
         context: &Context,
         slot: &mut PendingBatch,
         mut batch: Bytes,
+        transaction: Option<&Transactional>,
     ) -> Result<(), KafkaError> {
         let session = self.sessions.get_mut(&slot.key).expect(
             "the session was opened for this request, and only `receive_events` and `on_tick` remove \
@@ -243,7 +278,20 @@ impl ProduceState {
         }
         slot.start = session.bounds.borrow().start.cast_signed();
         session.used_at = self.now;
-        session.producer.send(self.next_batch, batch).await;
+        match transaction.zip(ProducerEpoch::of(&header)).filter(|_| batch::is_transactional(&batch)) {
+            Some((Transactional { name, is_implicit }, producer)) => {
+                let claim = Claim::Producer {
+                    producer,
+                    name: name.clone()?,
+                    is_implicit: *is_implicit,
+                    role: context.role(),
+                };
+                slot.abort_code =
+                    Some(if *is_implicit { Code::TransactionAbortable } else { Code::InvalidTxnState });
+                session.producer.send_in(self.next_batch, batch, claim).await;
+            }
+            None => session.producer.send(self.next_batch, batch).await,
+        }
         Ok(())
     }
 
@@ -281,6 +329,12 @@ impl ProduceState {
             }
             Err(error @ ClientError::Detached) => {
                 slot.fail(error.into(), &mut self.failed_first_batches, self.now)
+            }
+            Err(ClientError::Topic(TopicError::NotAllowed(reason))) => {
+                slot.outcome.get_or_insert(Err(KafkaError::new(
+                    slot.abort_code.unwrap_or(Code::PolicyViolation),
+                    reason,
+                )));
             }
             Err(error) => _ = slot.outcome.get_or_insert(Err(error.into())),
         }
@@ -367,19 +421,19 @@ impl PendingBatch {
 }
 
 impl Context {
-    /// Handles InitProducerId. Every request gets a new producer id, even if the producer already has one.
+    /// Handles InitProducerId. Without a transactional id, every request gets a new producer id.
     pub(super) async fn init_producer_id(
         &self,
         request: InitProducerIdRequestData,
-        _: &Header,
+        header: &Header,
     ) -> InitProducerIdResponseData {
         let refused = |code: Code| InitProducerIdResponseData {
             error_code: code.code(),
             producer_epoch: -1,
             ..Default::default()
         };
-        if request.transactional_id.is_some() {
-            return refused(Code::TransactionalIdAuthorizationFailed);
+        if let Some(id) = &request.transactional_id {
+            return self.init_transactional(id.as_str(), &request, header.version).await;
         }
         let mut ids = self.handler.producer_ids.lock().await;
         if ids.is_empty() {

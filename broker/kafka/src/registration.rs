@@ -14,6 +14,7 @@ use magnetar_broker_core::protocol::{
 };
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::ConsumerUsage;
+use magnetar_broker_topic::transactions::{Decision, TransactionError};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
@@ -183,6 +184,28 @@ impl Groups for KafkaProtocol {
         topics: Vec<String>,
     ) -> BoxFuture<'a, Result<BTreeMap<String, ConsumerUsage>, GroupsError>> {
         async move { self.on(service).serve_usage(topics).await }.boxed()
+    }
+
+    fn state_topic_of(&self, group: &str) -> TopicName {
+        crate::state::shard_topic(crate::groups::STATE_TOPIC.shard_of(group))
+    }
+
+    fn end_transaction<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        group: &'a str,
+        decision: Decision,
+    ) -> BoxFuture<'a, Result<(), TransactionError>> {
+        let end = async move {
+            let name = GroupName::parse(group).ok_or(Code::InvalidGroupId)?;
+            self.on(service).coordinator(name.shard()).await?.end_transaction(name, decision).await
+        };
+        end.map(move |ended| {
+            ended.map_err(|code| {
+                TransactionError::Unavailable(format!("group {group:?} is unavailable: {code:?}"))
+            })
+        })
+        .boxed()
     }
 
     fn in_memory(&self, timeout: Duration) -> BoxFuture<'_, Vec<Group>> {

@@ -78,6 +78,9 @@ impl Form {
             return None;
         }
         if self == Form::Kafka {
+            if let Some(control) = crate::marker::control_batch(entry) {
+                return Some(control);
+            }
             let records = records_of_entry(entry, expansion);
             return (!expansion.needs_retry())
                 .then(|| batch::build(&records, entry.summary.num_messages - 1));

@@ -13,6 +13,7 @@ pub mod conversion;
 pub mod entry;
 pub mod expansion;
 pub mod keyed;
+pub mod marker;
 pub mod schemas;
 
 pub use conversion::Form;

@@ -18,6 +18,7 @@ mod registration;
 mod scalable;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod wire;
 
 pub use registration::PulsarProtocol;

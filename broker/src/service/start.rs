@@ -15,6 +15,7 @@ use magnetar_broker_core::namespace::{
 use magnetar_broker_core::protocol::Registration;
 use magnetar_broker_core::service::loader::Loader;
 use magnetar_broker_core::service::{BrokerService, EntryStore, balancing, group_rates, idle, policy_store};
+use magnetar_broker_core::transactions;
 use magnetar_broker_core::{controller, unloaded};
 use magnetar_broker_kafka::KafkaProtocol;
 use magnetar_broker_log::managed_ledger::MlEnv;
@@ -144,8 +145,9 @@ impl Broker {
         .await?;
         let registrations =
             ports.register(&config, &metadata).await.map_err(|error| bootstrap_error(&config, error))?;
-        let announced =
-            registrations.values().flat_map(|registration| registration.announced.clone()).collect();
+        let announced = registrations.values().flat_map(|registration| registration.announced.clone());
+        let (feature, version) = transactions::ANNOUNCEMENT;
+        let announced = announced.chain([(feature.to_owned(), version.to_owned())]).collect();
         let cluster = join(&config, &metadata, &environment, &advertised, announced).await?;
         let name = config.cluster.clone();
         let mut service = BrokerService::new(
@@ -199,6 +201,7 @@ impl Broker {
         }
         tokio::spawn(delete_unused(Arc::clone(&service), stop_accepting.clone(), reported));
         tokio::spawn(resume_deletions(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(transactions::run(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(unloaded::run_maintenance(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(controller::run_maintenance(Arc::clone(&service), stop_accepting.clone()));
         if let Some(cluster) = &service.cluster {

@@ -21,6 +21,7 @@ use super::request::{AddProducer, Name, Origin, ProducerReady, SeekTarget, Subsc
 use super::subscription::{Context, CursorWriteDone, Subscriptions};
 use super::timer::Timer;
 use super::upkeep::{TopicParts, Upkeep};
+use crate::transactions;
 
 /// Rate-limited log of topics that closed because of a failure. Such a topic is reloaded on demand.
 pub(super) static TOPIC_FAILURES: FailureLog = FailureLog::new("keep topics open");
@@ -113,6 +114,10 @@ impl Topic {
     async fn handle(&mut self, message: Message) {
         match message {
             Message::Publish(publish) => self.publishing.publish(publish, &mut self.base),
+            Message::PublishIn(request) => {
+                let (publish, claim) = *request;
+                self.publishing.publish_among_transactions(publish, Some(claim), &mut self.base);
+            }
             Message::Flow(key, permits) => {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.flow(key, permits, &cx);
@@ -173,6 +178,7 @@ impl Topic {
             }
             Event::ReviewDone(reviewed) => Box::pin(self.on_review_done(*reviewed)).await,
             Event::Compaction(event) => self.on_compaction(*event),
+            Event::Transaction(event) => Box::pin(self.on_transaction_event(*event)).await,
             Event::DeadLetterDone(letter) => {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.on_dead_letter_done(*letter, &cx);
@@ -185,9 +191,11 @@ impl Topic {
         match event {
             MlEvent::Confirmed { up_to } => self.on_confirmed(up_to),
             MlEvent::Writable | MlEvent::RolledOver { .. } | MlEvent::Trimmable => self.base.due.trim = true,
-            MlEvent::NotWritable(_) => self.publishing.drop_deferred(),
+            // Markers are retried when their coordinators repeat the outcomes.
+            MlEvent::NotWritable(_) => return self.publishing.drop_deferred(),
             MlEvent::Failed(error) => self.base.fail(&error.to_string()),
         }
+        self.publishing.append_markers(&mut self.base);
         self.publishing.retry_deferred(&mut self.base);
     }
 
@@ -216,6 +224,7 @@ impl Topic {
         let durability = match &**name {
             DEDUPLICATION_CURSOR => self.publishing.deduplication_mut().map(|d| d.durability_mut()),
             compaction::CURSOR => self.compaction.as_mut().map(|c| c.durability_mut()),
+            transactions::CURSOR => self.base.transactions.as_mut().and_then(|t| t.durability_mut()),
             name => self.subscriptions.durability_mut(name),
         };
         let Some(durability) = durability else { return };
@@ -243,13 +252,20 @@ impl Topic {
         let subscriptions = self.subscriptions.deadline(&self.base);
         let compaction = self.compaction.as_ref().and_then(|compaction| compaction.deadline());
         let upkeep = self.upkeep.deadline(&self.base, &self.subscriptions);
-        [subscriptions, self.publishing.deadline(), compaction, upkeep].into_iter().flatten().min()
+        let transactions = self.base.transactions.as_ref().and_then(|transactions| transactions.deadline());
+        [subscriptions, self.publishing.deadline(), compaction, upkeep, transactions]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Does the work that follows each batch of events: dispatches entries, starts due cursor writes and
     /// trims ledgers.
     async fn settle(&mut self) {
         Box::pin(self.publishing.admit_waiting(&mut self.base)).await;
+        if self.base.transactions.is_some() || self.base.is_sealing {
+            self.maintain_transactions().await;
+        }
         self.deliver();
         self.subscriptions.persist_due(&self.base);
         self.publishing.maintain_deduplication(&self.base);
@@ -257,6 +273,11 @@ impl Topic {
         self.review_if_due();
         let (upkeep, mut parts) = self.upkeep_parts();
         upkeep.settle(&mut parts).await;
+        self.publish_bounds();
+    }
+
+    /// Lets the readers by index see the current bounds.
+    pub(super) fn publish_bounds(&mut self) {
         if let Some(index) = &mut self.base.index {
             let is_compacted =
                 self.compaction.as_ref().is_some_and(|compaction| compaction.compacted().is_some());

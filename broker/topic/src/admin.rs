@@ -21,6 +21,9 @@ use super::subscription::check_subscription_name;
 use super::upkeep::{AtRest, measure};
 use super::why::Why;
 
+/// The topic property that marks a terminated topic whose log is kept open for the markers of open transactions.
+pub(super) const SEALED_PROPERTY: &str = "magnetar.sealed";
+
 /// Requests that apply to the whole topic.
 impl Handle {
     /// Returns the topic's idle state, or `None` while background work (expiry, retention, quota checks,
@@ -448,9 +451,16 @@ impl Topic {
         self.base.log.stored()?;
         self.finish_appends().await;
         let ml = self.base.log.stored_mut()?;
-        ml.terminate().await.map_err(|error| TopicError::Persistence(error.to_string()))?;
+        let is_sealing = self.base.unstable_from.is_some();
+        let stored = if is_sealing {
+            ml.set_property(SEALED_PROPERTY, "true").await
+        } else {
+            ml.terminate().await.map(drop)
+        };
+        stored.map_err(|error| TopicError::Persistence(error.to_string()))?;
         let last = ml.last_confirmed();
-        if !std::mem::replace(&mut self.base.terminated, true) {
+        let was_sealing = std::mem::replace(&mut self.base.is_sealing, is_sealing);
+        if !std::mem::replace(&mut self.base.terminated, true) || was_sealing {
             self.base.find_cut_off().await;
         }
         self.meter.set_terminated(true);
@@ -458,7 +468,7 @@ impl Topic {
         Ok(last)
     }
 
-    /// Returns the id of the last message that the consumer can receive. Skips markers, incomplete chunked
+    /// Returns the id of the last message that the consumer can receive. Skips markers, aborted entries, incomplete chunked
     /// messages at the end of a terminated topic and, with `read_compacted`, messages that compaction has
     /// removed. A reader that waited for one of these would wait forever.
     async fn last_message_id(&mut self, key: ConsumerKey) -> Result<LastMessageId, TopicError> {
@@ -474,6 +484,10 @@ impl Topic {
             if compacted.as_ref().is_some_and(|compacted| position <= compacted.horizon()) {
                 at = None;
                 break;
+            }
+            if let Some(first) = self.base.aborted().and_then(|aborted| aborted.run_start(position)) {
+                at = list.previous(first);
+                continue;
             }
             let Some(entry) = finder.read_at_or_after(position).await? else {
                 at = None;

@@ -19,6 +19,7 @@ use super::subscription::Context;
 use super::upkeep::StorageTimes;
 use crate::dispatch::Limits;
 use crate::policies::TopicPolicies;
+use crate::transactions::Transactions;
 
 pub(super) struct Base {
     pub(super) name: Name,
@@ -30,6 +31,10 @@ pub(super) struct Base {
     pub(super) log: Log,
     /// The message index. `None` until a client has read or written by index (Kafka offset).
     pub(super) index: Option<Box<Index>>,
+    /// The state of transactions. `None` until a transaction has used the topic.
+    pub(super) transactions: Option<Box<Transactions>>,
+    /// The first entry of the oldest open transaction, before which readers stop.
+    pub(super) unstable_from: Option<Position>,
     /// Cache of the newest entries.
     pub(super) cache: TailCache,
     /// The converter for this topic's entries, created on first use; see [`Self::converter`].
@@ -41,15 +46,14 @@ pub(super) struct Base {
     pub(super) due: PendingWork,
     /// Whether the topic is terminated and accepts no more messages.
     pub(super) terminated: bool,
+    /// Whether a terminated topic's log still accepts the markers of its open transactions.
+    pub(super) is_sealing: bool,
     /// Position from which a terminated topic contains only chunks of incomplete messages, whose last chunk
     /// never arrived.
     pub(super) cut_off: Option<Position>,
     /// The failure that forces the topic to close. Its producers and consumers then reconnect to a reloaded
     /// topic.
     pub(super) failed: Option<String>,
-    /// Lets a test keep [`Self::readable_up_to`] behind the end of the log.
-    #[cfg(test)]
-    pub(super) readable_max: Option<Position>,
 }
 
 /// Work that one module requests from another. The actor does it after the current event.
@@ -84,17 +88,18 @@ impl Base {
     }
 
     /// Returns the last entry that readers may see, or `None` if there is none. Delivery, acknowledgement, skipping, browsing and
-    /// compaction stop here. Retention, recovery and storage statistics use the end of the log, [`Log::last_confirmed`].
+    /// compaction stop here, before the oldest open transaction. Recovery and storage statistics use the end of the log, [`Log::last_confirmed`].
     pub(super) fn readable_up_to(&self) -> Option<Position> {
         let last = self.log.last_confirmed();
-        #[cfg(test)]
-        let last = last.map(|last| self.readable_max.map_or(last, |max| last.min(max)));
-        last
+        match self.unstable_from {
+            Some(first) if Some(first) <= last => self.log.ledgers().previous(first),
+            _ => last,
+        }
     }
 
     /// Returns whether readers may see the entry at this position, if there is one.
     pub(super) fn is_readable(&self, position: Position) -> bool {
-        Some(position) <= self.readable_up_to()
+        Some(position) <= self.log.last_confirmed() && self.unstable_from.is_none_or(|first| position < first)
     }
 
     /// Marks the topic as failed, which closes it after the current event.

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use futures::future::{join, join3};
+use futures::future::{OptionFuture, join, join4};
 use futures::{StreamExt, stream};
 use magnetar_broker_log::cursor::{CursorError, CursorStore};
 use magnetar_broker_log::failure_log::FailureLog;
@@ -177,6 +177,7 @@ impl Topic {
             last.filter(|last| slowest.covers(*last))
                 .is_none_or(|last| self.base.save_known_producers(last.ledger_id).is_ok())
         });
+        self.base.snapshot_transactions();
         let Topic { base, publishing, subscriptions, compaction, .. } = self;
         let Log::Stored(ml) = base.log else { return };
         let (clock, name, has_failed) = (base.env.environment.clock, base.name, base.failed.is_some());
@@ -192,9 +193,12 @@ impl Topic {
                 None => Ok(()),
             }
         };
+        let transactions = OptionFuture::from(base.transactions.map(|transactions| transactions.close()));
         let ledgers = async { if has_failed { Ok(()) } else { ml.close_read(read_by_all).await } };
         let rest = async {
-            let (deduplication, compaction, ledgers) = join3(deduplication, compaction, ledgers).await;
+            let (deduplication, compaction, transactions, ledgers) =
+                join4(deduplication, compaction, transactions, ledgers).await;
+            log_close_result(&clock, &name, "transactions", transactions.unwrap_or(Ok(())));
             log_close_result(&clock, &name, "deduplication", deduplication);
             log_close_result(&clock, &name, "compaction", compaction);
             log_close_result(&clock, &name, "the ledgers", ledgers);
@@ -236,6 +240,11 @@ impl Topic {
         let of = self.compacted_options();
         if let Some(deduplication) = self.publishing.deduplication_mut() {
             deduplication.delete().await?;
+        }
+        if let Some(durability) =
+            self.base.transactions.as_mut().and_then(|transactions| transactions.durability_mut())
+        {
+            durability.delete().await?;
         }
         let Topic { base, subscriptions, compaction, .. } = self;
         let (env, config) = (&base.env.managed_ledgers, &base.env.config);

@@ -16,7 +16,7 @@ const CHUNKS_MAX: usize = 1_000;
 impl Base {
     /// Sets [`Base::cut_off`], if the topic is terminated.
     pub(super) async fn find_cut_off(&mut self) {
-        if !self.terminated {
+        if !self.terminated || self.is_sealing {
             return;
         }
         match first_cut_off(self).await {
@@ -37,6 +37,9 @@ async fn first_cut_off(base: &mut Base) -> Result<Option<Position>, TopicError> 
     let mut first = None;
     for position in std::iter::successors(last, |position| list.previous(*position)).take(CHUNKS_MAX) {
         let Some(entry) = finder.read_at_or_after(position).await? else { break };
+        if entry.summary.marker_type.is_some() {
+            continue;
+        }
         if entry.summary.chunk.as_ref().is_none_or(|chunk| chunk.id + 1 >= chunk.total) {
             break;
         }

@@ -10,10 +10,12 @@ use super::delivery::ReadDone;
 use super::request::Name;
 use super::subscription::{CursorWriteDone, DeadLetterDone};
 use super::upkeep::{AgeCheckDone, ReviewDone};
+use crate::transactions;
 
 /// A result reported by a background task. The number of queued events is bounded by the work that may be in
 /// progress: one backlog age check, one retention review and two compaction steps per topic, and two reads,
-/// one preparation job, one cursor write and 100 dead letters per subscription.
+/// one preparation job, one cursor write and 100 dead letters per subscription. Transactions add one join for each waiting
+/// request, and one cursor write for each subscription that they end in.
 pub(super) enum Event {
     Read(Box<ReadDone>),
     CursorWriteDone(CursorWriteDone),
@@ -23,6 +25,7 @@ pub(super) enum Event {
     DeadLetterDone(Box<DeadLetterDone>),
     /// The job that prepares entries for this subscription has finished.
     Prepared(Name),
+    Transaction(Box<transactions::Event>),
 }
 
 const _: () = assert!(size_of::<Event>() <= 24);
@@ -76,5 +79,11 @@ impl From<compaction::Event> for Event {
 impl From<DeadLetterDone> for Event {
     fn from(done: DeadLetterDone) -> Event {
         Event::DeadLetterDone(Box::new(done))
+    }
+}
+
+impl From<transactions::Event> for Event {
+    fn from(event: transactions::Event) -> Event {
+        Event::Transaction(Box::new(event))
     }
 }

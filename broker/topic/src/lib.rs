@@ -4,8 +4,8 @@
 //! depend on sockets, HTTP, namespaces or frame formats. It replies through [`Client`], and receives its
 //! policies as plain values.
 //!
-//! The modules `publishing`, `subscription`, `delivery`, `index`, `upkeep` and `compaction` each keep their
-//! own state, and the actor routes events to them. `base` holds their shared state.
+//! The modules `publishing`, `subscription`, `delivery`, `index`, `transactions`, `upkeep` and `compaction` each
+//! keep their own state, and the actor routes events to them. `base` holds their shared state.
 //!
 //! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
 //! paths.
@@ -48,6 +48,7 @@ mod tests;
 mod timeline;
 mod timer;
 pub mod timestamp;
+pub mod transactions;
 mod upkeep;
 mod why;
 
@@ -64,7 +65,7 @@ pub use error::{Holder, TopicError};
 pub use gauges::Gauges;
 pub use handle::Handle;
 pub use in_process::{InProcess, TopicEvent, client_with_callback};
-pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Read, SequenceError};
+pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Isolation, Read, SequenceError};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if};
 pub use publishing::{ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};
 pub use rates::{PublishQuota, ResourceGroups};
@@ -105,8 +106,8 @@ pub async fn is_filtered(
     converter.run(entry.headers_and_payload.clone(), rejects).await
 }
 
-/// Returns whether the name belongs to an internal cursor (compaction or deduplication) and not to a
+/// Returns whether the name belongs to an internal cursor (compaction, deduplication or transactions) and not to a
 /// subscription.
 pub fn is_internal_cursor(name: &str) -> bool {
-    [compaction::CURSOR, publishing::DEDUPLICATION_CURSOR].contains(&name)
+    [compaction::CURSOR, publishing::DEDUPLICATION_CURSOR, transactions::CURSOR].contains(&name)
 }

@@ -18,6 +18,7 @@ use super::request::{
 };
 use super::subscription::AckWaiter;
 use crate::policies::TopicPolicies;
+use crate::transactions::Claim;
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, TopicError>>;
 
@@ -40,6 +41,7 @@ impl<T> AdmissionReply<T> {
 
 pub(crate) enum Message {
     Publish(Publish),
+    PublishIn(Box<(Publish, Claim)>),
     Flow(ConsumerKey, u32),
     Ack(ConsumerKey, Acks, Option<Box<AckWaiter>>),
     Redeliver(ConsumerKey, Vec<Position>, Option<u64>),

@@ -27,8 +27,10 @@ use super::rates::ResourceGroups;
 use super::request::Name;
 use super::subscription::{StoreElsewhere, Subscriptions, take_over_cursors};
 use super::upkeep::{StorageTimes, Upkeep};
+use crate::admin::SEALED_PROPERTY;
 use crate::dispatch::Limits;
 use crate::policies::{PolicySource, TopicPolicies};
+use crate::transactions;
 
 /// Dependencies and settings that all topics of a broker share. Cheap to clone.
 #[derive(Clone)]
@@ -137,12 +139,17 @@ pub async fn open_if(
     };
     let (sender, mailbox) = mailbox();
     let (events, reported) = Events::new();
+    let is_sealing =
+        log.stored().is_ok_and(|ml| ml.terminated().is_none() && ml.property(SEALED_PROPERTY).is_some());
     let base = Base {
         name: Arc::from(name.as_str()),
         partition: name.partition().and_then(|n| i32::try_from(n).ok()),
         cache: TailCache::new(env.limits.tail_cache_bytes, Arc::clone(&env.tail_budget)),
         policies: TopicPolicies::default(),
-        terminated: log.stored().is_ok_and(|ml| ml.terminated().is_some()),
+        terminated: is_sealing || log.stored().is_ok_and(|ml| ml.terminated().is_some()),
+        is_sealing,
+        transactions: None,
+        unstable_from: None,
         cut_off: None,
         log,
         index: None,
@@ -152,8 +159,7 @@ pub async fn open_if(
         // The previous owner may have stopped before it finished trimming.
         due: PendingWork { trim: true, ..PendingWork::default() },
         failed: None,
-        #[cfg(test)]
-        readable_max: None,
+
         quorums: env.config.quorums,
         env,
     };
@@ -172,6 +178,8 @@ pub async fn open_if(
     topic.set_policies(policies);
     topic.recover(cursors).await?;
     Box::pin(topic.recover_index()).await?;
+    Box::pin(topic.base.locate_open_transactions()).await?;
+    topic.publish_bounds();
     Box::pin(topic.base.find_cut_off()).await;
     topic.write_gauges(None);
     let handle = Handle::new(status, sender);
@@ -197,8 +205,9 @@ async fn check_non_persistent(env: &TopicEnv, conditions: Conditions) -> Result<
 }
 
 impl Topic {
-    /// Restores subscriptions, deduplication and compaction from the cursors of earlier owners.
+    /// Restores subscriptions, deduplication, transactions and compaction from the cursors of earlier owners.
     async fn recover(&mut self, cursors: Vec<TakenOver>) -> Result<(), TopicError> {
+        let mut of_transactions = None;
         for taken in cursors {
             let name = Name::from(taken.name());
             let (store, cursor, properties) = taken.restore(self.base.log.ledgers());
@@ -207,12 +216,13 @@ impl Topic {
                     self.publishing.recover_deduplication(store, cursor, &mut self.base).await?;
                 }
                 compaction::CURSOR => self.recover_compaction(store, cursor),
+                transactions::CURSOR => of_transactions = Some((store, cursor)),
                 _ => {
                     let stored = (store, cursor, properties);
                     self.subscriptions.restore(&name, stored, &mut self.base)?;
                 }
             }
         }
-        Ok(())
+        Box::pin(self.base.recover_transactions(of_transactions)).await
     }
 }

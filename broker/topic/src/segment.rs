@@ -88,6 +88,7 @@ impl Handle {
             let (base, is_read) = (&topic.base, topic.subscriptions.are_all_at_end(&topic.base));
             Ok(base.terminated
                 && is_read
+                && !base.has_open_transactions()
                 && !topic.upkeep.waits_for_readers(base)
                 && topic.compacted().is_none())
         })

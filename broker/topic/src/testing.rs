@@ -209,22 +209,28 @@ impl Peer {
     }
 
     pub fn send_with(&mut self, text: &str, metadata: api::MessageMetadata) {
+        let publish = self.next_publish(text, metadata);
+        self.topic.publish(publish);
+    }
+
+    /// Returns the next message of producer 0, without publishing it.
+    pub fn next_publish(&mut self, text: &str, metadata: api::MessageMetadata) -> Publish {
         let metadata = api::MessageMetadata {
             producer_name: "p".into(),
             sequence_id: self.sent,
             publish_time: metadata.publish_time.max(1),
             ..metadata
         };
-        self.topic.publish(Publish {
+        self.sent += 1;
+        Publish {
             key: self.producer(0),
-            sequence_id: self.sent,
+            sequence_id: metadata.sequence_id,
             highest_sequence_id: None,
             is_chunk: false,
             format: Format::Pulsar,
             headers_and_payload: entry::build(&metadata, text.as_bytes()),
             ticket: ByteBudget::new(1 << 20).try_acquire(1).unwrap(),
-        });
-        self.sent += 1;
+        }
     }
 
     /// Publishes the texts, waits for all receipts and returns the positions.

@@ -170,8 +170,12 @@ impl Verb {
             Some((name, path)) if values.find(name).is_some() => path,
             _ => self.path,
         };
-        // Lookup paths are not under `/admin/v2`.
-        let root = if template.starts_with("/lookup/") { "" } else { "/admin/v2" };
+        // Lookups and transactions are not under `/admin/v2`.
+        let root = if template.starts_with("/lookup/") || template.starts_with("/admin/v3/") {
+            ""
+        } else {
+            "/admin/v2"
+        };
         let mut path = format!("{root}{}", path::fill(template, &values)?);
         let mut separator = '?';
         for (name, key) in self.query {

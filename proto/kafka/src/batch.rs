@@ -22,12 +22,14 @@ const MAGIC_AT: usize = 16;
 const CHECKSUM_AT: usize = 17;
 const ATTRIBUTES_AT: usize = 21;
 const MAX_TIMESTAMP_AT: usize = 35;
+const PRODUCER_ID_AT: usize = 43;
 const COUNT_AT: usize = 57;
 
 const MAGIC: u8 = 2;
 const CODEC: i16 = 0b111;
 const APPEND_TIME: i16 = 1 << 3;
-const TRANSACTIONAL_OR_CONTROL: i16 = 0b11 << 4;
+const TRANSACTIONAL: i16 = 1 << 4;
+const CONTROL: i16 = 1 << 5;
 
 /// Maximum number of records in a batch. Readers allocate memory in proportion to the count.
 const RECORDS_MAX: i32 = 1 << 20;
@@ -115,8 +117,11 @@ impl Header {
         let Some(&codec) = codecs.get((attributes & CODEC) as usize) else {
             return invalid("the compression codec is unknown");
         };
-        if attributes & TRANSACTIONAL_OR_CONTROL != 0 {
-            return invalid("transactions are not supported");
+        if attributes & CONTROL != 0 {
+            return invalid("only a broker may write a control batch");
+        }
+        if attributes & TRANSACTIONAL != 0 && sequence.producer_id < 0 {
+            return invalid("a transactional batch must have a producer id");
         }
         if !(0..RECORDS_MAX).contains(&last_offset_delta) || !(1..=last_offset_delta + 1).contains(&count) {
             return invalid(COUNT_RULE);
@@ -158,6 +163,33 @@ pub fn verify_checksum(batch: &[u8]) -> Result<Header, BatchError> {
 /// Returns the number of records in a batch. The caller must have validated the header first.
 pub fn record_count(batch: &[u8]) -> u32 {
     (&batch[COUNT_AT..]).get_u32()
+}
+
+/// Returns whether a batch is part of a transaction. The caller must have validated the header first.
+#[doc(hidden)]
+pub fn is_transactional(batch: &[u8]) -> bool {
+    (&batch[ATTRIBUTES_AT..]).get_i16() & TRANSACTIONAL != 0
+}
+
+/// Returns whether the bytes start with a control batch, which has no records for applications.
+#[doc(hidden)]
+pub fn is_control(batch: &[u8]) -> bool {
+    batch.len() >= HEADER_BYTES && (&batch[ATTRIBUTES_AT..]).get_i16() & CONTROL != 0
+}
+
+/// Builds the control batch that ends a transaction. It takes one offset.
+#[doc(hidden)]
+pub fn build_control(is_committed: bool, producer_id: i64, epoch: i16, unix_ms: i64) -> Bytes {
+    // The key is a version and the outcome. The value is a version and the coordinator's epoch.
+    let key = Bytes::copy_from_slice(&[0, 0, 0, u8::from(is_committed)]);
+    let value = Bytes::from_static(&[0; 6]);
+    let record = Record { timestamp: unix_ms, key: Some(key), value: Some(value), ..Record::default() };
+    let mut out = BytesMut::from(build(&[record], 0));
+    (&mut out[ATTRIBUTES_AT..]).put_i16(TRANSACTIONAL | CONTROL);
+    let mut producer = &mut out[PRODUCER_ID_AT..];
+    producer.put_i64(producer_id);
+    producer.put_i16(epoch);
+    sealed(out)
 }
 
 /// Builds an uncompressed batch that covers the offsets up to `last_offset_delta`, including any without a
@@ -291,7 +323,7 @@ mod tests {
         assert_eq!(verify(&changed(70, 0)), Err(BatchError::Checksum));
         let cases = [
             (16, 1, "magic"),
-            (22, 0x10, "transactional"),
+            (22, 0x10, "transactional without a producer id"),
             (22, 5, "codec"),
             (26, 2, "offsets"),
             (61, 0x22, "a record's length"),

@@ -32,6 +32,17 @@ pub struct Partition {
 /// Encodes a complete Fetch response frame. The partitions of each topic must be adjacent in `partitions`.
 /// The response never creates a fetch session.
 pub fn answer(header: &Header, error: Code, partitions: &[Partition]) -> Vec<Bytes> {
+    answer_with_stable(header, error, partitions, partitions.iter().map(|partition| partition.end))
+}
+
+/// Encodes a response like [`answer`]. `stable` yields the last stable offset of each partition.
+#[doc(hidden)]
+pub fn answer_with_stable(
+    header: &Header,
+    error: Code,
+    partitions: &[Partition],
+    mut stable: impl Iterator<Item = i64>,
+) -> Vec<Bytes> {
     let version = header.version;
     let mut writer =
         Writer { head: BytesMut::new(), batches: Vec::new(), is_flexible: version >= FIRST_FLEXIBLE };
@@ -47,7 +58,9 @@ pub fn answer(header: &Header, error: Code, partitions: &[Partition]) -> Vec<Byt
     for topic in topics() {
         writer.name(&topic[0].topic);
         writer.length(topic.len());
-        topic.iter().for_each(|partition| writer.partition(partition, version));
+        for (partition, stable) in topic.iter().zip(&mut stable) {
+            writer.partition(partition, stable, version);
+        }
         writer.end();
     }
     writer.end();
@@ -63,16 +76,15 @@ struct Writer {
 }
 
 impl Writer {
-    fn partition(&mut self, partition: &Partition, version: i16) {
+    fn partition(&mut self, partition: &Partition, stable: i64, version: i16) {
         self.head.put_i32(partition.index);
         self.head.put_i16(partition.error.code());
-        // The last stable offset equals the high watermark, because there are no transactions.
         self.head.put_i64(partition.end);
-        self.head.put_i64(partition.end);
+        self.head.put_i64(stable);
         if version >= 5 {
             self.head.put_i64(partition.start);
         }
-        // The list of aborted transactions is empty.
+        // The list of aborted transactions is empty, because the broker leaves their records out.
         self.length(0);
         if version >= 11 {
             // The value -1 means that there is no preferred read replica.

@@ -13,6 +13,8 @@ pub mod fetch;
 pub mod frame;
 pub mod produce;
 pub mod record;
+#[doc(hidden)]
+pub mod transactions;
 
 pub use api::Api;
 pub use kacrab_protocol::generated::ErrorCode as Code;

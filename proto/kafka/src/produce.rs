@@ -9,8 +9,7 @@ use super::{ProtocolError, Text};
 
 const FIRST_FLEXIBLE: i16 = 9;
 
-/// A decoded Produce request. The transactional id is omitted, because each batch has its own transactional
-/// flag.
+/// A decoded Produce request, without its transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Produce {
     /// The `acks` setting of the producer. 0 means that the client expects no response.
@@ -60,12 +59,22 @@ pub fn first_topic(mut body: Bytes, version: i16) -> Option<Text> {
     name(&mut body, is_flexible).ok()
 }
 
-fn head(body: &mut Bytes, is_flexible: bool) -> Result<Produce, ProtocolError> {
-    let _transactional_id = if is_flexible {
+/// Reads the transactional id from the body of a Produce request, if it has one.
+#[doc(hidden)]
+pub fn transactional_id(body: &Bytes, version: i16) -> Option<Text> {
+    nullable_name(&mut body.clone(), version >= FIRST_FLEXIBLE).ok()?
+}
+
+fn nullable_name(body: &mut Bytes, is_flexible: bool) -> Result<Option<Text>, ProtocolError> {
+    Ok(if is_flexible {
         wire::read_compact_nullable_string(body)?
     } else {
         wire::read_nullable_string(body)?
-    };
+    })
+}
+
+fn head(body: &mut Bytes, is_flexible: bool) -> Result<Produce, ProtocolError> {
+    let _transactional_id = nullable_name(body, is_flexible)?;
     Ok(Produce { acks: wire::read_i16(body)?, timeout_ms: wire::read_i32(body)?, partitions: Vec::new() })
 }
 

@@ -13,6 +13,7 @@ use prost::Message;
 
 use super::api::BaseCommand;
 use super::command::{Command, kind};
+use crate::coordinator_watch::WatchRequest;
 use magnetar_proto_base::read_buffer::{PREFIX_BYTES, take_frame};
 
 #[expect(deprecated, reason = "re-exported at the path of an earlier release")]
@@ -84,6 +85,28 @@ impl Decoder {
             None => Ok(None),
         }
     }
+
+    /// Decodes the next frame like [`Self::decode`], and also accepts the requests that are not a [`Command`].
+    #[doc(hidden)]
+    pub fn decode_request(&mut self, buf: &mut BytesMut) -> Result<Option<Incoming>, FrameError> {
+        let Some(mut frame) = take_frame(buf, self.max_frame)? else { return Ok(None) };
+        match decode_frame(frame.clone(), self.max_command) {
+            Ok(frame) => Ok(Some(Incoming::Frame(frame))),
+            Err(error @ FrameError::UnknownCommand(_)) => {
+                frame.advance(COMMAND_LENGTH_BYTES);
+                WatchRequest::decode(frame).map(|request| Some(Incoming::Watch(request))).ok_or(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Anything that a client may send to a broker.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq)]
+pub enum Incoming {
+    Frame(Frame),
+    Watch(WatchRequest),
 }
 
 /// Appends a frame that contains only a command to `out`.

@@ -12,6 +12,9 @@ pub type Entry = (Duration, Event);
 /// Connects a request with its response.
 pub type RequestId = u64;
 
+/// Identifies a transaction within one history.
+pub type Transaction = u64;
+
 /// Identifies a message. A producer numbers its messages in the order in which it first sends them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Message {
@@ -113,6 +116,12 @@ pub enum Outcome {
 pub enum Event {
     /// A producer sends a message for the first time. `not_before` is its delivery time, if it is delayed.
     Sent { message: Message, key: String, is_tombstone: bool, not_before: Option<Duration> },
+    /// A message that was just sent is part of a transaction.
+    Enlisted { transaction: Transaction, message: Message },
+    /// A client begins to send the request that commits its transaction.
+    Committing { transaction: Transaction },
+    /// A client learned the outcome of a transaction.
+    Ended { transaction: Transaction, is_committed: bool },
     /// The broker confirmed that the message is stored. The receipt of a duplicate has no position.
     Stored { message: Message, partition: u32, position: Option<Position> },
     /// A reader received a message. `entry_key` is the key that the broker dispatches by.
@@ -154,6 +163,7 @@ impl Event {
     pub fn message(&self) -> Option<Message> {
         match *self {
             Event::Sent { message, .. }
+            | Event::Enlisted { message, .. }
             | Event::Stored { message, .. }
             | Event::Delivered { message, .. }
             | Event::Acked { message, .. }

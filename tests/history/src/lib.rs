@@ -10,7 +10,9 @@ mod rule;
 mod workload;
 
 pub use check::check;
-pub use event::{Change, Entry, Event, Message, Outcome, Position, Register, RequestId, Scope, Session};
+pub use event::{
+    Change, Entry, Event, Message, Outcome, Position, Register, RequestId, Scope, Session, Transaction,
+};
 pub use rule::{Rule, Violation};
 pub use workload::{
     ClientId, Compaction, Duplicates, Order, Producer, Reader, Retention, Source, Topic, TopicId, Workload,

@@ -10,6 +10,10 @@ pub enum Rule {
     NothingInvented,
     /// Every stored message reaches every reader until it is acknowledged, unless a policy has removed it.
     NothingLost,
+    /// A message of a transaction is delivered only after its client has asked for the commit, and never after an abort.
+    OnlyCommitsAreRead,
+    /// If any part of a transaction takes effect, all parts do.
+    TransactionIsAtomic,
     /// A message id or an offset always refers to the same message.
     PositionIsStable,
     /// The log start offset and the high watermark of a partition do not move back.

@@ -38,6 +38,7 @@ func main() {
 		"failover":      failover,
 		"churn":         churn,
 		"deduplication": deduplication,
+		"transactions":  transactions,
 	}
 	for _, name := range os.Args[3:] {
 		b := &broker{serviceURL: os.Args[1], httpURL: os.Args[2]}

@@ -19,8 +19,19 @@ fn subscriptions_positions_redelivery_and_churn() -> Result<()> {
     let mut standalone = Standalone::start(dir.path())?;
     let mut program = Command::new(program);
     program.args([standalone.service_url(), standalone.http_url()]);
-    program.args(["subscriptions", "delivery", "positions", "schemas", "failover", "churn", "deduplication"]);
+    program.args([
+        "subscriptions",
+        "delivery",
+        "positions",
+        "schemas",
+        "failover",
+        "churn",
+        "deduplication",
+        "transactions",
+    ]);
     driver::run(&mut program, &mut standalone).context("go")?;
-    println!("RAN interop go: subscriptions delivery positions schemas failover churn deduplication");
+    println!(
+        "RAN interop go: subscriptions delivery positions schemas failover churn deduplication transactions"
+    );
     Ok(())
 }

@@ -103,3 +103,16 @@ fn a_broker_relays_messages_to_the_owner_of_their_topic() -> Result<()> {
 fn entries_that_expand_are_converted_within_limits() -> Result<()> {
     run("conversion", Ok(()))
 }
+
+#[test]
+fn transactions_are_atomic_for_the_readers_of_both_protocols() -> Result<()> {
+    run("transactions", variable("MAGNETAR_KAFKA").map(drop))
+}
+
+#[test]
+fn transactional_copiers_of_both_protocols_copy_each_message_once_during_faults() -> Result<()> {
+    run(
+        "exactly_once",
+        variable("MAGNETAR_KAFKA").and(variable("MAGNETAR_JAVA")).and(etcd::program()).map(drop),
+    )
+}

@@ -24,6 +24,7 @@ TOOLS = {
     "offsets": "GetOffsetShell",
     "verifiable-producer": "VerifiableProducer",
     "verifiable-consumer": "VerifiableConsumer",
+    "transactions": "TransactionsCommand",
 }
 
 

@@ -58,7 +58,22 @@ fn readers_and_consumers_go_where_they_are_told() -> Result<()> {
 
 #[test]
 fn producers_share_a_topic_as_they_asked_for() -> Result<()> {
-    run(&["access_modes", "transactions"])
+    run(&["access_modes"])
+}
+
+#[test]
+fn the_messages_and_acknowledgements_of_a_transaction_take_effect_together() -> Result<()> {
+    run(&["transactions"])
+}
+
+#[test]
+fn a_transaction_of_the_client_of_pulsar_5_spans_regular_topics_and_splits() -> Result<()> {
+    run_in(
+        java::command_v5(HEAP),
+        "pulsar-client-v5 transactions",
+        "magnetar.pulsar.SegmentTransactions",
+        &[],
+    )
 }
 
 #[test]

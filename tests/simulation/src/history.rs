@@ -2,7 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use magnetar_test_history::{Change, Entry, Event, Message, Outcome, Position, RequestId, Rule, Session};
+use magnetar_test_history::{
+    Change, Entry, Event, Message, Outcome, Position, RequestId, Rule, Session, Transaction,
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -19,13 +21,20 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn record(&self, event: Event) {
         tracing::debug!(target: "history", "{event:?}");
-        if matches!(event, Event::Stored { .. } | Event::AckConfirmed { .. } | Event::Answered { .. }) {
+        if matches!(
+            event,
+            Event::Stored { .. }
+                | Event::AckConfirmed { .. }
+                | Event::Answered { .. }
+                | Event::Committing { .. }
+                | Event::Ended { .. }
+        ) {
             self.confirmed.notify_waiters();
         }
         self.entries.lock().push((now(), event));
     }
 
-    /// Returns when a client next receives a confirmation.
+    /// Returns when a client next receives a confirmation, or asks for a commit.
     pub(crate) async fn next_confirmation(&self) {
         self.confirmed.notified().await;
     }
@@ -41,6 +50,10 @@ impl History {
     /// Returns a session that begins now.
     pub(crate) fn session(&self, reader: StepId, partition: u32) -> Session {
         Session { id: self.next_id(), reader, partition, opened: now() }
+    }
+
+    pub(crate) fn new_transaction(&self) -> Transaction {
+        self.next_id()
     }
 
     /// Records that a reader without a subscription has received and processed a message.

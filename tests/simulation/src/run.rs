@@ -48,8 +48,10 @@ pub(crate) fn run(seed: u64, left_out: &BTreeSet<StepId>, log: Targets) -> ExitC
     let faults = plan.steps.iter().filter(|step| matches!(step.action, Action::Inject(_))).count();
     let suspended = plan.suspended_time().as_secs();
     let messages = history.iter().filter(|(_, event)| matches!(event, Event::Sent { .. })).count();
+    let commits =
+        history.iter().filter(|(_, event)| matches!(event, Event::Ended { is_committed: true, .. })).count();
     println!(
-        "{PASSED} seconds={} suspended={suspended} messages={messages} operations={} events={} faults={faults} trace={:016x}",
+        "{PASSED} seconds={} suspended={suspended} messages={messages} commits={commits} operations={} events={} faults={faults} trace={:016x}",
         now().as_secs() - suspended,
         plan.operations().count(),
         history.len(),
@@ -119,6 +121,10 @@ fn time_and_host(out: &mut Writer<'_>) -> fmt::Result {
 fn print_violation(violation: &Violation, history: &[Entry]) {
     let is_named = |name: &str| violation.details.contains(name);
     let mut hidden = BTreeSet::new();
+    let transactions = BTreeSet::from_iter(history.iter().filter_map(|(_, event)| match event {
+        Event::Enlisted { transaction, message } if violation.messages.contains(message) => Some(transaction),
+        _ => None,
+    }));
     for (at, event) in history {
         let is_relevant = match event {
             Event::Requested { request, change: Change::Write { register, .. } }
@@ -132,6 +138,9 @@ fn print_violation(violation: &Violation, history: &[Entry]) {
             Event::Assigned { .. } | Event::MemberCommitted { .. } => violation.rule == Rule::OneGeneration,
             Event::Bounds { .. } => violation.rule == Rule::OffsetsAdvance,
             Event::Owns { member, .. } => is_named(member),
+            Event::Committing { transaction } | Event::Ended { transaction, .. } => {
+                transactions.contains(transaction) || is_named(&format!("transaction {transaction} "))
+            }
             other => other.message().is_none_or(|message| violation.messages.contains(&message)),
         };
         if is_relevant {

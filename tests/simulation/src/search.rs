@@ -19,7 +19,7 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(180);
 const IDLE_SPEED_MIN: u32 = 100;
 
 /// The figures that a run reports if it passes.
-const FIGURES: [&str; 6] = ["seconds", "suspended", "messages", "operations", "events", "faults"];
+const FIGURES: [&str; 7] = ["seconds", "suspended", "messages", "commits", "operations", "events", "faults"];
 
 /// The output of one run.
 struct Report(String);
@@ -108,10 +108,11 @@ pub(crate) fn search(seeds: Range<u64>, time_limit: Duration, jobs: usize, keep_
     });
 
     let Totals { runs, figures, failed_seeds } = totals.into_inner();
-    let [seconds, suspended, messages, operations, events, faults] = figures;
+    let [seconds, suspended, messages, commits, operations, events, faults] = figures;
     println!(
         "{} of {runs} seeds failed in {:.0?}; the others covered {:.1} simulated hours and {} days of suspension, \
-         {messages} messages, {operations} admin operations, {faults} faults and {events} events",
+         {messages} messages, {commits} committed transactions, {operations} admin operations, \
+         {faults} faults and {events} events",
         failed_seeds.len(),
         clock.now(),
         seconds as f64 / 3600.0,

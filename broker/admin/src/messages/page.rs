@@ -105,6 +105,7 @@ impl Browser {
                         search.search_entry(
                             entry.position,
                             &entry.bytes,
+                            history.is_aborted(entry.position),
                             history.acknowledged(entry.position),
                         )
                     }),

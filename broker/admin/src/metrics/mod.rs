@@ -7,6 +7,7 @@
 mod families;
 mod kafka;
 mod lines;
+mod transactions;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -44,18 +45,24 @@ pub(crate) async fn scrape(State(service): State<Arc<BrokerService>>) -> Respons
 pub(crate) async fn scrape_summary(State(service): State<Arc<BrokerService>>) -> Response {
     let Some(census) = service.census().await else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
     let own = Arc::clone(&service);
+    let mut registry = Registry::default();
+    transactions::register(&mut registry, &service).await;
     response(
         service
             .searches
             .counting
-            .compute(move || summary(&own, &census))
+            .compute(move || summary(&own, &census, registry))
             .await
             .unwrap_or(Err(std::fmt::Error)),
     )
 }
 
-fn summary(service: &BrokerService, census: &Census) -> Result<String, std::fmt::Error> {
-    let (mut registry, now_ms) = (Registry::default(), service.clock.unix_ms());
+fn summary(
+    service: &BrokerService,
+    census: &Census,
+    mut registry: Registry,
+) -> Result<String, std::fmt::Error> {
+    let now_ms = service.clock.unix_ms();
     let families = Families::register(&mut registry);
     families.broker(service, census.loaded, &total(census, now_ms));
     for at in Sort::ALL.into_iter().flat_map(|(_, sort)| largest(census, sort, SUMMARY_TOPICS_MAX, now_ms)) {
@@ -108,6 +115,7 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     if service.config.kafka.is_some() {
         kafka::register(&mut registry, service, &topics).await;
     }
+    transactions::register(&mut registry, service).await;
     let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
     for (topic, figures) in service.unloaded.figures() {
         if !loaded.contains(&topic) && service.ownership.is_owned(&topic) {

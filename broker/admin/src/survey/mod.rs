@@ -28,8 +28,9 @@ pub struct Overview {
 }
 
 impl Overview {
-    pub(crate) fn new(summary: Summary, storage: Storage) -> Overview {
-        let alerts = alerts::of(&summary, &storage);
+    pub(crate) fn new(summary: Summary, storage: Storage, transactions: Vec<Alert>) -> Overview {
+        let mut alerts = alerts::of(&summary, &storage);
+        alerts.extend(transactions);
         let health = match &alerts[..] {
             [] => "All is well: every broker and bookie is responding, and no topic is blocked or throttled."
                 .to_owned(),

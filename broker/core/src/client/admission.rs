@@ -43,6 +43,7 @@ impl BrokerService {
     }
 
     pub(super) async fn load_for_producer(&self, name: &TopicName) -> Result<Handle, ClientError> {
+        check_writable(name)?;
         Ok(self.topics.get_or_load_for(name, true, Purpose::Publish).await?)
     }
 
@@ -86,4 +87,15 @@ impl BrokerService {
         }
         Ok(())
     }
+}
+
+/// Fails for a topic that only brokers may write to. A client's entry would stop the topic's coordinator.
+pub fn check_writable(topic: &TopicName) -> Result<(), ClientError> {
+    if crate::transactions::is_state_topic(topic) {
+        return Err(TopicError::NotAllowed(format!(
+            "{topic} stores the state of transactions; only brokers write to it"
+        ))
+        .into());
+    }
+    Ok(())
 }

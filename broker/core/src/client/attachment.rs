@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_broker_message::Format;
+use magnetar_broker_topic::transactions::Claim;
 use magnetar_broker_topic::{
     AddProducer, ConnectionId, Handle, Origin, PUBLISH_COST_BYTES, ProducerKey, Publish, client_with_callback,
 };
@@ -91,6 +92,7 @@ impl Attachment {
         incarnation: Incarnation,
         events: Events,
     ) -> Result<Self, ClientError> {
+        super::check_writable(name)?;
         if options.schema == EntrySchema::Absent {
             service.producer_schema(name, None).await?;
         }
@@ -135,6 +137,11 @@ impl Attachment {
 
     /// Waits for memory budget and sends one entry. Cancel-safe: a cancelled call has sent nothing.
     pub(super) async fn send(&mut self, tag: u64, entry: Bytes) {
+        self.send_in(tag, entry, None).await;
+    }
+
+    /// Sends an entry like [`Self::send`]. Only a producer on a topic of this broker may pass a claim.
+    pub(super) async fn send_in(&mut self, tag: u64, entry: Bytes, claim: Option<Claim>) {
         let cost = entry.len() + PUBLISH_COST_BYTES;
         match &self.link {
             Link::Local(local) => {
@@ -146,7 +153,7 @@ impl Attachment {
                     Budget::Given(budget) => budget.acquire(cost).await,
                 };
                 let Some(sequence_id) = self.receipts.lock().begin(tag, None) else { return };
-                local.topic.publish(Publish {
+                let publish = Publish {
                     key: local.key,
                     sequence_id,
                     highest_sequence_id: None,
@@ -154,9 +161,14 @@ impl Attachment {
                     format: local.format,
                     headers_and_payload: entry,
                     ticket,
-                });
+                };
+                match claim {
+                    Some(claim) => local.topic.publish_in(publish, claim),
+                    None => local.topic.publish(publish),
+                }
             }
             Link::Remote(remote) => {
+                assert!(claim.is_none(), "the relay does not carry transactions");
                 let ticket = Arc::new(remote.budget().acquire(cost).await);
                 let begun = self.receipts.lock().begin(tag, Some(Arc::clone(&ticket)));
                 let Some(sequence_id) = begun else { return };

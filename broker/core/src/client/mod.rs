@@ -19,7 +19,7 @@ mod retry;
 mod tests;
 mod window;
 
-pub use admission::Admitted;
+pub use admission::{Admitted, check_writable};
 pub use batch_writer::BatchWriter;
 pub use consumer::{Consumer, ConsumerOptions};
 pub use error::ClientError;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_broker_message::Format;
+use magnetar_broker_topic::transactions::Claim;
 use magnetar_broker_topic::{ConnectionId, Handle, Origin};
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::topic_name::TopicName;
@@ -163,6 +164,14 @@ impl Producer {
             Kind::Attached(attachment) => attachment.send(tag, entry).await,
             Kind::Following(following) => following.send(tag, entry).await,
         }
+    }
+
+    /// Sends an entry like [`Self::send`], as part of a transaction. The producer must come from [`Self::attach`].
+    pub async fn send_in(&mut self, tag: u64, entry: Bytes, claim: Claim) {
+        let Kind::Attached(attachment) = &mut self.0 else {
+            panic!("only an attached producer can send in a transaction")
+        };
+        attachment.send_in(tag, entry, Some(claim)).await;
     }
 
     /// Detaches the producer from the topic. Unlike a drop, this guarantees that later requests do not find

@@ -106,6 +106,11 @@ impl<M: StateMachine> Coordinator<M> {
         .await
     }
 
+    /// Queues an event that has no response. It is dropped if the coordinator has stopped.
+    pub async fn notify(&self, event: impl FnOnce(&mut M) + Send + 'static) {
+        let _ = self.requests.send(Box::new(event)).await;
+    }
+
     pub(super) fn has_stopped(&self) -> bool {
         self.requests.is_closed()
     }

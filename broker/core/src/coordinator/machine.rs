@@ -1,5 +1,8 @@
 //! Defines the contract between a coordinator and its state machine.
 
+use super::Coordinator;
+use crate::service::BrokerService;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,14 +12,20 @@ use tokio::sync::oneshot;
 ///
 /// The records of one event can span several entries, so a crash can leave any prefix of them. The machine must restore a valid
 /// state from every prefix, and from a log in which compaction has kept only the last record of each key.
-pub trait StateMachine: Send + 'static {
+pub trait StateMachine: Sized + Send + 'static {
     /// State that request handlers read without waiting for the coordinator.
     type Shared: Clone + Send + Sync + 'static;
 
     /// Returns the state of an empty shard.
     fn new(now: Duration) -> Self;
 
+    /// Tells a new machine the number of its shard.
+    fn set_shard(&mut self, _shard: u32) {}
+
     fn shared(&self) -> Self::Shared;
+
+    /// Starts the tasks that do IO on the machine's behalf. They must end when the machine is dropped.
+    fn start_helpers(_service: &Arc<BrokerService>, _coordinator: &Coordinator<Self>) {}
 
     /// Applies a stored record. A value of `None` is a tombstone. An error stops the coordinator before it serves anything.
     fn restore(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), UnknownRecord>;

@@ -34,6 +34,7 @@ pub struct Coordinators<M: StateMachine> {
 }
 
 struct Shard<M: StateMachine> {
+    number: u32,
     topic: TopicName,
     /// The latest coordinator, which may have stopped.
     coordinator: Mutex<Option<Coordinator<M>>>,
@@ -50,6 +51,7 @@ enum IfMissing {
 impl<M: StateMachine> Coordinators<M> {
     pub fn new(topic: StateTopic) -> Self {
         let shard = |number| Shard {
+            number,
             topic: topic.shard_topic(number),
             coordinator: Mutex::new(None),
             started: Notify::new(),
@@ -128,7 +130,8 @@ impl<M: StateMachine> Coordinators<M> {
         if let Some(running) = latest.as_ref().filter(|coordinator| !coordinator.has_stopped()) {
             return running.clone();
         }
-        let machine = M::new(service.clock.now());
+        let mut machine = M::new(service.clock.now());
+        machine.set_shard(shard.number);
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let coordinator = Coordinator {
             requests,
@@ -137,6 +140,7 @@ impl<M: StateMachine> Coordinators<M> {
             quota: PublishQuota::default(),
             clock: Arc::clone(&service.clock),
         };
+        M::start_helpers(service, &coordinator);
         let service = Arc::clone(service);
         let state_topic = self.topic;
         let topic = shard.topic.clone();

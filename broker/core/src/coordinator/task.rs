@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use magnetar_broker_message::keyed;
+use magnetar_broker_topic::Isolation;
 use magnetar_broker_topic::{ConnectionId, Handle, Read, Timer, TopicError};
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
@@ -102,7 +103,7 @@ async fn replay(machine: &mut impl StateMachine, topic: &Handle, clock: &SharedC
     let bounds = reader.bounds().ok_or_else(TopicError::closed)?;
     let mut next = bounds.start;
     while next < bounds.end {
-        match reader.read(next, keyed::ENTRY_BYTES).await? {
+        match reader.read(next, keyed::ENTRY_BYTES, Isolation::Uncommitted).await? {
             Read::Entries(entries) => {
                 for entry in entries {
                     let unknown = |UnknownRecord| Failure::UnknownRecord(entry.position);

@@ -7,6 +7,9 @@ use axum::http::Method;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_topic::transactions::{
+    Claim, Coordinators, Participant, Status, TransactionError, TransactionId, TransactionInfo,
+};
 use magnetar_broker_topic::{Origin, StoreElsewhere};
 use magnetar_common::topic_name::{TopicName, encode};
 use magnetar_proto::checksum::crc32c;
@@ -18,6 +21,7 @@ use super::BrokerService;
 use super::peers::topic_path;
 use crate::client::{BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions};
 use crate::namespace::Purpose;
+use crate::transactions;
 
 /// The subscription that retains the entries of a dead-letter topic. Without a subscription they would be
 /// deleted immediately.
@@ -25,7 +29,7 @@ const DEAD_LETTER_SUBSCRIPTION: &str = "dead-letters";
 
 const STOPPING: &str = "the broker is stopping";
 
-/// The writer of dead letters for this broker's topics. It is created before the service, because topics need
+/// The link from this broker's topics to other topics and to transaction coordinators. It is created before the service, because topics need
 /// it when they are loaded.
 #[derive(Default)]
 pub struct EntryStore {
@@ -60,6 +64,35 @@ impl StoreElsewhere for EntryStore {
             self.waiting.lock().entry(topic).or_insert_with_key(start_writer).push(Letter { entry, reply });
         }
         outcome.map(|outcome| outcome.unwrap_or_else(|_| Err(STOPPING.into()))).boxed()
+    }
+
+    fn coordinators(&self) -> Option<&dyn Coordinators> {
+        Some(self)
+    }
+}
+
+impl EntryStore {
+    fn running(&self) -> Result<Arc<BrokerService>, TransactionError> {
+        self.service
+            .get()
+            .and_then(Weak::upgrade)
+            .ok_or_else(|| TransactionError::Unavailable(STOPPING.into()))
+    }
+}
+
+impl Coordinators for EntryStore {
+    fn join(
+        &self,
+        claim: Claim,
+        participant: Participant,
+    ) -> BoxFuture<'static, Result<TransactionInfo, TransactionError>> {
+        let service = self.running();
+        async move { transactions::join(&service?, claim, participant).await }.boxed()
+    }
+
+    fn status(&self, id: TransactionId) -> BoxFuture<'static, Result<Status, TransactionError>> {
+        let service = self.running();
+        async move { transactions::status(&service?, id).await }.boxed()
     }
 }
 
@@ -148,6 +181,7 @@ impl BrokerService {
         let is_encrypted = summarize_entry(&entry).map_err(|error| error.to_string())?.is_encrypted;
         let options = ProducerOptions { is_encrypted, ..copy_options(subscription) };
         let stored = async {
+            crate::client::check_writable(topic)?;
             let handle = self.topics.get_or_load_for(topic, true, Purpose::Publish).await?;
             let budget = self.budget_for(&handle);
             let (sender, mut events) = mpsc::unbounded_channel();

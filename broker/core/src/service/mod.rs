@@ -89,6 +89,7 @@ pub struct BrokerService {
     /// Every wire protocol of the broker, with or without a port.
     pub protocols: Vec<Arc<dyn protocol::Protocol>>,
     pub scalable: controller::Scalable,
+    pub(crate) transactions: crate::transactions::Transactions,
     /// The ledger client, used to query bookies for their status.
     pub ledgers: Option<magnetar_ledger::Client>,
     /// The brokers' shares of the resource groups' rate limits. Only the leader uses this field.
@@ -140,6 +141,7 @@ impl BrokerService {
             census: Default::default(),
             protocols: Vec::new(),
             scalable: Default::default(),
+            transactions: Default::default(),
             ledgers: None,
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock))
                 .with_limits(store.clone()),

@@ -188,7 +188,7 @@ impl StoredTopic {
                 self.subscriptions().all(|(_, cursor)| backlog(cursor) == 0)
             }
             Keeps::Subscriptions => {
-                self.cursors.iter().all(|(name, _)| name == magnetar_broker_topic::DEDUPLICATION_CURSOR)
+                self.cursors.iter().all(|(name, _)| is_internal_cursor(name) && name != COMPACTION_CURSOR)
             }
             Keeps::Anything => false,
         };

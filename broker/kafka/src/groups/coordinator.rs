@@ -7,11 +7,13 @@ use std::time::Duration;
 use magnetar_broker_core::coordinator::{self, Unavailable};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::PublishQuota;
+use magnetar_broker_topic::transactions::Decision;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::kafka::Code;
 use tokio::sync::OwnedMutexGuard;
 
+use super::JoinedTransaction;
 use super::assignors::SubscribedTopic;
 use super::classic::{Join, JoinResponse, SyncRequest, SyncResponse};
 use super::consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, JOIN_EPOCH, Member, Subscription};
@@ -238,13 +240,14 @@ impl Coordinator {
         .await
     }
 
-    /// Stores committed offsets. Without an admission, a commit that includes a topic on which the group has
+    /// Stores committed offsets, which stay pending if they are part of a transaction. Without an admission, a commit that includes a topic on which the group has
     /// no offsets is returned unstored. Most commits therefore skip the check of topic limits.
     pub(crate) async fn commit(
         &self,
         name: GroupName,
         identity: MemberIdentity,
         offsets: Vec<(Partition, CommittedOffset)>,
+        transaction: Option<JoinedTransaction>,
         admission: Option<Admission>,
     ) -> Result<Option<FirstCommit>, Code> {
         let seen = self.seen.count;
@@ -259,7 +262,11 @@ impl Coordinator {
                     return Ok(Some(FirstCommit { topics, offsets }));
                 }
             }
-            table.commit(&name, &identity, offsets).map(|()| None)
+            match transaction {
+                Some(transaction) => table.commit_pending(&name, &identity, offsets, transaction),
+                None => table.commit(&name, &identity, offsets),
+            }
+            .map(|()| None)
         })
         .await
     }
@@ -297,15 +304,24 @@ impl Coordinator {
         .await
     }
 
-    /// Returns a group's committed offsets. The map is empty if the group does not exist.
+    /// Returns a group's committed offsets, and the partitions for which an open transaction has a newer one. Both are
+    /// empty if the group does not exist.
     pub(crate) async fn offsets(
         &self,
         name: GroupName,
-    ) -> Result<BTreeMap<Partition, CommittedOffset>, Code> {
+    ) -> Result<(BTreeMap<Partition, CommittedOffset>, BTreeSet<Partition>), Code> {
         self.call(move |table| {
-            Ok(table.groups.get(&name).map(|group| group.offsets().clone()).unwrap_or_default())
+            let group = table.groups.get(&name);
+            Ok(group
+                .map(|group| (group.offsets().clone(), group.pending.partitions().cloned().collect()))
+                .unwrap_or_default())
         })
         .await
+    }
+
+    /// Durably applies the outcome of a transaction to a group's pending offsets. Idempotent.
+    pub(crate) async fn end_transaction(&self, name: GroupName, decision: Decision) -> Result<(), Code> {
+        self.shard.call(move |table| table.end_transaction(&name, decision)).await.map_err(code)
     }
 
     pub(crate) async fn delete_offsets(

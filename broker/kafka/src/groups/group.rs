@@ -14,6 +14,7 @@ use super::consumer::{
 };
 use super::headroom::{Growth, Headroom};
 use super::outbox::Outbox;
+use super::pending::PendingOffsets;
 use super::{GroupName, migration, parse_topic, records};
 
 pub(super) const MEMBERS_MAX: usize = 1_000;
@@ -89,6 +90,7 @@ pub(super) struct Group {
     downgraded: BTreeSet<String>,
     offsets: BTreeMap<Partition, CommittedOffset>,
     offsets_bytes: usize,
+    pub(super) pending: PendingOffsets,
     /// The time at which the group was created or its last member left, in ms since 1970. `None` while the
     /// group has members.
     pub(super) empty_since_ms: Option<u64>,
@@ -96,7 +98,7 @@ pub(super) struct Group {
     pub(super) charged_bytes: usize,
 }
 
-fn cost((topic, _): &Partition, committed: &CommittedOffset) -> usize {
+pub(super) fn cost((topic, _): &Partition, committed: &CommittedOffset) -> usize {
     2 * size_of::<(Partition, CommittedOffset)>() + topic.as_str().len() + committed.metadata.len()
 }
 
@@ -205,6 +207,7 @@ impl Group {
             .values_mut()
             .for_each(|member| member.fail_pending_requests(Code::UnknownMemberId, out));
         self.delete_offsets(name, |_, _| true, out);
+        self.pending.delete(name, |_| true, out);
         let members = self.consumers.iter().flat_map(|consumers| consumers.members.keys());
         out.records.extend(members.chain(&self.downgraded).map(|id| (records::member_key(name, id), None)));
         out.records.push((records::group_key(name), None));
@@ -220,6 +223,22 @@ impl Group {
                 self.classic.renew_session(identity, now)?;
                 if self.classic.state == State::Completing { Err(Code::RebalanceInProgress) } else { Ok(()) }
             }
+        }
+    }
+
+    /// Checks that a transaction may commit offsets for the client (KIP-447). An older client names no member.
+    pub(super) fn check_transactional_commit(
+        &mut self,
+        identity: &MemberIdentity,
+        now: Duration,
+    ) -> Result<(), Code> {
+        if identity.generation < 0 && identity.member.is_empty() && identity.instance.is_none() {
+            return Ok(());
+        }
+        match self.check_commit(identity, now) {
+            Err(Code::RebalanceInProgress) => Ok(()),
+            Err(Code::StaleMemberEpoch) => Err(Code::IllegalGeneration),
+            checked => checked,
         }
     }
 
@@ -307,6 +326,7 @@ impl Group {
     pub(super) fn bytes(&self) -> usize {
         size_of::<Group>()
             + self.offsets_bytes
+            + self.pending.bytes()
             + self.classic.bytes()
             + self.consumers.as_ref().map_or(0, Consumers::bytes)
     }

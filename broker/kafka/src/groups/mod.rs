@@ -14,6 +14,7 @@ mod headroom;
 mod migration;
 mod mixed;
 mod outbox;
+mod pending;
 mod purge;
 mod records;
 mod table;
@@ -25,6 +26,7 @@ mod usage;
 use std::fmt;
 
 use magnetar_broker_core::coordinator::StateTopic;
+use magnetar_broker_topic::transactions::Participant;
 use magnetar_common::topic_name::NamespaceName;
 
 pub(crate) use assignors::{Assignor, Partitions, SubscribedTopic};
@@ -32,6 +34,7 @@ pub(crate) use classic::{Join, JoinResponse, SyncRequest};
 pub(crate) use consumer::{ConsumerHeartbeat, ResolvedTopics, Subscription};
 pub(crate) use coordinator::{Admission, Coordinator, Coordinators, HeartbeatContext};
 pub(crate) use group::{CommittedOffset, Description, MemberDescription, MemberIdentity, Partition};
+pub(crate) use pending::JoinedTransaction;
 pub(crate) use purge::Purge;
 pub(crate) use topic_names::{parse_topic, short_topic_name};
 pub(crate) use usage::UsageByTopic;
@@ -55,6 +58,11 @@ impl GroupName {
         let (tenant, rest) = full.split_once('/')?;
         let (namespace, local) = rest.split_once('/')?;
         Some(GroupName { namespace: NamespaceName::new(tenant, namespace).ok()?, local: local.into() })
+    }
+
+    /// Returns the name under which the group takes part in transactions.
+    pub(crate) fn participant(&self) -> Participant {
+        Participant::Group { protocol: crate::KafkaProtocol::NAME.into(), name: self.to_string() }
     }
 
     pub(crate) fn shard(&self) -> u32 {

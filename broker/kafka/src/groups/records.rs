@@ -12,6 +12,8 @@
 //! member   key    1 i16 | group | MEMBER_TOPIC followed by the encoded member id | -1 i32
 //!          value  the value of offset -1 | 0 i16 | instance | clientId | host | rebalanceMs i32 | sessionMs i32 | assignor
 //!                 | names | pattern | topics | protocols | epoch i32 | formerEpoch i32 | target | assigned | revoked
+//! pending  key    1000 i16 | group | coordinator u64 | number u64
+//!          value  3 i16 | a list of: topic | partition i32 | the fields of an offset, without an expiry
 //! ```
 //!
 //! Release 0b170d4 stops at a key or a version that it does not know, but ignores bytes at the end of a
@@ -22,6 +24,7 @@
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use magnetar_broker_topic::transactions::TransactionId;
 use magnetar_common::topic_name::{decode, encode};
 use magnetar_proto::kafka::primitives::{read_bytes, read_nullable_string};
 
@@ -30,9 +33,12 @@ use super::assignors::{Assignor, Partitions, SubscribedTopic};
 use super::classic::{self, Classic, State};
 use super::consumer::{Member, Profile, Subscription};
 use super::group::{CommittedOffset, Group, Partition};
+use super::pending::Offsets;
 
 const OFFSET_KEY: i16 = 1;
 const GROUP_KEY: i16 = 2;
+/// The key of a transaction's pending offsets. The number is far from those that Kafka uses.
+const PENDING_KEY: i16 = 1_000;
 const VALUE: i16 = 3;
 
 /// The prefix of the pseudo-topic name in the key of a member record. Kafka clients cannot name a
@@ -45,6 +51,8 @@ pub(super) enum StoredRecord {
     Offset(Partition, Option<CommittedOffset>),
     Group(Option<StoredGroup>),
     Member(String, Option<Member>),
+    /// The pending offsets of a transaction. A tombstone has none.
+    Pending(TransactionId, Offsets),
 }
 
 pub(super) struct StoredGroup {
@@ -102,12 +110,34 @@ pub(super) fn offset_key(group: &GroupName, (topic, number): &Partition) -> Byte
 
 pub(super) fn offset_value(committed: &CommittedOffset) -> Bytes {
     encoded(VALUE, |out| {
-        out.put_i64(committed.offset);
-        out.put_i32(committed.leader_epoch);
-        put_text(out, &*committed.metadata);
-        out.put_u64(committed.at_ms);
-        out.put_u128(committed.topic_id);
+        put_offset(out, committed);
         committed.expires_ms.into_iter().for_each(|expires_ms| out.put_u64(expires_ms));
+    })
+}
+
+fn put_offset(out: &mut BytesMut, committed: &CommittedOffset) {
+    out.put_i64(committed.offset);
+    out.put_i32(committed.leader_epoch);
+    put_text(out, &*committed.metadata);
+    out.put_u64(committed.at_ms);
+    out.put_u128(committed.topic_id);
+}
+
+pub(super) fn pending_key(group: &GroupName, id: TransactionId) -> Bytes {
+    encoded(PENDING_KEY, |out| {
+        put_text(out, &*group.to_string());
+        out.put_u64(id.coordinator);
+        out.put_u64(id.number);
+    })
+}
+
+pub(super) fn pending_value(offsets: &Offsets) -> Bytes {
+    encoded(VALUE, |out| {
+        put_list(out, &Vec::from_iter(offsets), |out, ((topic, number), committed)| {
+            put_text(out, topic.as_str());
+            out.put_i32(*number);
+            put_offset(out, committed);
+        });
     })
 }
 
@@ -199,6 +229,10 @@ pub(super) fn read(mut key: Bytes, mut value: Option<Bytes>) -> Option<(GroupNam
                 }
             }
         }
+        PENDING_KEY => {
+            let id = TransactionId { coordinator: key.try_get_u64().ok()?, number: key.try_get_u64().ok()? };
+            StoredRecord::Pending(id, unless_tombstone(value, pending)?.unwrap_or_default())
+        }
         GROUP_KEY => StoredRecord::Group(unless_tombstone(value, stored_group)?),
         _ => return None,
     };
@@ -248,6 +282,13 @@ fn without_expiry(rest: &mut Bytes) -> Option<CommittedOffset> {
         expires_ms: None,
         topic_id: rest.try_get_u128().ok()?,
     })
+}
+
+fn pending(rest: &mut Bytes) -> Option<Offsets> {
+    let offset = |rest: &mut Bytes| {
+        Some(((text(rest)?.parse().ok()?, rest.try_get_i32().ok()?), without_expiry(rest)?))
+    };
+    list(rest, offset).map(Offsets::from_iter)
 }
 
 fn stored_group(rest: &mut Bytes) -> Option<StoredGroup> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_broker_core::coordinator::{StateMachine, UnknownRecord};
+use magnetar_broker_topic::transactions::{Decision, Outcome};
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto::kafka::Code;
 use parking_lot::Mutex;
@@ -15,8 +16,10 @@ use super::assignors::SubscribedTopic;
 use super::classic::{Join, JoinResponse, SyncRequest, SyncResponse};
 use super::consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, Consumers, Member};
 use super::group::{CommittedOffset, Group, MemberIdentity, Partition};
+use super::headroom::Growth;
 use super::headroom::Headroom;
 use super::outbox::{Outbox, Reply};
+use super::pending::{JoinedTransaction, RecentEnds, bytes_of};
 use super::purge::{History, LastPurge, Purge};
 use super::records::{self, StoredGroup, StoredRecord};
 
@@ -39,6 +42,7 @@ pub(super) struct Table {
     expire_at: Duration,
     sweep_at: Duration,
     pub(super) purges: History,
+    recent_ends: RecentEnds,
     /// The latest purge. Request handlers read it before they validate a request.
     last_purge: Arc<Mutex<LastPurge>>,
     pub(super) out: Outbox,
@@ -54,6 +58,7 @@ impl Table {
             expire_at: now + EXPIRY_CHECK_INTERVAL,
             sweep_at: now + SWEEP_INTERVAL,
             purges: History::default(),
+            recent_ends: RecentEnds::default(),
             last_purge: Arc::new(Mutex::new(LastPurge { count: 0, at: now })),
             out: Outbox::default(),
         }
@@ -61,9 +66,15 @@ impl Table {
 
     /// Applies a stored record.
     pub(super) fn restore(&mut self, name: GroupName, stored: StoredRecord) {
+        if matches!(&stored, StoredRecord::Pending(_, offsets) if offsets.is_empty())
+            && !self.groups.contains_key(&name)
+        {
+            return;
+        }
         let group = self.groups.entry(name.clone()).or_insert_with(|| Group::empty_since(0));
         match stored {
             StoredRecord::Offset(partition, committed) => group.set_offset(partition, committed),
+            StoredRecord::Pending(id, offsets) => group.pending.restore(id, offsets),
             StoredRecord::Member(id, Some(member)) => {
                 _ = self.restored_members.entry(name).or_default().insert(id, member)
             }
@@ -233,6 +244,8 @@ impl Table {
             if !headroom.allows(group.commit_growth(&offsets)) {
                 return Err(Code::InvalidCommitOffsetSize);
             }
+            // A transaction that commits later must not replace these newer offsets.
+            group.pending.delete(name, |partition| offsets.contains_key(partition), out);
             let records_after = out.records.len() + offsets.len();
             offsets
                 .into_iter()
@@ -245,6 +258,43 @@ impl Table {
             );
             Ok(())
         })
+    }
+
+    /// Stores offsets that take effect when their transaction commits.
+    pub(super) fn commit_pending(
+        &mut self,
+        name: &GroupName,
+        identity: &MemberIdentity,
+        offsets: Vec<(Partition, CommittedOffset)>,
+        transaction: JoinedTransaction,
+    ) -> Result<(), Code> {
+        self.check_name(name)?;
+        self.recent_ends.check(transaction, self.out.now)?;
+        let headroom = self.headroom(name);
+        let offsets = BTreeMap::from_iter(offsets);
+        self.change(name, |group, out| {
+            group.check_transactional_commit(identity, out.now)?;
+            if !headroom.allows(Growth { bytes: bytes_of(&offsets), ..group.commit_growth(&offsets) }) {
+                return Err(Code::InvalidCommitOffsetSize);
+            }
+            group.pending.add(name, transaction.id, offsets, out)
+        })
+    }
+
+    /// Applies or drops a transaction's pending offsets. It always writes, so that a former coordinator cannot confirm.
+    pub(super) fn end_transaction(&mut self, name: &GroupName, decision: Decision) {
+        self.recent_ends.note(decision.id, self.out.now);
+        self.change(name, |group, out| {
+            let offsets = group
+                .pending
+                .take(decision.id)
+                .into_iter()
+                .filter(|_| decision.outcome == Outcome::Committed);
+            offsets
+                .for_each(|(partition, committed)| group.store_offset(name, partition, Some(committed), out));
+        });
+        // The tombstone comes last, so that the offsets are applied again after a crash in between.
+        self.out.records.push((records::pending_key(name, decision.id), None));
     }
 
     /// Deletes a group's offsets on the given partitions, except on topics that a member subscribes to.
@@ -271,7 +321,8 @@ impl Table {
     }
 
     pub(super) fn delete(&mut self, name: &GroupName) -> Result<(), Code> {
-        if !self.groups.get(name).ok_or(Code::GroupIdNotFound)?.is_empty() {
+        let group = self.groups.get(name).ok_or(Code::GroupIdNotFound)?;
+        if !group.is_empty() || !group.pending.is_empty() {
             return Err(Code::NonEmptyGroup);
         }
         self.remove(name);
@@ -288,7 +339,11 @@ impl Table {
     pub(super) fn purge(&mut self, purge: Purge) {
         let affected = self.groups.iter().filter(|(name, group)| {
             purge.covers_group(name)
-                || group.offsets().keys().any(|partition| purge.covers_partition(partition))
+                || group
+                    .offsets()
+                    .keys()
+                    .chain(group.pending.partitions())
+                    .any(|partition| purge.covers_partition(partition))
         });
         for name in Vec::from_iter(affected.map(|(name, _)| name.clone())) {
             if purge.covers_group(&name) {
@@ -296,6 +351,7 @@ impl Table {
             } else {
                 self.change(&name, |group, out| {
                     group.delete_offsets(&name, |partition, _| purge.covers_partition(partition), out);
+                    group.pending.delete(&name, |partition| purge.covers_partition(partition), out);
                 });
             }
         }
@@ -365,5 +421,8 @@ impl StateMachine for Table {
 }
 
 fn is_unused(group: &Group) -> bool {
-    group.is_empty() && group.offsets().is_empty() && group.classic.reserved.is_empty()
+    group.is_empty()
+        && group.offsets().is_empty()
+        && group.pending.is_empty()
+        && group.classic.reserved.is_empty()
 }

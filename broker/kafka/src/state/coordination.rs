@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use magnetar_broker_core::coordinator::StateTopic;
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto::kafka::Code;
@@ -22,13 +23,13 @@ pub(crate) fn shard_topic(shard: u32) -> TopicName {
 }
 
 impl Kafka {
-    /// Creates the topic that stores the groups, unless it exists. The cached description keeps this working
+    /// Creates the topic that stores groups or transactions, unless it exists. The cached description keeps this working
     /// while the metadata store is unavailable.
-    pub(crate) async fn prepare_groups(&self) -> Result<(), StoreError> {
-        if self.describe(&groups_topic(), Duration::from_secs(60)).await?.is_some() {
+    pub(crate) async fn prepare_state_topic(&self, state: StateTopic) -> Result<(), StoreError> {
+        if self.describe(&state.topic_name(), Duration::from_secs(60)).await?.is_some() {
             return Ok(());
         }
-        STATE_TOPIC.create(&self.service).await
+        state.create(&self.service).await
     }
 
     /// Returns the coordinator of a shard. Fails unless this broker serves the shard.

@@ -165,7 +165,7 @@ impl Batches {
 }
 
 /// Returns the words of a bit set in which the lowest `size` bits are set.
-fn full_words(size: u32) -> impl Iterator<Item = u64> {
+pub(super) fn full_words(size: u32) -> impl Iterator<Item = u64> {
     let rest = size % 64;
     std::iter::repeat_n(u64::MAX, (size / 64) as usize).chain((rest > 0).then(|| (1 << rest) - 1))
 }

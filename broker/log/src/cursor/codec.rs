@@ -8,6 +8,7 @@ use roaring::RoaringBitmap;
 
 use super::batches::Batches;
 use super::error::DecodeError;
+use super::extension::Extension;
 use super::ranges::{AckedRange, AckedSet};
 use super::snapshot::Snapshot;
 use crate::managed_ledger::MarkDelete;
@@ -35,7 +36,9 @@ pub(super) fn encode(snapshot: &Snapshot) -> Bytes {
         batched_entry_deletion_index_info: encode_batches(&snapshot.batches),
         individual_deleted_message_ranges: dense,
     };
-    info.encode_to_vec().into()
+    let mut record = info.encode_to_vec();
+    snapshot.extension.append_to(&mut record);
+    record.into()
 }
 
 /// Decodes a cursor record. Accepts both of Pulsar's forms of acknowledged ranges.
@@ -48,7 +51,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Snapshot, DecodeError> {
     }
     let batches = decode_batches(&info.batched_entry_deletion_index_info)?;
     let properties = decode_properties(info.properties);
-    Ok(Snapshot { mark, acked: ranges.into_iter().collect(), batches, properties })
+    let extension = Extension::decode(bytes)?;
+    Ok(Snapshot { mark, acked: ranges.into_iter().collect(), batches, properties, extension })
 }
 
 pub(super) fn encode_ranges(ranges: impl Iterator<Item = AckedRange>) -> Vec<wire::MessageRange> {
@@ -186,6 +190,7 @@ mod tests {
         let mut batches = Batches::default();
         batches.restore(at(3, 5), vec![u64::MAX, 1]);
         let snapshot = Snapshot {
+            extension: Extension::default(),
             mark: MarkDelete::before(LedgerId(3)),
             acked: [range(3, 1, 4), range(3, 9, 9), range(5, 0, 70_000)].into_iter().collect(),
             batches,
@@ -199,6 +204,7 @@ mod tests {
         // The number of ranges must not be capped, or confirmed acknowledgements would be lost.
         let ranges: Vec<_> = (0..25_000).map(|number| range(3, number * 2, number * 2)).collect();
         let snapshot = Snapshot {
+            extension: Extension::default(),
             mark: MarkDelete::before(LedgerId(2)),
             acked: [vec![range(2, 7, 9)], ranges, vec![range(9, 4_000_000, 4_000_001)]]
                 .concat()

@@ -69,6 +69,8 @@ impl From<MlError> for CursorError {
 /// The reason why the stored state of a cursor cannot be decoded. It becomes [`CursorError::Corrupt`].
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub(super) enum DecodeError {
+    #[error("several transactions have a pending cumulative acknowledgement")]
+    SeveralCumulativeAcks,
     #[error(transparent)]
     Protobuf(#[from] prost::DecodeError),
     #[error("the cursor name is not URL-encoded UTF-8")]

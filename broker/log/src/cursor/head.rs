@@ -10,6 +10,7 @@ use prost::Message;
 
 use super::codec;
 use super::error::DecodeError;
+use super::extension::Extension;
 use super::snapshot::Snapshot;
 use crate::managed_ledger::MarkDelete;
 
@@ -65,6 +66,9 @@ impl Head {
         };
         let mut bytes = info.encode_to_vec();
         bytes.extend(NextLedger { id: self.next_ledger.map(LedgerId::to_wire) }.encode_to_vec());
+        if let Some(inline) = inline {
+            inline.extension.append_to(&mut bytes);
+        }
         bytes.into()
     }
 
@@ -79,6 +83,7 @@ impl Head {
                 acked: codec::decode_ranges(&info.individual_deleted_messages)?.into_iter().collect(),
                 batches: codec::decode_batches(&info.batched_entry_deletion_index_info)?,
                 properties: codec::decode_properties(info.properties),
+                extension: Extension::decode(bytes)?,
             }),
         };
         if ledger.is_none() && snapshot.is_none() {
@@ -107,6 +112,7 @@ mod tests {
             ledger: None,
             next_ledger: Some(LedgerId(8)),
             snapshot: Some(Snapshot {
+                extension: Extension::default(),
                 mark: MarkDelete { ledger_id: LedgerId(4), entry: Some(EntryId(2)) },
                 acked: [AckedRange { ledger_id: LedgerId(4), first: EntryId(4), last: EntryId(5) }]
                     .into_iter()

@@ -7,8 +7,10 @@
 mod batches;
 mod codec;
 mod error;
+mod extension;
 mod head;
 mod parts;
+mod pending;
 mod ranges;
 mod recovery;
 mod snapshot;
@@ -21,6 +23,7 @@ mod model_tests;
 mod store_tests;
 
 pub use error::CursorError;
+pub use pending::{AckOwner, OwnedAcks, PendingAck, PendingAcks};
 pub use ranges::AckedRange;
 pub use recovery::TakenOver;
 pub use snapshot::Snapshot;

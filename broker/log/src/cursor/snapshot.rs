@@ -1,6 +1,7 @@
 //! Defines the snapshot of a cursor, which is the part of its state that is persisted.
 
 use super::batches::Batches;
+use super::extension::Extension;
 use super::ranges::AckedSet;
 use crate::managed_ledger::MarkDelete;
 
@@ -17,4 +18,5 @@ pub struct Snapshot {
     pub(super) batches: Batches,
     /// Numeric properties that are stored with the mark-delete position.
     pub properties: Vec<(String, i64)>,
+    pub(super) extension: Extension,
 }

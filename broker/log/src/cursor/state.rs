@@ -1,8 +1,11 @@
 //! Tracks in memory which entries a subscription has acknowledged. See [`Cursor`].
 
+use bytes::Bytes;
 use magnetar_proto::ids::{EntryId, Position};
 
 use super::batches::{BatchAck, Batches};
+use super::extension::Extension;
+use super::pending::PendingAcks;
 use super::ranges::{AckedRange, AckedSet};
 use super::snapshot::Snapshot;
 use crate::managed_ledger::{LedgerList, MarkDelete};
@@ -37,6 +40,7 @@ pub struct Cursor {
     acked: AckedSet,
     batches: Batches,
     properties: Vec<(String, i64)>,
+    extension: Extension,
     /// Whether messages older than the first ledger may still be delivered from a compacted ledger. While
     /// this is set, a mark-delete position before the first ledger does not advance over individually
     /// acknowledged entries. The flag is not persisted.
@@ -51,14 +55,15 @@ impl Cursor {
             acked: AckedSet::default(),
             batches: Batches::default(),
             properties: Vec::new(),
+            extension: Extension::default(),
             reads_compacted: false,
         }
     }
 
     /// Restores a cursor from a snapshot and adjusts it to the current ledgers.
     pub fn restore(snapshot: &Snapshot, ledgers: &LedgerList) -> Self {
-        let Snapshot { mark, acked, batches, properties } = snapshot.clone();
-        let mut cursor = Self { mark, acked, batches, properties, reads_compacted: true };
+        let Snapshot { mark, acked, batches, properties, extension } = snapshot.clone();
+        let mut cursor = Self { mark, acked, batches, properties, extension, reads_compacted: true };
         let done: Vec<Position> =
             snapshot.batches.iter().map(|(at, _)| at).filter(|at| snapshot.acked.contains(*at)).collect();
         done.into_iter().for_each(|position| cursor.batches.remove(position));
@@ -78,10 +83,13 @@ impl Cursor {
     }
 
     /// Returns whether no message at or after `position` is acknowledged, not even a single message of a
-    /// batch.
+    /// batch or by an open transaction.
     pub fn is_untouched_from(&self, position: Position) -> bool {
         let before = |last: Option<Position>| last.is_none_or(|last| last < position);
-        !self.mark.covers(position) && before(self.acked.last()) && before(self.batches.last())
+        !self.mark.covers(position)
+            && before(self.acked.last())
+            && before(self.batches.last())
+            && before(self.extension.pending.last())
     }
 
     /// Returns the bit set of a partly acknowledged batch, in which a set bit is an unacknowledged message.
@@ -109,6 +117,29 @@ impl Cursor {
     /// Replaces the numeric properties that are stored with the mark-delete position.
     pub fn set_properties(&mut self, properties: Vec<(String, i64)>) {
         self.properties = properties;
+    }
+
+    /// Returns the acknowledgements of open transactions.
+    #[doc(hidden)]
+    pub fn pending(&self) -> &PendingAcks {
+        &self.extension.pending
+    }
+
+    #[doc(hidden)]
+    pub fn pending_mut(&mut self) -> &mut PendingAcks {
+        &mut self.extension.pending
+    }
+
+    /// Returns the opaque state that is stored with the cursor. It is empty if none was stored, or if the cursor's
+    /// ledger was lost.
+    #[doc(hidden)]
+    pub fn attachment(&self) -> &Bytes {
+        &self.extension.attachment
+    }
+
+    #[doc(hidden)]
+    pub fn set_attachment(&mut self, attachment: Bytes) {
+        self.extension.attachment = attachment;
     }
 
     /// Sets whether messages older than the first ledger may still be delivered from a compacted ledger. If
@@ -224,6 +255,7 @@ impl Cursor {
             acked: self.acked.clone(),
             batches: self.batches.clone(),
             properties: self.properties.clone(),
+            extension: self.extension.clone(),
         }
     }
 

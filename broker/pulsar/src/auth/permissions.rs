@@ -2,11 +2,13 @@
 //! not compile until its permissions are listed.
 
 use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
+use magnetar_broker_core::transactions::is_state_topic;
 use magnetar_proto::pulsar::{Command, api};
 
 use crate::connection::commands::Request;
 use crate::discovery::lookup;
 use crate::scalable::{layouts, members, scalable_watchers};
+use crate::transactions::TransactionRequest;
 use crate::wire::error::PulsarError;
 
 /// Maximum length of a topic, namespace or subscription name. Names are cached and logged even for roles
@@ -35,6 +37,11 @@ impl Request {
                 Subscriptions::Named(check_length(subscription)?.to_owned()),
             ))
         };
+        // Every authenticated role may find the transaction coordinators.
+        let lookup = |name: &str| match topic(name)? {
+            Scope::Topic(topic) if is_state_topic(&topic) => Ok::<_, PulsarError>(Vec::new()),
+            scope => Ok(vec![Permission::Lookup(scope)]),
+        };
         Ok(match self {
             Self::Producer(command) => match command.initial_subscription_name() {
                 "" => vec![Permission::Produce(topic(&command.topic)?)],
@@ -43,15 +50,30 @@ impl Request {
             Self::GetOrCreateSchema(command) => vec![Permission::Produce(topic(&command.topic)?)],
             Self::Subscribe(command) => vec![consume(&command.topic, &command.subscription)?],
             Self::ScalableTopicSubscribe(command) => vec![consume(&command.topic, &command.subscription)?],
-            Self::PartitionMetadata(command) => vec![Permission::Lookup(topic(&command.topic)?)],
-            Self::Lookup(command) => vec![Permission::Lookup(topic(&command.topic)?)],
+            Self::PartitionMetadata(command) => lookup(&command.topic)?,
+            Self::Lookup(command) => lookup(&command.topic)?,
             Self::GetSchema(command) => vec![Permission::Lookup(topic(&command.topic)?)],
             Self::ScalableTopicLookup(command) => vec![Permission::Lookup(topic(&command.topic)?)],
             Self::GetTopicsOfNamespace(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
             Self::WatchTopicList(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
             Self::WatchScalableTopics(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
+            Self::Transaction(TransactionRequest::AddPartitions(command)) => command
+                .partitions
+                .iter()
+                .map(|name| topic(name).map(Permission::Produce))
+                .collect::<Result<_, _>>()?,
+            Self::Transaction(TransactionRequest::AddSubscriptions(command)) => command
+                .subscription
+                .iter()
+                .map(|named| consume(&named.topic, &named.subscription))
+                .collect::<Result<_, _>>()?,
+            // The coordinator checks that the role has begun the transaction.
+            Self::Transaction(
+                TransactionRequest::Connect(_) | TransactionRequest::Begin(_) | TransactionRequest::End(_),
+            ) => Vec::new(),
             // These requests refer to something that this connection has already opened.
-            Self::CloseProducer(_)
+            Self::TransactionalAck(_)
+            | Self::CloseProducer(_)
             | Self::CloseConsumer(_)
             | Self::Unsubscribe(_)
             | Self::Seek(_)
@@ -98,6 +120,7 @@ impl Request {
                 ..Default::default()
             }
             .into(),
+            Self::Transaction(request) => request.response(Err(error)),
             _ => return None,
         })
     }

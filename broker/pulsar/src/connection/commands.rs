@@ -4,7 +4,8 @@ use magnetar_proto::pulsar::{Command, api};
 
 use super::context::Context;
 use crate::messaging::creating::CreateRequest;
-use crate::messaging::producer::transactions_unsupported;
+use crate::transactions::TransactionRequest;
+
 use crate::wire::error::PulsarError;
 
 /// The way in which the connection's reader handles a command.
@@ -58,6 +59,9 @@ pub(crate) enum Request {
     ScalableTopicUnsubscribe(api::CommandScalableTopicUnsubscribe),
     WatchScalableTopics(api::CommandWatchScalableTopics),
     WatchScalableTopicsClose(api::CommandWatchScalableTopicsClose),
+    Transaction(TransactionRequest),
+    /// An ACK that is part of a transaction.
+    TransactionalAck(api::CommandAck),
 }
 
 /// Classifies a command. The match is exhaustive, so that a new command cannot be forgotten.
@@ -69,6 +73,9 @@ pub(crate) fn route(command: Command) -> Route {
         Command::Pong(_) => Route::Pong,
         Command::Send(command) => Route::Publish(command),
         Command::Flow(command) => Route::Consumer(ConsumerCommand::Flow(command)),
+        Command::Ack(command) if command.txnid_most_bits.is_some() && command.txnid_least_bits.is_some() => {
+            Route::Request(Request::TransactionalAck(command))
+        }
         Command::Ack(command) => Route::Consumer(ConsumerCommand::Ack(command)),
         Command::RedeliverUnacknowledgedMessages(command) => {
             Route::Consumer(ConsumerCommand::Redeliver(command))
@@ -86,13 +93,15 @@ pub(crate) fn route(command: Command) -> Route {
         Command::GetTopicsOfNamespace(command) => Route::Request(Request::GetTopicsOfNamespace(command)),
         Command::GetSchema(command) => Route::Request(Request::GetSchema(command)),
         Command::GetOrCreateSchema(command) => Route::Request(Request::GetOrCreateSchema(command)),
-        Command::NewTxn(command) => no_transactions(command.request_id),
-        Command::AddPartitionToTxn(command) => no_transactions(command.request_id),
-        Command::AddSubscriptionToTxn(command) => no_transactions(command.request_id),
-        Command::EndTxn(command) => no_transactions(command.request_id),
-        Command::EndTxnOnPartition(command) => no_transactions(command.request_id),
-        Command::EndTxnOnSubscription(command) => no_transactions(command.request_id),
-        Command::TcClientConnectRequest(command) => no_transactions(command.request_id),
+        Command::TcClientConnectRequest(command) => to_coordinator(TransactionRequest::Connect(command)),
+        Command::NewTxn(command) => to_coordinator(TransactionRequest::Begin(command)),
+        Command::AddPartitionToTxn(command) => to_coordinator(TransactionRequest::AddPartitions(command)),
+        Command::AddSubscriptionToTxn(command) => {
+            to_coordinator(TransactionRequest::AddSubscriptions(command))
+        }
+        Command::EndTxn(command) => to_coordinator(TransactionRequest::End(command)),
+        Command::EndTxnOnPartition(command) => only_for_coordinators(command.request_id),
+        Command::EndTxnOnSubscription(command) => only_for_coordinators(command.request_id),
         Command::WatchTopicList(command) => Route::Request(Request::WatchTopicList(command)),
         Command::WatchTopicListClose(command) => Route::Request(Request::WatchTopicListClose(command)),
         Command::ScalableTopicLookup(command) => Route::Request(Request::ScalableTopicLookup(command)),
@@ -143,8 +152,15 @@ pub(crate) fn route(command: Command) -> Route {
     }
 }
 
-fn no_transactions(request_id: u64) -> Route {
-    Route::Unsupported { request_id, error: transactions_unsupported() }
+fn to_coordinator(request: TransactionRequest) -> Route {
+    Route::Request(Request::Transaction(request))
+}
+
+fn only_for_coordinators(request_id: u64) -> Route {
+    let error = PulsarError::not_allowed(
+        "only a transaction's coordinator ends it in a topic; send END_TXN to the coordinator",
+    );
+    Route::Unsupported { request_id, error }
 }
 
 impl Context {
@@ -175,6 +191,8 @@ impl Context {
             Request::ScalableTopicUnsubscribe(command) => self.on_scalable_topic_unsubscribe(&command),
             Request::WatchScalableTopics(command) => self.on_watch_scalable_topics(request_permit, command),
             Request::WatchScalableTopicsClose(command) => self.scalable_watchers.stop(command.watch_id),
+            Request::Transaction(request) => self.on_transaction_request(request_permit, request),
+            Request::TransactionalAck(command) => self.on_transactional_ack(request_permit, command),
         }
     }
 

@@ -37,6 +37,7 @@ pub(crate) struct Context {
     pub(crate) layouts: Arc<OpenRequests>,
     /// The connection's memberships in the consumer groups of scalable topics.
     pub(crate) memberships: Arc<OpenRequests>,
+    pub(crate) coordinator_watches: Arc<OpenRequests>,
     requests: Arc<Semaphore>,
 }
 
@@ -58,6 +59,7 @@ impl Context {
             scalable_watchers: Arc::new(OpenRequests::new(WATCHERS_MAX)),
             layouts: Arc::new(OpenRequests::new(LAYOUTS_MAX)),
             memberships: Arc::new(OpenRequests::new(MEMBERSHIPS_MAX)),
+            coordinator_watches: Arc::new(OpenRequests::new(crate::transactions::WATCHES_MAX)),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
         }
     }

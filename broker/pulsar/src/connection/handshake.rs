@@ -43,6 +43,7 @@ pub(crate) fn connected(client: &ClientInfo, max_message_bytes: usize) -> api::C
         supports_get_partitioned_metadata_without_auto_creation: Some(true),
         // The Pulsar 5 client rejects a broker without this flag, even if it uses only regular topics.
         supports_scalable_topics: Some(true),
+        supports_tc_metadata_discovery: Some(true),
         ..api::FeatureFlags::default()
     };
     api::CommandConnected {

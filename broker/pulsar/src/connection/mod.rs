@@ -28,6 +28,7 @@ use magnetar_common::identity::Rejected;
 use magnetar_common::net::{Link, ReadHalf, Stream};
 use magnetar_common::runtime::chained;
 use magnetar_proto::pulsar::api;
+use magnetar_proto::pulsar::frame::Incoming;
 use magnetar_proto::pulsar::frame::{Decoder, FRAME_PADDING, Frame, FrameError};
 use tokio::io::AsyncReadExt;
 
@@ -138,6 +139,7 @@ pub(crate) async fn serve(
     reader.context.scalable_watchers.end();
     reader.context.layouts.end();
     reader.context.memberships.end();
+    reader.context.coordinator_watches.end();
     for topic in reader.context.sessions.end() {
         topic.connection_closed(connection);
     }
@@ -210,9 +212,14 @@ impl Reader {
         }
         loop {
             while large_frames::incomplete(&buffer, frame_bytes_max).is_none()
-                && let Some(frame) = decoder.decode(&mut buffer)?
+                && let Some(incoming) = decoder.decode_request(&mut buffer)?
             {
-                self.on_frame(frame, intake.finish(&mut buffer)).await?;
+                let memory = intake.finish(&mut buffer);
+                match incoming {
+                    Incoming::Frame(frame) => self.on_frame(frame, memory).await?,
+                    Incoming::Watch(request) if self.connected => self.context.on_coordinator_watch(request),
+                    Incoming::Watch(_) => return Err(before_connect()),
+                }
                 // Yielding periodically keeps a very fast producer from starving other connections on this
                 // thread.
                 tokio::task::consume_budget().await;
@@ -286,7 +293,7 @@ impl Reader {
         let Frame { command, payload } = frame;
         let route = route(command);
         if !self.connected && !matches!(route, Route::Handshake(_)) {
-            return Err(CloseReason::Violation("the client sent a command before CONNECT".to_owned()));
+            return Err(before_connect());
         }
         match route {
             Route::Handshake(connect) => Box::pin(self.on_connect(&connect)).await,
@@ -412,6 +419,10 @@ impl Reader {
             }
         }
     }
+}
+
+fn before_connect() -> CloseReason {
+    CloseReason::Violation("the client sent a command before CONNECT".to_owned())
 }
 
 fn at_end_of_stream(unread: &BytesMut) -> CloseReason {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use magnetar_broker_core::namespace::{Located, LookupOptions, topic_list};
+use magnetar_broker_core::transactions::{COORDINATORS, STATE_TOPIC, is_state_topic};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::api::command_get_topics_of_namespace::Mode;
@@ -27,6 +28,10 @@ impl Context {
     async fn partitions(&self, command: &api::CommandPartitionedTopicMetadata) -> Result<u32, PulsarError> {
         let topic: TopicName = command.topic.parse()?;
         let _lookup = self.service.begin_lookup().await?.ok_or_else(too_many)?;
+        if is_state_topic(&topic) && topic.partition().is_none() {
+            STATE_TOPIC.create(&self.service).await?;
+            return Ok(COORDINATORS);
+        }
         Ok(self.service.topics.partitions_for_use(&topic, command.metadata_auto_creation_enabled()).await?)
     }
 

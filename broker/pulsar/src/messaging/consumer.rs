@@ -142,28 +142,34 @@ impl Context {
     }
 
     pub(crate) fn on_ack(&self, command: api::CommandAck) -> Option<Handle> {
-        let error = if command.txnid_most_bits.is_some() && command.txnid_least_bits.is_some() {
-            super::producer::transactions_unsupported()
-        } else if let Some(topic) = self.consumed_topic(command.consumer_id) {
-            let (key, client) = (self.consumer_key(command.consumer_id), || self.outbound.client_of_topics());
-            let waiter = command.request_id.map(|id| AckWaiter::new(client(), command.consumer_id, id));
-            topic.ack(key, acks(&command), waiter);
-            return Some(topic);
-        } else {
-            PulsarError::new(ServerError::ConsumerNotFound, "consumer not found; it may have been closed")
+        let Some(topic) = self.consumed_topic(command.consumer_id) else {
+            let error = PulsarError::new(
+                ServerError::ConsumerNotFound,
+                "consumer not found; it may have been closed",
+            );
+            self.send_ack_response(&command, Err(error));
+            return None;
         };
+        let (key, client) = (self.consumer_key(command.consumer_id), || self.outbound.client_of_topics());
+        let waiter = command.request_id.map(|id| AckWaiter::new(client(), command.consumer_id, id));
+        topic.ack(key, acks(&command), waiter);
+        Some(topic)
+    }
+
+    /// Responds to an ACK, if the client has asked for a response.
+    pub(crate) fn send_ack_response(&self, command: &api::CommandAck, result: Result<(), PulsarError>) {
         // Clients detect an error by the message as well as by the code, so both are set.
+        let (error, message) = result.err().map(|error| (error.code as i32, error.message)).unzip();
         if command.request_id.is_some() {
             self.send(api::CommandAckResponse {
                 consumer_id: command.consumer_id,
                 txnid_least_bits: command.txnid_least_bits,
                 txnid_most_bits: command.txnid_most_bits,
-                error: Some(error.code as i32),
-                message: Some(error.message),
+                error,
+                message,
                 request_id: command.request_id,
             });
         }
-        None
     }
 
     pub(crate) fn on_redeliver(
@@ -181,7 +187,7 @@ impl Context {
         Some(topic)
     }
 
-    fn consumed_topic(&self, consumer_id: u64) -> Option<Handle> {
+    pub(crate) fn consumed_topic(&self, consumer_id: u64) -> Option<Handle> {
         match self.sessions.find(Kind::Consumer, consumer_id) {
             SessionState::Ready(topic) => Some(topic),
             SessionState::Creating | SessionState::Closed | SessionState::Unknown => None,

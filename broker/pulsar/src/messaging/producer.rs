@@ -46,9 +46,6 @@ impl Context {
         id: &PendingId,
         command: api::CommandProducer,
     ) -> Result<(), PulsarError> {
-        if command.txn_enabled() {
-            return Err(transactions_unsupported());
-        }
         let name: TopicName = command.topic.parse()?;
         let subscription = command.initial_subscription_name.as_deref().filter(|name| !name.is_empty());
         let admitted = self.service.admit_producer(&name, command.schema.as_ref(), subscription).await;
@@ -133,8 +130,6 @@ impl Context {
                 "rejected a message with a wrong checksum: {mismatch}"
             );
             PulsarError::new(ServerError::ChecksumError, mismatch.to_string())
-        } else if send.txnid_most_bits.is_some() && send.txnid_least_bits.is_some() {
-            transactions_unsupported()
         } else {
             return Ok(SendAction::To(topic));
         };
@@ -150,7 +145,7 @@ impl Context {
 
     /// Publishes a SEND that [`Self::check_send`] has accepted.
     pub(crate) fn publish(&self, topic: &Handle, send: &api::CommandSend, message: Bytes, ticket: Ticket) {
-        topic.publish(Publish {
+        let publish = Publish {
             key: self.producer_key(send.producer_id),
             sequence_id: send.sequence_id,
             // A value below `sequence_id` is ignored, because some clients always fill in this field.
@@ -159,7 +154,11 @@ impl Context {
             format: Format::Pulsar,
             headers_and_payload: message,
             ticket,
-        });
+        };
+        match self.claim(send.txnid_most_bits, send.txnid_least_bits) {
+            Some(claim) => topic.publish_in(publish, claim),
+            None => topic.publish(publish),
+        }
     }
 
     pub(crate) fn on_close_producer(
@@ -180,10 +179,6 @@ impl Context {
             context.succeed(command.request_id);
         });
     }
-}
-
-pub(crate) fn transactions_unsupported() -> PulsarError {
-    PulsarError::not_allowed("transactions are not enabled on this broker; use a client without transactions")
 }
 
 pub(crate) fn success(request_id: u64, ready: ProducerReady) -> api::CommandProducerSuccess {

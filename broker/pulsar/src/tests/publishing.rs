@@ -66,16 +66,6 @@ async fn a_wrong_checksum_refuses_that_message_only() {
 }
 
 #[tokio::test]
-async fn a_message_in_a_transaction_is_refused() {
-    let context = with_producer().await;
-    let command = api::CommandSend { txnid_most_bits: Some(0), txnid_least_bits: Some(0), ..send(7) };
-    assert!(matches!(context.check_send(&command, &message().freeze()), Ok(SendAction::Done)));
-    let answers = sent(&context).await;
-    let [Command::SendError(error)] = &answers[..] else { panic!("{answers:?}") };
-    assert_eq!(error.error(), ServerError::NotAllowedError);
-}
-
-#[tokio::test]
 async fn a_send_for_an_unknown_or_pending_producer_breaks_the_protocol() {
     let context = with_producer().await;
     let _pending = context.sessions.begin_creation(Kind::Producer, 2).expect("a new id");

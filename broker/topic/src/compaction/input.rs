@@ -59,7 +59,8 @@ impl<'a> Input<'a> {
         let mut entries = Vec::with_capacity(read.len());
         for (position, stored) in read {
             let bytes = self.stamped(position, stored).await?;
-            if Some(position) > self.job.expired {
+            let is_aborted = self.job.aborted.as_ref().is_some_and(|aborted| aborted.contains(position));
+            if Some(position) > self.job.expired && !is_aborted {
                 entries.push(CompactedEntry { position, bytes, compacted_ms: None });
             }
         }

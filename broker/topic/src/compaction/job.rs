@@ -27,6 +27,7 @@ use crate::converter::Converter;
 use crate::error::TopicError;
 use crate::event::Events;
 use crate::index::Locator;
+use crate::transactions::PositionSet;
 use crate::upkeep::StorageTimes;
 
 /// Maximum bytes of unconfirmed writes to the new ledger. This is enough to keep the bookies busy.
@@ -105,6 +106,8 @@ pub(super) struct Job {
     pub(super) replaces_log_at_ms: Option<u64>,
     /// Finds the message index of an entry. `None` if the topic is not indexed.
     pub(super) locator: Option<Locator>,
+    /// The entries of aborted transactions, which the job omits.
+    pub(super) aborted: Option<Arc<PositionSet>>,
     pub(super) ages: StorageTimes,
     /// Creation time of the job, in ms since 1970.
     pub(super) now_ms: u64,

@@ -172,7 +172,10 @@ impl Topic {
     pub(crate) async fn compact(&mut self) -> Result<(), TopicError> {
         let log = self.base.age_search()?;
         let lag_ms = self.base.policies.cleanup().compaction.map_or(0, |rules| rules.lag_ms_min);
-        let to = log.last_older(log.list.next_after(log.list.earliest()), lag_ms).await?;
+        let to = log
+            .last_older(log.list.next_after(log.list.earliest()), lag_ms)
+            .await?
+            .min(self.base.readable_up_to());
         if log.list.last_confirmed().is_some() {
             self.ensure_compaction().await?;
         }
@@ -222,6 +225,7 @@ impl Topic {
             None => (0, None),
         };
         let env = self.base.env.clone();
+        let aborted = self.base.aborted().cloned();
         let Some(compaction) = self.compaction.as_deref_mut() else { return Err(TopicError::closed()) };
         assert!(compaction.running.is_none(), "a topic must run at most one compaction at a time");
         compaction.next_serial += 1;
@@ -239,6 +243,7 @@ impl Topic {
             tombstones_ms,
             replaces_log_at_ms,
             locator: Locator::new(ml),
+            aborted,
             ages: self.base.ages.clone(),
             now_ms,
             partition: self.base.partition,

@@ -6,10 +6,12 @@ use magnetar_broker_message::Entry;
 use magnetar_broker_message::Form;
 use magnetar_broker_message::entry::parse;
 use magnetar_proto::ids::Position;
+use std::sync::Arc;
 
 use crate::converter::Converter;
 use crate::error::TopicError;
 use crate::request::PeekedEntry;
+use crate::transactions::PositionSet;
 
 /// Maximum number of entries per read. `READ_BYTES` limits their size.
 const READ_ENTRIES: usize = 200;
@@ -25,6 +27,7 @@ pub struct Backlog {
     cursor: Cursor,
     ledgers: LedgerList,
     readable_up_to: Option<Position>,
+    aborted: Option<Arc<PositionSet>>,
     next: Position,
     skipped: usize,
     converter: Converter,
@@ -38,6 +41,7 @@ impl Backlog {
         cursor: Cursor,
         ledgers: LedgerList,
         readable_up_to: Option<Position>,
+        aborted: Option<Arc<PositionSet>>,
         converter: Converter,
     ) -> Self {
         let next = ledgers.next_after(cursor.mark_delete());
@@ -46,6 +50,7 @@ impl Backlog {
             cursor,
             ledgers,
             readable_up_to,
+            aborted,
             next,
             skipped: 0,
             converter,
@@ -75,10 +80,15 @@ impl Backlog {
         Ok(converted.into_iter().map(peeked).collect())
     }
 
+    fn is_skipped(&self, position: Position) -> bool {
+        self.cursor.is_acked(position)
+            || self.aborted.as_ref().is_some_and(|aborted| aborted.contains(position))
+    }
+
     async fn read(&mut self) -> Result<Vec<Entry>, TopicError> {
         let Some(last) = self.readable_up_to else { return Ok(Vec::new()) };
         loop {
-            while self.next <= last && self.cursor.is_acked(self.next) && self.skipped < SKIPPED_MAX {
+            while self.next <= last && self.is_skipped(self.next) && self.skipped < SKIPPED_MAX {
                 self.next = self.ledgers.next_valid(self.next);
                 self.skipped += 1;
                 if self.skipped.is_multiple_of(SKIPPED_PER_YIELD) {
@@ -92,7 +102,7 @@ impl Backlog {
             let read = read.map_err(|error| TopicError::Persistence(error.to_string()))?;
             let Some((end, _)) = read.last() else { return Ok(Vec::new()) };
             self.next = self.ledgers.next_valid(*end);
-            let unacked = read.into_iter().filter(|(position, _)| !self.cursor.is_acked(*position));
+            let unacked = read.into_iter().filter(|(position, _)| !self.is_skipped(*position));
             let found: Vec<Entry> = unacked.map(|(position, bytes)| parse(position, bytes)).collect();
             if !found.is_empty() {
                 return Ok(found);

@@ -8,10 +8,12 @@ use magnetar_broker_message::Entry;
 use magnetar_broker_message::Form;
 use magnetar_broker_message::entry::parse;
 use magnetar_proto::ids::Position;
+use std::sync::Arc;
 
 use super::Finder;
 use crate::converter::Converter;
 use crate::error::TopicError;
+use crate::transactions::PositionSet;
 
 /// Maximum bytes per read. The limit is low because checksums are verified on a thread that also serves
 /// messages.
@@ -26,6 +28,7 @@ pub struct History {
     reader: MlReader,
     ledgers: LedgerList,
     readable_up_to: Option<Position>,
+    aborted: Option<Arc<PositionSet>>,
     /// A copy of a subscription's cursor, if only that subscription's backlog is browsed.
     cursor: Option<Cursor>,
     converter: Converter,
@@ -36,10 +39,11 @@ impl History {
         reader: MlReader,
         ledgers: LedgerList,
         readable_up_to: Option<Position>,
+        aborted: Option<Arc<PositionSet>>,
         cursor: Option<Cursor>,
         converter: Converter,
     ) -> Self {
-        History { reader, ledgers, readable_up_to, cursor, converter }
+        History { reader, ledgers, readable_up_to, aborted, cursor, converter }
     }
 
     pub fn ledgers(&self) -> &LedgerList {
@@ -56,6 +60,12 @@ impl History {
     pub fn left_from(&self, position: Position) -> u64 {
         self.ledgers
             .count_after(MarkDelete { ledger_id: position.ledger_id, entry: position.entry_id.prev() })
+    }
+
+    /// Returns whether the entry belongs to an aborted transaction, so that no consumer receives it.
+    #[doc(hidden)]
+    pub fn is_aborted(&self, position: Position) -> bool {
+        self.aborted.as_ref().is_some_and(|aborted| aborted.contains(position))
     }
 
     /// Returns whether the subscription has acknowledged the whole entry.

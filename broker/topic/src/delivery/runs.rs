@@ -117,13 +117,13 @@ impl Run {
         (position.ledger_id == self.first.ledger_id && index < self.sums.len()).then_some(index)
     }
 
-    /// Returns the slice from `first` up to the entry that uses up the permits. Returns `None` if `first` is
-    /// not in this run.
-    pub(crate) fn piece(&self, first: Position, permits: u64) -> Option<RunSlice> {
-        let start = self.index(first)?;
+    /// Returns the slice from `first` up to the entry that uses up the permits, but not beyond `up_to`. Returns
+    /// `None` if `first` is not in this run or is beyond `up_to`.
+    pub(crate) fn piece(&self, first: Position, permits: u64, up_to: Position) -> Option<RunSlice> {
+        let start = self.index(first).filter(|_| first <= up_to)?;
         let before = start.checked_sub(1).map_or(Sum::default(), |last| self.sums[last]);
         let within = self.sums[start..].partition_point(|sum| sum.messages - before.messages < permits);
-        let last = (start + within).min(self.sums.len() - 1);
+        let last = (start + within).min(self.index(up_to).unwrap_or(self.sums.len() - 1));
         Some(RunSlice {
             encoded: self.encoded.clone(),
             entries: start..last + 1,
@@ -290,7 +290,7 @@ mod tests {
     fn a_piece_ends_with_the_entry_that_uses_the_permits_up() {
         let cache = cache(&[1; 5], None);
         let run = run(0, &cache).unwrap();
-        let last = |first, permits| run.piece(at(first), permits).map(|piece| piece.last);
+        let last = |first, permits| run.piece(at(first), permits, run.last()).map(|piece| piece.last);
         for (first, permits, expected) in [(0, 1, 0), (0, 2, 0), (0, 3, 1), (0, 10, 4), (2, 4, 3), (4, 1, 4)]
         {
             assert_eq!(last(first, permits), Some(at(expected)), "{permits} from {first}");
@@ -368,7 +368,10 @@ mod tests {
             "a cached run must be full-size, because other subscriptions will use it"
         );
         let behind = runs.at(&few(0), &cache, &Places).unwrap();
-        assert_eq!((behind.last(), behind.piece(at(0), 5).map(|piece| piece.messages)), (at(2), Some(6)));
+        assert_eq!(
+            (behind.last(), behind.piece(at(0), 5, behind.last()).map(|piece| piece.messages)),
+            (at(2), Some(6))
+        );
 
         let mut runs = Runs::new(Arc::new(TailBudget::new(0)));
         runs.budget.take(1);

@@ -329,6 +329,15 @@ impl Dispatcher {
         }
     }
 
+    /// Returns the consumer that has received the entry, if the entry was dispatched and is not acknowledged.
+    pub(crate) fn holder(&self, position: Position) -> Option<ConsumerId> {
+        match self {
+            Dispatcher::SingleActive(d) => d.active(),
+            Dispatcher::Shared(d) => d.pool.pending.get(position).map(|held| held.consumer),
+            Dispatcher::KeyShared(d) => d.pool.pending.get(position).map(|held| held.consumer),
+        }
+    }
+
     /// Returns the number of entries in the replay set.
     pub fn replay_len(&self) -> usize {
         match self {

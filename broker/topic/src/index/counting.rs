@@ -143,7 +143,13 @@ impl Topic {
         let index = self.take_up_index()?;
         index.producers = Some(Producers::default());
         let bounds = index.bounds.subscribe();
+        if let Err(error) = self.base.locate_open_transactions().await {
+            // Readers by index would see nothing until these transactions end.
+            self.base.fail(&error.to_string());
+            return Err(error);
+        }
         self.skip_expired_indexes().await?;
+        self.publish_bounds();
         Ok(Ok(bounds))
     }
 
@@ -174,14 +180,14 @@ impl Topic {
         let (Some(last), Some(locator)) = (ml.ledgers().expired(), Locator::new(ml)) else { return Ok(()) };
         let end_index = locator.locate(last, None).await?.end_index;
         self.base.index.iter_mut().for_each(|index| index.move_start(ml, Some(end_index), None));
-        let is_compacted = self.compacted().is_some();
-        self.base.index.iter_mut().for_each(|index| index.settle(self.base.log.ledgers(), is_compacted));
         Ok(())
     }
 
     fn take_up_index(&mut self) -> Result<&mut Index, TopicError> {
         let (ml, is_compacted) = (self.base.log.stored()?, self.compacted().is_some());
         let mut index = Index::new(ml, Counter::new(self.base.now()));
+        // Readers see nothing until the open transactions are located.
+        index.set_unstable_from(self.base.unstable_from.map(|_| 0));
         index.settle(ml.ledgers(), is_compacted);
         Ok(self.base.index.insert(Box::new(index)))
     }

@@ -7,6 +7,7 @@
 
 mod counting;
 mod idempotence;
+mod isolation;
 mod ledger_view;
 mod locator;
 mod reader;
@@ -21,13 +22,15 @@ use magnetar_broker_message::conversion;
 use magnetar_broker_message::entry::with_checksum;
 use magnetar_proto::ids::Position;
 use magnetar_proto::kafka::batch::Header;
-use magnetar_proto::pulsar::entry::headers_and_payload;
+use magnetar_proto::pulsar::transaction_stamp::TransactionStamp;
+
 use magnetar_proto::pulsar::message::Summary;
 use magnetar_proto::pulsar::stamp::Stamp;
 use tokio::sync::watch;
 
 use idempotence::Producers;
 pub use idempotence::SequenceError;
+pub use isolation::Isolation;
 pub(crate) use locator::{EntryIndex, Locator};
 pub use reader::{IndexReader, Read};
 
@@ -58,6 +61,8 @@ pub const BATCH_BYTES_MAX: usize = 4 << 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
     pub start: u64,
+    /// The index before which no transaction is open (Kafka's last stable offset). `start <= stable <= end`.
+    pub stable: u64,
     /// The index after the last durable message. It never decreases.
     pub end: u64,
 }
@@ -66,6 +71,8 @@ pub(super) struct Index {
     bounds: watch::Sender<Bounds>,
     /// The index after the last durable message. It is copied to `bounds` after the current event.
     end: u64,
+    /// The first index of the oldest open transaction.
+    unstable_from: Option<u64>,
     deleted_before: u64,
     log_start: u64,
     exact_times_from: u64,
@@ -91,6 +98,7 @@ impl Index {
         Index {
             bounds: watch::Sender::default(),
             end,
+            unstable_from: None,
             deleted_before: property(START_PROPERTY).unwrap_or(0),
             log_start: property(LOG_START_PROPERTY).unwrap_or(0),
             exact_times_from: property(EXACT_TIMES_PROPERTY).unwrap_or(end),
@@ -109,6 +117,10 @@ impl Index {
 
     pub(super) fn start(&self) -> u64 {
         self.bounds.borrow().start
+    }
+
+    pub(super) fn set_unstable_from(&mut self, first: Option<u64>) {
+        self.unstable_from = first;
     }
 
     pub(super) fn log_start(&self) -> u64 {
@@ -151,6 +163,7 @@ impl Index {
         entry: &Bytes,
         summary: &Summary,
         batch: Option<&Header>,
+        transaction: Option<TransactionStamp>,
         now_ms: u64,
     ) -> Result<(Position, u64), AppendRefused> {
         if !std::mem::replace(&mut self.has_noted_exact_times, true) {
@@ -178,7 +191,10 @@ impl Index {
                 snapshot: snapshot.unwrap_or_default(),
             };
             let mut prefix = BytesMut::with_capacity(96 + stamp.snapshot.len());
-            stamp.write(&mut prefix);
+            match transaction {
+                Some(transaction) => transaction.write_with(&stamp, &mut prefix),
+                None => stamp.write(&mut prefix),
+            }
             if batch.is_some() {
                 conversion::write_metadata(summary, &mut prefix);
             }
@@ -186,12 +202,10 @@ impl Index {
         };
         let (body, time_ms) = match batch {
             Some(header) => (entry.clone(), header.max_timestamp.max(0).unsigned_abs()),
-            // Add a checksum and strip any stamp that the producer sent, so that the entry cannot be mistaken
-            // for a Kafka batch.
-            None => (
-                with_checksum(headers_and_payload(entry).unwrap_or_else(|_| entry.clone())),
-                summary.publish_time,
-            ),
+            // A marker has no record, so a search by time must not look for one.
+            None if summary.marker_type.is_some() => (with_checksum(entry.clone()), 0),
+            // With its checksum, the entry cannot be mistaken for a Kafka batch.
+            None => (with_checksum(entry.clone()), summary.publish_time),
         };
         let (position, first) = ml.append_indexed(body, messages, time_ms, prefix)?;
         assert!(first >= self.end, "a new entry must not reuse the index of a durable message");
@@ -220,13 +234,14 @@ impl Index {
         let stored = list.iter().find_map(|(_, info)| info.indexes).map_or(self.end, |indexes| indexes.first);
         let start =
             if is_compacted { 0 } else { stored.max(self.log_start) }.max(self.deleted_before).min(self.end);
-        let now = Bounds { start, end: self.end };
+        let stable = self.unstable_from.map_or(self.end, |first| first.clamp(start, self.end));
+        let now = Bounds { start, stable, end: self.end };
         assert!(self.bounds.borrow().end <= now.end, "the end index that readers see must never decrease");
         self.bounds.send_if_modified(|known| std::mem::replace(known, now) != now);
     }
 
     pub(super) fn describe(&mut self, stats: &mut TopicStats, now: std::time::Duration) {
-        let (Bounds { start, end }, (messages, bytes)) =
+        let (Bounds { start, end, .. }, (messages, bytes)) =
             (*self.bounds.borrow(), self.outgoing.per_second(now));
         stats.msg_rate_out += messages;
         stats.msg_throughput_out += bytes;

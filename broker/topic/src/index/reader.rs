@@ -10,6 +10,7 @@ use magnetar_broker_message::entry::parse;
 use magnetar_proto::ids::Position;
 use tokio::sync::watch;
 
+use super::isolation::{Isolation, Visible};
 use super::ledger_view::{IndexedPosition, LedgerView, READ_ENTRIES};
 use super::{Bounds, Index, START_PROPERTY};
 use crate::actor::Topic;
@@ -116,8 +117,13 @@ impl IndexReader {
 
     /// Reads entries for a consumer from index `from`, which must be within the bounds. They count as
     /// delivered in the stats and against the dispatch rate. Cancel-safe.
-    pub async fn read(&mut self, from: u64, bytes_max: usize) -> Result<Read, TopicError> {
-        self.read_as(from, bytes_max, true).await
+    pub async fn read(
+        &mut self,
+        from: u64,
+        bytes_max: usize,
+        isolation: Isolation,
+    ) -> Result<Read, TopicError> {
+        self.read_as(from, bytes_max, Some(isolation)).await
     }
 
     /// Charges the dispatch rate for the extra bytes that format conversion added to delivered entries.
@@ -134,22 +140,28 @@ impl IndexReader {
         Ok(self.converter.insert(converter))
     }
 
+    /// Reads entries for a consumer with the isolation `delivery`, or all entries for a search if that is `None`.
     pub(super) async fn read_as(
         &mut self,
         mut from: u64,
         bytes_max: usize,
-        is_delivery: bool,
+        delivery: Option<Isolation>,
     ) -> Result<Read, TopicError> {
-        let (entries, amount) = loop {
-            from = match self
-                .topic
-                .run_sync(move |topic| topic.plan(from, bytes_max.max(1), is_delivery))
-                .await?
-            {
+        let (entries, amount, visible) = loop {
+            let plan = self.topic.run_sync(move |topic| {
+                let visible = topic.visible(delivery.unwrap_or(Isolation::Uncommitted))?;
+                Ok((topic.plan(from, bytes_max.max(1), delivery.is_some(), &visible)?, visible))
+            });
+            let (plan, visible) = plan.await?;
+            from = match plan {
                 Plan::Done(Read::Gap(end)) => end,
                 Plan::Done(read) => return Ok(read),
                 Plan::Ledger(view, indexes, amount) => {
-                    break (self.read_ledger(&view, indexes, from, amount).await?, amount);
+                    let mut entries = self.read_ledger(&view, indexes, from, amount).await?;
+                    if indexes.is_stamped {
+                        self.skip_aborted_run(&view, &visible, &mut entries).await?;
+                    }
+                    break (entries, amount, visible);
                 }
                 Plan::Compacted(compacted, end, amount) => {
                     let read = compacted.read_from_index(from, amount.entries(), amount.bytes).await;
@@ -158,23 +170,41 @@ impl IndexReader {
                     let entries: Vec<_> =
                         entries.filter(|entry| entry.end_index() > from && entry.index < end).collect();
                     if !entries.is_empty() {
-                        break (entries, amount);
+                        break (entries, amount, visible);
                     }
                     end
                 }
             };
-            if from >= self.bounds.borrow().end {
+            if from >= visible.end {
                 return Ok(Read::Gap(from));
             }
         };
         // The ledger may return durable entries beyond the end index that the topic has published so far.
-        let end = self.bounds.borrow().end;
-        let entries = amount.of(entries.into_iter().take_while(|entry| entry.index < end));
-        if is_delivery {
+        let entries = amount.of(visible.filter(entries));
+        if delivery.is_some() {
             let delivered = totals(&entries);
             self.topic.run_sync(move |topic| topic.delivered(delivered)).await?;
         }
         Ok(Read::Entries(entries))
+    }
+
+    /// Adds the last entry of a run of aborted entries if `entries` end within that run, so that a consumer passes
+    /// the run in one read however long it is.
+    async fn skip_aborted_run(
+        &mut self,
+        view: &LedgerView,
+        visible: &Visible,
+        entries: &mut Vec<Entry>,
+    ) -> Result<(), TopicError> {
+        let run_end = |last: &Entry| {
+            visible.aborted.as_ref()?.run_end(last.position).filter(|end| *end > last.position)
+        };
+        let Some(end) = entries.last().and_then(run_end) else { return Ok(()) };
+        let (position, stored) = view.read_stored(end, 1, 1).await?.swap_remove(0);
+        let last = parse(position, stored);
+        self.recent = vec![IndexedPosition::after(&last)];
+        entries.push(last);
+        Ok(())
     }
 
     async fn read_ledger(
@@ -220,12 +250,29 @@ impl Topic {
             .min(end))
     }
 
-    fn plan(&mut self, from: u64, bytes_max: usize, is_delivery: bool) -> Result<Plan, TopicError> {
-        let Bounds { start, end } = *self.index()?.bounds.borrow();
+    fn visible(&mut self, isolation: Isolation) -> Result<Visible, TopicError> {
+        let end = self.index()?.bounds.borrow().end_for(isolation);
+        Ok(Visible {
+            end,
+            aborted: self.base.aborted().filter(|_| isolation == Isolation::Committed).cloned(),
+        })
+    }
+
+    fn plan(
+        &mut self,
+        from: u64,
+        bytes_max: usize,
+        is_delivery: bool,
+        visible: &Visible,
+    ) -> Result<Plan, TopicError> {
+        let Bounds { start, end, .. } = *self.index()?.bounds.borrow();
         if !(start..end).contains(&from) {
             return Err(TopicError::Persistence(format!(
                 "the message at offset {from} was deleted during the read"
             )));
+        }
+        if from >= visible.end {
+            return Ok(Plan::Done(Read::Gap(from)));
         }
         let mut amount = ReadLimit { messages: u64::MAX, bytes: bytes_max };
         let rate = self.subscriptions.rate();
@@ -238,7 +285,9 @@ impl Topic {
                 ReadLimit { messages: allowed.messages, bytes: allowed.bytes.min(bytes_max as u64) as usize };
         }
         let is_in_log = from >= self.index()?.log_start;
-        let cached = amount.of(self.base.cache.at_index(from).take_while(|_| is_in_log).cloned());
+        let cached =
+            self.base.cache.at_index(from).take_while(|entry| is_in_log && entry.index < visible.end);
+        let cached = visible.filter(amount.of(cached.cloned()));
         if !cached.is_empty() {
             if is_delivery {
                 self.delivered(totals(&cached))?;

@@ -44,7 +44,7 @@ impl IndexReader {
     /// Finds the first record whose timestamp is at or after `unix_ms`. Cancel-safe.
     #[magnetar_common::boxed]
     pub async fn first_since(&mut self, unix_ms: u64) -> Result<Option<RecordTime>, TopicError> {
-        let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
+        let Bounds { start, end, .. } = self.bounds().ok_or_else(TopicError::closed)?;
         let hints = self.topic().run_sync(move |topic| topic.hints(unix_ms)).await?;
         let mut from = match hints.ledger {
             Some((view, indexes)) if indexes.is_stamped => {
@@ -75,7 +75,7 @@ impl IndexReader {
     /// Finds the record with the highest timestamp, or the first of several. Cancel-safe.
     #[magnetar_common::boxed]
     pub async fn latest(&mut self) -> Result<Option<RecordTime>, TopicError> {
-        let Bounds { start, end } = self.bounds().ok_or_else(TopicError::closed)?;
+        let Bounds { start, end, .. } = self.bounds().ok_or_else(TopicError::closed)?;
         let noted = self.topic().run_sync(|topic| Ok((topic.time_max_ms(), topic.hints(0)?)));
         let (time_max_ms, hints) = noted.await?;
         let mut found = self.first_since(time_max_ms).await?;
@@ -106,7 +106,7 @@ impl IndexReader {
     ) -> Result<(), TopicError> {
         let (mut from, mut bytes_max) = (range.start, FIRST_READ_BYTES);
         while from < range.end {
-            let Read::Entries(entries) = self.read_as(from, bytes_max, false).await? else { break };
+            let Read::Entries(entries) = self.read_as(from, bytes_max, None).await? else { break };
             let mut entries = VecDeque::from(entries);
             while !entries.is_empty() {
                 let converter = self.converter().await?;

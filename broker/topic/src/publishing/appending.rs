@@ -5,54 +5,69 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use bytes::BytesMut;
 use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
 use magnetar_broker_message::entry::with_checksum;
+use magnetar_broker_message::marker::TRANSACTION_MARKERS;
 use magnetar_broker_message::{Entry, Format, conversion};
 use magnetar_common::budget::Ticket;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::kafka::batch::Header;
+use magnetar_proto::kafka::batch::is_transactional;
+use magnetar_proto::pulsar::entry::{MAGIC_BROKER_METADATA, headers_and_payload};
 use magnetar_proto::pulsar::message::{Summary, summarize_entry};
+use magnetar_proto::pulsar::stamp::Stamp;
+use magnetar_proto::pulsar::transaction_stamp::TransactionStamp;
 
 use super::Publishing;
 use super::encryption::Encryption;
+use super::holding::{Membership, Queued};
 use super::identity::Identity;
 use super::interruption::Interruption;
 use super::sequences::{SendInfo, Verdict};
 use crate::base::Base;
 use crate::client::{Client, Receipt};
 use crate::error::TopicError;
+use crate::index::SequenceError;
 use crate::log::Log;
 use crate::mailbox::Reply;
 use crate::request::{ProducerKey, Publish};
+use crate::transactions::{FirstEntry, Outcome, ProducerEpoch, TransactionId};
 use crate::upkeep::millis;
 
 /// The dummy position in the receipts of a non-persistent topic.
 const NON_PERSISTENT_POSITION: Position = Position::new(LedgerId(0), EntryId(0));
 
-/// A published message that waits to become durable and get its receipt.
+/// A published message or a marker that waits to become durable.
 pub(super) struct InFlight {
     position: Position,
-    producer: ProducerKey,
-    serial: u64,
-    client: Arc<dyn Client>,
-    sequence_id: u64,
-    highest_sequence_id: Option<u64>,
+    /// The recipient of the receipt. A marker has none.
+    sender: Option<Sender>,
     format: Format,
     bytes: Bytes,
     index: Option<u64>,
     summary: Summary,
     kind: Kind,
+}
+
+struct Sender {
+    producer: ProducerKey,
+    serial: u64,
+    client: Arc<dyn Client>,
+    sequence_id: u64,
+    highest_sequence_id: Option<u64>,
     /// The message's share of the publish budget, released when the receipt has been sent.
     _ticket: Ticket,
 }
 
 /// Memory overhead of a published message until its receipt is sent, in addition to its bytes.
-pub const PUBLISH_COST_BYTES: usize = size_of::<InFlight>() + size_of::<Publish>();
+pub const PUBLISH_COST_BYTES: usize = size_of::<InFlight>() + size_of::<Queued>();
 
-/// Distinguishes a newly appended in-flight message from a duplicate.
+/// The effect that an in-flight entry has once it is durable.
 enum Kind {
-    /// An appended entry, with its identity if deduplication tracks it.
-    Entry(Option<Identity>),
+    /// An appended entry, with its identity if deduplication tracks it, and its transaction.
+    Entry(Option<Identity>, Option<TransactionId>),
+    Marker(TransactionId, Outcome),
     /// A duplicate. Nothing was appended, and its receipt is sent after that of the entry at its position.
     Duplicate,
 }
@@ -71,15 +86,23 @@ const AHEAD_BYTES_MAX: usize = 2 << 20;
 
 impl Publishing {
     pub(crate) fn publish(&mut self, publish: Publish, base: &mut Base) {
+        if base.transactions.is_some() {
+            self.publish_among_transactions(publish, None, base);
+        } else {
+            self.enqueue(Queued { publish, membership: Membership::Plain }, base);
+        }
+    }
+
+    pub(super) fn enqueue(&mut self, queued: Queued, base: &mut Base) {
         if self.deferred.is_empty() {
             self.is_throttled = !self.may_publish(base.now());
             if !self.is_throttled {
-                return self.append(publish, Arrival::Now, base);
+                return self.append(queued, Arrival::Now, base);
             }
         }
-        if self.producers.get(publish.key).is_some_and(|producer| producer.closing.is_none()) {
-            self.deferred_bytes += cost(&publish);
-            self.deferred.push_back(publish);
+        if self.producers.get(queued.publish.key).is_some_and(|producer| producer.closing.is_none()) {
+            self.deferred_bytes += cost(&queued);
+            self.deferred.push_back(queued);
             self.update_gate();
         }
     }
@@ -87,7 +110,8 @@ impl Publishing {
     /// Pauses or resumes publishing connections. A rate-limited topic pauses them while its deferred messages
     /// exceed [`AHEAD_BYTES_MAX`] or the broker's publish budget is low.
     pub(super) fn update_gate(&self) {
-        let is_ahead = |last: &Publish| self.deferred_bytes > AHEAD_BYTES_MAX || last.ticket.is_of_scarce();
+        let is_ahead =
+            |last: &Queued| self.deferred_bytes > AHEAD_BYTES_MAX || last.publish.ticket.is_of_scarce();
         self.gate.hold(self.throttle.is_limited() && self.deferred.back().is_some_and(is_ahead));
     }
 
@@ -106,20 +130,20 @@ impl Publishing {
         }
         let waiting = std::mem::take(&mut self.deferred);
         let closing = |key: &ProducerKey| self.producers.get(*key).is_some_and(|p| p.closing.is_some());
-        let closing: HashSet<_> = waiting.iter().map(|publish| publish.key).filter(closing).collect();
-        for publish in waiting {
+        let closing: HashSet<_> = waiting.iter().map(|queued| queued.publish.key).filter(closing).collect();
+        for queued in waiting {
             if self.deferred.is_empty() {
                 self.is_throttled = !self.may_publish(base.now());
             }
             if self.deferred.is_empty() && !self.is_throttled {
-                self.append(publish, Arrival::Deferred, base)
+                self.append(queued, Arrival::Deferred, base)
             } else {
-                self.deferred.push_back(publish)
+                self.deferred.push_back(queued)
             }
         }
         // Drop the messages of producers that were interrupted meanwhile, because such a producer may
         // reconnect under the same key.
-        self.deferred.retain(|publish| self.producers.get(publish.key).is_some());
+        self.deferred.retain(|queued| self.producers.get(queued.publish.key).is_some());
         self.deferred_bytes = self.deferred.iter().map(cost).sum();
         self.update_gate();
         closing.into_iter().for_each(|key| self.finish_closing(key, base));
@@ -128,8 +152,8 @@ impl Publishing {
     /// Appends one producer's deferred messages, ignoring the rate limit.
     fn append_deferred_of(&mut self, key: ProducerKey, base: &mut Base) {
         let (own, others): (VecDeque<_>, VecDeque<_>) =
-            std::mem::take(&mut self.deferred).into_iter().partition(|publish| publish.key == key);
-        own.into_iter().for_each(|publish| self.append(publish, Arrival::Deferred, base));
+            std::mem::take(&mut self.deferred).into_iter().partition(|queued| queued.publish.key == key);
+        own.into_iter().for_each(|queued| self.append(queued, Arrival::Deferred, base));
         self.deferred = others;
         self.deferred_bytes = self.deferred.iter().map(cost).sum();
         self.update_gate();
@@ -149,7 +173,8 @@ impl Publishing {
         }
     }
 
-    fn append(&mut self, mut publish: Publish, arrival: Arrival, base: &mut Base) {
+    fn append(&mut self, queued: Queued, arrival: Arrival, base: &mut Base) {
+        let Queued { mut publish, membership } = queued;
         assert!(self.deferred.is_empty(), "a message must not overtake deferred messages");
         let Some(producer) = self.producers.get_mut(publish.key) else { return };
         // Ignore messages that arrive after CLOSE_PRODUCER. Messages that were deferred before it are still
@@ -157,7 +182,16 @@ impl Publishing {
         if (arrival == Arrival::Now && producer.closing.is_some()) || producer.interruption.is_some() {
             return;
         }
-        let ValidatedMessage { summary, batch, repeats } = match check(&publish, producer.encryption, base) {
+        if publish.headers_and_payload.starts_with(&MAGIC_BROKER_METADATA.to_be_bytes())
+            && publish.format == Format::Pulsar
+            && let Ok(unstamped) = headers_and_payload(&publish.headers_and_payload)
+        {
+            // Only the broker may stamp an entry. The checksum makes sure that no second stamp comes first.
+            publish.headers_and_payload = with_checksum(unstamped);
+        }
+        let checked = check(&publish, producer.encryption, base)
+            .and_then(|checked| Ok((check_membership(&membership, &publish, &checked, base)?, checked)));
+        let (transaction, ValidatedMessage { summary, batch, repeats }) = match checked {
             Ok(checked) => checked,
             // Send no response. The producer of a sealed segment keeps the message pending until it closes or
             // is disconnected.
@@ -182,31 +216,41 @@ impl Publishing {
                 Some(last) => (last.position, repeats, Kind::Duplicate),
                 None => return producer.client.receipt(duplicate_receipt(&publish, repeats)),
             },
-            Verdict::Store(entry, identity) => match store(&entry, &summary, batch.as_ref(), base) {
-                Ok((position, index)) => {
-                    assert!(
-                        self.in_flight.back().is_none_or(|last| last.position < position),
-                        "positions must ascend in publish order, so that receipts leave in order"
-                    );
-                    if let Some((known, identity)) = self.deduplication.as_mut().zip(identity.as_ref()) {
-                        known.sequences.push(identity, base.now_ms());
+            Verdict::Store(entry, identity) => {
+                match store(&entry, &summary, batch.as_ref(), transaction.map(|id| stamp_of(id, None)), base)
+                {
+                    Ok((position, index)) => {
+                        assert!(
+                            self.in_flight.back().is_none_or(|last| last.position < position),
+                            "positions must ascend in publish order, so that receipts leave in order"
+                        );
+                        if let Some((known, identity)) = self.deduplication.as_mut().zip(identity.as_ref()) {
+                            known.sequences.push(identity, base.now_ms());
+                        }
+                        if let Some(id) = transaction {
+                            let producer = batch.as_ref().and_then(ProducerEpoch::of);
+                            base.transactions()
+                                .table
+                                .note_entry(id, FirstEntry { position, index, producer });
+                            base.update_stable_position();
+                        }
+                        publish.headers_and_payload = entry;
+                        (position, index, Kind::Entry(identity, transaction))
                     }
-                    publish.headers_and_payload = entry;
-                    (position, index, Kind::Entry(identity))
-                }
-                Err(AppendRefused { reason: AppendErrorKind::QueueFull, .. }) => {
-                    return self.deferred.push_back(publish);
-                }
-                // The last ledger was closed because it was fully consumed and idle, so a new one must be
-                // opened.
-                Err(AppendRefused { reason: AppendErrorKind::NotWritable, .. }) => {
-                    if let Ok(ml) = base.log.stored_mut() {
-                        ml.start_writing();
+                    Err(AppendRefused { reason: AppendErrorKind::QueueFull, .. }) => {
+                        return self.deferred.push_back(Queued { publish, membership });
                     }
-                    return self.deferred.push_back(publish);
+                    // The last ledger was closed because it was fully consumed and idle, so a new one must be
+                    // opened.
+                    Err(AppendRefused { reason: AppendErrorKind::NotWritable, .. }) => {
+                        if let Ok(ml) = base.log.stored_mut() {
+                            ml.start_writing();
+                        }
+                        return self.deferred.push_back(Queued { publish, membership });
+                    }
+                    Err(refused) => return base.fail(&refused.to_string()),
                 }
-                Err(refused) => return base.fail(&refused.to_string()),
-            },
+            }
         };
         let (messages, size) = (u64::from(summary.num_messages), publish.headers_and_payload.len());
         if self.throttle.is_limited() {
@@ -218,19 +262,22 @@ impl Publishing {
             self.chunks_published = true;
         }
         producer.in_flight += 1;
-        self.in_flight.push_back(InFlight {
-            position,
+        let sender = Sender {
             producer: publish.key,
             serial: producer.serial,
             client: Arc::clone(&producer.client),
             sequence_id: publish.sequence_id,
             highest_sequence_id: publish.highest_sequence_id,
+            _ticket: publish.ticket,
+        };
+        self.in_flight.push_back(InFlight {
+            position,
+            sender: Some(sender),
             format: publish.format,
             bytes: publish.headers_and_payload,
             index,
             summary,
             kind,
-            _ticket: publish.ticket,
         });
     }
 
@@ -242,21 +289,34 @@ impl Publishing {
             let Some(entry) = self.in_flight.pop_front() else { break };
             entry.receipt(base.log.is_stored());
             let counted = match entry.kind {
-                Kind::Entry(counted) => counted,
+                Kind::Entry(counted, transaction) => {
+                    if let Some(id) = transaction {
+                        base.transactions().table.confirm_entry(id, entry.position);
+                    }
+                    self.incoming.add(u64::from(entry.summary.num_messages), entry.bytes.len());
+                    self.last_publish_ms = now_ms;
+                    counted
+                }
+                Kind::Marker(id, outcome) => {
+                    base.transactions().table.confirm_marker(id, outcome, Some(entry.position));
+                    base.update_stable_position();
+                    None
+                }
                 Kind::Duplicate => {
-                    self.settle(entry.producer, entry.serial, base);
+                    self.settle(entry.sender, base);
                     continue;
                 }
             };
+            if let Some(transactions) = &mut base.transactions {
+                transactions.note_applied(entry.position, entry.bytes.len(), now);
+            }
             if let Some(known) = &mut self.deduplication {
                 known.confirm(counted.as_ref(), now);
             }
             if let Some((first, index)) = entry.index.zip(base.index.as_mut()) {
                 index.confirm(first, entry.summary.num_messages);
             }
-            self.incoming.add(u64::from(entry.summary.num_messages), entry.bytes.len());
             self.entries_added += 1;
-            self.last_publish_ms = now_ms;
             base.cache.push(Entry {
                 position: entry.position,
                 format: entry.format,
@@ -265,14 +325,15 @@ impl Publishing {
                 summary: Arc::new(entry.summary),
                 stored_ms: now_ms,
             });
-            self.settle(entry.producer, entry.serial, base);
+            self.settle(entry.sender, base);
         }
         if let Some(known) = &mut self.deduplication {
             known.confirmed(up_to);
         }
     }
 
-    fn settle(&mut self, key: ProducerKey, serial: u64, base: &Base) {
+    fn settle(&mut self, sender: Option<Sender>, base: &Base) {
+        let Some(Sender { producer: key, serial, .. }) = sender else { return };
         let Some(producer) = self.producers.get_mut(key).filter(|p| p.serial == serial) else { return };
         assert!(producer.in_flight > 0, "a producer must get at most one receipt for each message");
         producer.in_flight -= 1;
@@ -321,7 +382,7 @@ impl Publishing {
         let Some(producer) = self.producers.get_mut(key).filter(|producer| producer.in_flight == 0) else {
             return;
         };
-        if self.deferred.iter().any(|publish| publish.key == key) {
+        if !producer.held.is_empty() || self.deferred.iter().any(|queued| queued.publish.key == key) {
             return;
         }
         if let Some(reply) = producer.closing.take() {
@@ -334,18 +395,63 @@ impl Publishing {
 }
 
 /// Appends an entry to the log. Returns its position, and its first index if the topic is indexed.
-fn store(
+pub(super) fn store(
     entry: &Bytes,
     summary: &Summary,
     batch: Option<&Header>,
+    transaction: Option<TransactionStamp>,
     base: &mut Base,
 ) -> Result<(Position, Option<u64>), AppendRefused> {
-    match (&mut base.index, &mut base.log) {
-        (Some(index), Log::Stored(ml)) => {
-            let appended = index.append(ml, entry, summary, batch, base.env.environment.clock.unix_ms());
+    let clock = &base.env.environment.clock;
+    match (&mut base.index, &mut base.log, transaction) {
+        (Some(index), Log::Stored(ml), _) => {
+            let appended = index.append(ml, entry, summary, batch, transaction, clock.unix_ms());
             appended.map(|(position, first)| (position, Some(first)))
         }
-        (_, log) => log.append(entry.clone()).map(|position| (position, None)),
+        (None, Log::Stored(ml), Some(transaction)) => {
+            let mut prefix = BytesMut::with_capacity(48);
+            transaction.write_with(&Stamp { stored_ms: clock.unix_ms(), ..Stamp::default() }, &mut prefix);
+            // With its checksum, a stamped entry cannot be mistaken for a Kafka batch.
+            ml.append_prefixed(prefix.freeze(), with_checksum(entry.clone())).map(|position| (position, None))
+        }
+        (_, log, _) => log.append(entry.clone()).map(|position| (position, None)),
+    }
+}
+
+/// Returns the stamp of a transaction's entry or, with an outcome, of its marker.
+pub(super) fn stamp_of(id: TransactionId, outcome: Option<Outcome>) -> TransactionStamp {
+    let is_committed = outcome.map(|outcome| outcome == Outcome::Committed);
+    TransactionStamp { coordinator: id.coordinator, number: id.number, is_committed }
+}
+
+/// Returns the transaction of a message, after checking that the transaction still accepts it.
+fn check_membership(
+    membership: &Membership,
+    publish: &Publish,
+    checked: &ValidatedMessage,
+    base: &Base,
+) -> Result<Option<TransactionId>, TopicError> {
+    let (id, starts_at_zero) = match membership {
+        Membership::Plain if checked.batch.is_some() && is_transactional(&publish.headers_and_payload) => {
+            return Err(TopicError::Invalid(
+                "a transactional batch needs a transactional id in its request".into(),
+            ));
+        }
+        Membership::Plain => return Ok(None),
+        Membership::Refused(error) => return Err(TopicError::clone(error)),
+        Membership::Of { id, starts_at_zero } => (*id, *starts_at_zero),
+    };
+    let table =
+        base.transactions.as_ref().map(|transactions| &transactions.table).filter(|table| table.accepts(id));
+    let table = table.ok_or_else(|| {
+        TopicError::NotAllowed(format!("transaction {id} ended before the message could be stored"))
+    })?;
+    match checked.batch.and_then(|header| header.sequence) {
+        // The topic may not know the producer, and would then let a later batch overtake the first.
+        Some(sequence) if starts_at_zero && sequence.first != 0 && !table.has_entries(id) => {
+            Err(TopicError::Sequence(SequenceError::OutOfOrder { expected: 0, found: sequence.first }))
+        }
+        _ => Ok(Some(id)),
     }
 }
 
@@ -386,6 +492,9 @@ fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<Valid
     }
     let summary = summarize_entry(&publish.headers_and_payload);
     let summary = summary.map_err(|error| TopicError::Invalid(error.to_string()))?;
+    if summary.marker_type.is_some_and(|kind| TRANSACTION_MARKERS.contains(&kind)) {
+        return Err(TopicError::NotAllowed("only a broker may write the marker of a transaction".into()));
+    }
     encryption.check_entry(summary.is_encrypted, &base.policies)?;
     let size = publish.headers_and_payload.len();
     // Chunks are exempt, because clients size them by the connection's limit and not by the topic's.
@@ -408,20 +517,40 @@ fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<Valid
     Ok(ValidatedMessage { summary, batch: None, repeats: None })
 }
 
-pub(super) fn cost(publish: &Publish) -> usize {
-    publish.headers_and_payload.len() + PUBLISH_COST_BYTES
+pub(super) fn cost(queued: &Queued) -> usize {
+    queued.publish.headers_and_payload.len() + PUBLISH_COST_BYTES
 }
 
 impl InFlight {
+    pub(super) fn marker(
+        position: Position,
+        index: Option<u64>,
+        bytes: Bytes,
+        summary: Summary,
+        id: TransactionId,
+        outcome: Outcome,
+    ) -> Self {
+        InFlight {
+            position,
+            sender: None,
+            format: Format::Pulsar,
+            bytes,
+            index,
+            summary,
+            kind: Kind::Marker(id, outcome),
+        }
+    }
+
     /// Sends the receipt for this message. A non-persistent topic reports the same dummy position for every
     /// message.
     fn receipt(&self, is_stored: bool) {
         let position = if is_stored { self.position } else { NON_PERSISTENT_POSITION };
-        self.client.receipt(Receipt {
-            producer_id: self.producer.producer_id,
-            sequence_id: self.sequence_id,
-            highest_sequence_id: self.highest_sequence_id,
-            position: matches!(self.kind, Kind::Entry(_)).then_some(position),
+        let Some(sender) = &self.sender else { return };
+        sender.client.receipt(Receipt {
+            producer_id: sender.producer.producer_id,
+            sequence_id: sender.sequence_id,
+            highest_sequence_id: sender.highest_sequence_id,
+            position: matches!(self.kind, Kind::Entry(..)).then_some(position),
             index: self.index,
         });
     }

@@ -19,7 +19,8 @@ pub(super) enum Interruption {
     Refused { sequence_id: u64, error: TopicError },
     /// The protocol handler rejected a message, and has already sent the error.
     Reported,
-    /// A policy or a quota does not allow the producer. Its client learns the reason when it reconnects.
+    /// A policy or a quota does not allow the producer, or its transaction's coordinator is unavailable. Its client
+    /// reconnects, and learns the reason if it persists.
     Forbidden,
 }
 
@@ -49,7 +50,8 @@ impl Publishing {
     pub(super) fn interrupt(&mut self, key: ProducerKey, interruption: Interruption) {
         let Some(producer) = self.producers.get_mut(key) else { return };
         producer.interruption.get_or_insert(interruption);
-        self.deferred.retain(|publish| publish.key != key);
+        producer.held.clear();
+        self.deferred.retain(|queued| queued.publish.key != key);
         self.deferred_bytes = self.deferred.iter().map(cost).sum();
         self.update_gate();
         self.finish_interruption(key);

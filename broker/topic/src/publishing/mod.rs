@@ -4,9 +4,11 @@ mod appending;
 mod deduplication;
 mod encryption;
 mod gaps;
+mod holding;
 mod identity;
 mod interruption;
 mod joining;
+mod markers;
 mod names;
 mod producers;
 mod progress;
@@ -31,7 +33,7 @@ use super::error::TopicError;
 use super::gauges::Sample;
 use super::mailbox::Gate;
 use super::rates::{Counter, SharedThrottle, Throttle};
-use super::request::Publish;
+
 use super::stats::{PublisherStats, TopicStats};
 use super::timestamp::iso8601;
 use super::why::{Reason, Why, flowing, stalled};
@@ -44,7 +46,7 @@ pub(super) struct Publishing {
     in_flight: VecDeque<InFlight>,
     /// Messages that wait because the log was not writable or the publish rate was exceeded. The publish
     /// budget bounds the queue.
-    deferred: VecDeque<Publish>,
+    deferred: VecDeque<holding::Queued>,
     /// Memory used by the messages in [`Self::deferred`].
     deferred_bytes: usize,
     /// Whether the first deferred message is waiting for [`Self::throttle`].

@@ -9,6 +9,7 @@ use magnetar_broker_log::managed_ledger::ManagedLedger;
 use magnetar_common::collections::HashMap;
 
 use super::encryption::Encryption;
+use super::holding::Held;
 use super::interruption::Interruption;
 use super::joining::stored_epoch;
 use super::progress::ClientTraits;
@@ -18,6 +19,7 @@ use crate::error::{Holder, TopicError};
 use crate::mailbox::Reply;
 use crate::rates::Counter;
 use crate::request::{AccessMode, AddProducer, Name, Origin, ProducerKey};
+use crate::transactions::Claim;
 
 /// Hard limit on the producers of one topic, which bounds memory. The `maxProducersPerTopic` policy can set a
 /// lower limit.
@@ -40,6 +42,10 @@ pub(super) struct Producer {
     pub chunks: Counter,
     /// Number of this producer's messages that are waiting for their receipts.
     pub in_flight: usize,
+    /// The messages that wait until the topic has joined a transaction. The publish budget bounds the queue.
+    pub held: VecDeque<Held>,
+    /// The claim of a transaction that the client has ended, and that it still puts into the commands of plain messages.
+    pub stale_claim: Option<Box<Claim>>,
     /// The reply to a received CLOSE_PRODUCER. It is sent when no message is in flight.
     pub closing: Option<Reply<()>>,
     /// The reason why the producer is being disconnected. Its further messages are ignored, and it is
@@ -104,6 +110,8 @@ impl Producer {
             incoming: Counter::new(now),
             chunks: Counter::new(now),
             in_flight: 0,
+            held: VecDeque::new(),
+            stale_claim: None,
             closing: None,
             interruption: None,
             serial: 0,

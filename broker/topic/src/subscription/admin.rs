@@ -151,6 +151,7 @@ impl Subscriptions {
             subscription.cursor.clone(),
             ml.ledgers().clone(),
             base.readable_up_to(),
+            base.aborted().cloned(),
             base.converter().clone(),
         )))
     }
@@ -164,6 +165,7 @@ impl Subscriptions {
             ml.reader(),
             ml.ledgers().clone(),
             base.readable_up_to(),
+            base.aborted().cloned(),
             cursor,
             base.converter().clone(),
         ))

@@ -211,6 +211,10 @@ impl Subscription {
                 self.read_position = after(self.read_position).max(self.cursor.mark_delete().next_position());
                 continue;
             }
+            if let Some(last) = cx.topic.aborted().and_then(|aborted| aborted.run_end(self.read_position)) {
+                self.skip_aborted(last, cx);
+                continue;
+            }
             if self.stream(source.up_to, cx, runs) {
                 progress = true;
                 continue;
@@ -249,6 +253,9 @@ impl Subscription {
         if self.read_compacted || is_filtered || self.dead_letters.len() > 0 {
             return false;
         }
+        let next_aborted = cx.topic.aborted().and_then(|aborted| aborted.next_in_ledger(from));
+        let up_to =
+            next_aborted.and_then(|next| cx.ledgers().previous(next)).map_or(up_to, |last| last.min(up_to));
         let expired_before_ms = self.expired_before_ms(cx);
         let Some((id, permits)) = self.dispatcher.stream_from(from) else { return false };
         let permits = permits.min(self.allowance.messages);
@@ -269,7 +276,7 @@ impl Subscription {
         let wanted = RunRequest { from, to, permits, expired_before_ms };
         let Some(run) = runs.at(&wanted, &cx.topic.cache, taker) else { return false };
         let is_old = run.oldest_ms < expired_before_ms;
-        let Some(piece) = run.piece(from, permits).filter(|piece| !is_old && piece.last <= up_to) else {
+        let Some(piece) = run.piece(from, permits, up_to).filter(|_| !is_old) else {
             return false;
         };
         consumer.delivered(&piece, cx.now_ms);
@@ -283,6 +290,15 @@ impl Subscription {
         self.counters.last_consumed_ms = cx.now_ms;
         self.read_position = after(piece.last);
         true
+    }
+
+    /// Acknowledges the aborted entries from the read position through `last`, without reading them.
+    fn skip_aborted(&mut self, last: Position, cx: &Context<'_>) {
+        self.cursor.pass_over(self.read_position, after(last), cx.ledgers());
+        self.read_position = after(last);
+        if let Some(durability) = &mut self.durability {
+            durability.changed(None, cx.now);
+        }
     }
 
     fn reads_from(&self, compacted: &Source) -> bool {
@@ -343,9 +359,13 @@ impl Subscription {
         if self.cursor.is_acked(position) {
             return Outcome::Handled;
         }
-        if entry.summary.marker_type.is_some() {
+        if entry.summary.marker_type.is_some() || cx.topic.is_aborted(position) {
             self.ack_entry(position, cx);
             return Outcome::Handled;
+        }
+        // The entry is redelivered only if the transaction that has acknowledged it aborts.
+        if self.cursor.pending().cumulative().is_some_and(|(_, ack)| position <= ack.position) {
+            return Outcome::Refused;
         }
         if !self.read_compacted && self.has_expired(entry, cx) {
             self.counters.expired.add(u64::from(entry.summary.num_messages), entry.bytes.len());
@@ -398,10 +418,21 @@ impl Subscription {
                 return Outcome::Handled;
             }
         }
-        match self.check_dead_letter(entry, tag, &ack_set, cx) {
-            Verdict::Deliver => {}
-            Verdict::DeadLettered => return Outcome::Handled,
-            Verdict::Waits => return Outcome::Refused,
+        match self.cursor.pending().deliverable(position, &ack_set, entry.summary.num_messages) {
+            Some(left) if left.iter().all(|word| *word == 0) => {
+                if self.dispatcher.tracks_entries() {
+                    self.dispatcher.acked(position);
+                    self.withheld.insert(position, tag);
+                }
+                return Outcome::Handled;
+            }
+            // The entry cannot become a dead letter now, because an abort would need its pending messages again.
+            Some(left) => ack_set = left,
+            None => match self.check_dead_letter(entry, tag, &ack_set, cx) {
+                Verdict::Deliver => {}
+                Verdict::DeadLettered => return Outcome::Handled,
+                Verdict::Waits => return Outcome::Refused,
+            },
         }
         let messages = if ack_set.is_empty() {
             entry.summary.num_messages

@@ -1,7 +1,7 @@
 //! Schedules the writes of a durable cursor, and responds to the clients that wait for them.
 //!
 //! One write is in progress at a time, and changes made meanwhile go into the next one. An acknowledgement
-//! whose client waits for a response is written at once; others are written at most once per
+//! whose client waits for a response is written at once; others are written about once per
 //! [`PERSIST_INTERVAL`]. A large write delays the next one, so that a cursor with a million holes cannot
 //! monopolise the bookies.
 
@@ -20,9 +20,13 @@ use crate::event::Events;
 use crate::request::Name;
 use crate::upkeep::with_grace_period;
 
-/// Delay before acknowledgements without a waiting client are persisted. A crash within this time loses them,
-/// and their messages are redelivered.
+/// Maximum delay before acknowledgements without a waiting client are persisted. A crash within this time loses
+/// them, and their messages are redelivered.
 const PERSIST_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Writes without a waiting client start at multiples of this time. The cursors of many quiet topics then share one
+/// wake-up and one sync of each journal.
+const PERSIST_STEP_MS: u64 = 25;
 
 /// Maximum rate at which one cursor writes to bookies, in bytes per second.
 const BYTES_PER_SECOND: u64 = 32 << 20;
@@ -45,17 +49,21 @@ pub(crate) struct CursorWriteDone(pub Name);
 
 /// A client that waits for its acknowledgement to become durable. Dropping the waiter sends the client an
 /// error, because some clients block, and do not even reconnect, until they get a response.
-pub struct AckWaiter {
-    client: Arc<dyn Client>,
-    consumer_id: u64,
-    request_id: u64,
-    is_answered: bool,
+pub struct AckWaiter(Option<Recipient>);
+
+enum Recipient {
+    Client { client: Arc<dyn Client>, consumer_id: u64, request_id: u64 },
+    Callback(Box<dyn FnOnce(Result<(), AckError>) + Send + Sync>),
 }
 
 impl AckWaiter {
     /// Creates a waiter. `request_id` is chosen by the client and is returned in the response.
     pub fn new(client: Arc<dyn Client>, consumer_id: u64, request_id: u64) -> Self {
-        AckWaiter { client, consumer_id, request_id, is_answered: false }
+        AckWaiter(Some(Recipient::Client { client, consumer_id, request_id }))
+    }
+
+    pub(crate) fn with_callback(callback: impl FnOnce(Result<(), AckError>) + Send + Sync + 'static) -> Self {
+        AckWaiter(Some(Recipient::Callback(Box::new(callback))))
     }
 
     pub(crate) fn answer(mut self, outcome: Result<(), AckError>) {
@@ -63,16 +71,19 @@ impl AckWaiter {
     }
 
     fn send(&mut self, outcome: Result<(), AckError>) {
-        self.is_answered = true;
-        self.client.acknowledged(self.consumer_id, self.request_id, outcome);
+        match self.0.take() {
+            Some(Recipient::Client { client, consumer_id, request_id }) => {
+                client.acknowledged(consumer_id, request_id, outcome)
+            }
+            Some(Recipient::Callback(callback)) => callback(outcome),
+            None => {}
+        }
     }
 }
 
 impl Drop for AckWaiter {
     fn drop(&mut self) {
-        if !self.is_answered {
-            self.send(Err(AckError::Gone));
-        }
+        self.send(Err(AckError::Gone));
     }
 }
 
@@ -104,6 +115,10 @@ pub(crate) struct Durability {
     taken_at_ms: u64,
     /// Whether the cursor's metadata record may currently mark it as unused.
     is_recorded_as_unused: bool,
+}
+
+fn last_step_before(time: Duration) -> Duration {
+    Duration::from_millis(time.as_millis() as u64 / PERSIST_STEP_MS * PERSIST_STEP_MS)
 }
 
 fn pause_after(written: Written) -> Duration {
@@ -185,7 +200,7 @@ impl Durability {
                 self.due = Some(now);
             }
             None => {
-                self.due.get_or_insert(now + PERSIST_INTERVAL);
+                self.due.get_or_insert_with(|| last_step_before(now + PERSIST_INTERVAL));
             }
         }
     }

@@ -42,18 +42,23 @@ impl Subscriptions {
             Some(position) => SeekTarget::Id(StartPosition::At { position, ack_set: Vec::new() }),
             None => target,
         };
-        let cursor = match target {
+        let mut cursor = match target {
             SeekTarget::Id(start) => cursor_at(base, &start, compacted),
             SeekTarget::PublishTime(unix_ms) => {
                 let found = Finder::of(base)?.find_by_time(unix_ms).await?;
                 let list = base.log.ledgers();
-                Cursor::new(found.map_or(list.latest(), |position| list.mark_before(position)))
+                Cursor::new(
+                    found
+                        .map_or(list.latest(), |position| list.mark_before(position))
+                        .min(base.stable_mark()),
+                )
             }
         };
         self.disconnect_consumers(name, &base.context(None));
         let Some(subscription) = self.by_name.get_mut(name) else {
             return Err(TopicError::SubscriptionNotFound(name.to_owned()));
         };
+        *cursor.pending_mut() = subscription.cursor.pending().clone();
         subscription.cursor = cursor;
         subscription.dispatcher = dispatcher(subscription.kind, &subscription.key_shared, base);
         subscription.dead_letters.clear();

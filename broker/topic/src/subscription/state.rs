@@ -62,7 +62,7 @@ impl Counters {
 ///
 /// Invariant: every entry between the mark-delete position and `read_position` is acknowledged, is being
 /// moved to the dead-letter topic, or has been dispatched. For Shared and Key_Shared, dispatched means
-/// pending, in the replay set or delayed. For the other types it means sent to the active consumer.
+/// pending, in the replay set, delayed or withheld. For the other types it means sent to the active consumer.
 pub(super) struct Subscription {
     pub(super) name: Name,
     pub(super) kind: SubscriptionType,
@@ -82,6 +82,9 @@ pub(super) struct Subscription {
     /// The conversion and filter state. `None` until an entry has needed a background job.
     pub(super) preparation: Option<Box<Preparation>>,
     pub(super) delayed: Delayed,
+    /// The routing tags of the entries that were due for redelivery while open transactions had acknowledged all
+    /// their messages. The limit on pending acknowledgements bounds the map.
+    pub(super) withheld: BTreeMap<Position, Option<u32>>,
     pub(super) dead_letters: DeadLetterQueue,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) counters: Counters,
@@ -160,6 +163,7 @@ impl Subscription {
         self.reads.clear();
         self.preparation = None;
         self.delayed.clear();
+        self.withheld.clear();
         self.due = true;
     }
 

@@ -220,6 +220,9 @@ impl Subscriptions {
     ) -> Result<(), TopicError> {
         self.check_hard_limit()?;
         self.next_serial += 1;
+        for owner in cursor.pending().owners() {
+            base.transactions().table.note_subscription(owner.into(), name);
+        }
         let key_shared = KeySharedPolicy::default();
         let mut throttle = Throttle::default();
         throttle.set(base.policies.subscription_dispatch_rate);
@@ -237,6 +240,7 @@ impl Subscriptions {
             preparation: None,
             reads: Reads::new(name.clone(), self.next_serial, &base.env.read_budget),
             delayed: Delayed::default(),
+            withheld: BTreeMap::new(),
             dead_letters: DeadLetterQueue::new(self.next_serial),
             properties,
             counters: Counters::new(base.now()),
@@ -387,7 +391,7 @@ fn check(request: &Subscribe, base: &Base) -> Result<(), TopicError> {
 async fn mark_by_age(base: &mut Base, back: Duration) -> Result<MarkDelete, TopicError> {
     let since = base.now_ms().saturating_sub(back.as_millis() as u64);
     let (first, list) = (Finder::of(base)?.find_by_time(since).await?, base.log.ledgers());
-    Ok(first.map_or(list.latest(), |position| list.mark_before(position)))
+    Ok(first.map_or(list.latest(), |position| list.mark_before(position)).min(base.stable_mark()))
 }
 
 /// Returns a cursor whose next entry is the one at `start`. If `compacted` is given, that entry may exist
@@ -401,7 +405,7 @@ pub(super) fn cursor_at(base: &Base, start: &StartPosition, compacted: Option<&C
         StartPosition::Earliest => Cursor::new(list.earliest()),
         StartPosition::Latest => {
             let horizon = compacted.map(|compacted| MarkDelete::after(compacted.horizon()));
-            Cursor::new(horizon.map_or(list.latest(), |horizon| horizon.max(list.latest())))
+            Cursor::new(horizon.map_or(base.stable_mark(), |horizon| horizon.max(base.stable_mark())))
         }
         StartPosition::At { position, ack_set } => {
             let mark = match only_compacted(*position) {

@@ -109,9 +109,29 @@ impl Subscription {
         if self.resumes_at.is_some() {
             return stalled("delivery is throttled by a dispatch rate policy");
         }
-        self.why_of_consumers().or_else(|| self.why_of_entries(cx)).unwrap_or_else(|| {
-            flowing("delivery is in progress: messages are available, and a consumer has permits")
-        })
+        self.why_of_consumers()
+            .or_else(|| self.why_of_transactions(cx))
+            .or_else(|| self.why_of_entries(cx))
+            .unwrap_or_else(|| {
+                flowing("delivery is in progress: messages are available, and a consumer has permits")
+            })
+    }
+
+    fn why_of_transactions(&self, cx: &Context<'_>) -> Option<Reason> {
+        let pending = self.cursor.pending();
+        let is_unread = cx.topic.is_readable(cx.ledgers().valid_from(self.read_position));
+        let (id, what) = match (pending.cumulative(), cx.topic.blocking_transaction()) {
+            (Some((owner, ack)), _) if self.read_position <= ack.position => {
+                (owner.into(), "the next messages were acknowledged by")
+            }
+            _ if is_unread || self.dispatcher.replay_len() > 0 => return None,
+            (_, Some(id)) => (id, "delivery stops at the first message of"),
+            (cumulative, None) => (
+                pending.individual().next().or(cumulative)?.0.into(),
+                "every message was delivered, and some are acknowledged by",
+            ),
+        };
+        Some(stalled(format!("{what} open {}", cx.topic.explain_transaction(id))))
     }
 
     fn why_of_consumers(&self) -> Option<Reason> {

@@ -91,16 +91,19 @@ async fn produce_batch(producer: &mut Peer, batch: Bytes) -> u64 {
 }
 
 async fn bounds(topic: &Handle) -> (u64, u64) {
-    let Bounds { start, end } = *topic.index().await.unwrap().borrow();
+    let Bounds { start, end, .. } = *topic.index().await.unwrap().borrow();
     (start, end)
 }
 
 async fn fetch_records(topic: &Handle) -> Vec<(u64, Record)> {
     let mut reader = topic.index_reader().await.unwrap();
-    let Bounds { mut start, end } = reader.bounds().unwrap();
+    let Bounds { mut start, end, .. } = reader.bounds().unwrap();
     let mut found = Vec::new();
     while start < end {
-        let Read::Entries(entries) = reader.read(start, 1 << 20).await.unwrap() else { break };
+        let Read::Entries(entries) = reader.read(start, 1 << 20, Isolation::Uncommitted).await.unwrap()
+        else {
+            break;
+        };
         for entry in entries {
             let records = conversion::records(&entry).unwrap().into_iter();
             found.extend(records.map(|record| (entry.index + u64::from(record.offset_delta), record)));

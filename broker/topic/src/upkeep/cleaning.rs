@@ -251,7 +251,7 @@ impl Topic {
             locator: Locator::new(ml),
             limits: policies.retention_limits().filter(|_| expires),
             expired: self.upkeep.cleaning.expired,
-            up_to: if waits_for_compaction { self.compacted_mark() } else { ml.latest() },
+            up_to: if waits_for_compaction { self.compacted_mark() } else { self.base.stable_mark() },
             compacted: self.expiring_compacted(),
             dirty: cleanup
                 .compaction
@@ -260,7 +260,8 @@ impl Topic {
         };
         // Entries that arrive during the review set these bounds again.
         let cleaning = &mut self.upkeep.cleaning;
-        cleaning.oldest_ms.take_if(|_| expires);
+        // Entries behind an open transaction are not reviewed, so their bound must stay.
+        cleaning.oldest_ms.take_if(|_| expires && self.base.unstable_from.is_none());
         cleaning.dirty_since_ms.take_if(|_| compacts);
         cleaning.is_reviewing = true;
         Some(review)
@@ -299,7 +300,9 @@ impl Topic {
         }
         let (now_ms, summary, policies) = (self.base.now_ms(), self.summary(), &self.base.policies);
         let rules = policies.cleanup().compaction;
-        if let (Some(rules), Some(since), Some(to)) = (rules, found.dirty_since_ms, found.cleanable) {
+        let cleanable =
+            found.cleanable.min(self.base.readable_up_to()).filter(|to| !self.compacted_mark().covers(*to));
+        if let (Some(rules), Some(since), Some(to)) = (rules, found.dirty_since_ms, cleanable) {
             let ml = self.base.log.stored()?;
             let bytes = ml.bytes_after(self.compacted_mark()).saturating_sub(ml.bytes_after(to.into()));
             if summary.log_due_ms(&rules, policies.compaction_threshold, since, bytes) <= now_ms {
@@ -330,7 +333,14 @@ impl Topic {
     /// because an uncompacted entry is only passed here if it expires regardless of compaction.
     fn consumed(&self, last: Position) -> Option<Position> {
         let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
-        match self.subscriptions.slowest_durable().into_iter().chain(deduplication).min() {
+        match self
+            .subscriptions
+            .slowest_durable()
+            .into_iter()
+            .chain(deduplication)
+            .chain(self.base.transactions_mark())
+            .min()
+        {
             Some(slowest) if !slowest.covers(last) => {
                 slowest.position().or_else(|| self.base.log.ledgers().previous(slowest.next_position()))
             }

@@ -121,7 +121,7 @@ impl Upkeep {
             // expire.
             return self.check_age_soon(parts.base);
         }
-        if let Some(last) = found.expired {
+        if let Some(last) = found.expired.min(parts.base.readable_up_to()) {
             let exempt = parts.subscriptions.exempt(parts.base);
             parts.subscriptions.expire_up_to(last, &exempt, parts.base);
             parts.base.due.release = true;

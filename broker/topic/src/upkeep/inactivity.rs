@@ -160,6 +160,9 @@ impl Upkeep {
         let Some(since) = self.inactivity.unused_since.filter(|_| !parts.is_used()) else {
             return kept("it has producers or consumers connected");
         };
+        if base.has_open_transactions() {
+            return kept("a transaction is open in it");
+        }
         let before = if self.inactivity.was_used { Duration::ZERO } else { before };
         let unused = base.now().saturating_sub(since) + before;
         let unused = unused.max(self.inactivity.unused_for(base).unwrap_or_default());

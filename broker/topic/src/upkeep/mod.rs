@@ -80,7 +80,13 @@ impl TopicParts<'_> {
         // yet.
         let wanted = || self.base.policies.compacts().then(|| self.base.log.ledgers().earliest());
         let compaction = self.compaction.map(Compaction::durable_mark_delete).or_else(wanted);
-        self.subscriptions.slowest_durable().into_iter().chain(deduplication).chain(compaction).min()
+        self.subscriptions
+            .slowest_durable()
+            .into_iter()
+            .chain(deduplication)
+            .chain(compaction)
+            .chain(self.base.transactions_mark())
+            .min()
     }
 
     pub(super) fn is_used(&self) -> bool {
@@ -240,7 +246,11 @@ impl Upkeep {
         let is_due = parts.base.due.trim || self.quota_due || self.compaction_due || self.truncate.is_some();
         let is_compacting = parts.compaction.is_some_and(Compaction::is_running);
         let is_expiring = self.next_expiry(now, parts.base, parts.subscriptions).is_some_and(|at| at <= now);
+        let is_snapshot_due =
+            parts.base.transactions.as_ref().is_some_and(|transactions| transactions.deadline().is_some())
+                && !parts.base.has_open_transactions();
         let is_busy = is_expiring
+            || is_snapshot_due
             || is_age_check_pending
             || is_due
             || is_compacting

@@ -15,6 +15,7 @@ mod schemas;
 mod subscriptions;
 mod tenants;
 mod topics;
+mod transactions;
 
 use super::verb::{Arg, Verb, positional};
 
@@ -60,6 +61,7 @@ pub(in crate::admin) const NOUNS: &[Noun] = &[
         &[resource_groups::VERBS],
     ),
     ("schemas", "Manage the schemas of topics", &[schemas::VERBS]),
+    ("transactions", "Inspect and abort transactions", &[transactions::VERBS]),
 ];
 
 /// Returns the command `name` of the command group `noun`.

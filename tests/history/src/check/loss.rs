@@ -47,7 +47,10 @@ pub(super) fn nothing_is_lost(model: &Model<'_>) -> Verdict {
                 {
                     let details =
                         format!("reader {reader} has no backlog, but it has not acknowledged {message:?}");
-                    return Err(Violation::new(Rule::NothingLost, &[message], details));
+                    // Without a confirmation, only the delivery of another of its messages shows the commit.
+                    let is_torn = model.transactions.fate_of(message).is_some_and(|fate| !fate.is_confirmed);
+                    let rule = if is_torn { Rule::TransactionIsAtomic } else { Rule::NothingLost };
+                    return Err(Violation::new(rule, &[message], details));
                 }
             }
             _ => {}

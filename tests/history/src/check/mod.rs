@@ -9,6 +9,7 @@ mod registers;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use self::model::Model;
 use crate::{Entry, Event, Violation, Workload};
@@ -20,6 +21,7 @@ pub fn check(workload: &Workload, history: &[Entry]) -> Result<(), Violation> {
     let model = Model::new(workload, history);
     // The later checks rely on every delivered message being known.
     storage::nothing_is_invented(&model)?;
+    transactions::only_commits_are_read(&model)?;
     storage::positions_are_stable(&model)?;
     storage::offsets_advance(&model)?;
     storage::messages_are_stored_once_and_in_order(&model)?;

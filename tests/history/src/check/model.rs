@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::transactions::{Fate, Transactions};
 use crate::{
     Change, ClientId, Duplicates, Entry, Event, Message, Outcome, Position, Producer, Reader, RequestId,
     Session, Topic, TopicId, Workload,
@@ -12,6 +13,7 @@ pub(super) struct Model<'a> {
     pub(super) workload: &'a Workload,
     pub(super) history: &'a [Entry],
     pub(super) messages: BTreeMap<Message, Lifetime<'a>>,
+    pub(super) transactions: Transactions,
     /// The requests that may have changed something, without the writes to registers.
     changes: Vec<Window<'a>>,
     pub(super) writes: Vec<Window<'a>>,
@@ -22,6 +24,7 @@ pub(super) struct Lifetime<'a> {
     pub(super) is_tombstone: bool,
     pub(super) sent: Duration,
     pub(super) not_before: Option<Duration>,
+    /// The receipt. A message of a transaction has one only from the time at which the commit is known.
     pub(super) receipt: Option<Receipt>,
 }
 
@@ -52,6 +55,7 @@ pub(super) struct Delivery<'a> {
 
 impl<'a> Model<'a> {
     pub(super) fn new(workload: &'a Workload, history: &'a [Entry]) -> Self {
+        let transactions = Transactions::new(history);
         let mut messages = BTreeMap::new();
         for (at, event) in history {
             match *event {
@@ -62,7 +66,8 @@ impl<'a> Model<'a> {
                     );
                 }
                 Event::Stored { message, partition, .. } => {
-                    let receipt = Some(Receipt { at: *at, partition });
+                    let at = transactions.fate_of(message).map_or(Some(*at), |fate| fate.committed);
+                    let receipt = at.map(|at| Receipt { at, partition });
                     messages.entry(message).and_modify(|lifetime| lifetime.receipt = receipt);
                 }
                 _ => {}
@@ -70,7 +75,7 @@ impl<'a> Model<'a> {
         }
         let (writes, changes) =
             windows(history).partition(|window| matches!(window.change, Change::Write { .. }));
-        Self { workload, history, messages, changes, writes }
+        Self { workload, history, messages, transactions, changes, writes }
     }
 
     pub(super) fn producer(&self, message: Message) -> Producer {
@@ -152,7 +157,10 @@ impl<'a> Model<'a> {
         let place = |message| (self.producer(message).topic, self.producer(message).partition);
         let key = self.messages[&message].key;
         let all = self.messages.iter().map(|(other, lifetime)| (*other, lifetime));
-        all.filter(move |(other, lifetime)| lifetime.key == key && place(*other) == place(message))
+        let may_count = |message| self.transactions.fate_of(message).is_none_or(Fate::may_be_committed);
+        all.filter(move |(other, lifetime)| {
+            lifetime.key == key && place(*other) == place(message) && may_count(*other)
+        })
     }
 }
 

@@ -379,3 +379,42 @@ fn a_partition_changes_its_owner_only_after_a_release_or_a_session_timeout() {
     assert_eq!(owned().then(owns("a", "1", 45)).then(owns("b", "0", 100)).violated_rule(), None);
     assert_eq!(owned().wait(50).then(owns("b", "0", 100)).violated_rule(), None);
 }
+
+/// Returns a story in which one open transaction has stored the messages 0 and 1.
+fn open_transaction() -> Story {
+    let enlist = |number| Event::Enlisted { transaction: 7, message: message(number) };
+    story().store(0, 0).then(enlist(0)).store(1, 1).then(enlist(1))
+}
+
+const COMMITTING: Event = Event::Committing { transaction: 7 };
+const COMMITTED: Event = Event::Ended { transaction: 7, is_committed: true };
+const ABORTED: Event = Event::Ended { transaction: 7, is_committed: false };
+
+#[test]
+fn a_message_of_a_transaction_is_delivered_only_after_the_request_to_commit() {
+    assert_eq!(open_transaction().then(COMMITTING).deliver(0, 0).violated_so_far(), None);
+    assert_eq!(
+        open_transaction().deliver(0, 0).then(COMMITTING).violated_so_far(),
+        Some(Rule::OnlyCommitsAreRead)
+    );
+    assert_eq!(
+        open_transaction().then(COMMITTING).then(ABORTED).deliver(0, 0).violated_so_far(),
+        Some(Rule::OnlyCommitsAreRead)
+    );
+}
+
+#[test]
+fn a_transaction_with_an_unknown_outcome_is_delivered_whole_or_not_at_all() {
+    let unknown = open_transaction().then(COMMITTING);
+    assert_eq!(unknown.clone().violated_rule(), None);
+    assert_eq!(unknown.clone().consume(0, 0).consume(1, 1).violated_rule(), None);
+    assert_eq!(unknown.consume(1, 1).violated_rule(), Some(Rule::TransactionIsAtomic));
+}
+
+#[test]
+fn a_confirmed_commit_is_not_lost_or_contradicted() {
+    let committed = open_transaction().then(COMMITTING).then(COMMITTED);
+    assert_eq!(committed.clone().consume(0, 0).consume(1, 1).violated_rule(), None);
+    assert_eq!(committed.clone().violated_rule(), Some(Rule::NothingLost));
+    assert_eq!(committed.then(ABORTED).violated_so_far(), Some(Rule::TransactionIsAtomic));
+}

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magnetar_test_history::{Event, Message};
+use magnetar_test_history::{Event, Message, Transaction};
 
 use super::{Context, Phase, Retry};
 use crate::content::Content;
@@ -29,6 +29,8 @@ pub(super) struct Application<'a> {
     next_burst: Duration,
     /// The time at which the producer will lose its connection.
     mishap_at: Option<Duration>,
+    /// The transaction of the messages that are created now.
+    pub(super) transaction: Option<Transaction>,
 }
 
 /// The next thing that happens to a producer.
@@ -50,6 +52,7 @@ impl<'a> Application<'a> {
             is_last_round: false,
             next_burst: now(),
             mishap_at: None,
+            transaction: None,
         }
     }
 
@@ -106,8 +109,16 @@ impl<'a> Application<'a> {
         self.created += 1;
         let is_tombstone = may_be_tombstone && self.dice.percent(self.plan.tombstone_percent);
         self.context.history.record(Event::Sent { message, key: key.into(), is_tombstone, not_before });
+        if let Some(transaction) = self.transaction {
+            self.context.history.record(Event::Enlisted { transaction, message });
+        }
         let size = if is_tombstone { 0 } else { 1 + self.dice.index(self.plan.payload_bytes_max) };
         Content { message, key: key.into(), size }
+    }
+
+    /// Returns whether the connection is lost after the last burst. A client that takes no turns asks this instead.
+    pub(super) fn take_mishap(&mut self) -> bool {
+        self.mishap_at.take().is_some()
     }
 
     /// Waits before the next connection. A producer with mishaps sometimes stays away for long.

@@ -7,6 +7,7 @@ mod application;
 pub(crate) mod http_producer;
 pub(crate) mod kafka;
 pub(crate) mod pulsar;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;

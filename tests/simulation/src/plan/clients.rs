@@ -1,9 +1,11 @@
 //! The producers and readers of a plan.
 
+use std::time::Duration;
+
 use magnetar_proto::pulsar::api::CompressionType;
 use magnetar_proto::pulsar::api::command_subscribe::SubType;
 
-use super::TopicId;
+use super::{StepId, TopicId};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ProducerPlan {
@@ -16,6 +18,39 @@ pub(crate) struct ProducerPlan {
     pub(crate) tombstone_percent: u64,
     /// The share of bursts after which the producer loses its connection before the receipts arrive.
     pub(crate) mishap_percent: u64,
+}
+
+/// A client that writes to several partitions in each transaction.
+#[derive(Clone, Debug)]
+pub(crate) struct TransactorPlan {
+    pub(crate) protocol: TransactionProtocol,
+    pub(crate) producers: Vec<ProducerPlan>,
+    pub(crate) transactions: TransactionPlan,
+}
+
+impl TransactorPlan {
+    /// Returns the producers with their ids in the history, which no step has.
+    pub(crate) fn producers_of(&self, step: StepId) -> impl Iterator<Item = (StepId, &ProducerPlan)> {
+        (1..).map(move |number| step + number * 1_000).zip(&self.producers)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TransactionProtocol {
+    Pulsar,
+    /// Kafka's protocol. With `has_epoch_per_transaction`, it is the version of KIP-890.
+    Kafka {
+        has_epoch_per_transaction: bool,
+    },
+}
+
+/// The way in which a client ends its transactions during the turbulence. Afterwards it commits all of them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TransactionPlan {
+    pub(crate) timeout: Duration,
+    pub(crate) abort_percent: u64,
+    /// The share of transactions that the client leaves open, as if it had crashed.
+    pub(crate) abandon_percent: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +117,8 @@ pub(crate) struct SubscriptionPlan {
     /// Whether consumers sometimes seek to the first message.
     pub(crate) seeks: bool,
     pub(crate) permits: u32,
+    /// The transactions in which consumers acknowledge, if they use any.
+    pub(crate) transactions: Option<TransactionPlan>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

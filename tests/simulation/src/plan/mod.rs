@@ -86,6 +86,7 @@ pub(crate) struct Step {
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     Produce(ProducerPlan),
+    Transact(TransactorPlan),
     Subscribe(SubscriptionPlan),
     /// A reader without a subscription reads every partition.
     Read {
@@ -125,10 +126,16 @@ impl Plan {
     }
 
     pub(crate) fn producers(&self) -> impl Iterator<Item = (StepId, &ProducerPlan)> {
-        self.steps.iter().filter_map(|step| match &step.action {
-            Action::Produce(producer) => Some((step.id, producer)),
-            _ => None,
+        self.steps.iter().flat_map(|step| match &step.action {
+            Action::Produce(producer) => vec![(step.id, producer)],
+            Action::Transact(transactor) => transactor.producers_of(step.id).collect(),
+            _ => Vec::new(),
         })
+    }
+
+    /// Returns whether transactions write to the topic.
+    pub(crate) fn has_transactions(&self, topic: TopicId) -> bool {
+        self.steps.iter().any(|step| matches!(&step.action, Action::Transact(plan) if plan.producers.iter().any(|producer| producer.topic == topic)))
     }
 
     pub(crate) fn subscriptions(&self) -> impl Iterator<Item = (StepId, &SubscriptionPlan)> {

@@ -50,6 +50,8 @@ impl Plan {
             Action::Subscribe(ref plan) => {
                 let order = match plan.kind {
                     SubType::Shared => Order::None,
+                    // An abort redelivers messages after later ones with the same key.
+                    SubType::KeyShared if plan.transactions.is_some() => Order::None,
                     SubType::KeyShared => Order::Key,
                     _ if self.topics[plan.topic].has_segments() => Order::Segments,
                     SubType::Exclusive | SubType::Failover => Order::Partition,

@@ -12,6 +12,7 @@ use crate::clients::{Context, http_producer, kafka, pulsar};
 use crate::dice::Dice;
 use crate::plan::{
     Action, Fault, GroupProtocol, ProducerClient, ReaderClient, Stage, Step, SubscriptionPlan,
+    TransactionProtocol,
 };
 use crate::system_calls::advance_to;
 use crate::world::{now, sleep, sleep_until, within};
@@ -38,7 +39,7 @@ impl Tasks {
             let group = match step.action {
                 Action::Inject(_) | Action::Idle(_) | Action::Suspend(_) => &mut self.faults,
                 Action::Operate { .. } | Action::DeleteTenants => &mut self.operations,
-                Action::Produce(_) => &mut self.producers,
+                Action::Produce(_) | Action::Transact(_) => &mut self.producers,
                 Action::Read { .. } | Action::Group { .. } => &mut self.readers,
                 Action::Subscribe(_) => &mut self.consumers,
             };
@@ -77,6 +78,12 @@ pub(super) async fn perform(context: &Context, step: &Step) {
                 kafka::producer::produce(context, dice, step.id, plan, is_idempotent, is_compressed).await;
             }
             ProducerClient::Http => http_producer::produce(context, dice, step.id, plan).await,
+        },
+        Action::Transact(ref plan) => match plan.protocol {
+            TransactionProtocol::Pulsar => pulsar::transactor::run(context, dice, step.id, plan).await,
+            TransactionProtocol::Kafka { has_epoch_per_transaction } => {
+                kafka::transactor::run(context, dice, step.id, plan, has_epoch_per_transaction).await;
+            }
         },
         Action::Subscribe(ref plan) => subscribe(context, dice, step, plan).await,
         Action::Read { topic, client } => {

@@ -22,8 +22,10 @@ const TASK_COUNT_INTERVAL: Duration = Duration::from_millis(130);
 const PEER_POOL_TASKS: usize = 1;
 /// A broker has one connection to each bookie for writes, and one for reads.
 const TASKS_PER_BOOKIE: usize = 2;
-/// The remaining topics are those of health checks and of Kafka's groups. The latter have a task for their coordinator.
+/// The remaining topics are those of health checks, of Kafka's groups and of transactions. A coordinator has a task,
+/// and a transaction coordinator has another one that sends the outcomes.
 const TASKS_PER_TOPIC: usize = 2;
+const TRANSACTIONS_TOPIC: &str = "transaction_coordinator_assign";
 
 /// `tasks_at_start` is the number of tasks in a broker that has not been used.
 pub(super) async fn run(context: &Arc<Context>, mut tasks: Tasks, tasks_at_start: usize) -> Option<()> {
@@ -86,7 +88,8 @@ async fn expect_no_tasks(context: &Context, tasks_at_start: usize) {
         let expected = tasks_at_start
             + PEER_POOL_TASKS
             + TASKS_PER_BOOKIE * context.plan.cluster.bookies
-            + TASKS_PER_TOPIC * topics.len();
+            + TASKS_PER_TOPIC * topics.len()
+            + topics.iter().filter(|topic| topic.contains(TRANSACTIONS_TOPIC)).count();
 
         if tasks > expected {
             let details =

@@ -140,6 +140,8 @@ fn fresh(metadata: &mut MessageMetadata, now_ms: u64) {
     metadata.publish_time = now_ms;
     metadata.schema_version = None;
     metadata.replicated_from = None;
+    metadata.txnid_most_bits = None;
+    metadata.txnid_least_bits = None;
     metadata.deliver_at_time = None;
 }
 

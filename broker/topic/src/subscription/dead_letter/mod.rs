@@ -26,6 +26,7 @@ pub(super) use queue::DeadLetterQueue;
 use super::Context;
 use super::state::Subscription;
 use crate::request::Name;
+use crate::transactions::Coordinators;
 
 /// A writer that stores entries in other topics, whichever broker owns them.
 pub trait StoreElsewhere: Send + Sync + 'static {
@@ -33,6 +34,13 @@ pub trait StoreElsewhere: Send + Sync + 'static {
     /// durable there and a subscription of that topic retains it. After an error the entry may or may not be
     /// stored. The future has its own timeout, which allows a few seconds more than the topic needs.
     fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>>;
+
+    /// Returns the access to the transaction coordinators. Without it, topics reject transactions. The method is here
+    /// because [`TopicEnv`](crate::TopicEnv) is released and cannot get another field.
+    #[doc(hidden)]
+    fn coordinators(&self) -> Option<&dyn Coordinators> {
+        None
+    }
 }
 
 /// The result of an attempt to store an entry in the dead-letter topic.

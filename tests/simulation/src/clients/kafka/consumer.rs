@@ -96,6 +96,7 @@ impl Fetcher<'_> {
         session: Session,
         offset: &mut i64,
     ) -> Result<Option<(i64, i64)>, Retry> {
+        let has_transactions = self.context.plan.has_transactions(self.topic);
         let partition = FetchPartition {
             partition: self.partition as i32,
             fetch_offset: *offset,
@@ -104,8 +105,13 @@ impl Fetcher<'_> {
         };
         let topic =
             FetchTopic { topic: text(self.topic_name()), partitions: vec![partition], ..Default::default() };
-        let request =
-            FetchRequestData { max_wait_ms: 500, min_bytes: 1, topics: vec![topic], ..Default::default() };
+        let request = FetchRequestData {
+            max_wait_ms: 500,
+            min_bytes: 1,
+            isolation_level: has_transactions.into(),
+            topics: vec![topic],
+            ..Default::default()
+        };
         let response =
             leader.request(Api::Fetch, &request, FetchRequestData::write, FetchResponseData::read).await?;
         let partition = only(only(response.responses)?.partitions)?;
@@ -126,6 +132,7 @@ impl Fetcher<'_> {
             matches!(self.context.plan.topics[self.topic].compaction, CompactionPlan::Kafka { .. });
         let last = fetched.messages.last().map(|(last, _)| *last);
         if is_compacted
+            && !has_transactions
             && fetched.end > *offset
             && fetched.end == partition.high_watermark
             && last != Some(fetched.end - 1)

@@ -6,6 +6,7 @@ pub(crate) mod consumer;
 pub(crate) mod member;
 pub(crate) mod producer;
 mod records;
+pub(crate) mod transactor;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kacrab_protocol::generated::find_coordinator_request::FindCoordinatorRequestData;
@@ -16,6 +17,7 @@ use kacrab_protocol::generated::offset_commit_request::{
     OffsetCommitRequestData, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kacrab_protocol::generated::offset_commit_response::OffsetCommitResponseData;
+use kacrab_protocol::version::response_header_version;
 use magnetar_proto::kafka::{Api, ProtocolError, Text, text};
 
 use super::{Context, Retry, Socket, in_time};
@@ -23,6 +25,10 @@ use crate::cluster::KAFKA_PORT;
 use crate::plan::{StepId, TopicId};
 
 const CLIENT_ID: &[u8] = b"simulation";
+
+/// The key types of FindCoordinator.
+const GROUP_KEY: i8 = 0;
+const TRANSACTION_KEY: i8 = 1;
 
 /// The generated method that encodes a request of type `T`.
 type Write<T> = fn(&T, &mut BytesMut, i16) -> Result<(), ProtocolError>;
@@ -38,9 +44,24 @@ fn version(api: Api) -> i16 {
     }
 }
 
-/// Returns the number of bytes that count the tagged fields of a header.
-fn tag_bytes(api: Api) -> usize {
-    usize::from(api == Api::ConsumerGroupHeartbeat)
+/// A request type in one of its versions.
+#[derive(Clone, Copy)]
+struct Kind {
+    key: i16,
+    version: i16,
+}
+
+impl From<Api> for Kind {
+    fn from(api: Api) -> Self {
+        Kind { key: api as i16, version: version(api) }
+    }
+}
+
+impl Kind {
+    /// Returns the number of bytes that count the tagged fields of a header.
+    fn tag_bytes(self) -> usize {
+        usize::from(response_header_version(self.key, self.version) >= 1)
+    }
 }
 
 struct Connection(Socket);
@@ -77,7 +98,11 @@ impl Connection {
     }
 
     async fn to_coordinator(context: &Context, group: StepId) -> Result<Self, Retry> {
-        let request = FindCoordinatorRequestData { key: text(group_name(group)), ..Default::default() };
+        Self::to_coordinator_of(context, &group_name(group), GROUP_KEY).await
+    }
+
+    async fn to_coordinator_of(context: &Context, key: &str, key_type: i8) -> Result<Self, Retry> {
+        let request = FindCoordinatorRequestData { key: text(key), key_type, ..Default::default() };
         let (write, read) = (FindCoordinatorRequestData::write, FindCoordinatorResponseData::read);
         let mut connection = Self::to_any_broker(context).await?;
         let response = connection.request(Api::FindCoordinator, &request, write, read).await?;
@@ -114,29 +139,31 @@ impl Connection {
         Ok(only(only(response.topics)?.partitions)?.error_code)
     }
 
-    fn send<T>(&mut self, api: Api, request: &T, write: Write<T>) {
+    fn send<T>(&mut self, kind: impl Into<Kind>, request: &T, write: Write<T>) {
+        let kind = kind.into();
         let mut frame = BytesMut::new();
-        frame.put_i16(api as i16);
-        frame.put_i16(version(api));
+        frame.put_i16(kind.key);
+        frame.put_i16(kind.version);
         // Responses arrive in order, so the correlation id is not needed.
         frame.put_i32(0);
         frame.put_u16(CLIENT_ID.len() as u16);
         frame.put_slice(CLIENT_ID);
-        frame.put_bytes(0, tag_bytes(api));
-        write(request, &mut frame, version(api)).expect("requests set only the fields of their version");
+        frame.put_bytes(0, kind.tag_bytes());
+        write(request, &mut frame, kind.version).expect("requests set only the fields of their version");
         self.0.output.put_u32(frame.len() as u32);
         self.0.output.put_slice(&frame);
     }
 
     /// Returns the next response. This method is cancel-safe.
-    async fn receive<T>(&mut self, api: Api, read: Read<T>) -> Result<T, Retry> {
+    async fn receive<T>(&mut self, kind: impl Into<Kind>, read: Read<T>) -> Result<T, Retry> {
+        let kind = kind.into();
         loop {
             let input = &mut self.0.input;
             let length = input.first_chunk().map(|length| u32::from_be_bytes(*length) as usize);
             if let Some(length) = length.filter(|length| input.len() >= 4 + length) {
                 let mut frame = input.split_to(4 + length).freeze();
-                frame.advance(8 + tag_bytes(api));
-                return Ok(read(&mut frame, version(api))?);
+                frame.advance(8 + kind.tag_bytes());
+                return Ok(read(&mut frame, kind.version)?);
             }
             self.0.exchange().await?;
         }
@@ -144,13 +171,13 @@ impl Connection {
 
     async fn request<T, R>(
         &mut self,
-        api: Api,
+        kind: impl Into<Kind> + Copy,
         request: &T,
         write: Write<T>,
         read: Read<R>,
     ) -> Result<R, Retry> {
-        self.send(api, request, write);
-        in_time(self.receive(api, read)).await
+        self.send(kind, request, write);
+        in_time(self.receive(kind, read)).await
     }
 }
 

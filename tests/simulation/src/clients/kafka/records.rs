@@ -16,6 +16,8 @@ const ATTRIBUTES_AT: usize = 21;
 const PRODUCER_ID_AT: usize = 43;
 /// The attributes of a batch that is compressed with Zstandard.
 const ZSTD: u16 = 4;
+/// The bit of the attributes that marks a batch of a transaction.
+const TRANSACTIONAL: u8 = 1 << 4;
 /// The name of the headers that only Kafka's producers send.
 const ODD: &str = "odd";
 
@@ -53,6 +55,17 @@ pub(super) fn build(
         fields.put_i16(epoch);
         fields.put_i32(first);
     }
+    with_checksum(bytes)
+}
+
+/// Returns the same batch as part of a transaction.
+pub(super) fn transactional(batch: Bytes) -> Bytes {
+    let mut bytes = BytesMut::from(batch);
+    bytes[ATTRIBUTES_AT + 1] |= TRANSACTIONAL;
+    with_checksum(bytes)
+}
+
+fn with_checksum(mut bytes: BytesMut) -> Bytes {
     let checksum = crc32c(&bytes[ATTRIBUTES_AT..]);
     (&mut bytes[CHECKSUM_AT..]).put_u32(checksum);
     bytes.freeze()
@@ -74,8 +87,8 @@ pub(super) fn parse(mut batches: Bytes) -> Option<Fetched> {
         let base_offset = head.get_i64();
         let length = LEADER_EPOCH_AT + head.get_u32() as usize;
         let bytes = (length <= batches.len()).then(|| batches.split_to(length))?;
-        // An empty batch stands for an offset that has no record.
-        if batch::record_count(&bytes) == 0 {
+        // An empty batch or a control batch stands for an offset that has no message.
+        if batch::record_count(&bytes) == 0 || batch::is_control(&bytes) {
             fetched.end = base_offset + 1;
             continue;
         }

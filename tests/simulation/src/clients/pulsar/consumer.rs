@@ -10,10 +10,12 @@ use magnetar_proto::pulsar::api::{self, MessageIdData};
 use magnetar_proto::pulsar::frame::Frame;
 use magnetar_test_history::{Change, Event, Message, Outcome, Position, Session};
 
+use super::transaction::{Coordinator, Open};
 use super::{Connection, Partition, entries, parse_entry, unexpected};
+use crate::clients::transactions::{Ending, dawdle};
 use crate::clients::{Context, Retry, in_time};
 use crate::dice::Dice;
-use crate::plan::{Acks, StepId, SubscriptionPlan};
+use crate::plan::{Acks, StepId, SubscriptionPlan, TransactionPlan};
 use crate::world::{now, sleep, sleep_until};
 
 /// The time between two decisions about the messages that a consumer holds.
@@ -68,6 +70,7 @@ struct Consumer<'a> {
     last_request_id: u64,
     /// The number of requests to redeliver everything. Entries from an earlier epoch are ignored.
     epoch: u64,
+    coordinator: Coordinator<'a>,
 }
 
 impl<'a> Consumer<'a> {
@@ -98,7 +101,18 @@ impl<'a> Consumer<'a> {
         connection.subscribe(subscribe).await?;
         connection.send(api::CommandFlow { consumer_id: 0, message_permits: plan.permits });
         let (held, unconfirmed) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Self { context, dice, plan, session, connection, held, unconfirmed, last_request_id: 0, epoch: 0 })
+        Ok(Self {
+            context,
+            dice,
+            plan,
+            session,
+            connection,
+            held,
+            unconfirmed,
+            last_request_id: 0,
+            epoch: 0,
+            coordinator: Coordinator::new(context, dice),
+        })
     }
 
     /// Consumes until the connection ends, and returns the reason.
@@ -173,7 +187,7 @@ impl<'a> Consumer<'a> {
         }
         let id = MessageIdData { ledger_id: key.0, entry_id: key.1, ..Default::default() };
         self.held.insert(key, Held { id, is_batch: entry.is_batch, messages });
-        if !self.hesitates() {
+        if !self.hesitates() && self.plan.transactions.is_none() {
             self.acknowledge(key);
         }
     }
@@ -189,8 +203,11 @@ impl<'a> Consumer<'a> {
             }
             return Err(Retry("the consumer restarts".into()));
         }
+        if let Some(plan) = self.plan.transactions.filter(|_| !self.held.is_empty() && !self.hesitates()) {
+            return self.acknowledge_in_transaction(plan).await;
+        }
         for key in self.held.keys().copied().collect::<Vec<_>>() {
-            if !self.hesitates() {
+            if !self.hesitates() && self.plan.transactions.is_none() {
                 self.acknowledge(key);
             } else if self.dice.percent(50) {
                 self.reject(key);
@@ -231,9 +248,70 @@ impl<'a> Consumer<'a> {
         self.connection.send(request);
     }
 
-    /// Acknowledges the entry, a part of it, or everything up to it, depending on the plan.
+    /// Acknowledges the held messages in one transaction. After an abort, the broker must redeliver them by itself.
+    async fn acknowledge_in_transaction(&mut self, plan: TransactionPlan) -> Result<(), Retry> {
+        let open = self.coordinator.begin(plan).await;
+        let is_cumulative = self.plan.acks == Acks::Cumulative;
+        let skipped = if is_cumulative { self.held.len() - 1 } else { 0 };
+        let (mut confirmations, mut waiting) = (Vec::new(), 0);
+        for key in Vec::from_iter(self.held.keys().copied().skip(skipped)) {
+            let Some((mut ack, events)) = self.take_ack(key).filter(|(_, events)| !events.is_empty()) else {
+                continue;
+            };
+            name_only_these(&mut ack.message_id[0], &events);
+            let Open { most_bits, least_bits, .. } = open;
+            self.connection.send(api::CommandAck {
+                txnid_most_bits: most_bits,
+                txnid_least_bits: least_bits,
+                request_id: Some(0),
+                ..ack
+            });
+            confirmations.extend(events);
+            waiting += 1;
+        }
+        let mut failure = None;
+        while waiting > 0 && failure.is_none() {
+            match in_time(self.connection.receive()).await {
+                Ok(Frame { command: Command::AckResponse(response), .. }) if response.error.is_none() => {
+                    waiting -= 1
+                }
+                frame => failure = frame.and_then(|frame| self.handle(frame)).err(),
+            }
+        }
+        dawdle(self.context, self.dice).await;
+        let ending = if failure.is_some() { Ending::Abort } else { plan.ending(self.context, self.dice) };
+        if ending == Ending::Commit {
+            self.record_acks(&confirmations);
+        }
+        if self.coordinator.end(open, ending).await {
+            confirmations.into_iter().for_each(|event| self.context.history.record(event));
+        } else if is_cumulative {
+            return Err(Retry(
+                "the consumer reconnects to receive the messages of its aborted transaction again".into(),
+            ));
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    fn record_acks(&self, confirmations: &[Event]) {
+        for message in confirmations.iter().filter_map(Event::message) {
+            self.context.history.record(Event::Acked { session: self.session, message });
+        }
+    }
+
     fn acknowledge(&mut self, key: (u64, u64)) {
-        let Some(mut id) = self.held.get(&key).map(|held| held.id.clone()) else { return };
+        let Some((ack, confirmations)) = self.take_ack(key) else { return };
+        self.record_acks(&confirmations);
+        self.last_request_id += 1;
+        let request_id = self.plan.ack_receipts.then_some(self.last_request_id);
+        self.unconfirmed.extend(request_id.map(|request_id| (request_id, confirmations)));
+        self.connection.send(api::CommandAck { request_id, ..ack });
+    }
+
+    /// Returns the command that acknowledges the entry, a part of it, or everything up to it, depending on the plan. The
+    /// events are those that its confirmation records.
+    fn take_ack(&mut self, key: (u64, u64)) -> Option<(api::CommandAck, Vec<Event>)> {
+        let mut id = self.held.get(&key)?.id.clone();
         let first = if self.plan.acks == Acks::Cumulative { (0, 0) } else { key };
         let may_split = self.plan.acks == Acks::BatchIndex && self.context.is_turbulent();
         let mut confirmations = Vec::new();
@@ -241,7 +319,6 @@ impl<'a> Consumer<'a> {
             let is_split = may_split && held.is_batch;
             for (slot, index) in held.messages.iter_mut().zip(0..) {
                 let Some(message) = slot.take_if(|_| !is_split || self.dice.percent(60)) else { continue };
-                self.context.history.record(Event::Acked { session: self.session, message });
                 let position = Position::Entry { ledger, entry, index };
                 confirmations.push(Event::AckConfirmed {
                     session: self.session,
@@ -252,19 +329,28 @@ impl<'a> Consumer<'a> {
             }
             let open = held.messages.iter().zip(0..).filter(|(slot, _)| slot.is_some());
             let open_bits: i64 = open.map(|(_, index): (_, u32)| 1 << index).sum();
-            if open_bits != 0 {
-                id.ack_set = vec![open_bits];
-                id.batch_size = Some(held.messages.len() as i32);
-            }
+            id.ack_set = Vec::from_iter((open_bits != 0).then_some(open_bits));
+            let names_part =
+                self.plan.transactions.is_some() && held.is_batch && self.plan.acks != Acks::Cumulative;
+            id.batch_size = (open_bits != 0 || names_part).then_some(held.messages.len() as i32);
         }
         self.held.retain(|_, held| held.messages.iter().any(Option::is_some));
 
-        self.last_request_id += 1;
-        let request_id = self.plan.ack_receipts.then_some(self.last_request_id);
-        self.unconfirmed.extend(request_id.map(|request_id| (request_id, confirmations)));
         let kind = if self.plan.acks == Acks::Cumulative { AckType::Cumulative } else { AckType::Individual };
-        let ack =
-            api::CommandAck { ack_type: kind.into(), message_id: vec![id], request_id, ..Default::default() };
-        self.connection.send(ack);
+        Some((
+            api::CommandAck { ack_type: kind.into(), message_id: vec![id], ..Default::default() },
+            confirmations,
+        ))
     }
+}
+
+/// Makes the id of a batch name only the messages of these confirmations. A transaction conflicts with every earlier
+/// acknowledgement of a message that it names.
+fn name_only_these(id: &mut MessageIdData, confirmations: &[Event]) {
+    let Some(size) = id.batch_size else { return };
+    let bit = |event: &Event| match event {
+        Event::AckConfirmed { position: Position::Entry { index, .. }, .. } => 1 << index,
+        _ => 0,
+    };
+    id.ack_set = vec![(1 << size) - 1 - confirmations.iter().map(bit).sum::<i64>()];
 }

@@ -10,6 +10,7 @@ use magnetar_proto::pulsar::{batch, entry};
 use magnetar_test_history::Message;
 use prost::Message as _;
 
+use super::transaction::Open;
 use crate::clients::Context;
 use crate::clients::application::Application;
 use crate::content::{Content, LABEL};
@@ -42,6 +43,8 @@ pub(super) struct EntryBuilder<'a> {
     pub(super) next_sequence_id: u64,
     /// All messages so far, by their numbers.
     pub(super) sent: Vec<Numbered>,
+    /// The transaction of the entries that are built now.
+    pub(super) transaction: Option<Open>,
 }
 
 impl EntryBuilder<'_> {
@@ -188,6 +191,8 @@ impl EntryBuilder<'_> {
 
     fn finish(&self, mut metadata: MessageMetadata, payload: Bytes, messages: Vec<Message>) -> Outgoing {
         metadata.uncompressed_size = Some(payload.len() as u32);
+        metadata.txnid_most_bits = self.transaction.and_then(|open| open.most_bits);
+        metadata.txnid_least_bits = self.transaction.and_then(|open| open.least_bits);
         metadata.set_compression(self.client.compression);
         let payload = deflate(self.client.compression, payload).expect("any payload can be compressed");
         let command = CommandSend {
@@ -195,6 +200,8 @@ impl EntryBuilder<'_> {
             highest_sequence_id: metadata.highest_sequence_id,
             num_messages: metadata.num_messages_in_batch,
             is_chunk: metadata.chunk_id.map(|_| true),
+            txnid_most_bits: metadata.txnid_most_bits,
+            txnid_least_bits: metadata.txnid_least_bits,
             ..Default::default()
         };
         Outgoing { command, bytes: entry::build(&metadata, &payload), messages }

@@ -6,6 +6,8 @@ mod entries;
 pub(crate) mod producer;
 pub(crate) mod reader;
 pub(crate) mod segments;
+mod transaction;
+pub(crate) mod transactor;
 pub(crate) mod visitor;
 
 use bytes::Bytes;

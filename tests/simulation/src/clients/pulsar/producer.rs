@@ -5,15 +5,16 @@ use std::collections::VecDeque;
 use bytes::BytesMut;
 use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::api::{
-    CommandCloseProducer, CommandProducer, CommandSendReceipt, ProducerAccessMode,
+    CommandCloseProducer, CommandProducer, CommandSendReceipt, ProducerAccessMode, ServerError,
 };
 use magnetar_test_history::{Event, Position, Rule};
 
 use super::entries::{EntryBuilder, Outgoing};
 use super::segments::LayoutSession;
+use super::transaction::Open;
 use super::{Connection, Partition, unexpected};
 use crate::clients::application::{Application, Turn};
-use crate::clients::{Context, REQUEST_TIMEOUT, Retry};
+use crate::clients::{Context, REQUEST_TIMEOUT, Retry, in_time};
 use crate::dice::Dice;
 use crate::plan::{Batching, ProducerPlan, PulsarProducer, Recovery, StepId};
 use crate::world::{now, sleep_until};
@@ -30,30 +31,7 @@ pub(crate) async fn produce(
     plan: &ProducerPlan,
     client: PulsarProducer,
 ) {
-    let is_replicator = client.batching == Batching::Replicator;
-    let builder = EntryBuilder {
-        context,
-        dice,
-        application: Application::new(context, dice, step, plan),
-        producer_name: if is_replicator {
-            format!("pulsar.repl.cluster-{step}")
-        } else {
-            producer_name(step)
-        },
-        client,
-        next_sequence_id: 0,
-        sent: Vec::new(),
-    };
-    let mut producer = Producer {
-        context,
-        dice,
-        plan,
-        builder,
-        pending: VecDeque::new(),
-        confirmed: 0,
-        epoch: 0,
-        has_restarted: false,
-    };
+    let mut producer = Producer::new(context, dice, step, plan, client);
     loop {
         while let Err(retry) = producer.run_connection().await {
             producer.builder.application.back_off(retry).await;
@@ -64,7 +42,7 @@ pub(crate) async fn produce(
     }
 }
 
-struct Producer<'a> {
+pub(super) struct Producer<'a> {
     context: &'a Context,
     dice: &'a Dice,
     plan: &'a ProducerPlan,
@@ -76,17 +54,108 @@ struct Producer<'a> {
     epoch: u64,
     /// Whether the application has restarted since the last connection.
     has_restarted: bool,
+    /// The connection and the partition that a transactional producer keeps between its bursts.
+    link: Option<(Connection, u32)>,
 }
 
-impl Producer<'_> {
-    async fn run_connection(&mut self) -> Result<(), Retry> {
-        let topic = &self.context.plan.topics[self.plan.topic];
-        let mut layouts =
-            if topic.has_segments() { Some(LayoutSession::open(self.context, topic).await?) } else { None };
-        let partition = match &layouts {
-            Some(layouts) => layouts.active_segment(self.plan.partition)?,
-            None => Partition::of(topic, self.plan.partition),
+impl<'a> Producer<'a> {
+    pub(super) fn new(
+        context: &'a Context,
+        dice: &'a Dice,
+        step: StepId,
+        plan: &'a ProducerPlan,
+        client: PulsarProducer,
+    ) -> Self {
+        let is_replicator = client.batching == Batching::Replicator;
+        let builder = EntryBuilder {
+            context,
+            dice,
+            application: Application::new(context, dice, step, plan),
+            producer_name: if is_replicator {
+                format!("pulsar.repl.cluster-{step}")
+            } else {
+                producer_name(step)
+            },
+            client,
+            next_sequence_id: 0,
+            sent: Vec::new(),
+            transaction: None,
         };
+        Self {
+            context,
+            dice,
+            plan,
+            builder,
+            pending: VecDeque::new(),
+            confirmed: 0,
+            epoch: 0,
+            has_restarted: false,
+            link: None,
+        }
+    }
+
+    pub(super) fn application(&mut self) -> &mut Application<'a> {
+        &mut self.builder.application
+    }
+
+    /// Disconnects until the next round of messages is due. Returns false after the last one.
+    pub(super) async fn rest(&mut self) -> bool {
+        self.link = None;
+        self.application().next_round().await
+    }
+
+    /// Sends one burst as part of a transaction. Returns false if the broker has refused a message.
+    pub(super) async fn write_in(&mut self, open: Open) -> bool {
+        self.builder.transaction = Some(open);
+        self.application().transaction = Some(open.in_history);
+        self.pending = self.builder.burst().into();
+        if let Some((connection, _)) = &mut self.link {
+            self.pending.iter().for_each(|entry| connection.send_entry(entry.command.clone(), &entry.bytes));
+        }
+        loop {
+            match self.await_receipts().await {
+                Ok(is_written) => return is_written,
+                Err(retry) => retry.back_off(self.dice).await,
+            }
+        }
+    }
+
+    async fn await_receipts(&mut self) -> Result<bool, Retry> {
+        let (mut connection, partition) = match self.link.take() {
+            Some(link) => link,
+            None => {
+                let (partition, _) = self.find_partition().await?;
+                (self.connect(&partition).await?, partition.index)
+            }
+        };
+        while !self.pending.is_empty() {
+            match in_time(connection.receive()).await?.command {
+                Command::SendReceipt(_) if self.application().take_mishap() => {
+                    return Err(Retry("the producer has a mishap".into()));
+                }
+                Command::SendReceipt(receipt) => self.handle_receipt(&receipt, partition)?,
+                Command::SendError(refused) if refused.error() == ServerError::NotAllowedError => {
+                    return Ok(false);
+                }
+                other => return Err(unexpected(&other)),
+            }
+        }
+        self.link = Some((connection, partition));
+        Ok(true)
+    }
+
+    /// Returns the partition to write to, and the session that reports its sealing if it is a segment.
+    async fn find_partition(&mut self) -> Result<(Partition, Option<LayoutSession>), Retry> {
+        let topic = &self.context.plan.topics[self.plan.topic];
+        if !topic.has_segments() {
+            return Ok((Partition::of(topic, self.plan.partition), None));
+        }
+        let layouts = LayoutSession::open(self.context, topic).await?;
+        Ok((layouts.active_segment(self.plan.partition)?, Some(layouts)))
+    }
+
+    async fn run_connection(&mut self) -> Result<(), Retry> {
+        let (partition, mut layouts) = self.find_partition().await?;
         let mut connection = self.connect(&partition).await?;
         let mut last_progress = now();
         while !(self.builder.application.is_finished() && self.pending.is_empty()) {

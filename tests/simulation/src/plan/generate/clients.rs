@@ -13,7 +13,7 @@ use crate::plan::{
 
 impl Generator {
     /// Clients mostly start at once, and sometimes find a backlog or an idle topic.
-    fn client_start(&self) -> Duration {
+    pub(super) fn client_start(&self) -> Duration {
         if self.dice.percent(70) { Duration::ZERO } else { self.any_time() }
     }
 
@@ -70,6 +70,10 @@ impl Generator {
         let kind = dice.pick(if plan.has_segments() { &kinds[..2] } else { &kinds });
         let acks = [Acks::Individual, Acks::BatchIndex, Acks::Cumulative];
         let is_shared = matches!(kind, SubType::Shared | SubType::KeyShared);
+        // The order of an exclusive subscription survives an abort only with cumulative acknowledgements.
+        let acks = dice.pick(if is_shared { &acks[..2] } else { &acks });
+        let may_use_transactions = plan.kind == TopicKind::Regular && (is_shared || acks == Acks::Cumulative);
+        let uses_transactions = may_use_transactions && self.chance(12, Focus::Transactions, 70);
         SubscriptionPlan {
             topic,
             kind,
@@ -78,11 +82,12 @@ impl Generator {
             } else {
                 dice.between(1..=3) as u32
             },
-            acks: dice.pick(if is_shared { &acks[..2] } else { &acks }),
+            acks,
             ack_receipts: self.chance(60, Focus::Failover, 100),
             hesitation_percent: dice.pick(&[0, 5, 30]),
             seeks: plan.kind == TopicKind::Regular && dice.percent(10),
             permits: dice.pick(&[1, 10, 1_000]),
+            transactions: uses_transactions.then(|| self.transactions()),
         }
     }
 

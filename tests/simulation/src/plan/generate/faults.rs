@@ -48,7 +48,9 @@ impl Generator {
         kinds.extend(match self.focus {
             Focus::Resending => &[(5, Kind::Kill)][..],
             Focus::Deletion => &[(4, Kind::InterruptWriter)],
-            Focus::Failover => &[(8, Kind::IsolateAndCut), (6, Kind::Pause), (4, Kind::Partition)],
+            Focus::Transactions | Focus::Failover => {
+                &[(8, Kind::IsolateAndCut), (6, Kind::Pause), (4, Kind::Partition)]
+            }
             Focus::None | Focus::Cleanup => &[],
         });
         if kinds.is_empty() {

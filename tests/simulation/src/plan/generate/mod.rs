@@ -6,6 +6,7 @@
 mod clients;
 mod faults;
 mod operations;
+mod transactions;
 
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ enum Focus {
     Cleanup,
     /// Confirmed messages, acknowledgements and commits that nothing may remove, while brokers lose their topics.
     Failover,
+    /// Transactions that write to several partitions, and consumers that acknowledge in transactions.
+    Transactions,
 }
 
 struct Generator {
@@ -54,6 +57,7 @@ impl Plan {
             (2, Focus::Deletion),
             (2, Focus::Cleanup),
             (1, Focus::Failover),
+            (2, Focus::Transactions),
         ]);
         let mut generator = Generator { dice, focus, plan };
         for topic in 0..generator.dice.pick(&[1, 1, 2, 3]) {
@@ -63,6 +67,7 @@ impl Plan {
             generator.add_producers(topic);
             generator.add_reviewers(topic);
         }
+        generator.add_transactors();
         generator.add_idle_time();
         generator.add_aging();
         let deletes_tenants = generator.chance(35, Focus::Deletion, 70);
@@ -184,7 +189,10 @@ impl Generator {
         if !expires_subscriptions && self.chance(15, Focus::Cleanup, 30) {
             // Kafka's offsets expire after seven days, which the checks do not model.
             let commits = |step: &Step| {
-                matches!(step.action, Action::Read { client: ReaderClient::Kafka { commits: true }, .. })
+                matches!(
+                    step.action,
+                    Action::Read { client: ReaderClient::Kafka { commits: true }, .. } | Action::Transact(_)
+                )
             };
             if self.dice.percent(50) {
                 self.add_suspension(

@@ -83,7 +83,7 @@ impl Generator {
         let recreation = match self.focus {
             Focus::Deletion => 85,
             Focus::None => 20,
-            Focus::Resending | Focus::Cleanup | Focus::Failover => 5,
+            Focus::Resending | Focus::Cleanup | Focus::Transactions | Focus::Failover => 5,
         };
         let quota = || {
             let action = dice.pick(&["producer_request_hold", "producer_exception", EVICTION]);

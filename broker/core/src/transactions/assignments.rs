@@ -1,0 +1,36 @@
+//! Finds the brokers of all coordinators, for clients that watch them instead of looking each one up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::sync::Mutex;
+
+use super::{COORDINATORS, STATE_TOPIC};
+use crate::namespace::{Owner, StoreError};
+use crate::service::BrokerService;
+
+/// Maximum age of a result. All watchers of a broker share it, so their number adds no lookups.
+const AGE_MAX: Duration = Duration::from_millis(400);
+
+/// Timeout for finding one coordinator's broker, so that one bundle that is moving does not hide the others.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The latest result and its time. The lock lets only one caller at a time refresh it.
+pub(super) type Cache = Mutex<Option<(Duration, Arc<[Option<Owner>]>)>>;
+
+/// Returns the broker of each coordinator, or `None` for a coordinator that has none at the moment.
+pub async fn assignments(service: &BrokerService) -> Result<Arc<[Option<Owner>]>, StoreError> {
+    let mut cache = service.transactions.assignments.lock().await;
+    match &*cache {
+        Some((at, owners)) if service.clock.now() < *at + AGE_MAX => return Ok(Arc::clone(owners)),
+        Some((_, owners)) if owners.iter().any(Option::is_some) => {}
+        _ => STATE_TOPIC.create(service).await?,
+    }
+    let owner = |shard| async move {
+        tokio::time::timeout(LOOKUP_TIMEOUT, service.serving(&STATE_TOPIC.shard_topic(shard))).await.ok()?
+    };
+    let owners: Arc<[_]> = join_all((0..COORDINATORS).map(owner)).await.into();
+    *cache = Some((service.clock.now(), Arc::clone(&owners)));
+    Ok(owners)
+}

@@ -1,0 +1,89 @@
+//! Sends the durable outcome of each transaction to its participants, until all have confirmed it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt, stream};
+use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_topic::transactions::{Decision, Participant};
+
+use super::routing;
+use super::table::Table;
+use crate::coordinator::Coordinator;
+use crate::service::BrokerService;
+
+/// Maximum number of participants of one transaction that are called at the same time.
+const CONCURRENCY: usize = 64;
+
+/// The delay before a participant is called again. It doubles after each failure.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
+
+static FAILURES: FailureLog = FailureLog::new("send the outcomes of transactions to their topics and groups");
+
+/// A durable decision and its recipients.
+#[derive(Debug)]
+pub(super) struct Completion {
+    pub(super) decision: Decision,
+    /// The topics and groups. A topic also stands for its subscriptions.
+    pub(super) recipients: BTreeSet<Participant>,
+}
+
+impl Completion {
+    pub(super) fn new(decision: Decision, participants: &BTreeSet<Participant>) -> Self {
+        let recipient = |participant: &Participant| match participant {
+            Participant::Subscription { topic, .. } => Participant::Topic(topic.clone()),
+            other => other.clone(),
+        };
+        Completion { decision, recipients: participants.iter().map(recipient).collect() }
+    }
+}
+
+/// Completes the transactions of one coordinator until it stops.
+pub(super) async fn run(service: Arc<BrokerService>, coordinator: Coordinator<Table>) {
+    let Some(mut decided) = coordinator.shared().lock().take() else { return };
+    let mut running = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            biased;
+            Some(()) = running.next() => {}
+            completion = decided.recv() => match completion {
+                Some(completion) => running.push(complete(&service, &coordinator, completion)),
+                // The coordinator has stopped, and its successor starts the completions again.
+                None => return,
+            },
+        }
+    }
+}
+
+async fn complete(service: &Arc<BrokerService>, coordinator: &Coordinator<Table>, completion: Completion) {
+    let Completion { decision, recipients } = completion;
+    let mut left = Vec::from_iter(recipients);
+    let mut delay = RETRY_DELAY_MIN;
+    loop {
+        // Each round calls every recipient once, so that unavailable ones cannot hold up the others for long.
+        let calls = stream::iter(left).map(|recipient| Box::pin(failed(service, decision, recipient)));
+        left = calls.buffer_unordered(CONCURRENCY).filter_map(std::future::ready).collect().await;
+        if left.is_empty() {
+            return coordinator.notify(move |table| table.complete(decision.id.number)).await;
+        }
+        service.clock.sleep(delay).await;
+        delay = RETRY_DELAY_MAX.min(2 * delay);
+    }
+}
+
+/// Sends the decision to one recipient. Returns the recipient if it has not confirmed.
+async fn failed(
+    service: &Arc<BrokerService>,
+    decision: Decision,
+    recipient: Participant,
+) -> Option<Participant> {
+    let Err(error) = routing::end_at(service, &recipient, decision).await else {
+        FAILURES.succeeded();
+        return None;
+    };
+    FAILURES.failed(service.clock.now(), &format!("transaction {}", decision.id), &error);
+    Some(recipient)
+}

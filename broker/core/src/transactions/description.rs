@@ -1,0 +1,86 @@
+//! Describes a coordinator's transactions and named producers for operators.
+
+use magnetar_broker_topic::transactions::{Outcome, Participant, ProducerEpoch, TransactionInfo};
+use serde::{Deserialize, Serialize};
+
+use super::table::{Table, Transaction};
+
+/// Maximum number of transactions in an overview, and of the participants that it lists for each. Together they keep
+/// it within the size of a response between brokers.
+const LISTED_MAX: usize = 200;
+const LISTED_PARTICIPANTS_MAX: usize = 100;
+
+/// A transaction that is open, or whose participants are still learning its outcome.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Description {
+    pub info: TransactionInfo,
+    pub outcome: Option<Outcome>,
+    /// The full name of the named producer that began the transaction.
+    pub producer: Option<String>,
+    pub participants: Vec<Participant>,
+}
+
+#[derive(Clone, Debug)]
+pub struct ProducerDescription {
+    /// The producer's name, as `tenant/namespace/name`.
+    pub name: String,
+    pub producer: ProducerEpoch,
+    pub timeout_ms: u64,
+    pub transaction: Option<Description>,
+    /// The outcome of the last transaction since the producer was initialized.
+    pub last_outcome: Option<Outcome>,
+}
+
+/// The state of one coordinator. The totals count from its start on the present broker.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Overview {
+    /// Number of transactions that have not completed.
+    pub active: u64,
+    /// The oldest of those transactions, oldest first.
+    pub oldest: Vec<Description>,
+    /// The number that the next transaction gets.
+    pub next_number: u64,
+    pub created: u64,
+    pub committed: u64,
+    /// Number of aborted transactions, including those that timed out.
+    pub aborted: u64,
+    pub timed_out: u64,
+}
+
+impl Table {
+    pub(super) fn describe(&self, number: u64) -> Option<Description> {
+        self.transactions.get(&number).map(|transaction| self.description(number, transaction, usize::MAX))
+    }
+
+    fn description(&self, number: u64, transaction: &Transaction, participants_max: usize) -> Description {
+        Description {
+            info: self.info(number),
+            outcome: transaction.header.verdict.map(|verdict| verdict.outcome),
+            producer: transaction.header.producer.as_ref().map(|(name, _)| name.clone()),
+            participants: transaction.participants.iter().take(participants_max).cloned().collect(),
+        }
+    }
+
+    pub(super) fn overview(&self) -> Overview {
+        let oldest = self.transactions.iter().take(LISTED_MAX);
+        Overview {
+            active: self.transactions.len() as u64,
+            oldest: oldest
+                .map(|(number, found)| self.description(*number, found, LISTED_PARTICIPANTS_MAX))
+                .collect(),
+            next_number: self.next_number,
+            ..self.totals.clone()
+        }
+    }
+
+    pub(super) fn describe_producer(&self, name: &str) -> Option<ProducerDescription> {
+        let known = self.producers.get(name)?;
+        Some(ProducerDescription {
+            name: name.to_owned(),
+            producer: known.current,
+            timeout_ms: known.timeout_ms,
+            transaction: known.transaction.and_then(|number| self.describe(number)),
+            last_outcome: known.last.map(|last| last.verdict.outcome),
+        })
+    }
+}

@@ -1,0 +1,259 @@
+//! Carries requests to coordinators, and outcomes to participants, on whichever broker they are.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Method;
+use futures::future::try_join_all;
+use magnetar_broker_topic::Purpose;
+use magnetar_broker_topic::transactions::{
+    Claim, Decision, Participant, Status, TransactionError, TransactionId, TransactionInfo, TransactionStats,
+};
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+use serde::{Deserialize, Serialize};
+
+use super::{COORDINATORS, Description, Local, Overview, STATE_TOPIC};
+use crate::namespace::StoreError;
+use crate::protocol::Groups;
+use crate::service::BrokerService;
+
+/// The path on which a broker serves the [`PeerRequest`]s of other brokers.
+pub const PEER_PATH: &str = "/admin/v3/transactions/peer";
+
+/// Timeout of one attempt. It ends the wait for a broker that is paused or cut off, whose bundles move after 3 s.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time for which a request to a coordinator is retried. It covers the takeover after a crash.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The delay before a request is retried. It doubles after each failure.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// A request to a coordinator that does not come from the transaction's client. Every request is idempotent. A number
+/// names a transaction.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Replies with [`Response::Joined`].
+    Join(Claim, Participant),
+    /// Replies with [`Response::Status`].
+    Status(u64),
+    /// Replies with [`Response::Described`].
+    Describe(u64),
+    /// Replies with [`Response::Overview`].
+    Overview,
+    Abort(u64),
+    ForgetNamespace(String),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Response {
+    Joined(TransactionInfo),
+    Status(Status),
+    Described(Description),
+    Overview(Overview),
+    Topic(TransactionStats),
+    Done,
+}
+
+/// A request to the broker that serves a coordinator or a participant.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum PeerRequest {
+    Coordinator(u32, Request),
+    End(Participant, Decision),
+    /// Replies with [`Response::Topic`] for the topic with this full name.
+    TopicStats(String),
+}
+
+fn unavailable(reason: impl ToString) -> TransactionError {
+    TransactionError::Unavailable(reason.to_string())
+}
+
+fn unexpected(response: &Response) -> TransactionError {
+    unavailable(format!("the coordinator sent an unexpected response: {response:?}"))
+}
+
+/// Verifies a claim with its coordinator. On success, the participant is durably part of the transaction.
+pub async fn join(
+    service: &Arc<BrokerService>,
+    claim: Claim,
+    participant: Participant,
+) -> Result<TransactionInfo, TransactionError> {
+    let coordinator = match &claim {
+        Claim::Id { id, .. } => id.coordinator,
+        Claim::Producer { name, .. } => STATE_TOPIC.shard_of(name).into(),
+    };
+    match call(service, coordinator, Request::Join(claim, participant)).await? {
+        Response::Joined(info) => Ok(info),
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub async fn status(service: &Arc<BrokerService>, id: TransactionId) -> Result<Status, TransactionError> {
+    match call(service, id.coordinator, Request::Status(id.number)).await? {
+        Response::Status(status) => Ok(status),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Returns the state of the transactions in an existing topic of any broker.
+pub async fn topic_stats(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+) -> Result<TransactionStats, TransactionError> {
+    match at_owner(service, topic, &PeerRequest::TopicStats(topic.to_string())).await? {
+        Response::Topic(stats) => Ok(stats),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Returns the state of each coordinator that has ever been used, by its number.
+pub async fn overviews(service: &Arc<BrokerService>) -> Result<BTreeMap<u32, Overview>, TransactionError> {
+    if service.store.partitions(&STATE_TOPIC.topic_name()).await.map_err(unavailable)?.is_none() {
+        return Ok(BTreeMap::new());
+    }
+    let overview = |shard| async move {
+        if !service.store.topic_exists(&STATE_TOPIC.shard_topic(shard)).await.map_err(unavailable)? {
+            return Ok(None);
+        }
+        match call(service, shard.into(), Request::Overview).await? {
+            Response::Overview(overview) => Ok(Some((shard, overview))),
+            other => Err(unexpected(&other)),
+        }
+    };
+    Ok(try_join_all((0..COORDINATORS).map(overview)).await?.into_iter().flatten().collect())
+}
+
+/// Sends a request to a coordinator, and retries it for a few seconds while the coordinator is unavailable.
+#[magnetar_common::boxed]
+pub async fn call(
+    service: &Arc<BrokerService>,
+    coordinator: u64,
+    request: Request,
+) -> Result<Response, TransactionError> {
+    let shard = u32::try_from(coordinator)
+        .ok()
+        .filter(|shard| *shard < COORDINATORS)
+        .ok_or(TransactionError::NotFound)?;
+    let (topic, request) = (STATE_TOPIC.shard_topic(shard), PeerRequest::Coordinator(shard, request));
+    let (deadline, mut delay) = (service.clock.now() + RETRY_TIMEOUT, RETRY_DELAY_MIN);
+    loop {
+        match at_owner(service, &topic, &request).await {
+            Err(error) if error.is_transient() && service.clock.now() + delay < deadline => {}
+            result => return result,
+        }
+        if delay == RETRY_DELAY_MIN {
+            // No broker serves the topic before it exists. The next attempt reports any lasting failure.
+            let _ = tokio::time::timeout(ATTEMPT_TIMEOUT, STATE_TOPIC.create(service)).await;
+        }
+        service.clock.sleep(delay).await;
+        delay = RETRY_DELAY_MAX.min(2 * delay);
+    }
+}
+
+/// Makes one attempt to record an outcome at a topic or a group. A deleted one confirms.
+pub(super) async fn end_at(
+    service: &Arc<BrokerService>,
+    recipient: &Participant,
+    decision: Decision,
+) -> Result<(), TransactionError> {
+    let topic = match recipient {
+        Participant::Topic(topic) | Participant::Subscription { topic, .. } => {
+            topic.parse().map_err(unavailable)?
+        }
+        Participant::Group { protocol, name } => groups_of(service, protocol)?.state_topic_of(name),
+    };
+    match at_owner(service, &topic, &PeerRequest::End(recipient.clone(), decision)).await {
+        // Only the missing record counts, because a topic whose deletion has merely begun may still survive.
+        Err(_) if matches!(service.store.topic_exists(&topic).await, Ok(false)) => Ok(()),
+        result => result.map(drop),
+    }
+}
+
+fn groups_of<'a>(service: &'a BrokerService, protocol: &str) -> Result<&'a dyn Groups, TransactionError> {
+    service
+        .groups_of(protocol)
+        .ok_or_else(|| unavailable(format!("this broker does not know the groups of {protocol}")))
+}
+
+async fn at_owner(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    request: &PeerRequest,
+) -> Result<Response, TransactionError> {
+    let attempt = async {
+        if !service.ownership.is_owned(topic) {
+            let owner = service
+                .serving(topic)
+                .await
+                .ok_or_else(|| unavailable(format!("no broker serves {topic} now")))?;
+            if owner != service.advertised {
+                let body = serde_json::to_vec(request).map_err(unavailable)?;
+                let answer =
+                    service.call_broker(&owner, Method::POST, PEER_PATH, body).await.map_err(unavailable)?;
+                return answer.json().map_err(unavailable)?;
+            }
+        }
+        serve_peer(service, request.clone()).await
+    };
+    tokio::select! {
+        biased;
+        result = Box::pin(attempt) => result,
+        () = service.clock.sleep(ATTEMPT_TIMEOUT) => Err(unavailable(format!("the broker of {topic} did not respond in time"))),
+    }
+}
+
+/// Serves a request for a coordinator or a participant of this broker.
+pub async fn serve_peer(
+    service: &Arc<BrokerService>,
+    request: PeerRequest,
+) -> Result<Response, TransactionError> {
+    match request {
+        PeerRequest::Coordinator(shard, request) => {
+            Local::get(service, shard.into()).await?.serve(request).await
+        }
+        PeerRequest::TopicStats(topic) => {
+            let handle = service
+                .topics
+                .get_or_load(&topic.parse().map_err(unavailable)?, false)
+                .await
+                .map_err(unavailable)?;
+            handle.transaction_stats().await.map(Response::Topic).map_err(unavailable)
+        }
+        PeerRequest::End(Participant::Group { protocol, name }, decision) => groups_of(service, &protocol)?
+            .end_transaction(service, &name, decision)
+            .await
+            .map(|()| Response::Done),
+        PeerRequest::End(Participant::Topic(topic) | Participant::Subscription { topic, .. }, decision) => {
+            let topic: TopicName = topic.parse().map_err(unavailable)?;
+            let handle =
+                service.topics.get_or_load_for(&topic, false, Purpose::Read).await.map_err(unavailable)?;
+            handle.end_transaction(decision).await.map_err(unavailable)?;
+            Ok(Response::Done)
+        }
+    }
+}
+
+/// Durably forgets the named producers of a deleted namespace at every coordinator. Idempotent.
+pub(crate) async fn forget_namespace(
+    service: &Arc<BrokerService>,
+    namespace: &NamespaceName,
+) -> Result<(), StoreError> {
+    if *namespace == STATE_TOPIC.namespace_name()
+        || service.store.partitions(&STATE_TOPIC.topic_name()).await?.is_none()
+    {
+        return Ok(());
+    }
+    let forget = |shard| async move {
+        if service.store.topic_exists(&STATE_TOPIC.shard_topic(shard)).await? {
+            let forgotten =
+                call(service, shard.into(), Request::ForgetNamespace(namespace.to_string())).await;
+            forgotten.map_err(|error| {
+                StoreError::Unplaced(format!("could not delete the namespace's transactional ids: {error}"))
+            })?;
+        }
+        Ok(())
+    };
+    try_join_all((0..COORDINATORS).map(forget)).await.map(drop)
+}

@@ -1,0 +1,45 @@
+//! Appends the markers that end transactions. A marker bypasses rate limits and quotas, because readers wait for it.
+
+use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
+use magnetar_broker_message::marker;
+use magnetar_proto::pulsar::message::summarize_entry;
+
+use super::Publishing;
+use super::appending::{InFlight, stamp_of, store};
+use crate::base::Base;
+use crate::transactions::Outcome;
+
+impl Publishing {
+    /// Appends the markers that are due, as far as the log accepts them. The log's next event retries the others.
+    pub(crate) fn append_markers(&mut self, base: &mut Base) {
+        while let Some(transactions) = &base.transactions
+            && let Some(&id) = transactions.table.markers_due.front()
+        {
+            let (outcome, producer) = transactions.table.marker(id);
+            let producer = producer.map(|producer| (producer.producer_id, producer.epoch));
+            let bytes = marker::build(
+                (id.coordinator, id.number),
+                outcome == Outcome::Committed,
+                producer,
+                base.now_ms(),
+            );
+            let summary = summarize_entry(&bytes).expect("a marker has valid metadata");
+            match store(&bytes, &summary, None, Some(stamp_of(id, Some(outcome))), base) {
+                Ok((position, index)) => {
+                    self.in_flight.push_back(InFlight::marker(position, index, bytes, summary, id, outcome))
+                }
+                Err(AppendRefused { reason: AppendErrorKind::QueueFull, .. }) => return,
+                Err(AppendRefused { reason: AppendErrorKind::NotWritable, .. }) => {
+                    return base.log.stored_mut().into_iter().for_each(|ml| ml.start_writing());
+                }
+                // A broker that does not know transactions has terminated the topic. Only a snapshot can store the outcome.
+                Err(_) if base.log.stored().is_ok_and(|ml| ml.terminated().is_some()) => {
+                    base.transactions().table.confirm_marker(id, outcome, None);
+                    base.update_stable_position();
+                }
+                Err(refused) => return base.fail(&refused.to_string()),
+            }
+            base.transactions().table.markers_due.pop_front();
+        }
+    }
+}

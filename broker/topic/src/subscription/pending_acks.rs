@@ -1,0 +1,243 @@
+//! Applies the acknowledgements of transactions. They stay pending, and their messages are not redelivered, until
+//! the transaction ends.
+
+use std::collections::BTreeMap;
+
+use magnetar_broker_log::cursor::{AckOutcome, AckOwner, PendingAck};
+use magnetar_proto::ids::Position;
+use tokio::sync::oneshot;
+
+use super::state::Subscription;
+use super::{AckWaiter, Context, Subscriptions};
+use crate::base::Base;
+use crate::dispatch::ConsumerId;
+use crate::request::{Acked, Acks, ConsumerKey};
+use crate::transactions::{Outcome, PendingAckStats, TransactionError, TransactionId};
+
+/// The channel for the result of a transaction's acknowledgement. A caller that has gone needs no result.
+pub(crate) type AckReply = oneshot::Sender<Result<(), TransactionError>>;
+
+impl Subscriptions {
+    /// Makes acknowledgements pending for a transaction that the topic has joined, and replies when they are durable.
+    /// If one of them is rejected, none is applied.
+    pub(crate) fn ack_pending(
+        &mut self,
+        key: ConsumerKey,
+        acks: Acks,
+        id: TransactionId,
+        reply: AckReply,
+        base: &mut Base,
+    ) {
+        let found = self
+            .consumers
+            .get(&key)
+            .and_then(|(name, consumer)| Some((self.by_name.get_mut(name)?, *consumer)));
+        let Some((subscription, consumer)) = found else {
+            return drop(reply.send(Err(TransactionError::Unavailable("the consumer is closed".into()))));
+        };
+        if let Err(error) = subscription.ack_pending(consumer, acks, id.into(), base) {
+            return drop(reply.send(Err(error)));
+        }
+        let table = &mut base.transactions().table;
+        assert!(table.accepts(id), "a transaction must not acknowledge anything after its end");
+        table.note_subscription(id, &subscription.name);
+        let waiter = AckWaiter::with_callback(move |result| {
+            drop(reply.send(result.map_err(|error| TransactionError::Unavailable(error.to_string()))));
+        });
+        match &mut subscription.durability {
+            Some(durability) => durability.changed(Some(waiter), base.now()),
+            None => waiter.answer(Ok(())),
+        }
+    }
+
+    /// Commits or drops a transaction's pending acknowledgements. Returns whether a cursor must be written, in which
+    /// case the waiter learns the result.
+    pub(crate) fn end_pending(
+        &mut self,
+        name: &str,
+        id: TransactionId,
+        outcome: Outcome,
+        waiter: impl FnOnce() -> AckWaiter,
+        cx: &Context<'_>,
+    ) -> bool {
+        let Some(subscription) = self.by_name.get_mut(name) else { return false };
+        let acks = subscription.cursor.pending_mut().take(id.into());
+        match outcome {
+            Outcome::Committed => subscription.commit(acks.individual, acks.cumulative, cx),
+            // After a cumulative acknowledgement, the client itself asks for redelivery.
+            Outcome::Aborted => subscription.roll_back(&acks.individual, cx),
+        }
+        subscription.due = true;
+        let Some(durability) = &mut subscription.durability else { return false };
+        durability.changed(Some(waiter()), cx.now);
+        true
+    }
+
+    pub(crate) fn has_pending(&self, name: &str, id: TransactionId) -> bool {
+        self.by_name.get(name).is_some_and(|found| found.cursor.pending().owners().contains(&id.into()))
+    }
+
+    /// Counts the pending acknowledgements by transaction and subscription.
+    pub(crate) fn count_pending(&self) -> BTreeMap<TransactionId, BTreeMap<String, PendingAckStats>> {
+        let mut counts = BTreeMap::<_, BTreeMap<_, PendingAckStats>>::new();
+        for subscription in self.by_name.values() {
+            let pending = subscription.cursor.pending();
+            for (owner, _) in pending.individual() {
+                counts
+                    .entry(owner.into())
+                    .or_default()
+                    .entry(subscription.name.to_string())
+                    .or_default()
+                    .entries += 1;
+            }
+            if let Some((owner, ack)) = pending.cumulative() {
+                let stats =
+                    counts.entry(owner.into()).or_default().entry(subscription.name.to_string()).or_default();
+                stats.cumulative_position = Some(ack.position.to_string());
+            }
+        }
+        counts
+    }
+
+    pub(crate) fn lowest_read_position(&self) -> Option<Position> {
+        self.by_name.values().map(|subscription| subscription.read_position).min()
+    }
+}
+
+impl Subscription {
+    fn ack_pending(
+        &mut self,
+        consumer: ConsumerId,
+        acks: Acks,
+        owner: AckOwner,
+        base: &Base,
+    ) -> Result<(), TransactionError> {
+        let is_cumulative = acks.cumulative;
+        if is_cumulative && !self.kind.is_single() {
+            let text =
+                format!("cumulative acknowledgement is not allowed on a {} subscription", self.kind.name());
+            return Err(TransactionError::NotAllowed(text));
+        }
+        // Otherwise the former and the present active consumer could both commit the same messages.
+        if self.kind.is_single() && self.dispatcher.active() != Some(consumer) {
+            return Err(TransactionError::Conflict(
+                "the consumer is not the subscription's active consumer".into(),
+            ));
+        }
+        let pending = |acked: Acked| {
+            let known =
+                base.cache.get(acked.position).map(|entry| entry.summary.num_messages).or(acked.batch_size);
+            PendingAck::new(
+                acked.position,
+                &acked.remaining,
+                known.unwrap_or(64 * acked.remaining.len() as u32),
+            )
+        };
+        let acks = Vec::from_iter(
+            acks.entries.into_iter().take(if is_cumulative { 1 } else { usize::MAX }).map(pending),
+        );
+        if !self.cursor.pending().has_room_for(&acks) {
+            let text =
+                "the subscription has too many acknowledgements in open transactions; end some of them first";
+            return Err(TransactionError::NotAllowed(text.into()));
+        }
+        for ack in &acks {
+            self.check_pending(ack, owner, is_cumulative, base)?;
+        }
+        for ack in acks {
+            // The message stays with its consumer, but does not count against the limits on unacknowledged messages.
+            self.dispatcher.acked_partially(ack.position, ack.messages().unwrap_or(u32::MAX));
+            self.cursor.pending_mut().add(owner, ack, is_cumulative);
+        }
+        self.counters.last_acked_ms = base.now_ms();
+        self.consumers
+            .get_mut(&consumer)
+            .into_iter()
+            .for_each(|consumer| consumer.last_acked_ms = base.now_ms());
+        self.due = true;
+        Ok(())
+    }
+
+    fn check_pending(
+        &self,
+        ack: &PendingAck,
+        owner: AckOwner,
+        is_cumulative: bool,
+        base: &Base,
+    ) -> Result<(), TransactionError> {
+        let position = ack.position;
+        if !base.is_readable(position) {
+            return Err(TransactionError::NotAllowed(format!(
+                "message {position} cannot have been delivered"
+            )));
+        }
+        let unacked = self.cursor.ack_set_of(position);
+        let is_acked = if is_cumulative {
+            let acked = unacked.map(|unacked| PendingAck::new(position, &unacked, ack.size));
+            self.cursor.mark_delete().covers(position) || acked.is_some_and(|acked| !ack.goes_beyond(&acked))
+        } else {
+            self.cursor.is_acked(position) || unacked.is_some_and(|unacked| ack.exceeds(&unacked))
+        };
+        if is_acked {
+            return Err(TransactionError::Conflict(format!("message {position} is already acknowledged")));
+        }
+        let pending = self.cursor.pending();
+        let own = pending.cumulative().filter(|(_, earlier)| is_cumulative && !ack.goes_beyond(earlier));
+        match pending
+            .rival(owner, ack, is_cumulative)
+            .or(own.map(|(owner, _)| owner))
+            .map(TransactionId::from)
+        {
+            Some(rival) => Err(TransactionError::Conflict(format!(
+                "message {position} is already acknowledged by transaction {rival}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    fn commit(&mut self, individual: Vec<PendingAck>, cumulative: Option<PendingAck>, cx: &Context<'_>) {
+        let list = cx.ledgers();
+        let (mark, backlog) = (self.cursor.mark_delete(), self.backlog(list));
+        for ack in individual {
+            let is_whole = match ack.remaining() {
+                Some(remaining) => {
+                    self.cursor.ack_batch(ack.position, &remaining, ack.size, list) == AckOutcome::Entry
+                }
+                None => self.cursor.ack(ack.position, list),
+            };
+            if is_whole {
+                self.dispatcher.acked(ack.position);
+            }
+            if self.cursor.is_acked(ack.position) {
+                self.withheld.remove(&ack.position);
+            }
+        }
+        if let Some(ack) = cumulative {
+            let remaining = ack.remaining();
+            self.cursor.ack_cumulative(ack.position, remaining.as_deref().map(|set| (set, ack.size)), list);
+        }
+        self.counters.acked.add(backlog.saturating_sub(self.backlog(list)), 0);
+        if self.cursor.mark_delete() != mark {
+            self.counters.last_mark_delete_ms = cx.now_ms;
+        }
+    }
+
+    /// Redelivers the messages that an aborted transaction had acknowledged.
+    fn roll_back(&mut self, acks: &[PendingAck], cx: &Context<'_>) {
+        let mut held = BTreeMap::<ConsumerId, Vec<Position>>::new();
+        for position in acks.iter().map(|ack| ack.position) {
+            if let Some(tag) = self.withheld.remove(&position) {
+                self.dispatcher.replay(position, tag);
+            } else if position < self.read_position
+                && !self.cursor.is_acked(position)
+                && let Some(holder) = self.dispatcher.holder(position)
+            {
+                held.entry(holder).or_default().push(position);
+            }
+        }
+        for (holder, positions) in held {
+            let actions = self.dispatcher.redeliver(holder, Some(&positions));
+            self.apply(actions, cx.ledgers());
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Tests acknowledgements that are part of a transaction.
+
+use super::*;
+
+async fn ack_in(
+    number: u64,
+    consumer: &Peer,
+    cumulative: bool,
+    entries: Vec<Acked>,
+) -> Result<(), TransactionError> {
+    consumer.topic.ack_in(consumer.consumer(0), Acks { cumulative, entries }, claim(number)).await
+}
+
+/// Names one message of a batch of four.
+fn part(position: Position, index: u32) -> Vec<Acked> {
+    vec![Acked { position, remaining: vec![0b1111 ^ (1 << index)], batch_size: Some(4) }]
+}
+
+fn is_conflict(result: Result<(), TransactionError>) -> bool {
+    matches!(result, Err(TransactionError::Conflict(_)))
+}
+
+#[tokio::test]
+async fn a_pending_acknowledgement_survives_a_crash_and_only_an_abort_redelivers_its_message() {
+    for kind in KINDS {
+        let mut stage = Stage::start().await;
+        let sent = stage.producer.send_all(["committed", "aborted", "free"]).await;
+        let mut consumer = Peer::consuming(&stage.topic, kind).await;
+        consumer.messages(3).await;
+        ack_in(1, &consumer, false, whole(&sent[..1])).await.unwrap();
+        ack_in(2, &consumer, false, whole(&sent[1..2])).await.unwrap();
+        assert!(is_conflict(ack_in(2, &consumer, false, whole(&sent[..1])).await));
+
+        stage.reload(true).await;
+        let mut consumer = Peer::consuming(&stage.topic, kind).await;
+        assert_eq!(consumer.texts(1).await, ["free"], "{kind:?}");
+        consumer.ack(0, &sent[2..]).await;
+        stage.end(1, Committed).await;
+        stage.end(2, Aborted).await;
+        assert_eq!(consumer.texts(1).await, ["aborted"], "{kind:?}");
+        assert!(is_conflict(ack_in(3, &consumer, false, whole(&sent[..1])).await));
+        stage.reload(true).await;
+        assert_eq!(stage.backlog().await, 1);
+    }
+}
+
+#[tokio::test]
+async fn the_messages_of_a_batch_end_with_their_own_transactions() {
+    for (kind, crashes) in KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
+        let mut stage = Stage::start().await;
+        stage.producer.send_with("batch", batch_of(4));
+        let batch = stage.producer.receipts(1).await[0];
+        let mut consumer = Peer::consuming(&stage.topic, kind).await;
+        consumer.message().await;
+        ack_in(1, &consumer, false, part(batch, 0)).await.unwrap();
+        ack_in(2, &consumer, false, part(batch, 1)).await.unwrap();
+        consumer.ack_with(0, Acks { cumulative: false, entries: part(batch, 2) }).await.unwrap();
+        for index in [0, 2] {
+            assert!(is_conflict(ack_in(2, &consumer, false, part(batch, index)).await));
+        }
+        if crashes {
+            stage.reload(true).await;
+            consumer = Peer::consuming(&stage.topic, kind).await;
+            assert_eq!(consumer.message().await.ack_set, [0b1000], "{kind:?}");
+        }
+        stage.end(1, Committed).await;
+        stage.end(2, Aborted).await;
+        assert_eq!(consumer.message().await.ack_set, [0b1010], "{kind:?}");
+        for index in [1, 3] {
+            ack_in(3, &consumer, false, part(batch, index)).await.unwrap();
+        }
+        stage.end(3, Committed).await;
+        assert_eq!(stage.backlog().await, 0);
+    }
+}
+
+#[tokio::test]
+async fn the_next_consumer_waits_for_the_outcome_of_a_cumulative_acknowledgement() {
+    for (outcome, expected) in [(Committed, "2"), (Aborted, "0")] {
+        let mut stage = Stage::start().await;
+        let sent = stage.producer.send_all(["0", "1", "2"]).await;
+        let mut first = Peer::consuming(&stage.topic, SubscriptionType::Failover).await;
+        first.messages(3).await;
+        ack_in(1, &first, true, whole(&sent[1..2])).await.unwrap();
+        stage.topic.close_consumer(first.consumer(0)).await.unwrap();
+        let mut second = Peer::consuming(&stage.topic, SubscriptionType::Failover).await;
+        assert_eq!(deliveries(&mut second).await, 0);
+        stage.end(1, outcome).await;
+        assert_eq!(second.texts(1).await, [expected]);
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_subscription_confirms_the_outcome() {
+    let mut stage = Stage::start().await;
+    let sent = stage.write_plain("0").await;
+    let mut consumer = Peer::consuming(&stage.topic, SubscriptionType::Shared).await;
+    consumer.message().await;
+    ack_in(1, &consumer, false, whole(&[sent])).await.unwrap();
+    stage.topic.delete_subscription("s", true).await.unwrap();
+    stage.end(1, Committed).await;
+    assert!(stage.topic.transaction_stats().await.unwrap().open.is_empty());
+}

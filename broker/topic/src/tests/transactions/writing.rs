@@ -1,0 +1,103 @@
+//! Tests late, repeated and forged writes, and the end of a transaction whose outcome never arrives.
+
+use std::time::Duration;
+
+use super::*;
+
+const COMMIT_MARKER: i32 = 21;
+
+async fn expect_refusal(producer: &mut Peer) {
+    let event = producer.next().await;
+    assert!(matches!(event, TopicEvent::Refused { error: TopicError::NotAllowed(_), .. }), "{event:?}");
+}
+
+#[tokio::test]
+async fn a_message_behind_its_marker_is_refused_and_holds_up_nobody() {
+    let mut stage = Stage::start().await;
+    stage.write(1, "aborted").await;
+    stage.end(1, Aborted).await;
+    stage.send_in(1, "late", Default::default());
+    expect_refusal(&mut stage.producer).await;
+    stage.write_plain("plain").await;
+    assert_eq!(stage.read_all(false).await, ["plain"]);
+}
+
+#[tokio::test]
+async fn an_outcome_that_overtakes_a_join_cancels_it_and_later_messages_keep_their_order() {
+    let mut stage = Stage::start().await;
+    stage.decisions.is_slow.send_replace(true);
+    stage.send_in(1, "late", Default::default());
+    stage.send_in(2, "a", Default::default());
+    stage.producer.send("b");
+    stage.topic.stats().await.unwrap();
+    stage.end(1, Aborted).await;
+    stage.decisions.is_slow.send_replace(false);
+    expect_refusal(&mut stage.producer).await;
+    stage.producer.receipts(2).await;
+    stage.end(2, Committed).await;
+    assert_eq!(stage.read_all(false).await, ["a", "b"]);
+}
+
+#[tokio::test]
+async fn a_repeated_or_late_outcome_does_not_end_the_next_transaction() {
+    let mut stage = Stage::start().await;
+    stage.write(1, "a").await;
+    tokio::join!(stage.end(1, Committed), stage.end(1, Committed));
+    stage.write(2, "open").await;
+    stage.end(1, Committed).await;
+    assert_eq!(stage.read_all(false).await, ["a"]);
+    assert_eq!(stage.topic.transaction_stats().await.unwrap().commits, 1);
+}
+
+#[tokio::test]
+async fn a_client_cannot_forge_a_marker() {
+    let mut stage = Stage::start().await;
+    stage.write(1, "open").await;
+    let marker = MessageMetadata {
+        marker_type: Some(COMMIT_MARKER),
+        txnid_most_bits: Some(3),
+        txnid_least_bits: Some(1),
+        ..Default::default()
+    };
+    stage.producer.send_with("", marker);
+    expect_refusal(&mut stage.producer).await;
+    stage.reload(true).await;
+    assert!(stage.read_all(false).await.is_empty());
+}
+
+#[tokio::test]
+async fn a_former_owner_confirms_no_outcome() {
+    let mut stage = Stage::start().await;
+    let former = stage.topic.clone();
+    stage.reload(true).await;
+    stage.write(1, "a").await;
+    assert!(
+        former.end_transaction(Decision { id: id(1), outcome: Committed, producer: None }).await.is_err()
+    );
+}
+
+#[tokio::test]
+async fn a_topic_asks_for_an_outcome_that_was_not_sent() {
+    let mut stage = Stage::start().await;
+    stage.write(1, "aborted").await;
+    stage.write_plain("plain").await;
+    stage.decisions.outcomes.lock().insert(id(1), Aborted);
+    until("the transaction ends", async || {
+        stage.world.clock.advance(Duration::from_millis(100));
+        stage.topic.transaction_stats().await.unwrap().open.is_empty()
+    })
+    .await;
+    assert_eq!(stage.read_all(false).await, ["plain"]);
+}
+
+#[tokio::test]
+async fn a_terminated_topic_still_ends_its_open_transactions() {
+    let mut stage = Stage::start().await;
+    let mut consumer = Peer::consuming(&stage.topic, SubscriptionType::Exclusive).await;
+    stage.write(1, "aborted").await;
+    stage.write(2, "a").await;
+    stage.topic.terminate().await.unwrap();
+    stage.end(1, Aborted).await;
+    stage.end(2, Committed).await;
+    assert_eq!(consumer.texts(1).await, ["a"]);
+}

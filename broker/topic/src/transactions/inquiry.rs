@@ -1,0 +1,64 @@
+//! Asks the coordinators about the transactions that were found at the load, or that have been open for a while.
+//!
+//! A coordinator sends each outcome by itself. The inquiry also ends a transaction whose coordinator has lost its
+//! state, and it makes the cluster assign a coordinator that has no broker.
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+
+use super::{Event, Status, TransactionId};
+use crate::actor::Topic;
+
+const INQUIRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Maximum number of concurrent requests of one inquiry.
+const CONCURRENCY: usize = 16;
+
+impl Topic {
+    pub(super) fn inquire_if_due(&mut self) {
+        let now = self.base.now();
+        let Some(transactions) = self.base.transactions.as_deref_mut() else { return };
+        if transactions.is_inquiring || (transactions.table.is_empty() && transactions.inquire_at.is_none()) {
+            return;
+        }
+        let is_recovered = || transactions.table.open.values().any(|open| open.info.is_none());
+        let first_at = || if is_recovered() { now } else { now + INQUIRY_INTERVAL };
+        let at = transactions.inquire_at.unwrap_or_else(first_at);
+        transactions.inquire_at = (at > now).then_some(at);
+        if at > now {
+            return;
+        }
+        transactions.is_inquiring = true;
+        let open = transactions.table.open.iter_mut();
+        let old = Vec::from_iter(
+            open.filter_map(|(id, open)| std::mem::replace(&mut open.is_old, true).then_some(*id)),
+        );
+        let (elsewhere, events) = (self.base.env.elsewhere.clone(), self.base.events.clone());
+        old.iter().for_each(|id| self.repeat_ending(*id));
+        tokio::spawn(async move {
+            let ask = |id| {
+                let request = elsewhere.coordinators().map(|coordinators| coordinators.status(id));
+                // A coordinator that is unavailable is asked again by the next inquiry.
+                async move { Some((id, request?.await.ok()?)) }
+            };
+            let statuses: Vec<_> = stream::iter(old).map(ask).buffer_unordered(CONCURRENCY).collect().await;
+            events.send(Event::Inquired(statuses.into_iter().flatten().collect()));
+        });
+    }
+
+    pub(super) fn on_inquired(&mut self, statuses: Vec<(TransactionId, Status)>) {
+        let now = self.base.now();
+        for (id, status) in statuses {
+            let transactions = self.base.transactions();
+            let Some(open) = transactions.table.open.get_mut(&id) else { continue };
+            match status {
+                Status::Open(info) => open.info = Some(info),
+                Status::Ended(outcome) => self.end_transaction(id, outcome, None),
+            }
+        }
+        let transactions = self.base.transactions();
+        transactions.is_inquiring = false;
+        transactions.inquire_at = (!transactions.table.is_empty()).then_some(now + INQUIRY_INTERVAL);
+    }
+}

@@ -1,0 +1,279 @@
+//! Persists snapshots of a topic's transaction table in a cursor, and rebuilds the table after a load.
+//!
+//! The cursor's mark-delete position stays before the snapshot's position and before every open entry, so it keeps
+//! the ledgers that the replay and the open transactions need.
+
+use std::time::Duration;
+
+use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore, MarkDelete};
+use magnetar_broker_message::Format;
+use magnetar_broker_message::entry::parse;
+use magnetar_proto::ids::Position;
+use magnetar_proto::kafka::batch::Header;
+use magnetar_proto::pulsar::stamp::Stamp;
+use magnetar_proto::pulsar::transaction_stamp::TransactionStamp;
+
+use super::table::FirstEntry;
+use super::{Outcome, ProducerEpoch, Table, TransactionId, Transactions, snapshot};
+use crate::actor::Topic;
+use crate::base::Base;
+use crate::error::TopicError;
+use crate::index::Locator;
+use crate::request::Name;
+use crate::subscription::{Durability, take_up_cursor};
+
+pub(crate) const CURSOR: &str = "__magnetar_transactions";
+
+/// The topic property that stores the end of the log before the first transaction, as `ledger:entry`. Only later
+/// stamps are trusted, because earlier releases stored any stamp that a client sent.
+///
+/// The property is written under the topic's fencing, so it also tells a new owner that the cursor must exist.
+const SINCE_PROPERTY: &str = "magnetar.transactions-since";
+
+/// Number of entries after which a snapshot is due; `SNAPSHOT_BYTES` is the limit in bytes. They bound the replay.
+const SNAPSHOT_ENTRIES: u64 = 10_000;
+const SNAPSHOT_BYTES: usize = 16 << 20;
+
+/// Minimum delay between an entry and the snapshot that releases its ledger. A large snapshot waits one more
+/// second for every `BYTES_PER_SECOND` bytes.
+const SNAPSHOT_DELAY: Duration = Duration::from_secs(5);
+const BYTES_PER_SECOND: usize = 16 << 10;
+
+/// Maximum number of entries per read of the replay. `REPLAY_BYTES` limits their size.
+const REPLAY_ENTRIES: usize = 4_000;
+const REPLAY_BYTES: usize = 4 << 20;
+
+pub(super) struct Storage {
+    cursor: Cursor,
+    durability: Durability,
+    /// The last entry that has been applied to the table.
+    applied: Option<Position>,
+    /// Number of entries since the last snapshot, and their bytes.
+    entries: u64,
+    bytes: usize,
+    snapshot_at: Option<Duration>,
+}
+
+impl Storage {
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.snapshot_at.into_iter().chain(self.durability.deadline()).min()
+    }
+
+    fn is_snapshot_due(&self, now: Duration) -> bool {
+        // The second condition keeps snapshots from adding more than a quarter to the written bytes.
+        let is_long = self.entries >= SNAPSHOT_ENTRIES || self.bytes >= SNAPSHOT_BYTES;
+        (is_long && self.bytes >= 4 * self.cursor.attachment().len())
+            || self.snapshot_at.is_some_and(|at| at <= now)
+    }
+}
+
+impl Transactions {
+    pub(super) fn has_storage(&self) -> bool {
+        self.storage.is_some()
+    }
+
+    /// Counts a durable entry of any kind towards the next snapshot. The table must already include it.
+    pub(crate) fn note_applied(&mut self, position: Position, bytes: usize, now: Duration) {
+        let Some(storage) = &mut self.storage else { return };
+        storage.applied = Some(position);
+        storage.entries += 1;
+        storage.bytes += bytes;
+        let size_delay = Duration::from_secs((storage.cursor.attachment().len() / BYTES_PER_SECOND) as u64);
+        storage.snapshot_at.get_or_insert(now + SNAPSHOT_DELAY + size_delay);
+    }
+
+    pub(crate) fn durability_mut(&mut self) -> Option<&mut Durability> {
+        self.storage.as_mut().map(|storage| &mut storage.durability)
+    }
+
+    /// Writes the cursor's final state. The caller takes a last snapshot first, so that the next load replays nothing.
+    pub(crate) async fn close(self) -> Result<(), TopicError> {
+        match self.storage {
+            Some(storage) => storage.durability.close(&storage.cursor).await,
+            None => Ok(()),
+        }
+    }
+}
+
+impl Base {
+    /// Returns the position after which the transactions need the log, or `None` if they need none of it.
+    pub(crate) fn transactions_mark(&self) -> Option<MarkDelete> {
+        Some(self.transactions.as_ref()?.storage.as_ref()?.durability.durable_mark_delete())
+    }
+
+    /// Takes a snapshot of the transaction table into its cursor, without writing the cursor.
+    pub(crate) fn snapshot_transactions(&mut self) {
+        let stable = self.readable_up_to();
+        let Some(Transactions { table, storage: Some(storage), .. }) = self.transactions.as_deref_mut()
+        else {
+            return;
+        };
+        (storage.entries, storage.bytes, storage.snapshot_at) = (0, 0, None);
+        let Some(applied) = storage.applied else { return };
+        storage.cursor.set_attachment(snapshot::encode(table, applied));
+        if let Some(stable) = stable {
+            storage.cursor.ack_cumulative(stable.min(applied), None, self.log.ledgers());
+        }
+    }
+
+    /// Makes sure that entries of transactions can be stored and recovered.
+    pub(super) async fn prepare_transaction_storage(&mut self) -> Result<(), TopicError> {
+        if self.transactions().has_storage() {
+            return Ok(());
+        }
+        let ml = self.log.stored_mut()?;
+        let since = ml.property(SINCE_PROPERTY).map_or_else(|| ml.latest().to_string(), str::to_owned);
+        let noted = ml.set_property(SINCE_PROPERTY, &since).await;
+        noted.map_err(|error| TopicError::Metadata(error.to_string()))?;
+        let (store, cursor) = self.create_transactions_cursor().await?;
+        self.attach_storage(store, cursor, None);
+        Ok(())
+    }
+
+    async fn create_transactions_cursor(&mut self) -> Result<(CursorStore, Cursor), TopicError> {
+        let ml = self.log.stored()?;
+        let cursor = Cursor::new(self.trusted_since()?.max(ml.ledgers().earliest()));
+        let (env, config) = (&self.env.managed_ledgers, &self.env.config);
+        match CursorStore::create(env, config, ml.name(), CURSOR, cursor.snapshot(), Default::default()).await
+        {
+            Ok(store) => Ok((store, cursor)),
+            Err(CursorError::Exists(_)) => {
+                take_up_cursor(self, CURSOR).await.map(|(store, cursor, _)| (store, cursor))
+            }
+            Err(error) => Err(TopicError::Metadata(error.to_string())),
+        }
+    }
+
+    fn attach_storage(&mut self, store: CursorStore, cursor: Cursor, applied: Option<Position>) {
+        let is_behind = applied.is_some_and(|last| !cursor.mark_delete().covers(last));
+        let snapshot_at = is_behind.then(|| self.now() + SNAPSHOT_DELAY);
+        let durability = Durability::new(store, cursor.mark_delete());
+        self.transactions().storage =
+            Some(Storage { cursor, durability, applied, entries: 0, bytes: 0, snapshot_at });
+    }
+
+    fn trusted_since(&self) -> Result<MarkDelete, TopicError> {
+        let text = self.log.stored()?.property(SINCE_PROPERTY).unwrap_or_default();
+        let parsed = text
+            .split_once(':')
+            .and_then(|(ledger, entry)| MarkDelete::from_wire(ledger.parse().ok()?, entry.parse().ok()?));
+        parsed.ok_or_else(|| {
+            TopicError::Metadata(format!("the topic property {SINCE_PROPERTY} is invalid: {text:?}"))
+        })
+    }
+
+    /// Rebuilds the transaction table from the snapshot in `found` and from the log. It must run before anything is
+    /// delivered. Without a usable snapshot, the whole log since the first transaction is replayed.
+    pub(crate) async fn recover_transactions(
+        &mut self,
+        found: Option<(CursorStore, Cursor)>,
+    ) -> Result<(), TopicError> {
+        if self.log.stored().ok().is_none_or(|ml| ml.property(SINCE_PROPERTY).is_none()) {
+            // A cursor without the property is left over from a deleted topic of the same name.
+            let Some((mut store, _)) = found else { return Ok(()) };
+            return store.delete().await.map_err(|error| TopicError::Metadata(error.to_string()));
+        }
+        let (store, cursor) = match found {
+            Some(found) => found,
+            None => self.create_transactions_cursor().await?,
+        };
+        let mut mark = self.trusted_since()?;
+        let table = &mut self.transactions.get_or_insert_default().table;
+        if !cursor.attachment().is_empty() {
+            match snapshot::restore(table, cursor.attachment()) {
+                Ok(last) => mark = mark.max(last.into()),
+                Err(error) => {
+                    tracing::warn!(topic = %self.name, %error, "could not read the snapshot of the transactions; rebuilding it from the log")
+                }
+            }
+        }
+        let ml = self.log.stored()?;
+        let (list, reader) = (ml.ledgers(), ml.reader().with_expired());
+        let mut from = list.next_after(mark);
+        while let Some(last) = list.last_confirmed().filter(|last| from <= *last) {
+            let read = reader.read(from, REPLAY_ENTRIES, REPLAY_BYTES, last).await.map_err(|error| {
+                TopicError::NotReady(format!("could not read the log to recover its transactions: {error}"))
+            })?;
+            let Some((end, _)) = read.last() else { break };
+            from = list.next_valid(*end);
+            read.into_iter().for_each(|(position, stored)| replay(table, position, stored));
+        }
+        self.attach_storage(store, cursor, self.log.last_confirmed());
+        self.update_stable_position();
+        Ok(())
+    }
+
+    /// Finds the first index of each open transaction that began before the topic was indexed.
+    pub(crate) async fn locate_open_transactions(&mut self) -> Result<(), TopicError> {
+        let Some(transactions) = &mut self.transactions else { return Ok(()) };
+        let ml = self.log.stored()?;
+        let (Some(locator), ledgers) = (Locator::new(ml), ml.ledgers()) else { return Ok(()) };
+        let mut unlocated =
+            Vec::from_iter(transactions.table.open.values_mut().filter_map(|open| open.first.as_mut()));
+        unlocated.retain(|first| first.index.is_none());
+        unlocated.sort_unstable_by_key(|first| first.position);
+        let mut known = None;
+        for first in unlocated {
+            first.index = match first.position.entry_id.prev() {
+                Some(entry_id) => {
+                    known = Some(locator.locate(Position { entry_id, ..first.position }, known).await?);
+                    known.map(|previous| previous.end_index)
+                }
+                None => ledgers.get(first.position.ledger_id).and_then(|info| Some(info.indexes?.first)),
+            };
+        }
+        self.update_stable_position();
+        Ok(())
+    }
+}
+
+fn replay(table: &mut Table, position: Position, stored: bytes::Bytes) {
+    let Some(stamp) = TransactionStamp::of(&stored) else { return };
+    let id = TransactionId { coordinator: stamp.coordinator, number: stamp.number };
+    if let Some(is_committed) = stamp.is_committed {
+        let outcome = if is_committed { Outcome::Committed } else { Outcome::Aborted };
+        return table.confirm_marker(id, outcome, Some(position));
+    }
+    if !table.has_entries(id) {
+        let is_indexed = Stamp::of(&stored).is_some_and(|stamp| stamp.index.is_some());
+        let entry = parse(position, stored);
+        let header = Header::read(&entry.bytes).ok().filter(|_| entry.format == Format::Kafka);
+        let producer = header.as_ref().and_then(ProducerEpoch::of);
+        table.note_entry(id, FirstEntry { position, index: is_indexed.then_some(entry.index), producer });
+    }
+    table.confirm_entry(id, position);
+}
+
+impl ProducerEpoch {
+    /// Returns the producer of a Kafka batch, if the batch names one.
+    pub fn of(header: &Header) -> Option<ProducerEpoch> {
+        header
+            .sequence
+            .map(|sequence| ProducerEpoch { producer_id: sequence.producer_id, epoch: sequence.epoch })
+    }
+}
+
+impl Topic {
+    pub(super) fn snapshot_if_due(&mut self) {
+        let now = self.base.now();
+        let storage = self.base.transactions.as_ref().and_then(|transactions| transactions.storage.as_ref());
+        let Some(is_due) = storage.map(|storage| storage.is_snapshot_due(now)) else { return };
+        if is_due {
+            // A reader without a durable cursor may still find entries of deleted ledgers in a cache.
+            let stored =
+                self.base.log.ledgers().next_after(MarkDelete::before(magnetar_proto::ids::LedgerId(0)));
+            let needed = self.subscriptions.lowest_read_position().map_or(stored, |read| read.min(stored));
+            self.base.transactions().table.drop_aborted_before(needed.ledger_id);
+            self.base.snapshot_transactions();
+        }
+        let Some(Transactions { storage: Some(storage), .. }) = self.base.transactions.as_deref_mut() else {
+            return;
+        };
+        if is_due {
+            storage.durability.changed(None, now);
+        }
+        if storage.durability.deadline().is_some_and(|at| at <= now) {
+            storage.durability.write_if_due(&storage.cursor, &Name::from(CURSOR), &self.base.events, now);
+        }
+    }
+}

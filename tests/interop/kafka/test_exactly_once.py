@@ -1,0 +1,202 @@
+"""A chain of three transactional copiers moves numbers through four topics, while processes are killed, paused and cut off.
+
+The copiers use Kafka's Java client (KIP-890), Pulsar's Java client and librdkafka (the original protocol). Each one
+aborts some transactions. MAGNETAR_CHAOS_ROUNDS asks for more faults than one of each kind.
+"""
+
+import collections
+import contextlib
+import itertools
+import os
+import random
+import shutil
+import signal
+import socket
+import sys
+import threading
+import unittest
+
+import confluent_kafka as rdkafka
+import pulsar
+from site_of_kafka import SOON, Site, values, wait_for
+
+TOPICS = ["source", "first", "second", "third"]
+PARTITIONS = 2
+JVM = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx256m"
+TIMEOUT_MS = 8_000
+
+
+class Cable:
+    """Forwards connections to a port of this machine. While it is cut, no byte passes."""
+
+    def __init__(self, on, port):
+        self.listener, self.is_whole = on.enter_context(socket.create_server(("127.0.0.1", 0))), threading.Event()
+        self.port = self.listener.getsockname()[1]
+        self.is_whole.set()
+        threading.Thread(target=self.accept, args=(port,), daemon=True).start()
+
+    def accept(self, port):
+        with contextlib.suppress(OSError):
+            while True:
+                ends = self.listener.accept()[0], socket.create_connection(("127.0.0.1", port))
+                for pair in (ends, ends[::-1]):
+                    pair[0].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    threading.Thread(target=self.forward, args=pair, daemon=True).start()
+
+    def forward(self, source, target):
+        with source, contextlib.suppress(OSError):
+            while data := source.recv(65_536):
+                self.is_whole.wait()
+                target.sendall(data)
+        with contextlib.suppress(OSError):
+            target.shutdown(socket.SHUT_RDWR)
+
+
+class ExactlyOnce(unittest.TestCase):
+    def setUp(self):
+        self.on = on = self.enterContext(Site())
+        etcd = on.etcd()
+        local = "--bind 127.0.0.1 --http-port 0"
+        self.lines, self.cables, ports = {}, {}, [on.closed_port() for _ in range(2)]
+        for n in range(4):
+            self.lines[f"bookie {n}"] = f"bookie {etcd} {local} --port {on.closed_port()} --bookie-id b{n} --journal-dir j{n} --ledger-dir l{n}"
+        for n, port in enumerate(ports):
+            cable = self.cables[f"broker {n}"] = Cable(on, int(etcd.rsplit(":", 1)[1]))
+            flags = f"--broker-port {port} --kafka-port {on.closed_port()} --lease 3 --ledger-entries-max 500"
+            self.lines[f"broker {n}"] = f"broker --metadata etcd:http://127.0.0.1:{cable.port} {local} {flags}"
+        self.running = {name: on.serve(line) for name, line in self.lines.items()}
+        on.bootstrap = ",".join(self.running[f"broker {n}"].told["kafka"] for n in range(2))
+        self.service = "pulsar://" + ",".join(f"127.0.0.1:{port}" for port in ports)
+        on.variables["MAGNETAR_ADMIN_URL"] = self.running["broker 0"].told["http"]
+        on.run("admin namespaces set-deduplication public/default --enable")
+        for topic in TOPICS:
+            on.create(topic, PARTITIONS)
+        self.sent, self.arrived = 0, collections.Counter()
+        self.source = rdkafka.Producer(on.settings({"enable_idempotence": True, "socket_timeout_ms": 3_000}))
+        self.sink = on.consumer(fetch_wait_max_ms=50, socket_timeout_ms=3_000, topic_metadata_refresh_interval_ms=1_000)
+        self.sink.assign([rdkafka.TopicPartition(TOPICS[-1], number, 0) for number in range(PARTITIONS)])
+        self.copiers = {}
+        self.is_over = threading.Event()
+        thread = threading.Thread(target=self.copy_with_librdkafka, daemon=True)
+        thread.start()
+        self.addCleanup(thread.join, SOON)
+        self.addCleanup(self.is_over.set)
+
+    def start_copiers(self):
+        """Starts each Java copier that is not running. Kafka's ends at its first fatal error."""
+        on = self.on
+        lines = {
+            "kafka": f"-cp '{os.environ['MAGNETAR_KAFKA']}/dependency/*' org.apache.kafka.tools.TransactionalMessageCopier "
+            f"--broker-list {on.bootstrap} --input-topic source --input-partition 0 --output-topic first "
+            f"--consumer-group java --transactional-id java --transaction-size 50 --transaction-timeout {TIMEOUT_MS} "
+            "--enable-random-aborts --use-group-metadata",
+            "pulsar": f"-cp '{os.environ['MAGNETAR_JAVA']}/classes:{os.environ['MAGNETAR_JAVA']}/lib/*' "
+            f"magnetar.pulsar.Copier {self.service} first second",
+        }
+        for name, line in lines.items():
+            if name not in self.copiers or self.copiers[name].poll() is not None:
+                with open(on.folder / f"{name}.log", "a") as log:
+                    self.copiers[name] = on.spawn(f"{JVM} {line}", shutil.which("java"), log)
+                threading.Thread(target=self.copiers[name].stdout.read, daemon=True).start()
+
+    def copy_with_librdkafka(self):
+        while not self.is_over.is_set():
+            with contextlib.suppress(rdkafka.KafkaException):
+                self.copy_until_a_failure()
+
+    def copy_until_a_failure(self):
+        on, seconds = self.on, TIMEOUT_MS / 1_000
+        producer = rdkafka.Producer(on.settings({"transactional_id": "librdkafka", "transaction_timeout_ms": TIMEOUT_MS}))
+        producer.init_transactions(seconds)
+        settings = {"group_id": "librdkafka", "enable_auto_commit": False, "auto_offset_reset": "earliest", "socket_timeout_ms": 3_000}
+        with contextlib.closing(rdkafka.Consumer(on.settings(settings | {"fetch_wait_max_ms": 50}))) as consumer:
+            partitions = [rdkafka.TopicPartition("second", number) for number in range(PARTITIONS)]
+            consumer.assign(partitions)
+            while not self.is_over.is_set():
+                if messages := [message for message in consumer.consume(100, 0.1) if not message.error()]:
+                    producer.begin_transaction()
+                    for message in messages:
+                        producer.produce("third", message.value())
+                    ends = {message.partition(): message.offset() + 1 for message in messages}
+                    offsets = [rdkafka.TopicPartition("second", *end) for end in ends.items()]
+                    producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), seconds)
+                    if random.random() < 0.1:
+                        producer.abort_transaction(seconds)
+                        return
+                    producer.commit_transaction(seconds)
+
+    def feed(self):
+        for _ in range(10):
+            self.source.produce("source", str(self.sent), partition=0)
+            self.sent += 1
+        self.source.poll(0)
+
+    def collect(self):
+        self.start_copiers()
+        self.arrived.update(values(message for message in self.sink.consume(1_000, 0.05) if not message.error()))
+        self.assertEqual([value for value, count in self.arrived.items() if count > 1], [])
+
+    def state(self):
+        logs = {path.name: path.read_text()[-2_000:] for path in self.on.folder.glob("*log")}
+        return f"{len(self.arrived)} of {self.sent} arrived; {logs}"
+
+    def flows(self):
+        """Returns when a number that is sent from now on has passed the whole chain."""
+        first = self.sent
+        wait_for(lambda: self.feed() or self.collect() or max(map(int, self.arrived), default=-1) >= first, self.state)
+
+    def loses_its_topics(self, name):
+        port = int(self.running[name].told["kafka"].rsplit(":", 1)[1])
+        (other,) = (self.running[other].told["kafka"] for other in self.cables if other != name)
+        admin = self.on.kafka_admin(bootstrap_servers=other)
+
+        def is_gone():
+            self.feed()
+            with contextlib.suppress(rdkafka.KafkaException):
+                return port not in [node.port for node in admin.list_topics(timeout=0.5).brokers.values()]
+
+        wait_for(is_gone, self.state)
+
+    def kill(self, name):
+        self.running[name].kill()
+        self.running[name].wait()
+        self.feed()
+        self.running[name] = self.on.serve(self.lines[name])
+
+    def pause(self, name):
+        self.running[name].send_signal(signal.SIGSTOP)
+        self.loses_its_topics(name)
+        self.running[name].send_signal(signal.SIGCONT)
+
+    def cut(self, name):
+        self.cables[name].is_whole.clear()
+        self.loses_its_topics(name)
+        self.cables[name].is_whole.set()
+
+    def faults(self):
+        for number in itertools.count():
+            broker, other = f"broker {number % 2}", f"broker {1 - number % 2}"
+            yield self.kill, broker
+            yield self.pause, other
+            yield self.kill, f"bookie {number % 4}"
+            yield self.cut, broker
+            yield (lambda name: self.copiers[name].kill()), ("kafka", "pulsar")[number % 2]
+
+    def test_each_number_is_in_each_topic_once(self):
+        on, rounds = self.on, max(5, int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", 0)))
+        self.flows()
+        for fault, name in itertools.islice(self.faults(), rounds):
+            fault(name)
+            self.flows()
+        self.assertEqual(self.source.flush(SOON), 0)
+        wait_for(lambda: self.collect() or len(self.arrived) == self.sent, self.state)
+        client = pulsar.Client(self.service, logger=pulsar.FileLogger(pulsar.LoggerLevel.Error, str(on.folder / "client.log")))
+        self.addCleanup(client.shutdown)
+        for topic in TOPICS:
+            for partition in range(PARTITIONS):
+                reader = client.create_reader(f"{topic}-partition-{partition}", pulsar.MessageId.earliest)
+                by_kafka = values(on.read(topic, partition=partition))
+                self.assertEqual([reader.read_next(SOON * 1_000).data().decode() for _ in by_kafka], by_kafka)
+            found = [value for partition in range(PARTITIONS) for value in values(on.read(topic, partition=partition))]
+            self.assertEqual(sorted(map(int, found)), list(range(self.sent)), topic)
+        print(f"{self.sent} numbers, {rounds} faults", file=sys.stderr)

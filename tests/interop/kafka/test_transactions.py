@@ -1,0 +1,136 @@
+"""Transactions of Kafka's clients, as the readers of both protocols and an operator see them."""
+
+import unittest
+
+import confluent_kafka as rdkafka
+import pulsar
+from site_of_kafka import SOON, Case, Site, receive, take, values, wait_for
+
+
+def producer_of(on, name, **more):
+    producer = rdkafka.Producer(on.settings({"transactional_id": name, "transaction_timeout_ms": 300_000} | more))
+    producer.init_transactions(SOON)
+    return producer
+
+
+def write(producer, topic, *texts):
+    """Begins a transaction, and leaves it open."""
+    producer.begin_transaction()
+    for text in texts:
+        producer.produce(topic, text)
+    assert producer.flush(SOON) == 0
+
+
+class Transactions(Case):
+    def test_both_protocols_read_only_committed_records_also_after_a_kill(self):
+        on = self.on
+        on.create("both")
+        producer = producer_of(on, "both")
+        write(producer, "both", "a", "b")
+        producer.commit_transaction(SOON)
+        write(producer, "both", "aborted")
+        producer.abort_transaction(SOON)
+        write(producer, "both", "c")
+        on.send("both", ["plain"])
+        for _ in range(2):
+            self.assertEqual(values(on.read("both")), ["a", "b"])
+            everything = on.read("both", isolation_level="read_uncommitted")
+            self.assertEqual(values(everything), ["a", "b", "aborted", "c", "plain"])
+            self.assertEqual([message.offset() for message in everything], [0, 1, 3, 5, 6])
+            on.kill_and_start()
+        producer.commit_transaction(SOON)
+        reader = on.client.create_reader("both", pulsar.MessageId.earliest)
+        self.assertEqual([reader.read_next(SOON * 1000).data() for _ in range(4)], [b"a", b"b", b"c", b"plain"])
+        self.assertFalse(reader.has_message_available())
+        self.assertEqual(values(on.read("both")), ["a", "b", "c", "plain"])
+
+    def test_offsets_are_committed_with_their_transaction(self):
+        on = self.on
+        on.create("input")
+        on.create("output")
+        on.produce("input", ["0", "1"])
+        consumer, producer = on.consumer("copier"), producer_of(on, "offsets")
+        consumer.subscribe(["input"])
+        take(consumer, 2)
+        for offset, end in ((1, producer.commit_transaction), (2, producer.abort_transaction)):
+            write(producer, "output", str(offset))
+            offsets = [rdkafka.TopicPartition("input", 0, offset)]
+            producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), SOON)
+            end(SOON)
+            self.assertEqual(consumer.committed([rdkafka.TopicPartition("input", 0)], SOON)[0].offset, 1)
+
+    def test_a_new_producer_fences_the_previous_one_and_aborts_its_transaction(self):
+        on = self.on
+        on.create("fenced")
+        zombie = producer_of(on, "fenced")
+        write(zombie, "fenced", "aborted")
+        successor = producer_of(on, "fenced")
+        write(successor, "fenced", "a")
+        successor.commit_transaction(SOON)
+        with self.assertRaises(rdkafka.KafkaException) as raised:
+            zombie.commit_transaction(SOON)
+        self.assertTrue(raised.exception.args[0].fatal())
+        self.assertEqual(values(take(self.following("fenced"), 1)), ["a"])
+
+    def following(self, topic, **more):
+        consumer = self.on.consumer(fetch_wait_max_ms=10, **more)
+        consumer.assign([rdkafka.TopicPartition(topic, 0, 0)])
+        return consumer
+
+    def test_a_timeout_frees_the_readers_of_a_producer_that_never_returns(self):
+        on = self.on
+        on.create("abandoned")
+        producer = producer_of(on, "abandoned", transaction_timeout_ms=3_000)
+        write(producer, "abandoned", "aborted")
+        on.produce("abandoned", ["plain"])
+        on.kill_and_start()
+        self.assertEqual(values(take(self.following("abandoned"), 1)), ["plain"])
+
+    def test_a_reader_with_a_small_fetch_limit_passes_a_large_aborted_transaction(self):
+        on = self.on
+        on.create("large")
+        producer = producer_of(on, "large")
+        write(producer, "large", *["x" * 100_000] * 300)
+        producer.abort_transaction(SOON)
+        write(producer, "large", "last")
+        producer.commit_transaction(SOON)
+        self.assertEqual(values(take(self.following("large", max_partition_fetch_bytes=1024), 1)), ["last"])
+
+    def test_an_operator_finds_and_aborts_the_transaction_that_holds_up_a_subscription(self):
+        on = self.on
+        on.create("stuck")
+        consumer, producer = on.client.subscribe("stuck", "s"), producer_of(on, "stuck")
+        write(producer, "stuck", "aborted")
+        on.send("stuck", ["plain"])
+        (found,) = (found for found in on.admin("transactions list").values() if "stuck" in found["transactionalId"])
+        most, least = found["txnId"].strip("()").split(",")
+        command = f"admin transactions abort-transaction -m {most} -l {least}"
+        self.assertIn(command, " ".join(on.run("admin topics why stuck").split()))
+        self.assertRegex(on.text("/metrics"), rf'pulsar_txn_active_count{{[^}}]*coordinator_id="{most}"[^}}]*}} [1-9]')
+        self.assertRegex(on.tool("transactions", "list"), r"stuck\s.*Ongoing")
+        self.assertIn("stuck-0", on.tool("transactions", "describe --transactional-id stuck"))
+        on.run(command)
+        self.assertEqual(receive(consumer, 1)[0].data(), b"plain")
+        with self.assertRaises(rdkafka.KafkaException):
+            producer.commit_transaction(SOON)
+
+        other = producer_of(on, "other")
+        write(other, "stuck", "aborted")
+        on.send("stuck", ["last"])
+        on.tool("transactions", "abort --topic stuck --partition 0 --start-offset 3")
+        self.assertEqual(receive(consumer, 1)[0].data(), b"last")
+
+
+class Deletion(unittest.TestCase):
+    def test_a_transaction_commits_in_its_other_topics_after_one_was_deleted(self):
+        on = self.enterContext(Site()).broker()
+        on.create("kept")
+        on.create("deleted")
+        producer = producer_of(on, "deletion")
+        write(producer, "deleted", "gone")
+        producer.produce("kept", "a")
+        producer.flush(SOON)
+        on.kafka_admin().delete_topics(["deleted"])["deleted"].result(SOON)
+        producer.commit_transaction(SOON)
+        wait_for(lambda: on.admin("transactions list") == {})
+        self.assertEqual(values(on.read("kept")), ["a"])
