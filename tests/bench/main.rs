@@ -13,6 +13,7 @@
 //! - `pulsar`: a standalone compared with Apache Pulsar's.
 //! - `kafka`: a standalone compared with Apache Kafka.
 //! - `topics`: a standalone with 100,000 topics.
+//! - `transactions`: transactions compared with plain publishes, and with Apache Pulsar's.
 //! - `scalable`: the suite for scalable topics, against Magnetar or Apache Pulsar.
 //! - `sim`: many seeds of the simulation.
 //! - `soak`: a one-hour soak test of a cluster.
@@ -64,6 +65,7 @@ fn main() -> Result<()> {
         Some((command, rest)) if command == "pulsar" => pulsar::run(rest),
         Some((command, rest)) if command == "scalable" => pulsar::scalable::run(rest),
         Some((command, rest)) if command == "topics" => topics::run(rest),
+        Some((command, rest)) if command == "transactions" => pulsar::transactions::run(rest),
         Some((command, rest)) if command == "security" => security::run(rest),
         Some((command, rest)) if command == "sim" => sim::run(rest),
         Some((command, rest)) if command == "soak" => soak::run(rest),

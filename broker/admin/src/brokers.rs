@@ -157,7 +157,7 @@ async fn runtime_configuration(service: Service) -> AdminResult<Json<BTreeMap<St
         ("systemTopicEnabled", &false),
         ("tlsEnabled", &config.tls.is_some()),
         ("topicLevelPoliciesEnabled", &true),
-        ("transactionCoordinatorEnabled", &false),
+        ("transactionCoordinatorEnabled", &true),
         ("webSocketServiceEnabled", &false),
     ];
     let mut values = service.store.broker_settings().await?.with_defaults().into_texts();

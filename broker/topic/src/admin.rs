@@ -468,9 +468,9 @@ impl Topic {
         Ok(last)
     }
 
-    /// Returns the id of the last message that the consumer can receive. Skips markers, aborted entries, incomplete chunked
-    /// messages at the end of a terminated topic and, with `read_compacted`, messages that compaction has
-    /// removed. A reader that waited for one of these would wait forever.
+    /// Returns the id of the last message that the consumer can receive. Skips markers, aborted entries,
+    /// incomplete chunked messages at the end of a terminated topic and, with `read_compacted`, messages that
+    /// compaction has removed. A reader that waited for one of these would wait forever.
     async fn last_message_id(&mut self, key: ConsumerKey) -> Result<LastMessageId, TopicError> {
         let finder = Finder::of(&self.base)?;
         let name = self.subscriptions.of(key).ok_or(TopicError::ConsumerNotFound)?;

@@ -14,6 +14,8 @@ const SERVER_MEMORY: [&str; 5] =
 pub(super) struct Apache {
     java: PathBuf,
     jars: PathBuf,
+    /// Lines that are added to the standalone's configuration.
+    settings: &'static str,
 }
 
 impl Apache {
@@ -46,7 +48,11 @@ impl Apache {
             fs::write(out.join("fetched"), pom)?;
         }
         let java = if version.starts_with("4.") { "java".into() } else { jdk_25()?.join("bin/java") };
-        Ok(Self { java, jars: out.join("dependency/*") })
+        Ok(Self { java, jars: out.join("dependency/*"), settings: "" })
+    }
+
+    pub(super) fn with_settings(self, settings: &'static str) -> Self {
+        Self { settings, ..self }
     }
 
     pub(super) fn java_version(&self) -> Result<String> {
@@ -73,7 +79,7 @@ impl Apache {
              managedLedgerDefaultEnsembleSize={bookies}\nmanagedLedgerDefaultWriteQuorum={bookies}\n\
              managedLedgerDefaultAckQuorum={acks}\n"
         );
-        fs::write(dir.join("standalone.conf"), settings)?;
+        fs::write(dir.join("standalone.conf"), settings + self.settings)?;
         let mut command = self.jvm(dir);
         command.args(SERVER_MEMORY).arg("org.apache.pulsar.PulsarStandaloneStarter");
         let line = format!(

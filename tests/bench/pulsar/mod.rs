@@ -6,6 +6,7 @@ mod contender;
 mod pulsar_perf;
 mod rows;
 pub(super) mod scalable;
+pub(super) mod transactions;
 mod turn;
 
 use std::time::Duration;

@@ -109,7 +109,9 @@ class Transactions(Case):
         self.assertRegex(on.text("/metrics"), rf'pulsar_txn_active_count{{[^}}]*coordinator_id="{most}"[^}}]*}} [1-9]')
         self.assertRegex(on.tool("transactions", "list"), r"stuck\s.*Ongoing")
         self.assertIn("stuck-0", on.tool("transactions", "describe --transactional-id stuck"))
+        self.assertEqual([message.get("note") for message in on.browse("stuck")], ["uncommitted", None])
         on.run(command)
+        self.assertEqual([message.get("note") for message in on.browse("stuck")], ["aborted", None])
         self.assertEqual(receive(consumer, 1)[0].data(), b"plain")
         with self.assertRaises(rdkafka.KafkaException):
             producer.commit_transaction(SOON)
@@ -134,3 +136,18 @@ class Deletion(unittest.TestCase):
         producer.commit_transaction(SOON)
         wait_for(lambda: on.admin("transactions list") == {})
         self.assertEqual(values(on.read("kept")), ["a"])
+
+
+class Limits(unittest.TestCase):
+    def test_a_namespace_rejects_the_writes_of_a_transaction_with_a_longer_timeout_than_its_limit(self):
+        on = self.enterContext(Site()).broker()
+        on.create("limited")
+        on.admin("namespaces set-property public/default --key magnetar.transaction-timeout-max-seconds --value 60")
+        long = producer_of(on, "long", transaction_timeout_ms=61_000)
+        write(long, "limited", "rejected")
+        with self.assertRaises(rdkafka.KafkaException):
+            long.commit_transaction(SOON)
+        short = producer_of(on, "short", transaction_timeout_ms=60_000)
+        write(short, "limited", "a")
+        short.commit_transaction(SOON)
+        self.assertEqual(values(on.read("limited", isolation_level="read_uncommitted")), ["a"])

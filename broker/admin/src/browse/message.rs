@@ -47,7 +47,7 @@ pub struct Message {
     pub format: Format,
     pub payload: String,
     /// The reason why `payload` is not the complete message: it is cut (truncated), encrypted, a chunk, or
-    /// damaged. It begins with `aborted` if no consumer receives the message, because its transaction was aborted.
+    /// damaged. It begins with `aborted` or `uncommitted` if the message's transaction keeps it from consumers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }

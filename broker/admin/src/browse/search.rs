@@ -91,7 +91,7 @@ impl Search {
         &mut self,
         position: Position,
         stored: &Bytes,
-        is_aborted: bool,
+        state: Option<&str>,
         is_acked: impl Fn(u32) -> bool,
     ) -> Result<(), SchemaRef> {
         let from = self.page.next;
@@ -112,7 +112,7 @@ impl Search {
                 return Ok(());
             }
             if !is_acked(index) {
-                self.search_message(&entry, &part, is_aborted)?;
+                self.search_message(&entry, &part, state)?;
                 self.page.searched += 1;
             }
             self.page.reached_ms = entry.metadata.publish_time;
@@ -128,7 +128,7 @@ impl Search {
         &mut self,
         entry: &UnpackedEntry,
         part: &UnpackedMessage,
-        is_aborted: bool,
+        state: Option<&str>,
     ) -> Result<(), SchemaRef> {
         if !self.filter.has_key(part) {
             return Ok(());
@@ -167,7 +167,7 @@ impl Search {
             size: part.payload.len(),
             format,
             payload: text[..end].to_owned(),
-            note: with_state(part.note.or(is_cut.then_some("cut")), is_aborted),
+            note: with_state(part.note.or(is_cut.then_some("cut")), state),
         };
         self.page_bytes += message.cost();
         self.page.messages.push(message);
@@ -232,9 +232,9 @@ fn has_field(json: &[u8], path: &str, wanted: &str) -> bool {
     }
 }
 
-/// Adds to a message's note that its transaction was aborted, if it was.
-fn with_state(note: Option<&str>, is_aborted: bool) -> Option<String> {
-    let parts = Vec::from_iter(is_aborted.then_some("aborted").into_iter().chain(note));
+/// Adds the state of a message's transaction to its note.
+fn with_state(note: Option<&str>, state: Option<&str>) -> Option<String> {
+    let parts = Vec::from_iter(state.into_iter().chain(note));
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
@@ -257,7 +257,7 @@ mod tests {
     fn page(query: Query, from: &str, stored: &Bytes) -> Page {
         let from: Id = from.parse().unwrap();
         let mut search = Search::new(query, from, from);
-        search.search_entry(from.position, stored, false, |_| false).unwrap();
+        search.search_entry(from.position, stored, None, |_| false).unwrap();
         search.page
     }
 

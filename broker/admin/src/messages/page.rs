@@ -42,7 +42,10 @@ impl Browser {
     async fn page_here(&self, topic: &TopicName, query: &Query) -> AdminResult<Page> {
         self.may_read(topic, query.subscription.clone()).await?;
         let history = Arc::new(
-            targets::load(&self.service, topic).await?.history(query.subscription.as_deref()).await?,
+            targets::load(&self.service, topic)
+                .await?
+                .history_with_uncommitted(query.subscription.as_deref())
+                .await?,
         );
         let clock = &self.service.clock;
         let end = Id { position: history.end(), partition: topic.partition(), index: None };
@@ -105,7 +108,7 @@ impl Browser {
                         search.search_entry(
                             entry.position,
                             &entry.bytes,
-                            history.is_aborted(entry.position),
+                            history.transaction_state(entry.position),
                             history.acknowledged(entry.position),
                         )
                     }),

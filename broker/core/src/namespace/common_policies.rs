@@ -39,6 +39,10 @@ impl CommonPolicies {
         clusters.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect()
     }
 
+    pub(super) fn property(&self, key: &str) -> Option<&str> {
+        self.policies.get("properties")?.get(key)?.as_str()
+    }
+
     /// Returns the rule for new schemas of a topic whose topic-level policies are `own`.
     pub(super) fn schema_rule(&self, own: &Map<String, Value>) -> Rule {
         let find = |name: &str| own.get(name).or_else(|| self.policies.get(name));

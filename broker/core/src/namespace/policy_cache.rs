@@ -78,6 +78,15 @@ impl PolicyCache {
         Ok(groups)
     }
 
+    /// Returns one of the properties that users have set on a namespace.
+    pub(crate) async fn property(
+        &self,
+        namespace: &NamespaceName,
+        key: &str,
+    ) -> Result<Option<String>, StoreError> {
+        Ok(self.common(namespace).await?.property(key).map(str::to_owned))
+    }
+
     /// Returns the namespace's replication clusters. The list is empty if the namespace names none.
     pub async fn clusters(&self, namespace: &NamespaceName) -> Result<Vec<String>, StoreError> {
         Ok(self.common(namespace).await?.clusters())

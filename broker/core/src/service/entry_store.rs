@@ -29,7 +29,8 @@ const DEAD_LETTER_SUBSCRIPTION: &str = "dead-letters";
 
 const STOPPING: &str = "the broker is stopping";
 
-/// The link from this broker's topics to other topics and to transaction coordinators. It is created before the service, because topics need
+/// The link from this broker's topics to other topics and to transaction coordinators. It is created before the
+/// service, because topics need
 /// it when they are loaded.
 #[derive(Default)]
 pub struct EntryStore {

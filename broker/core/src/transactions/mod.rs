@@ -17,6 +17,7 @@ mod routing;
 mod table;
 #[cfg(test)]
 mod tests;
+mod timeout_limit;
 
 use std::sync::Arc;
 

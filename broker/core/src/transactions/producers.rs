@@ -27,8 +27,7 @@ const NAMESPACE_BYTES_MAX: usize = 16 << 20;
 /// The highest epoch that is given out. Kafka's clients reserve the next one, so a new producer id follows.
 pub(super) const EPOCH_MAX: i16 = i16::MAX - 1;
 
-/// The bit that separates these producer ids from those of idempotent producers, which count up from 0.
-const PRODUCER_ID_FLAG: u64 = 1 << 62;
+const PRODUCER_ID_FLAG: u64 = ProducerEpoch::ID_FLAG.cast_unsigned();
 const _: () = assert!((super::COORDINATORS as u64) << NUMBER_BITS <= PRODUCER_ID_FLAG);
 
 /// The version of Kafka's transaction protocol that a request uses.

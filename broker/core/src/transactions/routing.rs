@@ -13,7 +13,7 @@ use magnetar_broker_topic::transactions::{
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
-use super::{COORDINATORS, Description, Local, Overview, STATE_TOPIC};
+use super::{COORDINATORS, Description, Local, Overview, STATE_TOPIC, timeout_limit};
 use crate::namespace::StoreError;
 use crate::protocol::Groups;
 use crate::service::BrokerService;
@@ -66,7 +66,7 @@ pub enum PeerRequest {
     TopicStats(String),
 }
 
-fn unavailable(reason: impl ToString) -> TransactionError {
+pub(super) fn unavailable(reason: impl ToString) -> TransactionError {
     TransactionError::Unavailable(reason.to_string())
 }
 
@@ -84,8 +84,8 @@ pub async fn join(
         Claim::Id { id, .. } => id.coordinator,
         Claim::Producer { name, .. } => STATE_TOPIC.shard_of(name).into(),
     };
-    match call(service, coordinator, Request::Join(claim, participant)).await? {
-        Response::Joined(info) => Ok(info),
+    match call(service, coordinator, Request::Join(claim, participant.clone())).await? {
+        Response::Joined(info) => timeout_limit::check(service, &participant, &info).await.map(|()| info),
         other => Err(unexpected(&other)),
     }
 }

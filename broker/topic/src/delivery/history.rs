@@ -29,6 +29,8 @@ pub struct History {
     ledgers: LedgerList,
     readable_up_to: Option<Position>,
     aborted: Option<Arc<PositionSet>>,
+    /// The entries of open transactions, if the snapshot reaches beyond the first of them.
+    uncommitted: PositionSet,
     /// A copy of a subscription's cursor, if only that subscription's backlog is browsed.
     cursor: Option<Cursor>,
     converter: Converter,
@@ -43,7 +45,30 @@ impl History {
         cursor: Option<Cursor>,
         converter: Converter,
     ) -> Self {
-        History { reader, ledgers, readable_up_to, aborted, cursor, converter }
+        History {
+            reader,
+            ledgers,
+            readable_up_to,
+            aborted,
+            uncommitted: PositionSet::default(),
+            cursor,
+            converter,
+        }
+    }
+
+    /// Extends the snapshot to the end of the log. `uncommitted` holds the entries of the open transactions.
+    pub(crate) fn with_uncommitted(self, uncommitted: PositionSet) -> Self {
+        History { readable_up_to: self.ledgers.last_confirmed(), uncommitted, ..self }
+    }
+
+    /// Returns `aborted` or `uncommitted` if the entry's transaction keeps it from consumers.
+    #[doc(hidden)]
+    pub fn transaction_state(&self, position: Position) -> Option<&'static str> {
+        if self.is_aborted(position) {
+            Some("aborted")
+        } else {
+            self.uncommitted.contains(position).then_some("uncommitted")
+        }
     }
 
     pub fn ledgers(&self) -> &LedgerList {

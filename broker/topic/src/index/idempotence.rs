@@ -4,8 +4,10 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use magnetar_proto::kafka::batch::Header;
+use magnetar_proto::kafka::batch::{Header, Sequence};
 use prost::Message;
+
+use crate::transactions::ProducerEpoch;
 
 /// Number of recent batches remembered per producer. An idempotent Kafka producer has at most this many in
 /// flight.
@@ -83,12 +85,19 @@ impl Producers {
         }
     }
 
+    /// Makes room for the producer of a batch. `unstable_from` is the first index of the oldest open transaction.
+    pub(super) fn make_room(&mut self, header: &Header, unstable_from: Option<u64>) {
+        let is_new = |sequence: Sequence| !self.by_id.contains_key(&sequence.producer_id);
+        if self.by_id.len() >= PRODUCERS_MAX && header.sequence.is_some_and(is_new) {
+            self.evict_oldest(unstable_from);
+        }
+    }
+
     /// Records that a batch was appended at `index`.
     pub(super) fn note(&mut self, header: &Header, index: u64, now_ms: u64) {
         let Some(sequence) = header.sequence else { return };
-        if self.by_id.len() >= PRODUCERS_MAX && !self.by_id.contains_key(&sequence.producer_id) {
-            self.evict_oldest();
-        }
+        // A replay does not know the open transactions, so it treats all of them as open.
+        self.make_room(header, Some(0));
         let known = self.by_id.entry(sequence.producer_id).or_default();
         let kept = if known.epoch == i32::from(sequence.epoch) { BATCHES_KEPT - 1 } else { 0 };
         known.batches.drain(..known.batches.len().saturating_sub(kept));
@@ -96,12 +105,19 @@ impl Producers {
         (known.epoch, known.last_ms) = (sequence.epoch.into(), now_ms);
     }
 
-    /// Evicts the least recently active eighth of the producers, so that evictions are rare.
-    fn evict_oldest(&mut self) {
-        let last_index = |producer: &Producer| producer.batches.last().map(|batch| batch.index);
-        let mut indexes = Vec::from_iter(self.by_id.values().map(last_index));
-        let (_, &mut oldest_kept, _) = indexes.select_nth_unstable(PRODUCERS_MAX / 8);
-        self.by_id.retain(|_, producer| last_index(producer) >= oldest_kept);
+    /// Evicts the least recently active eighth of the producers, so that evictions are rare. Those that may have an open
+    /// transaction are evicted last.
+    fn evict_oldest(&mut self, unstable_from: Option<u64>) {
+        let rank = |id: &i64, producer: &Producer| {
+            let last_index = producer.batches.last().map(|batch| batch.index);
+            (
+                id & ProducerEpoch::ID_FLAG != 0 && unstable_from.is_some() && last_index >= unstable_from,
+                last_index,
+            )
+        };
+        let mut ranks = Vec::from_iter(self.by_id.iter().map(|(id, producer)| rank(id, producer)));
+        let (_, &mut lowest_kept, _) = ranks.select_nth_unstable(PRODUCERS_MAX / 8);
+        self.by_id.retain(|id, producer| rank(id, producer) >= lowest_kept);
     }
 
     /// Evicts the producers that have been idle for a day, and encodes the others as a snapshot.
@@ -131,7 +147,7 @@ impl Producers {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::kafka::batch::{Codec, Sequence};
+    use magnetar_proto::kafka::batch::Codec;
 
     use super::*;
 
@@ -193,5 +209,17 @@ mod tests {
         );
         assert!(producers.snapshot(1 << 41).len() <= producers.bytes_max());
         assert!(producers.snapshot((1 << 41) + FORGOTTEN_AFTER_MS).is_empty());
+    }
+
+    #[test]
+    fn a_producer_with_an_open_transaction_outlasts_any_number_of_idempotent_ones() {
+        let (mut producers, transactional) = (Producers::default(), batch(ProducerEpoch::ID_FLAG, 0, 0));
+        producers.note(&transactional, 5, 0);
+        for id in 0..2 * PRODUCERS_MAX as i64 {
+            producers.make_room(&batch(id, 0, 0), Some(5));
+            producers.note(&batch(id, 0, 0), 10 + 2 * id as u64, 0);
+        }
+        assert_eq!(producers.check(&transactional), Ok(Some(5)));
+        assert!(producers.by_id.len() <= PRODUCERS_MAX);
     }
 }

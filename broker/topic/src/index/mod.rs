@@ -119,6 +119,11 @@ impl Index {
         self.bounds.borrow().start
     }
 
+    /// Returns whether the state of the idempotent producers has been recovered, which every append needs.
+    pub(super) fn can_append(&self) -> bool {
+        self.producers.is_some()
+    }
+
     pub(super) fn set_unstable_from(&mut self, first: Option<u64>) {
         self.unstable_from = first;
     }
@@ -214,6 +219,7 @@ impl Index {
         }
         self.since_snapshot = (self.since_snapshot.0 + 1, self.since_snapshot.1 + entry.len());
         if let Some(header) = batch {
+            producers.make_room(header, self.unstable_from);
             producers.note(header, first, now_ms);
         }
         Ok((position, first))

@@ -183,6 +183,13 @@ impl Publishing {
         } else {
             flowing("everything that was sent is stored, and the producers are idle")
         };
+        let because = match base.blocking_transaction() {
+            Some(id) => format!(
+                "{because}; readers stop at the first message of open {}",
+                base.explain_transaction(id)
+            ),
+            None => because,
+        };
         let evidence = json!({
             "producers": self.producers.len(),
             "waitingProducers": self.producers.waiting_len(),

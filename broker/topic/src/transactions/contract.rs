@@ -51,6 +51,11 @@ pub struct ProducerEpoch {
     pub epoch: i16,
 }
 
+impl ProducerEpoch {
+    /// The bit that separates the ids of named producers from those of idempotent producers, which count up from 0.
+    pub const ID_FLAG: i64 = 1 << 62;
+}
+
 /// A client's statement that a request is part of a transaction. The coordinator verifies it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Claim {

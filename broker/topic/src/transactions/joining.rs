@@ -141,6 +141,11 @@ impl Topic {
     ) {
         let joining = self.base.transactions().joining.remove(&claim).expect("each join has one response");
         let mut joined = match result {
+            Ok(_) if self.base.transactions().is_full() && !joining.producers.is_empty() => {
+                Err(TransactionError::NotAllowed(
+                    "the topic stores too many aborted messages; reduce its backlog or its retention".into(),
+                ))
+            }
             Ok(info)
                 if !joining.is_overtaken && self.base.transactions().table.join(&claim, info.clone()) =>
             {

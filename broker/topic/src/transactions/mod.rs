@@ -121,11 +121,19 @@ impl Topic {
         }
     }
 
-    /// Starts the snapshots and inquiries that are due, and terminates a sealed topic after its last marker. Runs
-    /// after each batch of events.
+    /// Starts the snapshots, inquiries and markers that are due, and terminates a sealed topic after its last marker.
+    /// Runs after each batch of events.
     pub(crate) async fn maintain_transactions(&mut self) {
         self.snapshot_if_due();
         self.inquire_if_due();
+        if self.base.index.as_ref().is_some_and(|index| !index.can_append())
+            && !self.base.transactions().table.markers_due.is_empty()
+        {
+            match Box::pin(self.base.recover_producers()).await {
+                Ok(()) => self.publishing.append_markers(&mut self.base),
+                Err(error) => self.base.fail(&error.to_string()),
+            }
+        }
         if self.base.is_sealing && self.base.unstable_from.is_none() && self.publishing.is_settled() {
             let terminated = Box::pin(self.terminate()).await;
             terminated.map(drop).unwrap_or_else(|error| self.base.fail(&error.to_string()));

@@ -6,7 +6,8 @@ use std::time::Duration;
 use magnetar_proto::ids::Position;
 use serde::{Deserialize, Serialize};
 
-use super::{Outcome, ProducerEpoch, Table, TransactionId, TransactionInfo};
+use super::{Outcome, PositionSet, ProducerEpoch, Table, TransactionId, TransactionInfo};
+use crate::History;
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::handle::Handle;
@@ -70,6 +71,20 @@ impl Handle {
                 aborts: table.aborts,
                 aborted_entries: table.aborted.len(),
             })
+        })
+        .await
+    }
+
+    /// Returns a snapshot like [`Self::history`], which also holds the entries behind the first open transaction.
+    #[doc(hidden)]
+    pub async fn history_with_uncommitted(&self, subscription: Option<&str>) -> Result<History, TopicError> {
+        let name = subscription.map(str::to_owned);
+        self.run_sync(move |topic| {
+            let history = topic.subscriptions.history(name.as_deref(), &topic.base)?;
+            let Some(transactions) = &topic.base.transactions else { return Ok(history) };
+            let mut uncommitted = PositionSet::default();
+            transactions.table.open.values().for_each(|open| uncommitted.add_all(open.entries.clone()));
+            Ok(history.with_uncommitted(uncommitted))
         })
         .await
     }

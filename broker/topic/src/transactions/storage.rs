@@ -43,6 +43,9 @@ const BYTES_PER_SECOND: usize = 16 << 10;
 const REPLAY_ENTRIES: usize = 4_000;
 const REPLAY_BYTES: usize = 4 << 20;
 
+/// Size of a snapshot at which the topic accepts no further transactions. It holds about 250 million aborted entries.
+const SNAPSHOT_BYTES_MAX: usize = 32 << 20;
+
 pub(super) struct Storage {
     cursor: Cursor,
     durability: Durability,
@@ -70,6 +73,11 @@ impl Storage {
 impl Transactions {
     pub(super) fn has_storage(&self) -> bool {
         self.storage.is_some()
+    }
+
+    /// Returns whether the positions of the aborted entries have reached their limit.
+    pub(super) fn is_full(&self) -> bool {
+        self.storage.as_ref().is_some_and(|storage| storage.cursor.attachment().len() >= SNAPSHOT_BYTES_MAX)
     }
 
     /// Counts a durable entry of any kind towards the next snapshot. The table must already include it.

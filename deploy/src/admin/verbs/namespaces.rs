@@ -7,6 +7,7 @@ use super::{NAMESPACE, TENANT};
 use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post, put};
 
 const BUNDLE: Arg = option("bundle", Some('b'), "Range of a single bundle, e.g. 0x00000000_0x40000000");
+const PROPERTY_KEY: Arg = option("key", Some('k'), "Name of the property").required();
 const SUBSCRIPTION: Arg = option("sub", Some('s'), "Name of the subscription");
 
 fn bundles(values: &Values) -> Result<Option<Value>> {
@@ -42,6 +43,9 @@ pub(super) const VERBS: &[Verb] = &[
         "Unload all bundles of a namespace, or one bundle, so that other brokers can take them over",
     )
     .or("bundle", "/namespaces/{namespace}/{bundle}/unload"),
+    put("set-property", "/namespaces/{namespace}/property/{key}/{value}", &[NAMESPACE, PROPERTY_KEY, option("value", Some('v'), "Value of the property").required()], "Set a property of a namespace"),
+    get("get-properties", "/namespaces/{namespace}/properties", &[NAMESPACE], "Show the properties of a namespace"),
+    delete("remove-property", "/namespaces/{namespace}/property/{key}", &[NAMESPACE, PROPERTY_KEY], "Remove a property of a namespace"),
     put(
         "split-bundle",
         "/namespaces/{namespace}/{bundle}/split",
