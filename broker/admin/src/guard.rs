@@ -16,6 +16,7 @@ use magnetar_broker_core::namespace::recording;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::ORIGINAL_PRINCIPAL;
 use magnetar_broker_core::session::{Payer, Permit, Renewal, Session};
+use magnetar_broker_core::transactions::is_state_topic;
 use magnetar_common::identity::Credentials;
 use magnetar_common::net::Link;
 
@@ -137,7 +138,22 @@ async fn admit(
         Err(_) => None,
     };
     let permit = session.permit(Vec::from_iter(permission)).await?;
+    check_state_topic(route, head).await?;
     Ok(Some(Admitted { session, permit }))
+}
+
+/// Rejects the changes that could lose the state of the transaction coordinators, or stop them.
+async fn check_state_topic(route: &str, head: &mut Parts) -> AdminResult<()> {
+    let is_harmless = ["/unload", "/compaction", "/trim"].iter().any(|verb| route.ends_with(verb));
+    if head.method.is_safe() || is_harmless || !route.contains("{topic}") {
+        return Ok(());
+    }
+    match head.extract::<Topic>().await {
+        Ok(Topic(topic)) if is_state_topic(&topic) => Err(AdminError::precondition(format!(
+            "{topic} stores the state of transactions; it can only be unloaded, compacted and trimmed"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the permission that a request requires. Names are parsed with the same extractors as in the
@@ -153,7 +169,16 @@ async fn permission(
         Requirement::Superuser | Requirement::Broker => Permission::Superuser,
         Requirement::TenantAdmin => Permission::Administer(head.extract::<Tenant>().await?.0),
         Requirement::List => Permission::Lookup(Scope::Namespace(head.extract::<Namespace>().await?.0)),
-        Requirement::Lookup => Permission::Lookup(scope(route, head).await?),
+        Requirement::Lookup => match scope(route, head).await? {
+            // Every authenticated role may find the transaction coordinators.
+            Scope::Topic(topic)
+                if is_state_topic(&topic)
+                    && (route.starts_with("/lookup/") || route.ends_with("/partitions")) =>
+            {
+                return Ok(None);
+            }
+            scope => Permission::Lookup(scope),
+        },
         Requirement::Produce | Requirement::Publish => Permission::Produce(scope(route, head).await?),
         Requirement::Consume if route.contains("{subscription}") => {
             let Subscription(name) = head.extract().await?;

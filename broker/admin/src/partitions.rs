@@ -8,6 +8,7 @@ use axum::response::NoContent;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::namespace::PartitionedTopicMetadata;
 use magnetar_broker_core::service::{BrokerService, partitions};
+use magnetar_broker_core::transactions::STATE_TOPIC;
 use magnetar_broker_topic::{Handle, TopicError, TopicStats};
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
@@ -78,6 +79,10 @@ async fn list(
 }
 
 async fn read(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
+    if topic == STATE_TOPIC.topic_name() {
+        // A client with an HTTP service URL finds the transaction coordinators with this request.
+        STATE_TOPIC.create(&service).await?;
+    }
     let record = match service.store.partitions(&topic).await? {
         Some(record) => record,
         None => {

@@ -86,7 +86,7 @@ impl From<TransactionError> for AdminError {
     }
 }
 
-/// Returns an alert for each of the oldest transactions that hold up the readers of a topic.
+/// Returns an alert for each of the oldest transactions that hold something up.
 pub(super) async fn alerts(service: &Arc<BrokerService>) -> Vec<Alert> {
     let Ok(Ok(overviews)) = tokio::time::timeout(ALERTS_TIMEOUT, transactions::overviews(service)).await
     else {
@@ -97,16 +97,16 @@ pub(super) async fn alerts(service: &Arc<BrokerService>) -> Vec<Alert> {
     old.retain(|found| found.info.began_ms + ALERT_AGE_MS <= now_ms);
     old.sort_unstable_by_key(|found| found.info.began_ms);
     let alert = |found: Description| {
-        let topic = found.participants.into_iter().find_map(|participant| match participant {
-            Participant::Topic(topic) => Some(topic),
-            _ => None,
-        })?;
+        // Topics sort before subscriptions and groups.
+        let (what, topic) = match found.participants.into_iter().next()? {
+            Participant::Topic(topic) => (format!("the readers of {topic}"), Some(topic)),
+            Participant::Subscription { topic, name } => {
+                (format!("messages of subscription {name} of {topic}"), Some(topic))
+            }
+            Participant::Group { name, .. } => (format!("the offsets of group {name}"), None),
+        };
         let advice = format!("They wait for {}", found.info.explain(now_ms));
-        Some(Alert {
-            what: format!("A transaction holds up the readers of {topic}"),
-            advice,
-            topic: Some(topic),
-        })
+        Some(Alert { what: format!("A transaction holds up {what}"), advice, topic })
     };
     old.into_iter().filter_map(alert).take(ALERTS_MAX).collect()
 }

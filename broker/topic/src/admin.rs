@@ -67,9 +67,19 @@ impl Handle {
         self.run_sync(|topic| Ok(topic.internal_stats())).await
     }
 
-    /// Returns the position of the last entry that readers may see.
+    /// Returns the position of the last entry that readers may see. It is never the marker or an aborted entry of a
+    /// transaction.
     pub async fn last_position(&self) -> Result<Option<Position>, TopicError> {
-        self.run_sync(|topic| Ok(topic.base.readable_up_to().filter(|_| topic.base.log.is_stored()))).await
+        self.run(|topic| {
+            Box::pin(async {
+                let last = topic.base.readable_up_to().filter(|_| topic.base.log.is_stored());
+                if topic.base.transactions.is_none() || last.is_none() {
+                    return Ok(last);
+                }
+                Ok(topic.last_message_after(None).await?.map(|(position, _)| position))
+            })
+        })
+        .await
     }
 
     /// Explains why a subscription receives no messages or, if `subscription` is `None`, why nothing is
@@ -468,45 +478,51 @@ impl Topic {
         Ok(last)
     }
 
-    /// Returns the id of the last message that the consumer can receive. Skips markers, aborted entries,
-    /// incomplete chunked messages at the end of a terminated topic and, with `read_compacted`, messages that
-    /// compaction has removed. A reader that waited for one of these would wait forever.
-    async fn last_message_id(&mut self, key: ConsumerKey) -> Result<LastMessageId, TopicError> {
-        let finder = Finder::of(&self.base)?;
-        let name = self.subscriptions.of(key).ok_or(TopicError::ConsumerNotFound)?;
-        let mark = self.subscriptions.mark_delete(name).ok_or(TopicError::ConsumerNotFound)?;
-        let compacted = self.compacted().filter(|_| self.subscriptions.reads_compacted(name));
-        let list = self.base.log.ledgers();
+    /// Returns the last entry after `horizon` that readers receive. The number is the index of its last message, or -1
+    /// if it is not a batch.
+    async fn last_message_after(
+        &mut self,
+        horizon: Option<Position>,
+    ) -> Result<Option<(Position, i32)>, TopicError> {
+        let (finder, list) = (Finder::of(&self.base)?, self.base.log.ledgers());
         let mut at =
             self.base.readable_up_to().filter(|last| list.first_position().is_some_and(|p| p <= *last));
-        let mut batch_index = -1;
-        while let Some(position) = at {
-            if compacted.as_ref().is_some_and(|compacted| position <= compacted.horizon()) {
-                at = None;
-                break;
-            }
+        while let Some(position) = at.filter(|position| Some(*position) > horizon) {
             if let Some(first) = self.base.aborted().and_then(|aborted| aborted.run_start(position)) {
                 at = list.previous(first);
                 continue;
             }
-            let Some(entry) = finder.read_at_or_after(position).await? else {
-                at = None;
-                break;
-            };
-            if entry.summary.marker_type.is_none() && self.base.cut_off.is_none_or(|first| position < first) {
-                if entry.summary.is_batch {
-                    batch_index = entry.summary.num_messages as i32 - 1;
-                }
-                break;
+            let Some(Entry { summary, .. }) = finder.read_at_or_after(position).await? else { break };
+            if summary.marker_type.is_none() && self.base.cut_off.is_none_or(|first| position < first) {
+                return Ok(Some((
+                    position,
+                    if summary.is_batch { summary.num_messages as i32 - 1 } else { -1 },
+                )));
             }
             at = list.previous(position);
         }
+        Ok(None)
+    }
+
+    /// Returns the id of the last message that the consumer can receive. Skips markers, aborted entries,
+    /// incomplete chunked messages at the end of a terminated topic and, with `read_compacted`, messages that
+    /// compaction has removed. A reader that waited for one of these would wait forever.
+    async fn last_message_id(&mut self, key: ConsumerKey) -> Result<LastMessageId, TopicError> {
+        self.base.log.stored()?;
+        let name = self.subscriptions.of(key).ok_or(TopicError::ConsumerNotFound)?;
+        let mark = self.subscriptions.mark_delete(name).ok_or(TopicError::ConsumerNotFound)?;
+        let compacted = self.compacted().filter(|_| self.subscriptions.reads_compacted(name));
+        let last = self.last_message_after(compacted.as_ref().map(|compacted| compacted.horizon())).await?;
+        let (mut at, mut batch_index) =
+            last.map_or((None, -1), |(position, batch_index)| (Some(position), batch_index));
         if at.is_none()
             && let Some(compacted) = &compacted
             && let Some(last) = compacted.last().await?
         {
             (at, batch_index) = (Some(last.position), last.batch_index);
         }
+        // A reader that starts at the last message compares the two positions, and must not take a marker for a message.
+        let mark = at.filter(|_| self.base.transactions.is_some()).map_or(mark, |last| mark.min(last.into()));
         Ok(LastMessageId {
             position: at,
             batch_index,

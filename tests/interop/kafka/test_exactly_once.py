@@ -87,7 +87,7 @@ class ExactlyOnce(unittest.TestCase):
         on = self.on
         lines = {
             "kafka": f"-cp '{os.environ['MAGNETAR_KAFKA']}/dependency/*' org.apache.kafka.tools.TransactionalMessageCopier "
-            f"--broker-list {on.bootstrap} --input-topic source --input-partition 0 --output-topic first "
+            f"--broker-list {on.bootstrap} --input-topic source --group-mode --output-topic first "
             f"--consumer-group java --transactional-id java --transaction-size 50 --transaction-timeout {TIMEOUT_MS} "
             "--enable-random-aborts --use-group-metadata",
             "pulsar": f"-cp '{os.environ['MAGNETAR_JAVA']}/classes:{os.environ['MAGNETAR_JAVA']}/lib/*' "
@@ -134,7 +134,14 @@ class ExactlyOnce(unittest.TestCase):
     def collect(self):
         self.start_copiers()
         self.arrived.update(values(message for message in self.sink.consume(1_000, 0.05) if not message.error()))
-        self.assertEqual([value for value, count in self.arrived.items() if count > 1], [])
+        if any(count > 1 for count in self.arrived.values()):
+            self.fail(f"some numbers were copied twice: { {topic: self.duplicates(topic) for topic in TOPICS} }; {self.state()}")
+
+    def duplicates(self, topic):
+        places = collections.defaultdict(list)
+        for message in (message for partition in range(PARTITIONS) for message in self.on.read(topic, partition=partition)):
+            places[message.value()].append((message.partition(), message.offset()))
+        return {value: found for value, found in places.items() if len(found) > 1}
 
     def state(self):
         logs = {path.name: path.read_text()[-2_000:] for path in self.on.folder.glob("*log")}

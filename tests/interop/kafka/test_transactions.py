@@ -1,5 +1,6 @@
 """Transactions of Kafka's clients, as the readers of both protocols and an operator see them."""
 
+import json
 import unittest
 
 import confluent_kafka as rdkafka
@@ -42,6 +43,8 @@ class Transactions(Case):
         reader = on.client.create_reader("both", pulsar.MessageId.earliest)
         self.assertEqual([reader.read_next(SOON * 1000).data() for _ in range(4)], [b"a", b"b", b"c", b"plain"])
         self.assertFalse(reader.has_message_available())
+        self.assertEqual(on.payloads("both --last 1"), ["plain"])
+        self.assertEqual(on.admin("topics stats both-partition-0")["committedTxnCount"], 1)
         self.assertEqual(values(on.read("both")), ["a", "b", "c", "plain"])
 
     def test_offsets_are_committed_with_their_transaction(self):
@@ -151,3 +154,13 @@ class Limits(unittest.TestCase):
         write(short, "limited", "a")
         short.commit_transaction(SOON)
         self.assertEqual(values(on.read("limited", isolation_level="read_uncommitted")), ["a"])
+
+    def test_any_role_finds_the_coordinators_over_http_and_nobody_can_damage_their_topic(self):
+        on, topic = self.enterContext(Site()).secured(), "persistent/pulsar/system/transaction_coordinator_assign"
+        token = on.token_of("nobody")
+        self.assertEqual(json.loads(on.text(f"/admin/v2/{topic}/partitions", token=token))["partitions"], 16)
+        self.assertIn(on.service, on.text(f"/lookup/v2/topic/{topic}-partition-3", token=token))
+        self.assertEqual(on.open(f"/admin/v2/{topic}-partition-3/stats", token=token).status, 403)
+        for verb in ("truncate", "terminate", "delete"):
+            refused = on.attempt(f"admin topics {verb} {topic.replace('/', '://', 1)}-partition-3")
+            self.assertIn("stores the state of transactions", refused.stderr)

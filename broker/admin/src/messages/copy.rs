@@ -25,6 +25,9 @@ pub(super) async fn copy(browser: Browser, Topic(topic): Topic, body: Body) -> A
     let here = async {
         service.check_plaintext_allowed(topic).await?;
         let history = targets::load(service, topic).await?.history(None).await?;
+        if history.is_aborted(change.id.position) {
+            return Err(AdminError::precondition(format!("{} belongs to an aborted transaction", change.id)));
+        }
         let original = history.entry(change.id.position).await?.ok_or_else(|| missing(topic, change.id))?;
         let stored =
             service.store_here(topic, browser.changed(topic, original.bytes, change).await?, None).await;

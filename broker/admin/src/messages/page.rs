@@ -145,7 +145,11 @@ async fn beginning(history: &History, query: &Query, end: Id, now_ms: u64) -> Ad
                 "the last messages are too large to locate; use a smaller value for last, or use since",
             ));
         }
-        let messages = u64::from(entry.summary.num_messages.max(1));
+        let messages = if entry.summary.marker_type.is_some() {
+            0
+        } else {
+            u64::from(entry.summary.num_messages.max(1))
+        };
         at = Id { position, index: Some(messages.saturating_sub(wanted) as u32), ..end };
         wanted = wanted.saturating_sub(messages);
     }

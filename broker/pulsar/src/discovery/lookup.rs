@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use magnetar_broker_core::namespace::{Located, LookupOptions, topic_list};
-use magnetar_broker_core::transactions::{COORDINATORS, STATE_TOPIC, is_state_topic};
+use magnetar_broker_core::transactions::{COORDINATORS, STATE_TOPIC, check_cluster, is_state_topic};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::pulsar::api;
 use magnetar_proto::pulsar::api::command_get_topics_of_namespace::Mode;
@@ -29,6 +29,8 @@ impl Context {
         let topic: TopicName = command.topic.parse()?;
         let _lookup = self.service.begin_lookup().await?.ok_or_else(too_many)?;
         if is_state_topic(&topic) && topic.partition().is_none() {
+            // The client would otherwise wait for the coordinators on a broker that has none.
+            check_cluster(&self.service)?;
             STATE_TOPIC.create(&self.service).await?;
             return Ok(COORDINATORS);
         }

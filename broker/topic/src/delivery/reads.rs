@@ -229,7 +229,9 @@ impl Reads {
         }
         let next = self.ahead.back().map_or(position, |last| after(last.position));
         let bytes_max = self.ahead_charge.allowed(source.bytes_max / 2);
-        if self.ahead_bytes < bytes_max && next <= source.up_to {
+        // Repeating a read that found nothing would keep the topic busy while the buffered entries wait for a consumer.
+        let is_known_empty = self.nothing.is_some_and(|(from, up_to)| (from..=up_to).contains(&next));
+        if self.ahead_bytes < bytes_max && next <= source.up_to && !is_known_empty {
             self.read_ahead(next, bytes_max, source);
         }
         match self.ahead.front() {

@@ -182,7 +182,13 @@ impl Subscription {
             return Err(TransactionError::Conflict(format!("message {position} is already acknowledged")));
         }
         let pending = self.cursor.pending();
-        let own = pending.cumulative().filter(|(_, earlier)| is_cumulative && !ack.goes_beyond(earlier));
+        // A message that was delivered twice must not be processed twice within one transaction either.
+        let own = if is_cumulative {
+            pending.cumulative()
+        } else {
+            pending.at(position).find(|(other, _)| *other == owner)
+        };
+        let own = own.filter(|(_, earlier)| !ack.goes_beyond(earlier));
         match pending
             .rival(owner, ack, is_cumulative)
             .or(own.map(|(owner, _)| owner))

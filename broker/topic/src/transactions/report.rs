@@ -7,10 +7,10 @@ use magnetar_proto::ids::Position;
 use serde::{Deserialize, Serialize};
 
 use super::{Outcome, PositionSet, ProducerEpoch, Table, TransactionId, TransactionInfo};
-use crate::History;
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::handle::Handle;
+use crate::{History, TopicStats};
 
 /// The state of a topic's transactions. Counts are since the topic was loaded.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -93,6 +93,14 @@ impl Handle {
     #[doc(hidden)]
     pub async fn is_aborted(&self, position: Position) -> Result<bool, TopicError> {
         self.run_sync(move |topic| Ok(topic.base.is_aborted(position))).await
+    }
+}
+
+impl Table {
+    pub(crate) fn describe(&self, stats: &mut TopicStats) {
+        stats.ongoing_txn_count = self.open.len() as u64;
+        stats.committed_txn_count = self.commits;
+        stats.aborted_txn_count = self.aborts;
     }
 }
 

@@ -29,7 +29,9 @@ async fn a_pending_acknowledgement_survives_a_crash_and_only_an_abort_redelivers
         consumer.messages(3).await;
         ack_in(1, &consumer, false, whole(&sent[..1])).await.unwrap();
         ack_in(2, &consumer, false, whole(&sent[1..2])).await.unwrap();
-        assert!(is_conflict(ack_in(2, &consumer, false, whole(&sent[..1])).await));
+        for number in [1, 2] {
+            assert!(is_conflict(ack_in(number, &consumer, false, whole(&sent[..1])).await));
+        }
 
         stage.reload(true).await;
         let mut consumer = Peer::consuming(&stage.topic, kind).await;
@@ -55,7 +57,7 @@ async fn the_messages_of_a_batch_end_with_their_own_transactions() {
         ack_in(1, &consumer, false, part(batch, 0)).await.unwrap();
         ack_in(2, &consumer, false, part(batch, 1)).await.unwrap();
         consumer.ack_with(0, Acks { cumulative: false, entries: part(batch, 2) }).await.unwrap();
-        for index in [0, 2] {
+        for index in [0, 1, 2] {
             assert!(is_conflict(ack_in(2, &consumer, false, part(batch, index)).await));
         }
         if crashes {

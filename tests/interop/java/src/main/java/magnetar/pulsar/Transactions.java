@@ -126,6 +126,11 @@ final class Transactions {
                 Check.that("no other message is available", !reader.hasMessageAvailable());
             }
             transactions.get(2).abort().get();
+            try (Reader<byte[]> reader = client.newReader().topic(topic).startMessageId(MessageId.latest)
+                    .startMessageIdInclusive().create()) {
+                Check.that("the last message is available", reader.hasMessageAvailable());
+                Check.equal("the last message", "committed", Texts.text(reader.readNext()));
+            }
         }
     }
 
