@@ -24,6 +24,8 @@ TOPICS = ["source", "first", "second", "third"]
 PARTITIONS = 2
 JVM = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx256m"
 TIMEOUT_MS = 8_000
+# With these settings, librdkafka soon notices that a partition has moved.
+QUICK = {"socket_timeout_ms": 3_000, "topic_metadata_refresh_interval_ms": 500, "retry_backoff_max_ms": 200}
 
 
 class Cable:
@@ -72,8 +74,8 @@ class ExactlyOnce(unittest.TestCase):
         for topic in TOPICS:
             on.create(topic, PARTITIONS)
         self.sent, self.arrived = 0, collections.Counter()
-        self.source = rdkafka.Producer(on.settings({"enable_idempotence": True, "socket_timeout_ms": 3_000}))
-        self.sink = on.consumer(fetch_wait_max_ms=50, socket_timeout_ms=3_000, topic_metadata_refresh_interval_ms=1_000)
+        self.source = rdkafka.Producer(on.settings(QUICK | {"enable_idempotence": True}))
+        self.sink = on.consumer(fetch_wait_max_ms=50, **QUICK)
         self.sink.assign([rdkafka.TopicPartition(TOPICS[-1], number, 0) for number in range(PARTITIONS)])
         self.copiers = {}
         self.is_over = threading.Event()
@@ -87,8 +89,8 @@ class ExactlyOnce(unittest.TestCase):
         on = self.on
         lines = {
             "kafka": f"-cp '{os.environ['MAGNETAR_KAFKA']}/dependency/*' org.apache.kafka.tools.TransactionalMessageCopier "
-            f"--broker-list {on.bootstrap} --input-topic source --group-mode --output-topic first "
-            f"--consumer-group java --transactional-id java --transaction-size 50 --transaction-timeout {TIMEOUT_MS} "
+            f"--broker-list {on.bootstrap} --input-topic source --input-partition 0 --group-mode --output-topic first "
+            f"--consumer-group java --transactional-id java --transaction-size 500 --transaction-timeout {TIMEOUT_MS} "
             "--enable-random-aborts --use-group-metadata",
             "pulsar": f"-cp '{os.environ['MAGNETAR_JAVA']}/classes:{os.environ['MAGNETAR_JAVA']}/lib/*' "
             f"magnetar.pulsar.Copier {self.service} first second",
@@ -106,14 +108,14 @@ class ExactlyOnce(unittest.TestCase):
 
     def copy_until_a_failure(self):
         on, seconds = self.on, TIMEOUT_MS / 1_000
-        producer = rdkafka.Producer(on.settings({"transactional_id": "librdkafka", "transaction_timeout_ms": TIMEOUT_MS}))
+        producer = rdkafka.Producer(on.settings(QUICK | {"transactional_id": "librdkafka", "transaction_timeout_ms": TIMEOUT_MS}))
         producer.init_transactions(seconds)
-        settings = {"group_id": "librdkafka", "enable_auto_commit": False, "auto_offset_reset": "earliest", "socket_timeout_ms": 3_000}
-        with contextlib.closing(rdkafka.Consumer(on.settings(settings | {"fetch_wait_max_ms": 50}))) as consumer:
+        settings = {"group_id": "librdkafka", "enable_auto_commit": False, "auto_offset_reset": "earliest"}
+        with contextlib.closing(rdkafka.Consumer(on.settings(QUICK | settings | {"fetch_wait_max_ms": 50}))) as consumer:
             partitions = [rdkafka.TopicPartition("second", number) for number in range(PARTITIONS)]
             consumer.assign(partitions)
             while not self.is_over.is_set():
-                if messages := [message for message in consumer.consume(100, 0.1) if not message.error()]:
+                if messages := [message for message in consumer.consume(1_000, 0.1) if not message.error()]:
                     producer.begin_transaction()
                     for message in messages:
                         producer.produce("third", message.value())
@@ -122,11 +124,13 @@ class ExactlyOnce(unittest.TestCase):
                     producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), seconds)
                     if random.random() < 0.1:
                         producer.abort_transaction(seconds)
-                        return
-                    producer.commit_transaction(seconds)
+                        # The consumer starts again at its committed offsets.
+                        consumer.assign(partitions)
+                    else:
+                        producer.commit_transaction(seconds)
 
     def feed(self):
-        for _ in range(10):
+        for _ in range(3):
             self.source.produce("source", str(self.sent), partition=0)
             self.sent += 1
         self.source.poll(0)
@@ -145,7 +149,8 @@ class ExactlyOnce(unittest.TestCase):
 
     def state(self):
         logs = {path.name: path.read_text()[-2_000:] for path in self.on.folder.glob("*log")}
-        return f"{len(self.arrived)} of {self.sent} arrived; {logs}"
+        ends = {topic: [self.on.bounds(topic, number)[1] for number in range(PARTITIONS)] for topic in TOPICS}
+        return f"{len(self.arrived)} of {self.sent} arrived; the stable offsets are {ends}; {logs}"
 
     def flows(self):
         """Returns when a number that is sent from now on has passed the whole chain."""

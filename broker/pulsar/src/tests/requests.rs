@@ -16,7 +16,7 @@ async fn the_handshake_reports_the_limits_and_only_supported_features() {
     let flags = connected.feature_flags.expect("flags");
     assert!(flags.supports_get_partitioned_metadata_without_auto_creation());
     assert!(flags.supports_topic_watchers() && flags.supports_scalable_topics());
-    assert!(!flags.supports_tc_metadata_discovery());
+    assert!(flags.supports_tc_metadata_discovery());
     peer.is_alive().await;
 }
 
@@ -83,13 +83,14 @@ async fn error(peer: &mut Peer) -> (u64, ServerError) {
 }
 
 #[tokio::test]
-async fn unsupported_requests_are_rejected_and_the_connection_stays_open() {
+async fn requests_to_a_coordinator_that_does_not_exist_are_rejected_and_the_connection_stays_open() {
     let fixture = TestService::new().await;
     let mut peer = fixture.connect().await;
-    peer.send(api::CommandNewTxn { request_id: 1, ..Default::default() }).await;
-    assert_eq!(error(&mut peer).await, (1, ServerError::NotAllowedError));
-    peer.send(api::CommandTcClientConnectRequest { request_id: 2, tc_id: 0 }).await;
-    assert_eq!(error(&mut peer).await, (2, ServerError::NotAllowedError));
+    peer.send(api::CommandNewTxn { request_id: 1, tc_id: Some(16), ..Default::default() }).await;
+    let Some(Command::NewTxnResponse(refused)) = peer.receive().await else { panic!("no response") };
+    assert_eq!((refused.txnid_most_bits(), refused.error()), (16, ServerError::TransactionNotFound));
+    peer.send(api::CommandTcClientConnectRequest { request_id: 2, tc_id: 16 }).await;
+    assert_eq!(error(&mut peer).await, (2, ServerError::TransactionNotFound));
     peer.is_alive().await;
 }
 
