@@ -26,7 +26,7 @@ use magnetar_proto::kafka::{Code, Text, id_of, text, uuid};
 
 use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
 use super::error::{KafkaError, error_fields};
-use super::nodes::Endpoint;
+use super::nodes::{Endpoint, distinct};
 use super::state::{TopicDescription, shard_topic};
 
 /// The lookup result for one requested topic: the name for the response, the topic id, and the description or
@@ -92,7 +92,7 @@ impl Context {
         };
         MetadataResponseData {
             topics: found.into_iter().map(topic).collect(),
-            brokers: nodes.values().map(broker).collect(),
+            brokers: distinct(nodes.values()).map(broker).collect(),
             cluster_id: Some(text(&self.service.config.cluster)),
             // Every broker accepts the requests that Kafka sends to its controller.
             controller_id: self.handler.node.id,
@@ -186,7 +186,7 @@ impl Context {
             .code(),
             cluster_id: text(&self.service.config.cluster),
             controller_id: self.handler.node.id,
-            brokers: self.nodes().into_values().map(broker).collect(),
+            brokers: distinct(self.nodes().values()).cloned().map(broker).collect(),
             ..Default::default()
         }
     }

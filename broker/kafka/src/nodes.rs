@@ -83,6 +83,14 @@ pub(super) struct Endpoint {
     pub(super) port: i32,
 }
 
+/// Returns one endpoint for each node id. A broker that has restarted with another HTTP port is registered twice until
+/// its old lease ends, and Kafka's Java client fails on a response that lists an id twice.
+pub(super) fn distinct<'a>(
+    endpoints: impl Iterator<Item = &'a Endpoint>,
+) -> impl Iterator<Item = &'a Endpoint> {
+    BTreeMap::from_iter(endpoints.map(|endpoint| (endpoint.id, endpoint))).into_values()
+}
+
 impl Context {
     /// Returns the listener that accepted this connection, in the format of Kafka's `advertised.listeners`.
     pub(super) fn listener(&self) -> String {

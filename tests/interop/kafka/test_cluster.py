@@ -12,6 +12,7 @@ import threading
 import unittest
 
 from site_of_kafka import SOON, Site, values, wait_for
+from wire import Peer, frame
 
 ROUNDS = int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", 1))
 PARTITIONS = 8
@@ -63,6 +64,15 @@ class Cluster(unittest.TestCase):
         taken = lambda: {event["partition"] for event in sent[before[0]:]}
         committed = lambda: {offset["partition"] for event in commits[before[1]:] if event["success"] for offset in event["offsets"]}
         wait_for(lambda: len(taken()) == len(committed()) == PARTITIONS, lambda: (taken(), committed(), (self.on.folder / "log").read_text()[-3_000:]))
+
+    def test_a_broker_that_restarts_within_its_lease_is_listed_once(self):
+        wait_for(lambda: len(self.nodes()) == 2)
+        self.running["broker 0"].kill()
+        self.running["broker 0"].wait()
+        self.on.bootstrap = self.on.serve(self.lines["broker 0"]).told["kafka"]
+        # A Metadata response of version 1 has the correlation id, and then the number of brokers.
+        response = Peer(self.on).ask(frame(3, 1, bytes(4)))
+        self.assertEqual(int.from_bytes(response[4:8]), 2)
 
     def test_each_acknowledged_record_is_stored_once_and_in_order_and_reaches_the_group(self):
         on = self.on

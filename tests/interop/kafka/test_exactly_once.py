@@ -8,6 +8,7 @@ import collections
 import contextlib
 import itertools
 import os
+import pathlib
 import random
 import shutil
 import signal
@@ -23,6 +24,7 @@ from site_of_kafka import SOON, Site, values, wait_for
 TOPICS = ["source", "first", "second", "third"]
 PARTITIONS = 2
 JVM = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx256m"
+KAFKA_JARS = f"{os.environ['MAGNETAR_KAFKA']}/dependency/*"
 TIMEOUT_MS = 8_000
 # With these settings, librdkafka soon notices that a partition has moved.
 QUICK = {"socket_timeout_ms": 3_000, "topic_metadata_refresh_interval_ms": 500, "retry_backoff_max_ms": 200}
@@ -85,13 +87,10 @@ class ExactlyOnce(unittest.TestCase):
         self.addCleanup(self.is_over.set)
 
     def start_copiers(self):
-        """Starts each Java copier that is not running. Kafka's ends at its first fatal error."""
+        """Starts each Java copier that is not running."""
         on = self.on
         lines = {
-            "kafka": f"-cp '{os.environ['MAGNETAR_KAFKA']}/dependency/*' org.apache.kafka.tools.TransactionalMessageCopier "
-            f"--broker-list {on.bootstrap} --input-topic source --input-partition 0 --group-mode --output-topic first "
-            f"--consumer-group java --transactional-id java --transaction-size 500 --transaction-timeout {TIMEOUT_MS} "
-            "--enable-random-aborts --use-group-metadata",
+            "kafka": f"-cp '{KAFKA_JARS}' {pathlib.Path(__file__).with_name('Copier.java')} {on.bootstrap} source first",
             "pulsar": f"-cp '{os.environ['MAGNETAR_JAVA']}/classes:{os.environ['MAGNETAR_JAVA']}/lib/*' "
             f"magnetar.pulsar.Copier {self.service} first second",
         }
@@ -103,8 +102,11 @@ class ExactlyOnce(unittest.TestCase):
 
     def copy_with_librdkafka(self):
         while not self.is_over.is_set():
-            with contextlib.suppress(rdkafka.KafkaException):
+            try:
                 self.copy_until_a_failure()
+            except rdkafka.KafkaException as error:
+                with open(self.on.folder / "librdkafka.log", "a") as log:
+                    print(error, file=log)
 
     def copy_until_a_failure(self):
         on, seconds = self.on, TIMEOUT_MS / 1_000
@@ -158,16 +160,10 @@ class ExactlyOnce(unittest.TestCase):
         wait_for(lambda: self.feed() or self.collect() or max(map(int, self.arrived), default=-1) >= first, self.state)
 
     def loses_its_topics(self, name):
-        port = int(self.running[name].told["kafka"].rsplit(":", 1)[1])
-        (other,) = (self.running[other].told["kafka"] for other in self.cables if other != name)
-        admin = self.on.kafka_admin(bootstrap_servers=other)
-
-        def is_gone():
-            self.feed()
-            with contextlib.suppress(rdkafka.KafkaException):
-                return port not in [node.port for node in admin.list_topics(timeout=0.5).brokers.values()]
-
-        wait_for(is_gone, self.state)
+        """Returns when the other broker has noticed that this one's lease has expired."""
+        address = self.running[name].told["http"].removeprefix("http://")
+        (self.on.http,) = (self.running[other].told["http"] for other in self.cables if other != name)
+        wait_for(lambda: self.feed() or f'"{address}"' not in self.on.text("/admin/v2/brokers/standalone"), self.state)
 
     def kill(self, name):
         self.running[name].kill()

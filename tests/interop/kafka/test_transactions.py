@@ -1,6 +1,8 @@
 """Transactions of Kafka's clients, as the readers of both protocols and an operator see them."""
 
 import json
+import subprocess
+import threading
 import unittest
 
 import confluent_kafka as rdkafka
@@ -164,3 +166,28 @@ class Limits(unittest.TestCase):
         for verb in ("truncate", "terminate", "delete"):
             refused = on.attempt(f"admin topics {verb} {topic.replace('/', '://', 1)}-partition-3")
             self.assertIn("stores the state of transactions", refused.stderr)
+
+
+class MessageCopier(unittest.TestCase):
+    def test_kafkas_own_copier_copies_each_record_once_while_it_and_the_broker_are_killed(self):
+        on, count = self.enterContext(Site()).broker(), 100_000
+        on.create("input")
+        on.create("output", 3)
+        on.produce("input", map(str, range(count)))
+        line, java = on.java("org.apache.kafka.tools.TransactionalMessageCopier", "")
+        flags = "--input-topic input --input-partition 0 --output-topic output --consumer-group g --transactional-id copier"
+        line = f"{line.replace('--bootstrap-server', '--broker-list')} {flags} --transaction-size 750 --enable-random-aborts"
+
+        def copied():
+            return sum(group["offsets"]["0"] for group in on.admin("topics kafka-groups input") if group["offsets"])
+
+        for goal in (count // 5, count // 2, count):
+            copier = on.spawn(line, java, subprocess.DEVNULL)
+            threading.Thread(target=copier.stdout.read, daemon=True).start()
+            before = copied()
+            wait_for(lambda: copied() > before or copied() == count)  # noqa: B023
+            on.kill_and_start()
+            wait_for(lambda: copied() >= goal, copied)  # noqa: B023
+            copier.kill()
+        found = [int(value) for partition in range(3) for value in values(on.read("output", partition=partition))]
+        self.assertEqual(sorted(found), list(range(count)))
