@@ -191,7 +191,7 @@ class ExactlyOnce(unittest.TestCase):
             yield (lambda name: self.copiers[name].kill()), ("kafka", "pulsar")[number % 2]
 
     def test_each_number_is_in_each_topic_once(self):
-        on, rounds = self.on, max(5, int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", 0)))
+        on, rounds = self.on, max(5, int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", "0")))
         self.flows()
         for fault, name in itertools.islice(self.faults(), rounds):
             fault(name)

@@ -1,13 +1,16 @@
 """Transactions of Kafka's clients, as the readers of both protocols and an operator see them."""
 
 import json
+import struct
 import subprocess
 import threading
 import unittest
 
 import confluent_kafka as rdkafka
 import pulsar
+from kafka.record.default_records import DefaultRecordBatchBuilder
 from site_of_kafka import SOON, Case, Site, receive, take, values, wait_for
+from wire import Peer, frame
 
 
 def producer_of(on, name, **more):
@@ -126,6 +129,56 @@ class Transactions(Case):
         on.send("stuck", ["last"])
         on.tool("transactions", "abort --topic stuck --partition 0 --start-offset 3")
         self.assertEqual(receive(consumer, 1)[0].data(), b"last")
+
+
+def compact(data):
+    """Encodes fewer than 127 bytes as the flexible versions of a request do."""
+    return bytes([len(data) + 1]) + data
+
+
+class EpochPerTransaction(Case):
+    """Sends the requests of KIP-890 in orders that no client produces on demand."""
+
+    def setUp(self):
+        self.name, self.peer = self._testMethodName[:30].encode(), Peer(self.on)
+        self.on.create(self.name.decode())
+        response = self.peer.ask(frame(22, 1, struct.pack(f">h{len(self.name)}si", len(self.name), self.name, 60_000)))
+        error, *self.producer = struct.unpack(">hqh", response[8:])
+        self.assertEqual(error, 0)
+
+    def produce(self, producer, sequence):
+        """Gives the error code and the offset."""
+        builder = DefaultRecordBatchBuilder(2, 0, True, *producer, sequence, 1 << 20)
+        builder.append(0, 1, None, b"%d.%d" % (producer[1], sequence), [])
+        partition = b"\2" + bytes(4) + compact(bytes(builder.build()))
+        body = b"\0" + compact(self.name) + struct.pack(">hi", -1, 30_000) + b"\2" + compact(self.name) + partition + bytes(3)
+        return struct.unpack_from(">hq", self.peer.ask(frame(0, 12, body)), 12 + len(self.name))
+
+    def commit(self, producer):
+        """Gives the producer id and the epoch of the next transaction."""
+        response = self.peer.ask(frame(26, 5, b"\0" + compact(self.name) + struct.pack(">qh?x", *producer, True)))
+        error, *successor = struct.unpack_from(">hqh", response, 9)
+        self.assertEqual(error, 0)
+        return successor
+
+    def read(self, count):
+        return wait_for(lambda: (found := values(self.on.read(self.name.decode()))) and len(found) >= count and found)
+
+    def test_later_batches_do_not_overtake_the_first_one(self):
+        self.assertEqual([self.produce(self.producer, sequence) for sequence in range(1, 5)], [(45, -1)] * 4)
+        self.assertEqual([self.produce(self.producer, sequence) for sequence in range(2)], [(0, 0), (0, 1)])
+        self.commit(self.producer)
+        self.assertEqual(self.read(2), ["0.0", "0.1"])
+
+    def test_delayed_requests_do_not_touch_the_next_transaction(self):
+        self.produce(self.producer, 0)
+        successor = self.commit(self.producer)
+        self.assertEqual(self.produce(successor, 0), (0, 2))
+        self.assertEqual(self.produce(self.producer, 1), (47, -1))
+        self.assertEqual(self.commit(self.producer), successor)
+        self.assertEqual(self.read(1), ["0.0"])
+        self.commit(successor)
+        self.assertEqual(self.read(2), ["0.0", "1.0"])
 
 
 class Deletion(unittest.TestCase):
