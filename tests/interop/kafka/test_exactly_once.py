@@ -7,9 +7,9 @@ aborts some transactions. MAGNETAR_CHAOS_ROUNDS asks for more faults than one of
 import collections
 import contextlib
 import itertools
+import json
 import os
 import pathlib
-import random
 import shutil
 import signal
 import socket
@@ -24,8 +24,7 @@ from site_of_kafka import SOON, Site, values, wait_for
 TOPICS = ["source", "first", "second", "third"]
 PARTITIONS = 2
 JVM = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx256m"
-KAFKA_JARS = f"{os.environ['MAGNETAR_KAFKA']}/dependency/*"
-TIMEOUT_MS = 8_000
+HERE = pathlib.Path(__file__).parent
 # With these settings, librdkafka soon notices that a partition has moved.
 QUICK = {"socket_timeout_ms": 3_000, "topic_metadata_refresh_interval_ms": 500, "retry_backoff_max_ms": 200}
 
@@ -80,56 +79,21 @@ class ExactlyOnce(unittest.TestCase):
         self.sink = on.consumer(fetch_wait_max_ms=50, **QUICK)
         self.sink.assign([rdkafka.TopicPartition(TOPICS[-1], number, 0) for number in range(PARTITIONS)])
         self.copiers = {}
-        self.is_over = threading.Event()
-        thread = threading.Thread(target=self.copy_with_librdkafka, daemon=True)
-        thread.start()
-        self.addCleanup(thread.join, SOON)
-        self.addCleanup(self.is_over.set)
 
     def start_copiers(self):
-        """Starts each Java copier that is not running."""
-        on = self.on
-        lines = {
-            "kafka": f"-cp '{KAFKA_JARS}' {pathlib.Path(__file__).with_name('Copier.java')} {on.bootstrap} source first",
-            "pulsar": f"-cp '{os.environ['MAGNETAR_JAVA']}/classes:{os.environ['MAGNETAR_JAVA']}/lib/*' "
-            f"magnetar.pulsar.Copier {self.service} first second",
+        """Starts each copier that is not running."""
+        on, java, built = self.on, shutil.which("java"), os.environ["MAGNETAR_JAVA"]
+        settings = json.dumps({name: value for name, value in on.settings(QUICK).items() if name != "logger"})
+        commands = {
+            "kafka": (f"{JVM} -cp '{os.environ['MAGNETAR_KAFKA']}/dependency/*' {HERE}/Copier.java {on.bootstrap} source first", java),
+            "pulsar": (f"{JVM} -cp '{built}/classes:{built}/lib/*' magnetar.pulsar.Copier {self.service} first second", java),
+            "librdkafka": (f"{HERE}/copier.py '{settings}' second {PARTITIONS} third", sys.executable),
         }
-        for name, line in lines.items():
+        for name, command in commands.items():
             if name not in self.copiers or self.copiers[name].poll() is not None:
                 with open(on.folder / f"{name}.log", "a") as log:
-                    self.copiers[name] = on.spawn(f"{JVM} {line}", shutil.which("java"), log)
+                    self.copiers[name] = on.spawn(*command, log)
                 threading.Thread(target=self.copiers[name].stdout.read, daemon=True).start()
-
-    def copy_with_librdkafka(self):
-        while not self.is_over.is_set():
-            try:
-                self.copy_until_a_failure()
-            except rdkafka.KafkaException as error:
-                with open(self.on.folder / "librdkafka.log", "a") as log:
-                    print(error, file=log)
-
-    def copy_until_a_failure(self):
-        on, seconds = self.on, TIMEOUT_MS / 1_000
-        producer = rdkafka.Producer(on.settings(QUICK | {"transactional_id": "librdkafka", "transaction_timeout_ms": TIMEOUT_MS}))
-        producer.init_transactions(seconds)
-        settings = {"group_id": "librdkafka", "enable_auto_commit": False, "auto_offset_reset": "earliest"}
-        with contextlib.closing(rdkafka.Consumer(on.settings(QUICK | settings | {"fetch_wait_max_ms": 50}))) as consumer:
-            partitions = [rdkafka.TopicPartition("second", number) for number in range(PARTITIONS)]
-            consumer.assign(partitions)
-            while not self.is_over.is_set():
-                if messages := [message for message in consumer.consume(1_000, 0.1) if not message.error()]:
-                    producer.begin_transaction()
-                    for message in messages:
-                        producer.produce("third", message.value())
-                    ends = {message.partition(): message.offset() + 1 for message in messages}
-                    offsets = [rdkafka.TopicPartition("second", *end) for end in ends.items()]
-                    producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), seconds)
-                    if random.random() < 0.1:
-                        producer.abort_transaction(seconds)
-                        # The consumer starts again at its committed offsets.
-                        consumer.assign(partitions)
-                    else:
-                        producer.commit_transaction(seconds)
 
     def feed(self):
         for _ in range(3):
@@ -188,7 +152,7 @@ class ExactlyOnce(unittest.TestCase):
             yield self.pause, other
             yield self.kill, f"bookie {number % 4}"
             yield self.cut, broker
-            yield (lambda name: self.copiers[name].kill()), ("kafka", "pulsar")[number % 2]
+            yield (lambda name: self.copiers[name].kill()), ("kafka", "pulsar", "librdkafka")[number % 3]
 
     def test_each_number_is_in_each_topic_once(self):
         on, rounds = self.on, max(5, int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", "0")))

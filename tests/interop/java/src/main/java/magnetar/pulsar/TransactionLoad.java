@@ -2,6 +2,7 @@ package magnetar.pulsar;
 
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.api.Producer;
 import org.apache.pulsar.client.api.PulsarClient;
@@ -14,17 +15,19 @@ import org.apache.pulsar.client.api.transaction.Transaction;
  */
 public final class TransactionLoad {
     private static final byte[] VALUE = new byte[1024];
+    private static final int IN_FLIGHT_MAX = 1_000;
     private static final long COMMIT_INTERVAL_NANOS = TimeUnit.MILLISECONDS.toNanos(100);
 
     private final PulsarClient client;
     private final Producer<byte[]> producer;
+    private final Semaphore window = new Semaphore(IN_FLIGHT_MAX);
     private final List<Long> latencies = new ArrayList<>();
     private long count;
 
     private TransactionLoad(PulsarClient client, boolean isBatched) throws Exception {
         this.client = client;
         producer = client.newProducer().topic(Broker.topic("load")).sendTimeout(0, TimeUnit.SECONDS)
-                .enableBatching(isBatched).blockIfQueueFull(true).maxPendingMessages(10_000).create();
+                .enableBatching(isBatched).create();
     }
 
     public static void main(String[] args) throws Exception {
@@ -79,10 +82,12 @@ public final class TransactionLoad {
         return client.newTransaction().withTransactionTimeout(1, TimeUnit.MINUTES).build().get();
     }
 
-    /** Sends as fast as the client accepts messages, for one commit interval. */
+    /** Sends as fast as the window allows, for one commit interval. */
     private void stream(Transaction transaction) {
         for (long end = System.nanoTime() + COMMIT_INTERVAL_NANOS; System.nanoTime() < end; count++) {
-            (transaction == null ? producer.newMessage() : producer.newMessage(transaction)).value(VALUE).sendAsync();
+            window.acquireUninterruptibly();
+            (transaction == null ? producer.newMessage() : producer.newMessage(transaction)).value(VALUE).sendAsync()
+                    .thenRun(window::release);
         }
     }
 }
