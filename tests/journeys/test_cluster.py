@@ -79,6 +79,9 @@ class Cluster(unittest.TestCase):
         self.spread("t")
         self.on.admin("topics create-subscription t -s s")
         self.on.send("t", "x" * PARTITIONS)
+        # A request starts its transaction coordinator, which then has metrics.
+        for coordinator in range(16):
+            self.on.open(f"/admin/v3/transactions/transactionMetadata/{coordinator}/1")
         with urllib.request.urlopen(self.bookies[0].told["http"] + "/metrics") as answer:
             of_bookie = answer.read().decode()
         self.assertGreater(len(named_metrics()), 20)

@@ -1,23 +1,28 @@
 """Copies each record of a topic exactly once with librdkafka, and aborts every tenth transaction.
 
-Usage: copier.py SETTINGS INPUT PARTITIONS OUTPUT, where SETTINGS is a JSON object. The program ends at its first error.
+Usage: copier.py SETTINGS INPUT PARTITIONS OUTPUT, where SETTINGS is a JSON object. The program ends at its first error,
+and when it has received nothing for a while, so that the test starts it again with new clients.
 """
 
 import json
 import os
 import random
 import sys
+import time
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 TIMEOUT_SECONDS: int = 8
+IDLE_SECONDS_MAX: int = 15
 
 
 def copy(consumer: Consumer, partitions: list[TopicPartition], producer: Producer, output: str) -> None:
     producer.init_transactions(TIMEOUT_SECONDS)
     consumer.assign(partitions)
-    while True:
+    last_input = time.monotonic()
+    while time.monotonic() < last_input + IDLE_SECONDS_MAX:
         if messages := [message for message in consumer.consume(1_000, 0.1) if not message.error()]:
+            last_input = time.monotonic()
             producer.begin_transaction()
             for message in messages:
                 producer.produce(output, message.value())
@@ -39,10 +44,11 @@ def main() -> None:
     consumer = Consumer(settings | reading)
     try:
         copy(consumer, [TopicPartition(source, number) for number in range(int(count))], producer, output)
+        print("the copier has received nothing", file=sys.stderr, flush=True)
     except KafkaException as error:
         print(error, file=sys.stderr, flush=True)
-        # The clients are not closed, because closing can block after a failure.
-        os._exit(1)
+    # The clients are not closed, because closing can block after a failure.
+    os._exit(1)
 
 
 if __name__ == "__main__":
