@@ -53,13 +53,17 @@ fn row(kind: Type) -> Row {
         }
         Unsubscribe | ConsumerStats | GetLastMessageId => Row::Answered("Consumer not found"),
         Seek => Row::Answered("MetadataError"),
-        NewTxn
-        | AddPartitionToTxn
-        | AddSubscriptionToTxn
-        | EndTxn
-        | EndTxnOnPartition
-        | EndTxnOnSubscription
-        | TcClientConnectRequest => Row::Answered("NotAllowedError"),
+        AddPartitionToTxn => {
+            let partitions = vec![topic];
+            of!("--p-nt-s", CommandAddPartitionToTxn: partitions)
+        }
+        AddSubscriptionToTxn => {
+            let subscription = vec![api::Subscription { topic, subscription }];
+            of!("---cnt-s", CommandAddSubscriptionToTxn: subscription)
+        }
+        NewTxn => Row::Answered("NewTxnResponse"),
+        TcClientConnectRequest => Row::Answered("TcClientConnectResponse"),
+        EndTxn | EndTxnOnPartition | EndTxnOnSubscription => Row::Answered("NotAllowedError"),
         Ack
         | Flow
         | RedeliverUnacknowledgedMessages
