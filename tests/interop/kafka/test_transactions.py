@@ -1,5 +1,6 @@
 """Transactions of Kafka's clients, as the readers of both protocols and an operator see them."""
 
+import functools
 import json
 import struct
 import subprocess
@@ -234,13 +235,25 @@ class MessageCopier(unittest.TestCase):
         def copied():
             return sum(group["offsets"]["0"] for group in on.admin("topics kafka-groups input") if group["offsets"])
 
-        for goal in (count // 5, count // 2, count):
-            copier = on.spawn(line, java, subprocess.DEVNULL)
-            threading.Thread(target=copier.stdout.read, daemon=True).start()
-            before = copied()
-            wait_for(lambda: copied() > before or copied() == count)  # noqa: B023
+        copiers = []
+
+        def has_copied(goal):
+            """Starts a copier unless one is running. A copier also ends after an error that it does not retry."""
+            if not copiers or copiers[-1].poll() is not None:
+                with open(on.folder / "copier.log", "a") as log:
+                    copiers.append(on.spawn(line, java, log))
+                threading.Thread(target=copiers[-1].stdout.read, daemon=True).start()
+            return copied() >= goal
+
+        def state():
+            return copied(), len(copiers), on.admin("transactions list"), (on.folder / "copier.log").read_text()[-2_000:]
+
+        for goal in (count // 5, count // 2):
+            wait_for(functools.partial(has_copied, goal // 2), state)
             on.kill_and_start()
-            wait_for(lambda: copied() >= goal, copied)  # noqa: B023
-            copier.kill()
+            wait_for(functools.partial(has_copied, goal), state)
+            copiers[-1].kill()
+        wait_for(lambda: has_copied(count), state)
+        wait_for(lambda: on.admin("transactions list") == {}, state)
         found = [int(value) for partition in range(3) for value in values(on.read("output", partition=partition))]
         self.assertEqual(sorted(found), list(range(count)))
