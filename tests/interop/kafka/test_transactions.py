@@ -2,9 +2,7 @@
 
 import functools
 import json
-import os
 import struct
-import subprocess
 import threading
 import unittest
 
@@ -223,7 +221,6 @@ class Limits(unittest.TestCase):
             self.assertIn("stores the state of transactions", refused.stderr)
 
 
-@unittest.skipUnless("MAGNETAR_TEST_FULL" in os.environ, "the copier sometimes stalls after its restart, and the cause is not known")
 class MessageCopier(unittest.TestCase):
     def test_kafkas_own_copier_copies_each_record_once_while_it_and_the_broker_are_killed(self):
         on, count = self.enterContext(Site()).broker(), 100_000
@@ -232,6 +229,8 @@ class MessageCopier(unittest.TestCase):
         on.produce("input", map(str, range(count)))
         line, java = on.java("org.apache.kafka.tools.TransactionalMessageCopier", "")
         flags = "--input-topic input --input-partition 0 --output-topic output --consumer-group g --transactional-id copier"
+        # A new copier reads its offsets before it fences its predecessor, so it waits for the timeout of that transaction.
+        flags += " --transaction-timeout 8000"
         line = f"{line.replace('--bootstrap-server', '--broker-list')} {flags} --transaction-size 750 --enable-random-aborts"
 
         def copied():
