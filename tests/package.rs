@@ -11,6 +11,9 @@ use anyhow::{Context, Result, ensure};
 use magnetar_tests::process::binary;
 use magnetar_tests::role::Role;
 
+/// The location of the man page in the Debian package.
+const MAN_PAGE: &str = "usr/share/man/man1/magnetar.1.gz";
+
 fn deploy() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy")
 }
@@ -49,6 +52,41 @@ fn publishes_and_consumes(program: &Path, config: &Path, data: &Path) -> Result<
     Ok(())
 }
 
+/// Checks that a folder has the README and every page of the manual.
+fn check_manual(folder: &Path) -> Result<()> {
+    ensure!(folder.join("README.md").exists(), "{} has no README.md", folder.display());
+    for page in fs::read_dir(deploy().join("../docs"))? {
+        let packaged = folder.join("docs").join(page?.file_name());
+        ensure!(packaged.exists(), "{} is missing", packaged.display());
+    }
+    Ok(())
+}
+
+/// Checks that a man page has a section for every subcommand of the program.
+fn check_man_page(page: &str) -> Result<()> {
+    let help = output(Command::new(binary()).arg("--help"))?;
+    let (_, list) = help.split_once("Commands:\n").context("the help lists no commands")?;
+    let commands = list.lines().map_while(|line| line.split_whitespace().next());
+    for command in commands.filter(|command| *command != "help") {
+        let heading = format!(".SS magnetar {command}\n");
+        ensure!(page.contains(&heading), "the man page has no section for {command}");
+    }
+    Ok(())
+}
+
+/// Checks that a systemd unit refers only to documentation that is installed below `root`.
+fn check_documentation_links(unit: &str, root: &Path) -> Result<()> {
+    let links = unit.lines().find_map(|line| line.strip_prefix("Documentation="));
+    for link in links.context("a unit has no Documentation line")?.split(' ') {
+        let file = match link {
+            "man:magnetar(1)" => Some(MAN_PAGE),
+            _ => link.strip_prefix("file:/"),
+        };
+        ensure!(file.is_some_and(|file| root.join(file).exists()), "{link} is not in the package");
+    }
+    Ok(())
+}
+
 #[test]
 fn installed_packages_publish_and_consume() -> Result<()> {
     if !has(&["strip", "tar"]) {
@@ -76,6 +114,8 @@ fn check_archive(archive: &Path, root: &Path) -> Result<()> {
         let script = fs::read_to_string(folder.join("completions").join(completion))?;
         ensure!(script.contains("standalone"), "{completion} does not list the subcommands");
     }
+    check_manual(&folder)?;
+    check_man_page(&fs::read_to_string(folder.join("magnetar.1"))?)?;
     publishes_and_consumes(
         &folder.join("magnetar"),
         &folder.join("systemd/magnetar.toml"),
@@ -92,6 +132,8 @@ fn check_debian_package(package: &Path, root: &Path) -> Result<()> {
         // The maintainer scripts run outside the root and receive its path. Dependencies are not checked
         // because this machine provides them.
         dpkg.arg("--force-not-root,script-chrootless,depends,bad-path");
+        // A minimal system's configuration tells dpkg to leave out documentation.
+        dpkg.arg("--path-include=*");
         dpkg.arg(format!("--root={}", root.display())).arg(format!("--log={}/dpkg.log", root.display()));
         output(dpkg.arg(action).arg(what))
     };
@@ -102,7 +144,10 @@ fn check_debian_package(package: &Path, root: &Path) -> Result<()> {
         let unit = fs::read_to_string(root.join(format!("usr/lib/systemd/system/magnetar-{role}.service")))?;
         let start = format!("ExecStart=/usr/bin/magnetar {role} --config /etc/magnetar/magnetar.toml");
         ensure!(unit.contains(&start), "{unit}");
+        check_documentation_links(&unit, root)?;
     }
+    check_manual(&root.join("usr/share/doc/magnetar"))?;
+    check_man_page(&output(Command::new("gzip").arg("-dc").arg(root.join(MAN_PAGE)))?)?;
     let (program, config) = (root.join("usr/bin/magnetar"), root.join("etc/magnetar/magnetar.toml"));
     let data = root.join("var/lib/magnetar");
     publishes_and_consumes(&program, &config, &data)?;
