@@ -4,6 +4,7 @@ mod access;
 mod admin_rest;
 mod documents;
 mod journeys;
+mod kubernetes;
 mod package;
 
 #[test]

@@ -7,8 +7,11 @@ RUN cargo build --profile dist --locked -p magnetar && strip target/dist/magneta
 
 FROM debian:bookworm-slim
 RUN useradd --system --user-group --uid 10000 --home-dir /data magnetar && install --directory --owner magnetar --group magnetar /data
+# The public certificate authorities are needed to fetch token keys from an identity provider.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /src/target/dist/magnetar /usr/local/bin/magnetar
-USER magnetar
+# Kubernetes can verify runAsNonRoot only for a numeric user.
+USER 10000
 WORKDIR /data
 VOLUME /data
 # Broker: Pulsar protocol (6650), REST API and metrics (8080). Bookie: BookKeeper protocol (3181), HTTP (8000).

@@ -17,6 +17,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: magnetar-bookie
+  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
 spec:
   # Each entry has three replicas and needs two acknowledgements, so losing one bookie does not stop an open topic.
   maxUnavailable: 1
@@ -44,18 +45,41 @@ spec:
         prometheus.io/port: "8000"
     spec:
       terminationGracePeriodSeconds: 60
-      securityContext: {runAsNonRoot: true, runAsUser: 10000, fsGroup: 10000}
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10000
+        runAsGroup: 10000
+        fsGroup: 10000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
       containers:
         - name: bookie
-          image: magnetar
+          image: magnetar:latest
+          # With the tag "latest", the default policy would always pull, and never find an image that was built locally.
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           args:
             - bookie
+            - --bind=0.0.0.0
+            - --port=3181
+            - --http-port=8000
             - --journal-dir=/journal/data
             - --ledger-dir=/ledgers/data
             - --advertise=$(POD_NAME).magnetar-bookie.$(POD_NAMESPACE).svc.cluster.local

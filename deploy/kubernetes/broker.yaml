@@ -18,7 +18,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: magnetar
-  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
+  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: clients}
 spec:
   selector: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
   ports:
@@ -29,6 +29,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: magnetar-broker
+  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
 spec:
   maxUnavailable: 1
   selector:
@@ -55,7 +56,15 @@ spec:
     spec:
       # This is longer than the 20 s that handing over all bundles may take.
       terminationGracePeriodSeconds: 30
-      securityContext: {runAsNonRoot: true, runAsUser: 10000}
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10000
+        runAsGroup: 10000
+        fsGroup: 10000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -64,11 +73,26 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
       containers:
         - name: broker
-          image: magnetar
+          image: magnetar:latest
+          # With the tag "latest", the default policy would always pull, and never find an image that was built locally.
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           args:
             - broker
+            - --bind=0.0.0.0
+            - --broker-port=6650
+            - --http-port=8080
             - --advertise=$(POD_NAME).magnetar-broker.$(POD_NAMESPACE).svc.cluster.local
           env:
             - name: POD_NAME

@@ -17,10 +17,29 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: etcd
+  labels: {app.kubernetes.io/name: etcd}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels: {app.kubernetes.io/name: etcd}
+---
+# Whoever can write to etcd controls the cluster, including its permissions. Only the port for health and metrics is open.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: etcd
+  labels: {app.kubernetes.io/name: etcd}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: etcd}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: magnetar}
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: etcd}
+    - ports: [{port: 2381}]
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -37,9 +56,36 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: etcd}
     spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10000
+        runAsGroup: 10000
+        fsGroup: 10000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: etcd}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: etcd}
       containers:
         - name: etcd
           image: gcr.io/etcd-development/etcd:v3.5.21
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           command:
             - etcd
             - --name=$(POD_NAME)
@@ -48,6 +94,7 @@ spec:
             - --advertise-client-urls=http://$(POD_NAME).etcd:2379
             - --listen-peer-urls=http://0.0.0.0:2380
             - --initial-advertise-peer-urls=http://$(POD_NAME).etcd:2380
+            - --listen-metrics-urls=http://0.0.0.0:2381
             - --initial-cluster=etcd-0=http://etcd-0.etcd:2380,etcd-1=http://etcd-1.etcd:2380,etcd-2=http://etcd-2.etcd:2380
             - --auto-compaction-mode=periodic
             - --auto-compaction-retention=1h
@@ -59,9 +106,12 @@ spec:
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
           readinessProbe:
-            httpGet: {path: /health, port: client}
+            httpGet: {path: /health, port: metrics}
             periodSeconds: 5
+          resources:
+            requests: {cpu: 250m, memory: 512Mi}
           volumeMounts:
             - {name: data, mountPath: /data}
   volumeClaimTemplates:

@@ -1,0 +1,121 @@
+{{/* Command lines. Flags are collected in maps from a flag's name, without its dashes, to its value. */}}
+
+{{/*
+Turns a map of flags into the items of a YAML list. A switch that is false and an empty value are left out.
+Numbers are formatted as JSON, because Helm would print a large one in exponent notation.
+*/}}
+{{- define "magnetar.arguments" -}}
+{{- $arguments := list -}}
+{{- range $name, $value := . -}}
+  {{- if or (kindIs "float64" $value) (kindIs "int64" $value) (kindIs "int" $value) -}}
+    {{- $arguments = append $arguments (printf "--%s=%s" $name (toJson $value)) -}}
+  {{- else if not $value -}}
+  {{- else if kindIs "bool" $value -}}
+    {{- $arguments = append $arguments (printf "--%s" $name) -}}
+  {{- else -}}
+    {{- $arguments = append $arguments (printf "--%s=%s" $name (join "," $value)) -}}
+  {{- end -}}
+{{- end -}}
+{{- toYaml $arguments -}}
+{{- end -}}
+
+{{/* Returns the arguments for the chart's flags and a component's settings. Takes (root, component, flags). */}}
+{{- define "magnetar.argumentsWithSettings" -}}
+{{- $component := index . 1 -}}
+{{- $flags := last . -}}
+{{- range $name, $value := (get (first .).Values $component).settings -}}
+  {{- if get $flags $name -}}
+    {{- fail (printf "%s.settings.%s is not allowed, because the chart sets --%s from its other values" $component $name $name) -}}
+  {{- end -}}
+  {{- $_ := set $flags $name $value -}}
+{{- end -}}
+{{- include "magnetar.arguments" $flags -}}
+{{- end -}}
+
+{{/* Returns the flags that all Magnetar roles have. Takes (root, role). */}}
+{{- define "magnetar.commonFlags" -}}
+{{- $values := (first .).Values -}}
+{{- $role := last . -}}
+{{- $auth := $values.auth -}}
+{{- $isMember := ne $role "standalone" -}}
+{{- $acceptsCertificates := and $auth.enabled (or $isMember $auth.clientCertificates) -}}
+{{- $flags := dict "bind" $values.bind "log-format" $values.logFormat -}}
+{{- if $values.tls.enabled -}}
+  {{- $_ := set $flags "tls-cert" "/etc/magnetar/tls/tls.crt" -}}
+  {{- $_ := set $flags "tls-key" "/etc/magnetar/tls/tls.key" -}}
+  {{- $_ := set $flags "tls-required" $values.tls.required -}}
+  {{- if $isMember }}{{ $_ := set $flags "tls-ca" "/etc/magnetar/tls/ca.crt" }}{{ end -}}
+  {{- /* Only brokers and bookies connect to a bookie, so it can always demand a certificate. */ -}}
+  {{- if or $acceptsCertificates (eq $role "bookie") }}{{ $_ := set $flags "tls-client-ca" "/etc/magnetar/tls/ca.crt" }}{{ end -}}
+{{- end -}}
+{{- if $auth.enabled -}}
+  {{- $_ := set $flags "auth-tls" $acceptsCertificates -}}
+  {{- $_ := set $flags "superusers" (ternary (append $auth.superusers $auth.memberRole | uniq) $auth.superusers $isMember) -}}
+  {{- $_ := set $flags "metrics-roles" $auth.metricsRoles -}}
+  {{- $_ := set $flags "auth-token-issuer" $auth.tokenIssuer -}}
+  {{- $_ := set $flags "auth-token-audience" $auth.tokenAudience -}}
+  {{- if ne $role "bookie" -}}
+    {{- $_ := set $flags "proxy-roles" $auth.proxyRoles -}}
+    {{- $_ := set $flags "anonymous-role" $auth.anonymousRole -}}
+  {{- end -}}
+  {{- $files := dict "auth-token-public-key" $auth.tokenPublicKeyFile "auth-token-secret" $auth.tokenSecretFile "auth-passwords" $auth.passwordsFile -}}
+  {{- range $flag, $file := $files -}}
+    {{- if $file }}{{ $_ := set $flags $flag (print "/etc/magnetar/auth/" $file) }}{{ end -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $flags -}}
+{{- end -}}
+
+{{/* Returns the flags with which a process connects to etcd. */}}
+{{- define "magnetar.metadataFlags" -}}
+{{- $etcd := .Values.etcd -}}
+{{- $endpoints := $etcd.endpoints -}}
+{{- if not $endpoints -}}
+  {{- /* Every member is listed: with one shared address, a client cannot fail over from a member that has lost quorum. */ -}}
+  {{- $name := include "magnetar.componentName" (list . "etcd") -}}
+  {{- range until (int $etcd.replicas) }}{{ $endpoints = append $endpoints (printf "%s-%d.%s:2379" $name . $name) }}{{ end -}}
+{{- end -}}
+{{- $flags := dict "metadata" (print "etcd://" (join "," $endpoints)) -}}
+{{- if $etcd.tlsSecretName -}}
+  {{- $_ := set $flags "metadata" (print "etcd:https://" (join ",https://" $endpoints)) -}}
+  {{- $_ := set $flags "metadata-ca" "/etc/magnetar/etcd-tls/ca.crt" -}}
+  {{- if $etcd.clientCertificate -}}
+    {{- $_ := set $flags "metadata-cert" "/etc/magnetar/etcd-tls/tls.crt" -}}
+    {{- $_ := set $flags "metadata-key" "/etc/magnetar/etcd-tls/tls.key" -}}
+  {{- end -}}
+{{- end -}}
+{{- if $etcd.user -}}
+  {{- $_ := set $flags "metadata-user" $etcd.user -}}
+  {{- $_ := set $flags "metadata-password-file" "/etc/magnetar/etcd-password/password" -}}
+{{- end -}}
+{{- toJson $flags -}}
+{{- end -}}
+
+{{/*
+Returns the environment of a Magnetar role as the items of a YAML list. Takes (root, role).
+The connection to etcd is set here and not by flags, so that the tools that `kubectl exec` starts inherit it.
+*/}}
+{{- define "magnetar.env" -}}
+{{- $root := first . -}}
+{{- $role := last . -}}
+- name: POD_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+- name: POD_NAMESPACE
+  valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+{{- if ne $role "standalone" }}
+{{- range $flag, $value := include "magnetar.metadataFlags" $root | fromJson }}
+- {name: {{ printf "MAGNETAR_%s_%s" $role $flag | upper | replace "-" "_" }}, value: {{ quote $value }}}
+{{- end }}
+{{- end }}
+{{- with $root.Values.logLevel }}
+- {name: RUST_LOG, value: {{ quote . }}}
+{{- end }}
+{{- with (get $root.Values $role).extraEnv }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}
+
+{{/* Returns a pod's own DNS name, with variables that Kubernetes expands. Takes (root, role). */}}
+{{- define "magnetar.ownName" -}}
+$(POD_NAME).{{ include "magnetar.componentName" . }}.$(POD_NAMESPACE).svc.{{ (first .).Values.clusterDomain }}
+{{- end -}}

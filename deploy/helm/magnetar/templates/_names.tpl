@@ -1,0 +1,155 @@
+{{/*
+Names, labels and addresses. A helper takes either the root context or a list that starts with it.
+A helper that returns a list or a map returns it as JSON.
+*/}}
+
+{{- define "magnetar.name" -}}
+{{- $default := ternary .Release.Name (printf "%s-magnetar" .Release.Name) (contains "magnetar" .Release.Name) -}}
+{{- .Values.fullnameOverride | default $default -}}
+{{- end -}}
+
+{{/* Returns the name of a component's StatefulSet and headless Service. Takes (root, component). */}}
+{{- define "magnetar.componentName" -}}
+{{- include "magnetar.name" (first .) }}-{{ last . -}}
+{{- end -}}
+
+{{/* Returns the DNS domain below which a component's pods have their names. Takes (root, component). */}}
+{{- define "magnetar.domain" -}}
+{{- $root := first . -}}
+{{- include "magnetar.componentName" . }}.{{ $root.Release.Namespace }}.svc.{{ $root.Values.clusterDomain -}}
+{{- end -}}
+
+{{/* Returns the labels that identify a component's pods. Takes (root, component). */}}
+{{- define "magnetar.selector" -}}
+app.kubernetes.io/name: magnetar
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end -}}
+
+{{/* Returns the name, namespace and labels of an object. Takes (root, component, name). */}}
+{{- define "magnetar.metadata" -}}
+{{- $root := first . -}}
+name: {{ last . }}
+namespace: {{ $root.Release.Namespace | quote }}
+labels:
+  {{- include "magnetar.selector" (initial .) | nindent 2 }}
+  app.kubernetes.io/managed-by: {{ $root.Release.Service }}
+  helm.sh/chart: {{ $root.Chart.Name }}-{{ $root.Chart.Version | replace "+" "_" }}
+{{- end -}}
+
+{{/* Returns the role that serves clients: broker or standalone. */}}
+{{- define "magnetar.server" -}}
+{{- ternary "broker" "standalone" (eq .Values.mode "cluster") -}}
+{{- end -}}
+
+{{/* Returns the largest number of pods that can serve clients. */}}
+{{- define "magnetar.serversMax" -}}
+{{- $broker := .Values.broker -}}
+{{- if eq .Values.mode "standalone" -}}
+1
+{{- else -}}
+{{- ternary $broker.autoscaling.maxReplicas $broker.replicas $broker.autoscaling.enabled -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "magnetar.tlsSecret" -}}
+{{- .Values.tls.secretName | default (printf "%s-tls" (include "magnetar.name" .)) -}}
+{{- end -}}
+
+{{/*
+Returns the ports that a broker or standalone opens, each with the flag that sets it.
+A port is "offered" if clients can use it. With tls.required, the plaintext HTTP port serves only the probes.
+*/}}
+{{- define "magnetar.ports" -}}
+{{- $tls := .Values.tls.enabled -}}
+{{- $plain := not (and $tls .Values.tls.required) -}}
+{{- $ports := list
+      (dict "name" "pulsar" "port" 6650 "flag" "broker-port" "offered" $plain)
+      (dict "name" "http" "port" 8080 "flag" "http-port" "offered" $plain) -}}
+{{- if $tls -}}
+  {{- $ports = append $ports (dict "name" "pulsar-tls" "port" 6651 "flag" "broker-tls-port" "offered" true) -}}
+  {{- $ports = append $ports (dict "name" "https" "port" 8443 "flag" "https-port" "offered" true) -}}
+{{- end -}}
+{{- if .Values.listeners.quic -}}
+  {{- $ports = append $ports (dict "name" "quic" "port" 6651 "protocol" "UDP" "offered" true) -}}
+{{- end -}}
+{{- if and .Values.listeners.kafka $plain -}}
+  {{- $ports = append $ports (dict "name" "kafka" "port" 9092 "flag" "kafka-port" "offered" true) -}}
+{{- end -}}
+{{- if and .Values.listeners.kafka $tls -}}
+  {{- $ports = append $ports (dict "name" "kafka-tls" "port" 9093 "flag" "kafka-tls-port" "offered" true) -}}
+{{- end -}}
+{{- toJson $ports -}}
+{{- end -}}
+
+{{/* Returns the offered ports as the ports of a Service. */}}
+{{- define "magnetar.servicePorts" -}}
+{{- $ports := list -}}
+{{- range include "magnetar.ports" . | fromJsonArray -}}
+  {{- if .offered }}{{ $ports = append $ports (pick . "name" "port" "protocol") }}{{ end -}}
+{{- end -}}
+{{- toJson $ports -}}
+{{- end -}}
+
+{{/* Returns a non-empty text if the external host replaces a pod's DNS name as its advertised address. */}}
+{{- define "magnetar.advertisesExternalHost" -}}
+{{- if and .Values.external.enabled (or .Values.external.advertiseToAll (eq .Values.mode "standalone")) }}true{{ end -}}
+{{- end -}}
+
+{{/* Returns the external host of one broker. Takes (root, index). */}}
+{{- define "magnetar.externalHost" -}}
+{{- (first .).Values.external.host | replace "{index}" (toString (last .)) -}}
+{{- end -}}
+
+{{/*
+Returns the ports of one broker's external Service. Takes (root, index).
+An additional listener exists only for Pulsar and Kafka, and uses TLS if that is enabled.
+*/}}
+{{- define "magnetar.externalPorts" -}}
+{{- $root := first . -}}
+{{- $index := last . -}}
+{{- $external := $root.Values.external -}}
+{{- $suffix := ternary "-tls" "" $root.Values.tls.enabled -}}
+{{- $ports := list -}}
+{{- range include "magnetar.servicePorts" $root | fromJsonArray -}}
+  {{- if or (include "magnetar.advertisesExternalHost" $root) (has .name (list (print "pulsar" $suffix) (print "kafka" $suffix))) -}}
+    {{- if eq $external.type "NodePort" -}}
+      {{- $_ := set . "nodePort" (add $external.firstNodePort (mul 2 $index) (len $ports)) -}}
+    {{- end -}}
+    {{- $ports = append $ports . -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $ports -}}
+{{- end -}}
+
+{{/* Returns the config file with the external addresses of one broker. Takes (root, index). */}}
+{{- define "magnetar.externalConfig" -}}
+{{- $root := first . -}}
+{{- $host := include "magnetar.externalHost" . -}}
+[{{ include "magnetar.server" $root }}]
+{{- if include "magnetar.advertisesExternalHost" $root }}
+advertise = {{ quote $host }}
+{{- else }}
+  {{- range include "magnetar.externalPorts" . | fromJsonArray }}
+    {{- $address := printf "%s:%d" $host (.nodePort | default .port | int) }}
+    {{- if hasPrefix "kafka" .name }}
+{{ .name }}-advertise = {{ quote $address }}
+    {{- else }}
+listeners = "external={{ ternary "pulsar+ssl" "pulsar" $root.Values.tls.enabled }}://{{ $address }}"
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* Returns the ordinals of the bookies that this upgrade removes. */}}
+{{- define "magnetar.removedBookies" -}}
+{{- $removed := list -}}
+{{- if eq .Values.mode "cluster" -}}
+  {{- $before := .Values.bookie.previousReplicas -}}
+  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "magnetar.componentName" (list . "bookie")) -}}
+    {{- $before = .spec.replicas -}}
+  {{- end -}}
+  {{- $removed = untilStep (int .Values.bookie.replicas) (int $before) 1 -}}
+{{- end -}}
+{{- toJson $removed -}}
+{{- end -}}

@@ -1,0 +1,66 @@
+{{- if eq .Values.mode "cluster" }}
+{{- $component := list . "bookie" }}
+{{- $name := include "magnetar.componentName" $component }}
+{{- $bookie := .Values.bookie }}
+{{- $files := include "magnetar.files" $component | fromJson }}
+
+{{- $flags := dict "port" 3181 "http-port" 8000 "journal-dir" "/journal/data" "ledger-dir" "/ledgers/data" }}
+{{- $flags = merge $flags (include "magnetar.commonFlags" $component | fromJson) }}
+{{- $_ := set $flags "advertise" (include "magnetar.ownName" $component) }}
+{{- if $bookie.zonesAsRacks }}{{ $_ := set $flags "rack" "/$(POD_ZONE)" }}{{ end }}
+{{ include "magnetar.headlessService" (append $component (list (dict "name" "bookie" "port" 3181) (dict "name" "http" "port" 8000))) }}
+---
+{{ include "magnetar.disruptionBudget" $component }}
+---
+# All zones share one StatefulSet. With one for each zone, an update would restart a bookie in every zone at once.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "magnetar.metadata" (append $component $name) | nindent 2 }}
+spec:
+  serviceName: {{ $name }}
+  replicas: {{ $bookie.replicas }}
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "magnetar.selector" $component | nindent 6 }}
+  template:
+    metadata:
+      {{- include "magnetar.podMetadata" $component | nindent 6 }}
+    spec:
+      terminationGracePeriodSeconds: 60
+      {{- include "magnetar.podSettings" $component | nindent 6 }}
+      {{- include "magnetar.spread" $component | nindent 6 }}
+      containers:
+        - name: bookie
+          {{- include "magnetar.image" . | nindent 10 }}
+          args:
+            - bookie
+            {{- include "magnetar.argumentsWithSettings" (append $component $flags) | nindent 12 }}
+          env:
+            {{- include "magnetar.env" $component | nindent 12 }}
+            {{- if $bookie.zonesAsRacks }}
+            - name: POD_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- end }}
+          ports:
+            - {name: bookie, containerPort: 3181}
+            - {name: http, containerPort: 8000}
+          readinessProbe:
+            httpGet: {path: /api/v1/bookie/is_ready, port: http}
+            periodSeconds: 5
+          resources: {{ toJson $bookie.resources }}
+          volumeMounts:
+            - {name: journal, mountPath: /journal}
+            - {name: ledgers, mountPath: /ledgers}
+            {{- with $files.mounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      {{- with $files.volumes }}
+      volumes:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+  volumeClaimTemplates:
+    {{- include "magnetar.claim" (list "journal" $bookie.journal) | nindent 4 }}
+    {{- include "magnetar.claim" (list "ledgers" $bookie.ledgers) | nindent 4 }}
+{{- end }}

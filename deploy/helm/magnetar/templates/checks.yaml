@@ -1,0 +1,108 @@
+{{- /* Rejects combinations of values that cannot work. values.schema.json checks each value by itself. */ -}}
+{{- $isCluster := eq .Values.mode "cluster" }}
+{{- $tls := .Values.tls }}
+{{- $auth := .Values.auth }}
+{{- $external := .Values.external }}
+{{- $etcd := .Values.etcd }}
+{{- $monitor := .Values.serviceMonitor }}
+{{- $name := include "magnetar.name" . }}
+
+{{- /* A StatefulSet's name can have 52 characters, and the longest suffix is "-standalone". */}}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,39}[a-z0-9])?$" $name) }}
+  {{- fail (printf "the name %s must start with a letter and have at most 41 letters, digits and hyphens; choose another release name or set fullnameOverride" $name) }}
+{{- end }}
+
+{{- if and $tls.enabled (eq (empty $tls.secretName) (empty $tls.issuerRef)) }}
+  {{- fail "tls.enabled requires exactly one of tls.secretName and tls.issuerRef" }}
+{{- end }}
+{{- if and (not $tls.enabled) (or $tls.secretName $tls.issuerRef) }}
+  {{- fail "tls.secretName and tls.issuerRef have no effect without tls.enabled" }}
+{{- end }}
+{{- if and .Values.listeners.quic (not $tls.enabled) }}
+  {{- fail "listeners.quic requires tls.enabled" }}
+{{- end }}
+
+{{- $hasFiles := or $auth.tokenPublicKeyFile $auth.tokenSecretFile $auth.passwordsFile }}
+{{- if $auth.enabled }}
+  {{- if and $isCluster (not $tls.enabled) }}
+    {{- fail "auth.enabled requires tls.enabled in a cluster, because brokers and bookies authenticate with their certificate" }}
+  {{- end }}
+  {{- if and $auth.clientCertificates (not $tls.enabled) }}
+    {{- fail "auth.clientCertificates requires tls.enabled" }}
+  {{- end }}
+  {{- if ne (empty $hasFiles) (empty $auth.secretName) }}
+    {{- fail "auth.secretName must be set together with auth.tokenPublicKeyFile, auth.tokenSecretFile or auth.passwordsFile" }}
+  {{- end }}
+  {{- if not (or $isCluster $hasFiles $auth.tokenIssuer $auth.clientCertificates (get .Values.standalone.settings "auth-token-jwks")) }}
+    {{- fail "auth.enabled requires a method: a file in auth.secretName, auth.tokenIssuer or auth.clientCertificates" }}
+  {{- end }}
+  {{- if and $auth.tokenIssuer (not (or $auth.tokenAudience $auth.tokenPublicKeyFile $auth.tokenSecretFile)) }}
+    {{- fail "auth.tokenIssuer requires auth.tokenAudience, because an identity provider also signs tokens for other services" }}
+  {{- end }}
+  {{- if and $monitor.enabled (not (or $monitor.tokenSecretName $monitor.certificateSecretName)) }}
+    {{- fail "with auth.enabled, Prometheus needs serviceMonitor.tokenSecretName or serviceMonitor.certificateSecretName" }}
+  {{- end }}
+{{- else if or $hasFiles $auth.secretName $auth.tokenIssuer $auth.clientCertificates }}
+  {{- fail "an authentication method is configured, but it has no effect without auth.enabled" }}
+{{- end }}
+
+{{- if $external.enabled }}
+  {{- $servers := include "magnetar.serversMax" . | int }}
+  {{- if not $external.host }}
+    {{- fail "external.enabled requires external.host, for example broker-{index}.example.com" }}
+  {{- end }}
+  {{- if not (or $external.allowInsecure (and $tls.enabled $tls.required $auth.enabled)) }}
+    {{- fail "external.enabled requires tls.enabled, tls.required and auth.enabled; on a trusted network, set external.allowInsecure instead" }}
+  {{- end }}
+  {{- if eq $external.type "NodePort" }}
+    {{- if include "magnetar.advertisesExternalHost" . }}
+      {{- fail "a standalone and external.advertiseToAll require external.type LoadBalancer, because they advertise the ports that they listen on" }}
+    {{- end }}
+    {{- if $external.sourceRanges }}
+      {{- fail "external.sourceRanges requires external.type LoadBalancer" }}
+    {{- end }}
+  {{- else if and (gt $servers 1) (not (contains "{index}" $external.host)) }}
+    {{- fail "external.host must contain {index}, because each broker has its own load balancer" }}
+  {{- end }}
+  {{- $role := include "magnetar.server" . }}
+  {{- range $flag, $_ := (get .Values $role).settings }}
+    {{- if contains (printf "\n%s = " $flag) (include "magnetar.externalConfig" (list $ 0)) }}
+      {{- fail (printf "%s.settings.%s is not allowed, because the chart sets it from external.host" $role $flag) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- if $isCluster }}
+  {{- $autoscaling := .Values.broker.autoscaling }}
+  {{- if and $autoscaling.enabled (gt (int $autoscaling.minReplicas) (int $autoscaling.maxReplicas)) }}
+    {{- fail "broker.autoscaling.minReplicas must not be greater than maxReplicas" }}
+  {{- end }}
+  {{- if and $autoscaling.enabled (not (dig "requests" "cpu" "" (.Values.broker.resources | default dict))) }}
+    {{- fail "broker.autoscaling requires broker.resources.requests.cpu" }}
+  {{- end }}
+
+  {{- $ensemble := get .Values.broker.settings "ensemble" | default 3 | int }}
+  {{- if lt (int .Values.bookie.replicas) $ensemble }}
+    {{- fail (printf "bookie.replicas must be at least the ensemble size, which is %d; to run fewer bookies, lower ensemble, write-quorum and ack-quorum in broker.settings" $ensemble) }}
+  {{- end }}
+  {{- if and .Values.bookie.zonesAsRacks (not .Values.bookie.podsHaveZoneLabel) (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
+    {{- fail "bookie.zonesAsRacks requires Kubernetes 1.35, which gives each pod its node's zone label; if something else does that, set bookie.podsHaveZoneLabel" }}
+  {{- end }}
+
+  {{- if ne (empty $etcd.user) (empty $etcd.passwordSecretName) }}
+    {{- fail "etcd.user and etcd.passwordSecretName must be set together" }}
+  {{- end }}
+  {{- if not $etcd.endpoints }}
+    {{- if or $etcd.user (not $etcd.clientCertificate) }}
+      {{- fail "etcd.user and etcd.clientCertificate apply only to an existing etcd; set etcd.endpoints" }}
+    {{- end }}
+    {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "magnetar.componentName" (list . "etcd")) }}
+      {{- if ne (int .spec.replicas) (int $etcd.replicas) }}
+        {{- fail (printf "etcd.replicas must stay %d, because the chart cannot add or remove etcd members" (int .spec.replicas)) }}
+      {{- end }}
+      {{- if ne (contains "--peer-cert-file" (toJson .spec.template)) (not (empty $etcd.tlsSecretName)) }}
+        {{- fail "etcd.tlsSecretName cannot be added or removed after installation, because the etcd members have stored each other's URLs" }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,100 @@
+{{- if and (eq .Values.mode "cluster") (not .Values.etcd.endpoints) }}
+{{- $component := list . "etcd" }}
+{{- $name := include "magnetar.componentName" $component }}
+{{- $etcd := .Values.etcd }}
+{{- $files := include "magnetar.files" $component | fromJson }}
+{{- $scheme := ternary "http" "https" (empty $etcd.tlsSecretName) }}
+
+{{- $members := list }}
+{{- range until (int $etcd.replicas) }}
+  {{- $members = append $members (printf "%s-%d=%s://%s-%d.%s:2380" $name . $scheme $name . $name) }}
+{{- end }}
+{{- $flags := dict
+      "name" "$(POD_NAME)"
+      "data-dir" "/data/etcd"
+      "listen-client-urls" (printf "%s://0.0.0.0:2379" $scheme)
+      "advertise-client-urls" (printf "%s://$(POD_NAME).%s:2379" $scheme $name)
+      "listen-peer-urls" (printf "%s://0.0.0.0:2380" $scheme)
+      "initial-advertise-peer-urls" (printf "%s://$(POD_NAME).%s:2380" $scheme $name)
+      "listen-metrics-urls" "http://0.0.0.0:2381"
+      "initial-cluster" $members }}
+{{- if $etcd.tlsSecretName }}
+  {{- range list "" "peer-" }}
+    {{- $_ := set $flags (print . "cert-file") "/etc/magnetar/etcd-tls/tls.crt" }}
+    {{- $_ := set $flags (print . "key-file") "/etc/magnetar/etcd-tls/tls.key" }}
+    {{- $_ := set $flags (print . "trusted-ca-file") "/etc/magnetar/etcd-tls/ca.crt" }}
+    {{- $_ := set $flags (print . "client-cert-auth") true }}
+  {{- end }}
+{{- end }}
+{{ include "magnetar.headlessService" (append $component (list (dict "name" "client" "port" 2379) (dict "name" "peer" "port" 2380))) }}
+---
+{{ include "magnetar.disruptionBudget" $component }}
+{{- if $etcd.networkPolicy }}
+---
+# Whoever can write to etcd controls the cluster, including its permissions. Only the port for health and metrics is open.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "magnetar.metadata" (append $component $name) | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "magnetar.selector" $component | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {{ omit (include "magnetar.selector" $component | fromYaml) "app.kubernetes.io/component" | toJson }}
+    - ports: [{port: 2381}]
+{{- end }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "magnetar.metadata" (append $component $name) | nindent 2 }}
+spec:
+  serviceName: {{ $name }}
+  replicas: {{ $etcd.replicas }}
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "magnetar.selector" $component | nindent 6 }}
+  template:
+    metadata:
+      {{- include "magnetar.podMetadata" $component | nindent 6 }}
+    spec:
+      {{- include "magnetar.podSettings" $component | nindent 6 }}
+      {{- include "magnetar.spread" $component | nindent 6 }}
+      containers:
+        - name: etcd
+          image: {{ quote $etcd.image }}
+          securityContext: {{ toJson .Values.containerSecurityContext }}
+          command:
+            - etcd
+            {{- include "magnetar.argumentsWithSettings" (append $component $flags) | nindent 12 }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- with $etcd.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          readinessProbe:
+            httpGet: {path: /health, port: metrics}
+            periodSeconds: 5
+          resources: {{ toJson $etcd.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            {{- with $files.mounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      {{- with $files.volumes }}
+      volumes:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+  volumeClaimTemplates:
+    {{- include "magnetar.claim" (list "data" $etcd.storage) | nindent 4 }}
+{{- end }}

@@ -1,0 +1,95 @@
+{{- /* Runs the pods that serve clients: the brokers of a cluster, or a standalone. */ -}}
+{{- $role := include "magnetar.server" . }}
+{{- $component := list . $role }}
+{{- $name := include "magnetar.componentName" $component }}
+{{- $isCluster := eq .Values.mode "cluster" }}
+{{- $ports := include "magnetar.ports" . | fromJsonArray }}
+{{- $servicePorts := include "magnetar.servicePorts" . | fromJsonArray }}
+{{- $files := include "magnetar.files" $component | fromJson }}
+{{- $mounts := $files.mounts | default list }}
+
+{{- $flags := include "magnetar.commonFlags" $component | fromJson }}
+{{- $_ := set $flags "quic" .Values.listeners.quic }}
+{{- $_ := set $flags "otlp-endpoint" .Values.tracing.otlpEndpoint }}
+{{- range $ports }}
+  {{- if .flag }}{{ $_ := set $flags .flag .port }}{{ end }}
+{{- end }}
+{{- if not (include "magnetar.advertisesExternalHost" .) }}
+  {{- $_ := set $flags "advertise" (include "magnetar.ownName" $component) }}
+{{- end }}
+{{- if .Values.external.enabled }}
+  {{- $_ := set $flags "config" "/etc/magnetar/external/$(POD_NAME).toml" }}
+{{- end }}
+{{- if not $isCluster }}
+  {{- /* The root of a volume can contain lost+found, so the data is in a directory below it. */}}
+  {{- $_ := set $flags "data-dir" "/data/magnetar" }}
+  {{- $mounts = prepend $mounts (dict "name" "data" "mountPath" "/data") }}
+{{- end }}
+{{ include "magnetar.headlessService" (append $component $servicePorts) }}
+---
+# Clients inside Kubernetes use this Service in their service URL.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "magnetar.metadata" (list . "clients" (include "magnetar.name" .)) | nindent 2 }}
+spec:
+  selector:
+    {{- include "magnetar.selector" $component | nindent 4 }}
+  ports:
+    {{- toYaml $servicePorts | nindent 4 }}
+{{- if $isCluster }}
+---
+{{ include "magnetar.disruptionBudget" $component }}
+{{- end }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "magnetar.metadata" (append $component $name) | nindent 2 }}
+spec:
+  serviceName: {{ $name }}
+  {{- if not (and $isCluster .Values.broker.autoscaling.enabled) }}
+  replicas: {{ include "magnetar.serversMax" . }}
+  {{- end }}
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "magnetar.selector" $component | nindent 6 }}
+  template:
+    metadata:
+      {{- include "magnetar.podMetadata" $component | nindent 6 }}
+    spec:
+      # This is longer than the 20 s that handing over all bundles may take.
+      terminationGracePeriodSeconds: 30
+      {{- include "magnetar.podSettings" $component | nindent 6 }}
+      {{- if $isCluster }}
+      {{- include "magnetar.spread" $component | nindent 6 }}
+      {{- end }}
+      containers:
+        - name: {{ $role }}
+          {{- include "magnetar.image" . | nindent 10 }}
+          args:
+            - {{ $role }}
+            {{- include "magnetar.argumentsWithSettings" (append $component $flags) | nindent 12 }}
+          env:
+            {{- include "magnetar.env" $component | nindent 12 }}
+          ports:
+            {{- range $ports }}
+            - {name: {{ .name }}, containerPort: {{ .port }}{{ with .protocol }}, protocol: {{ . }}{{ end }}}
+            {{- end }}
+          readinessProbe:
+            httpGet: {path: /status.html, port: http}
+            periodSeconds: 5
+          resources: {{ toJson (get .Values $role).resources }}
+          {{- with $mounts }}
+          volumeMounts:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
+      {{- with $files.volumes }}
+      volumes:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+  {{- if not $isCluster }}
+  volumeClaimTemplates:
+    {{- include "magnetar.claim" (list "data" .Values.standalone.storage) | nindent 4 }}
+  {{- end }}

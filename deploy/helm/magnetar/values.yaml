@@ -1,0 +1,197 @@
+# Default values of the Magnetar chart. docs/kubernetes.md explains how they work together.
+
+# "cluster" runs brokers, bookies and etcd. "standalone" runs the whole system in one pod with one volume.
+mode: cluster
+
+# Prefix of all object names. The default is the release name, followed by "-magnetar" unless it contains that word.
+fullnameOverride: ""
+# DNS domain of the Kubernetes cluster. It is part of each bookie's permanent id, so never change it after installation.
+clusterDomain: cluster.local
+
+# The defaults find the image that `docker build -f deploy/docker/Dockerfile -t magnetar .` builds, if the nodes have it.
+image:
+  repository: magnetar
+  tag: latest
+  pullPolicy: IfNotPresent
+  # Names of the Secrets with registry credentials.
+  pullSecrets: []
+
+# IP address that brokers, bookies and a standalone listen on. Use "::" if pods have IPv6 addresses.
+bind: 0.0.0.0
+# Log filter in the format of RUST_LOG, for example "warn,audit=info".
+logLevel: ""
+# Set this to "json" to log one JSON object per line.
+logFormat: ""
+tracing:
+  # URL of an OpenTelemetry collector's OTLP/HTTP port, to which brokers send traces. Tracing is off while this is empty.
+  otlpEndpoint: ""
+
+# The Pulsar protocol (6650) and HTTP (8080) are always on. TLS adds the ports 6651 and 8443.
+listeners:
+  # Serves the Pulsar protocol over QUIC on UDP port 6651. This requires TLS.
+  quic: false
+  # Serves the Kafka protocol on port 9092, and with TLS on port 9093.
+  kafka: false
+
+tls:
+  enabled: false
+  # Rejects requests without TLS, except health probes. The Services then offer only the TLS ports.
+  required: true
+  # Name of a Secret with tls.crt, tls.key and ca.crt. Set either this or issuerRef.
+  secretName: ""
+  # A cert-manager issuer, for example {kind: Issuer, name: magnetar-ca}. The chart then requests the certificate.
+  issuerRef: {}
+  # Additional DNS names for the certificate that the chart requests.
+  extraDnsNames: []
+
+auth:
+  # In a cluster this requires TLS, because brokers and bookies authenticate to each other with their certificate.
+  enabled: false
+  superusers: [admin]
+  # Common name of the certificate of brokers and bookies. In a cluster, the chart makes it a superuser.
+  memberRole: member
+  metricsRoles: []
+  proxyRoles: []
+  anonymousRole: ""
+  # Makes a standalone accept client certificates that ca.crt verifies. A cluster always accepts them.
+  clientCertificates: false
+  # Name of the Secret that contains the files which the next three values name.
+  secretName: ""
+  # Key in that Secret with the public keys that verify tokens, for example public.key.
+  tokenPublicKeyFile: ""
+  # Key in that Secret with the secret that verifies tokens.
+  tokenSecretFile: ""
+  # Key in that Secret with an htpasswd file.
+  passwordsFile: ""
+  # Issuer and audience that tokens must have. Without a key file, keys are fetched from the issuer's URL (OpenID Connect).
+  tokenIssuer: ""
+  tokenAudience: ""
+
+# Access from outside Kubernetes. Each broker gets its own Service, because clients are redirected to a topic's broker.
+external:
+  enabled: false
+  # LoadBalancer or NodePort.
+  type: LoadBalancer
+  # Host name or IP address under which clients reach a broker. {index} stands for the broker's number, counted from 0.
+  host: ""
+  # false: Pulsar clients outside select the listener name "external", and traffic inside Kubernetes stays there.
+  # true: the external host is the broker's only address, for all protocols and for other brokers. A standalone always works so.
+  advertiseToAll: false
+  # With NodePort, broker N gets the port firstNodePort + 2N for Pulsar and the following port for Kafka.
+  firstNodePort: 30650
+  # Annotations of each Service. {index} and {host} in a value are replaced.
+  annotations: {}
+  # Address ranges that may connect to the load balancers.
+  sourceRanges: []
+  # Permits external access without TLS or without authentication.
+  allowInsecure: false
+
+# Creates ServiceMonitors for the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  # Labels by which your Prometheus selects ServiceMonitors.
+  labels: {}
+  interval: 30s
+  # /metrics/summary has a bounded size. /metrics/ has every topic and subscription.
+  brokerPath: /metrics/summary
+  # With authentication, set one of these two. The role must be in auth.metricsRoles.
+  # Name of a Secret with a token under the key "token".
+  tokenSecretName: ""
+  # Name of a Secret with a client certificate in tls.crt and tls.key.
+  certificateSecretName: ""
+
+# The defaults of these two values satisfy the "restricted" Pod Security Standard. They apply to every pod.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10000
+  runAsGroup: 10000
+  fsGroup: 10000
+  # Without this, Kubernetes changes the owner of every stored file at each start.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+broker:
+  # This is ignored while autoscaling is enabled.
+  replicas: 2
+  autoscaling:
+    enabled: false
+    minReplicas: 2
+    maxReplicas: 6
+    # Target CPU use, in percent of resources.requests.cpu.
+    cpuPercent: 70
+  # Any other flag of `magnetar broker`, without its dashes. For example: {lease: 5, kafka-partitions: 3}
+  settings: {}
+  # A process sizes its buffers and caches from the memory limit.
+  resources:
+    requests: {cpu: "1", memory: 512Mi}
+    limits: {memory: 2Gi}
+  # "required" puts each pod on its own node. "preferred" does so if there are enough nodes.
+  antiAffinity: preferred
+  # The sections bookie, etcd and standalone accept the following values too.
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
+bookie:
+  # Each entry has three replicas. The fourth bookie lets new topics accept messages while one bookie is down.
+  # If you lower this number, `helm upgrade` first copies the data of the removed bookies to the others.
+  replicas: 4
+  # Number of bookies that run now. Set it for one upgrade when you lower replicas with a tool that uses `helm template`.
+  previousReplicas: 0
+  # Spreads the bookies evenly over the zones, and uses each bookie's zone as its rack.
+  zonesAsRacks: false
+  # Confirms that pods get their node's label topology.kubernetes.io/zone although Kubernetes is older than 1.35.
+  podsHaveZoneLabel: false
+  # An empty storageClass selects the default class.
+  journal: {size: 10Gi, storageClass: ""}
+  ledgers: {size: 100Gi, storageClass: ""}
+  # Any other flag of `magnetar bookie`, without its dashes.
+  settings: {}
+  resources:
+    requests: {cpu: "1", memory: 1Gi}
+    limits: {memory: 2Gi}
+  antiAffinity: required
+
+etcd:
+  # The host:port of every member of an existing etcd. While this list is empty, the chart runs its own etcd.
+  endpoints: []
+  # Name of a Secret with ca.crt, tls.crt and tls.key. It enables mutual TLS, for an existing etcd or for the chart's own.
+  tlsSecretName: ""
+  # Set this to false if an existing etcd needs no client certificate. The Secret then needs only ca.crt.
+  clientCertificate: true
+  # User of an existing etcd, and the name of a Secret with its password under the key "password".
+  user: ""
+  passwordSecretName: ""
+
+  # The remaining values configure the chart's own etcd. The number of members cannot be changed after installation.
+  replicas: 3
+  image: gcr.io/etcd-development/etcd:v3.5.21
+  storage: {size: 8Gi, storageClass: ""}
+  # Lets only the pods of this release connect to etcd.
+  networkPolicy: true
+  # Flags of etcd, without their dashes.
+  settings:
+    auto-compaction-mode: periodic
+    auto-compaction-retention: 1h
+    # The quota is half of the volume; the rest holds the log and snapshots. At the quota, etcd rejects all writes.
+    quota-backend-bytes: 4294967296
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+  antiAffinity: preferred
+
+standalone:
+  storage: {size: 20Gi, storageClass: ""}
+  # Any other flag of `magnetar standalone`, without its dashes.
+  settings: {}
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+    limits: {memory: 2Gi}

@@ -1,0 +1,123 @@
+"""Runs Helm on the chart, and defines the sets of values that the suites share."""
+
+import json
+import os
+import pathlib
+import re
+import subprocess
+import tempfile
+from typing import Any
+
+import yaml
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+CHART = str(ROOT / "deploy/helm/magnetar")
+NAMESPACE = "messaging"
+# Timeout in seconds for anything that should take a moment, long enough for a busy machine.
+TIMEOUT = 60
+
+Object = dict[str, Any]
+
+SECURED: Object = {
+    "tls": {"enabled": True, "issuerRef": {"kind": "Issuer", "name": "magnetar-ca"}},
+    "auth": {
+        "enabled": True,
+        "secretName": "token-keys",
+        "tokenPublicKeyFile": "public.key",
+        "metricsRoles": ["prometheus"],
+    },
+    "listeners": {"quic": True, "kafka": True},
+    "serviceMonitor": {"enabled": True, "tokenSecretName": "prometheus-token"},
+}
+# The tests find the Service of an external host through this annotation, as a DNS controller would.
+HOST_ANNOTATION = "example.com/hostname"
+EXTERNAL: Object = {"enabled": True, "host": "broker-{index}.example.com", "annotations": {HOST_ANNOTATION: "{host}"}}
+
+VALUE_SETS: dict[str, Object] = {
+    "default": {},
+    "standalone": {"mode": "standalone"},
+    "secured-standalone": SECURED | {"mode": "standalone", "external": EXTERNAL},
+    "secured": SECURED
+    | {
+        "external": EXTERNAL,
+        "broker": {"autoscaling": {"enabled": True, "maxReplicas": 3}},
+        "bookie": {"zonesAsRacks": True, "podsHaveZoneLabel": True},
+        "etcd": {"tlsSecretName": "etcd-tls"},
+    },
+    "node-ports": {
+        "listeners": {"kafka": True},
+        "external": EXTERNAL | {"type": "NodePort", "host": "nodes.example.com", "allowInsecure": True},
+    },
+    "customised": {
+        "image": {"tag": "2", "pullSecrets": ["registry"]},
+        "logFormat": "json",
+        "logLevel": "warn,audit=info",
+        "tracing": {"otlpEndpoint": "http://collector:4318"},
+        "tls": {"enabled": True, "required": False, "secretName": "own-certificate"},
+        "listeners": {"kafka": True, "quic": True},
+        "external": EXTERNAL | {"advertiseToAll": True, "allowInsecure": True, "sourceRanges": ["192.0.2.0/24"]},
+        "etcd": {"endpoints": ["a:2379", "b:2379"], "tlsSecretName": "etcd", "user": "u", "passwordSecretName": "p"},
+        "bookie": {
+            "previousReplicas": 6,
+            "journal": {"storageClass": "fast"},
+            "nodeSelector": {"disks": "fast"},
+            "tolerations": [{"key": "storage", "operator": "Exists"}],
+            "podLabels": {"team": "messaging"},
+            "podAnnotations": {"example.com/note": "1"},
+            "extraEnv": [{"name": "SSL_CERT_FILE", "value": "/trust/ca.crt"}],
+            "extraVolumes": [{"name": "trust", "configMap": {"name": "trust"}}],
+            "extraVolumeMounts": [{"name": "trust", "mountPath": "/trust"}],
+        },
+    },
+}
+
+
+def helm(*words: str, values: Object | None = None, kubeconfig: str = os.devnull) -> subprocess.CompletedProcess[str]:
+    """Runs Helm without the user's configuration, so that it can reach no cluster but that of `kubeconfig`."""
+    with tempfile.TemporaryDirectory() as home:
+        return subprocess.run(
+            [os.environ["MAGNETAR_HELM"], *words, *([] if values is None else ["--values", "-"])],
+            input=json.dumps(values),
+            env={"HOME": home, "KUBECONFIG": kubeconfig},
+            capture_output=True,
+            text=True,
+            timeout=3 * TIMEOUT,
+            check=False,
+        )
+
+
+def template(values: Object, *flags: str, release: str = "magnetar") -> subprocess.CompletedProcess[str]:
+    return helm("template", release, CHART, "--namespace", NAMESPACE, *flags, values=values)
+
+
+def parse(text: str) -> list[Object]:
+    return [document for document in yaml.safe_load_all(text) if document]
+
+
+def render(values: Object, release: str = "magnetar") -> list[Object]:
+    done = template(values, "--kube-version", "1.35.0", release=release)
+    assert done.returncode == 0, done.stderr
+    return parse(done.stdout)
+
+
+def plain_manifests() -> list[Object]:
+    return [each for file in sorted((ROOT / "deploy/kubernetes").glob("*.yaml")) for each in parse(file.read_text())]
+
+
+def documented_values() -> list[Object]:
+    """Returns the examples of values in the manual."""
+    page = (ROOT / "docs/kubernetes.md").read_text()
+    return [yaml.safe_load(block) for block in re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)]
+
+
+def of_kind(objects: list[Object], *kinds: str) -> list[Object]:
+    return [each for each in objects if each["kind"] in kinds]
+
+
+def find(objects: list[Object], kind: str, name: str) -> Object:
+    (found,) = (each for each in of_kind(objects, kind) if each["metadata"]["name"] == name)
+    return found
+
+
+def matches(selector: dict[str, str], labels: dict[str, str]) -> bool:
+    return selector.items() <= labels.items()

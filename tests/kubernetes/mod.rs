@@ -1,0 +1,30 @@
+//! Tests the Helm chart and the plain manifests. Each test runs one Python suite next to this file. No pod
+//! runs: a real API server checks the objects, and their containers are started as local processes.
+
+use anyhow::Result;
+use magnetar_tests::etcd;
+use magnetar_tests::python::{run_suite, variable};
+
+fn helm() -> Result<(), String> {
+    variable("MAGNETAR_HELM").map(drop)
+}
+
+fn helm_and_etcd() -> Result<(), String> {
+    helm().and(etcd::program().map(drop))
+}
+
+#[test]
+fn the_chart_rejects_bad_values_and_agrees_with_the_manifests() -> Result<()> {
+    run_suite("kubernetes", "chart", helm())
+}
+
+#[test]
+fn an_api_server_accepts_the_objects_and_a_bookie_is_removed_safely() -> Result<()> {
+    let needs = helm_and_etcd().and(variable("MAGNETAR_KUBE_APISERVER").map(drop));
+    run_suite("kubernetes", "apiserver", needs)
+}
+
+#[test]
+fn the_rendered_containers_run_and_deliver_messages() -> Result<()> {
+    run_suite("kubernetes", "processes", helm_and_etcd())
+}

@@ -1,0 +1,146 @@
+"""Sends the objects to a real API server, and installs and upgrades the chart there."""
+
+import concurrent.futures
+import unittest
+
+from apiserver import ApiServer
+from chart import (
+    CHART,
+    NAMESPACE,
+    TIMEOUT,
+    VALUE_SETS,
+    documented_values,
+    of_kind,
+    parse,
+    plain_manifests,
+    render,
+)
+from host import wait_for
+from pods import DOMAIN, Pods
+
+
+def pod_of(workload):
+    """Returns the pod that the workload's controller would create."""
+    template = workload["spec"]["template"]
+    claims = [claim["metadata"]["name"] for claim in workload["spec"].get("volumeClaimTemplates", [])]
+    volumes = [{"name": name, "persistentVolumeClaim": {"claimName": name}} for name in claims]
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": template["metadata"] | {"name": workload["metadata"]["name"] + "-0"},
+        "spec": template["spec"] | {"volumes": template["spec"].get("volumes", []) + volumes},
+    }
+
+
+class ApiServerTest(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.server = cls.enterClassContext(ApiServer())
+        cls.server.start()
+        cls.server.restricted_namespace("trial")
+        cls.rendered = {name: render(values, release=name) for name, values in VALUE_SETS.items()}
+        cls.rendered |= {f"example {number}": render(values) for number, values in enumerate(documented_values())}
+        cls.rendered["plain"] = plain_manifests()
+
+    def deploy(self, namespace, values):
+        return self.server.helm(
+            *f"upgrade --install magnetar {CHART} --namespace {namespace} --timeout {2 * TIMEOUT}s".split(),
+            values=values,
+        )
+
+    def install(self, namespace, values):
+        self.server.restricted_namespace(namespace)
+        done = self.deploy(namespace, values)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stdout
+
+    def test_every_object_is_accepted_without_a_warning(self):
+        for name, objects in self.rendered.items():
+            for each in objects:
+                with self.subTest(values=name, kind=each["kind"], name=each["metadata"]["name"]):
+                    status, text = self.server.try_to_create("trial", each)
+                    self.assertEqual(status, 201, text)
+
+    def test_every_pod_is_admitted_at_the_restricted_level(self):
+        for name, objects in self.rendered.items():
+            for workload in of_kind(objects, "StatefulSet", "Job"):
+                with self.subTest(values=name, name=workload["metadata"]["name"]):
+                    status, text = self.server.try_to_create("trial", pod_of(workload))
+                    self.assertEqual(status, 201, text)
+
+    def test_a_pod_without_the_security_context_is_refused(self):
+        (workload,) = of_kind(self.rendered["standalone"], "StatefulSet")
+        pod = pod_of(workload)
+        del pod["spec"]["securityContext"]
+        status, text = self.server.try_to_create("trial", pod)
+        self.assertEqual(status, 403, text)
+        self.assertIn("violates PodSecurity", text)
+
+    def test_an_upgrade_secures_a_release_but_cannot_change_its_etcd_members(self):
+        self.assertIn("pulsar://magnetar.upgraded.svc:6650", self.install("upgraded", {}))
+        secured = VALUE_SETS["secured"] | {"etcd": {}}
+        done = self.deploy("upgraded", secured)
+        self.assertIn("pulsar+ssl://broker-2.example.com:6651", done.stdout, done.stderr)
+        self.assertIn("etcd.replicas must stay 3", self.deploy("upgraded", {"etcd": {"replicas": 5}}).stderr)
+        self.assertIn("cannot be added or removed", self.deploy("upgraded", VALUE_SETS["secured"]).stderr)
+
+    def wait_for_job(self, name, upgrade):
+        def job():
+            self.assertFalse(upgrade.done(), f"the upgrade ended without the Job {name}")
+            return self.server.get(f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs/{name}")
+
+        return wait_for(job, lambda: f"there is no Job {name}")
+
+    def complete(self, job):
+        time = job["metadata"]["creationTimestamp"]
+        conditions = [{"type": kind, "status": "True"} for kind in ("SuccessCriteriaMet", "Complete")]
+        status = {"startTime": time, "completionTime": time, "succeeded": 1, "conditions": conditions}
+        path = f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs/{job['metadata']['name']}/status"
+        code, text = self.server.request("PATCH", path, {"status": status})
+        self.assertEqual(code, 200, text)
+
+    def bookies(self):
+        return self.server.get(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/magnetar-bookie")["spec"]["replicas"]
+
+    def test_a_bookie_is_drained_before_it_stops_and_forgotten_afterwards(self):
+        # Each message has one replica, so a bookie that stopped without a drain would take messages with it.
+        values = {
+            "etcd": {"replicas": 1, "tlsSecretName": "etcd-tls"},
+            "broker": {"replicas": 1, "settings": {"ensemble": 1, "write-quorum": 1, "ack-quorum": 1}},
+            "bookie": {"replicas": 2, "settings": {"open-ledger-grace": 1}},
+        }
+        self.install(NAMESPACE, values)
+        manifest = self.server.helm("get", "manifest", "magnetar", "--namespace", NAMESPACE).stdout
+        pods = self.enterContext(Pods(parse(manifest)))
+        pods.issue("etcd-tls", "etcd", ["*.magnetar-etcd"], ["serverAuth", "clientAuth"])
+        # The bookie that will be removed is the only one while the message is published.
+        remaining = pods.pods.pop("magnetar-bookie-0")
+        pods.start()
+        service = pods.local(f"--service-url pulsar://magnetar.{DOMAIN}:6650")
+        admin = pods.local(f"--admin-url http://magnetar.{DOMAIN}:8080")
+        pods.magnetar(f"admin topics create-subscription orders -s billing {admin}")
+        pods.magnetar(f"client produce orders -m kept {service}")
+        remaining.process = pods.launch(remaining, remaining.spec["containers"][0])
+        wait_for(lambda: pods.is_ready(remaining), lambda: pods.log(remaining.name))
+
+        values["bookie"]["replicas"] = 1
+        upgrade = self.enterContext(concurrent.futures.ThreadPoolExecutor()).submit(self.deploy, NAMESPACE, values)
+        drain = self.wait_for_job("magnetar-bookie-drain", upgrade)
+        drained = pods.run_job(drain)
+        self.assertEqual(drained.returncode, 0, drained.stdout)
+        self.assertEqual(self.bookies(), 2)
+        self.complete(drain)
+
+        forget = self.wait_for_job("magnetar-bookie-forget", upgrade)
+        self.assertEqual(self.bookies(), 1)
+        self.assertNotEqual(pods.run_job(forget).returncode, 0, "a running bookie must not be forgotten")
+        removed = pods.pods["magnetar-bookie-1"].process
+        removed.terminate()
+        removed.wait(TIMEOUT)
+        self.assertIn("is forgotten", pods.run_job(forget).stdout)
+        self.complete(forget)
+        self.assertIn("journal-magnetar-bookie-1 ledgers-magnetar-bookie-1", upgrade.result().stdout)
+
+        # Unloading empties the broker's cache, so the message must come from the remaining bookie.
+        pods.magnetar(f"admin topics unload orders {admin}")
+        self.assertIn("kept", pods.magnetar(f"client consume orders -s billing -n 1 {service}"))

@@ -1,0 +1,190 @@
+"""Checks what Helm renders, which values it rejects, and that the plain manifests agree with the chart."""
+
+import json
+import re
+import unittest
+
+from chart import (
+    CHART,
+    EXTERNAL,
+    ROOT,
+    SECURED,
+    VALUE_SETS,
+    find,
+    helm,
+    matches,
+    of_kind,
+    plain_manifests,
+    render,
+    template,
+)
+
+TLS = {"tls": SECURED["tls"]}
+OPEN = EXTERNAL | {"allowInsecure": True}
+# Each mistake, with words that its error must contain.
+MISTAKES = [
+    ({"mode": "single"}, "'cluster', 'standalone'"),
+    ({"broker": {"replica": 3}}, "replica"),
+    ({"bookie": {"replicas": "four"}}, "bookie.replicas"),
+    ({"bookie": {"ledgers": {"size": "100GB"}}}, "bookie.ledgers.size"),
+    ({"broker": {"settings": {"--lease": 5}}}, "--lease"),
+    ({"etcd": {"replicas": 2}}, "etcd.replicas"),
+    ({"etcd": {"endpoints": ["http://etcd:2379"]}}, "etcd.endpoints"),
+    ({"fullnameOverride": "m" * 42}, "at most 41"),
+    ({"bookie": {"replicas": 2}}, "at least the ensemble size, which is 3"),
+    ({"bookie": {"zonesAsRacks": True}}, "requires Kubernetes 1.35"),
+    ({"bookie": {"settings": {"journal-dir": "/tmp"}}}, "the chart sets --journal-dir"),
+    ({"broker": {"autoscaling": {"enabled": True, "minReplicas": 7}}}, "greater than maxReplicas"),
+    ({"broker": {"autoscaling": {"enabled": True}, "resources": {"requests": None}}}, "requests.cpu"),
+    ({"tls": {"enabled": True}}, "exactly one of tls.secretName and tls.issuerRef"),
+    ({"tls": {"secretName": "certificate"}}, "no effect without tls.enabled"),
+    ({"listeners": {"quic": True}}, "listeners.quic requires tls.enabled"),
+    ({"auth": {"enabled": True}}, "auth.enabled requires tls.enabled"),
+    ({"auth": {"secretName": "keys"}}, "no effect without auth.enabled"),
+    ({"mode": "standalone", "auth": {"enabled": True}}, "requires a method"),
+    (TLS | {"auth": {"enabled": True, "passwordsFile": "users"}}, "auth.secretName must be set"),
+    (TLS | {"auth": {"enabled": True, "tokenIssuer": "https://login.example.com"}}, "requires auth.tokenAudience"),
+    (SECURED | {"serviceMonitor": {"enabled": True}}, "Prometheus needs"),
+    ({"external": {"enabled": True}}, "requires external.host"),
+    ({"external": EXTERNAL}, "external.allowInsecure"),
+    ({"external": OPEN | {"host": "example.com"}}, "must contain {index}"),
+    ({"external": OPEN | {"type": "NodePort"}, "mode": "standalone"}, "require external.type LoadBalancer"),
+    ({"external": OPEN, "broker": {"settings": {"listeners": "a=pulsar://a:1"}}}, "sets it from external.host"),
+    ({"etcd": {"endpoints": ["etcd:2379"], "user": "magnetar"}}, "must be set together"),
+]
+
+
+def pod_template(objects, name):
+    return find(objects, "StatefulSet", name)["spec"]["template"]
+
+
+def arguments(objects, name):
+    return pod_template(objects, name)["spec"]["containers"][0]["args"]
+
+
+def comparable(objects):
+    """Removes the intended differences between the chart and the manifests: Helm's labels and the name of etcd."""
+
+    def clean(value):
+        if isinstance(value, list):
+            return [clean(item) for item in value]
+        if not isinstance(value, dict):
+            return value
+        if value.get("app.kubernetes.io/component") == "etcd":
+            return {"app.kubernetes.io/name": "etcd"}
+        ignored = {"namespace", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "helm.sh/chart"}
+        return {key: clean(item) for key, item in value.items() if key not in ignored}
+
+    objects = clean(json.loads(json.dumps(objects).replace("magnetar-etcd", "etcd")))
+    for stateful_set in of_kind(objects, "StatefulSet"):
+        (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
+        container.get("args", container.get("command")).sort()
+    return {(each["kind"], each["metadata"]["name"]): each for each in objects}
+
+
+class ChartTest(unittest.TestCase):
+    maxDiff = None
+
+    @classmethod
+    def setUpClass(cls):
+        cls.rendered = {name: render(values) for name, values in VALUE_SETS.items()}
+
+    def test_helm_lint_finds_nothing(self):
+        for name, values in VALUE_SETS.items():
+            with self.subTest(values=name):
+                done = helm("lint", "--strict", CHART, values=values)
+                self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
+    def test_the_error_for_a_mistake_names_the_value_and_the_rule(self):
+        for values, words in MISTAKES:
+            with self.subTest(values=values):
+                done = template(values, "--kube-version", "1.34.0")
+                self.assertNotEqual(done.returncode, 0)
+                # Helm's versions separate the path of a value by slashes or by dots.
+                self.assertIn(words, done.stderr.replace("/", "."))
+
+    def test_the_plain_manifests_agree_with_the_default_values(self):
+        chart = comparable(self.rendered["default"])
+        plain = comparable(plain_manifests())
+        # The manifests' etcd has a label of its own, which the policy must admit as well.
+        peers = chart["NetworkPolicy", "etcd"]["spec"]["ingress"][0]["from"]
+        peers.append({"podSelector": {"matchLabels": {"app.kubernetes.io/name": "etcd"}}})
+        self.assertCountEqual(plain, chart)
+        for key, expected in chart.items():
+            with self.subTest(key):
+                self.assertEqual(plain[key], expected)
+
+    def test_a_locally_built_image_is_not_pulled(self):
+        (container,) = pod_template(self.rendered["default"], "magnetar-broker")["spec"]["containers"]
+        self.assertEqual((container["image"], container["imagePullPolicy"]), ("magnetar:latest", "IfNotPresent"))
+
+    def test_settings_of_every_type_become_flags(self):
+        settings = {"copy-rate": 134217728, "compaction-live-ratio": 0.5, "integrity-interval": 0, "gc-grace": "1m"}
+        settings |= {"no-auto-recovery": True, "auth-tls": False, "auth-token-algorithms": ["ES256", "ES384"]}
+        rendered = arguments(render({"bookie": {"settings": settings}}), "magnetar-bookie")
+        self.assertCountEqual(
+            set(rendered) - set(arguments(self.rendered["default"], "magnetar-bookie")),
+            [
+                "--copy-rate=134217728",
+                "--compaction-live-ratio=0.5",
+                "--integrity-interval=0",
+                "--gc-grace=1m",
+                "--no-auto-recovery",
+                "--auth-token-algorithms=ES256,ES384",
+            ],
+        )
+
+    def test_json_logs_and_tracing_are_passed_only_when_set(self):
+        flags = {"--log-format=json", "--otlp-endpoint=http://collector:4318"}
+        for name, expected in [("magnetar-broker", flags), ("magnetar-bookie", {"--log-format=json"})]:
+            self.assertEqual(flags & set(arguments(self.rendered["customised"], name)), expected)
+        self.assertNotRegex(json.dumps(self.rendered["default"]), "--log-format|--otlp-endpoint")
+
+    def test_an_existing_etcd_replaces_the_bundled_one(self):
+        objects = self.rendered["customised"]
+        self.assertNotIn("magnetar-etcd", json.dumps(objects))
+        (container,) = pod_template(objects, "magnetar-broker")["spec"]["containers"]
+        metadata = {"name": "MAGNETAR_BROKER_METADATA", "value": "etcd:https://a:2379,https://b:2379"}
+        self.assertIn(metadata, container["env"])
+
+    def test_each_broker_that_the_autoscaler_can_add_has_an_external_service(self):
+        objects = self.rendered["secured"]
+        self.assertNotIn("replicas", find(objects, "StatefulSet", "magnetar-broker")["spec"])
+        for index in range(find(objects, "HorizontalPodAutoscaler", "magnetar-broker")["spec"]["maxReplicas"]):
+            selector = find(objects, "Service", f"magnetar-external-{index}")["spec"]["selector"]
+            self.assertEqual(selector["statefulset.kubernetes.io/pod-name"], f"magnetar-broker-{index}")
+            self.assertIn(f"magnetar-broker-{index}.toml", find(objects, "ConfigMap", "magnetar-external")["data"])
+
+    def test_brokers_restart_for_a_new_external_host_but_not_for_a_new_broker(self):
+        def brokers(replicas, host):
+            values = {"external": OPEN | {"host": host}, "broker": {"replicas": replicas}}
+            return pod_template(render(values), "magnetar-broker")
+
+        before = brokers(2, "a-{index}.example.com")
+        self.assertEqual(brokers(3, "a-{index}.example.com"), before)
+        self.assertNotEqual(brokers(2, "b-{index}.example.com"), before)
+
+    def test_required_tls_leaves_no_plaintext_port_in_a_service_for_clients(self):
+        for name in ("magnetar", "magnetar-external-0"):
+            ports = {port["port"] for port in find(self.rendered["secured"], "Service", name)["spec"]["ports"]}
+            self.assertFalse(ports & {6650, 8080, 9092}, name)
+
+    def test_previous_replicas_names_the_bookies_to_remove_without_a_cluster(self):
+        self.assertEqual(of_kind(self.rendered["default"], "Job"), [])
+        for tool in ("drain", "forget"):
+            job = find(self.rendered["customised"], "Job", f"magnetar-bookie-{tool}")
+            bookies = [container["args"][2] for container in job["spec"]["template"]["spec"]["containers"]]
+            self.assertEqual([bookie.split(".")[0] for bookie in bookies], ["magnetar-bookie-4", "magnetar-bookie-5"])
+
+    def test_every_pod_that_uses_etcd_passes_its_network_policy(self):
+        objects = render({"bookie": {"previousReplicas": 5}})
+        (peer,) = find(objects, "NetworkPolicy", "magnetar-etcd")["spec"]["ingress"][0]["from"]
+        for workload in of_kind(objects, "StatefulSet", "Job"):
+            labels = workload["spec"]["template"]["metadata"]["labels"]
+            self.assertTrue(matches(peer["podSelector"]["matchLabels"], labels), labels)
+
+    def test_the_alerts_match_the_job_names_of_the_service_monitors(self):
+        pattern = re.search(r'up\{job=~"(.*?)"', (ROOT / "deploy/monitoring/alerts.yaml").read_text())[1]
+        monitors = of_kind(render(SECURED, release="shop"), "ServiceMonitor")
+        jobs = [monitor["spec"]["endpoints"][0]["relabelings"][0]["replacement"] for monitor in monitors]
+        self.assertEqual(len([job for job in jobs if re.fullmatch(pattern, job)]), 2, jobs)

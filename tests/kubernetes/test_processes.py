@@ -1,0 +1,254 @@
+"""Starts real processes with the rendered arguments, environment and files, and sends messages through them."""
+
+import base64
+import contextlib
+import http.client
+import json
+import re
+import socket
+import ssl
+import unittest
+
+import confluent_kafka
+import pulsar
+from chart import (
+    EXTERNAL,
+    SECURED,
+    TIMEOUT,
+    VALUE_SETS,
+    matches,
+    of_kind,
+    plain_manifests,
+    render,
+)
+from host import BINARY, wait_for
+from pods import DOMAIN, Pods
+
+SMALL_CLUSTER = {
+    "etcd": {"replicas": 1},
+    "bookie": {"replicas": 1},
+    "broker": {"settings": {"ensemble": 1, "write-quorum": 1, "ack-quorum": 1}},
+}
+
+
+class Deployment(unittest.TestCase):
+    """Starts the objects once for all tests of a subclass, with the Secrets that the shared values name."""
+
+    @classmethod
+    def start(cls, objects):
+        pods = cls.pods = cls.enterClassContext(Pods(objects))
+        pods.issue_requested_certificates()
+        pods.issue("etcd-tls", "etcd", ["*.magnetar-etcd"], ["serverAuth", "clientAuth"])
+        keys = pods.secret("token-keys")
+        pods.magnetar(f"token keys {keys} --algorithm ES256")
+        pods.secret("prometheus-token").mkdir()
+        for role, file in [("admin", pods.folder / "admin.jwt"), ("prometheus", pods.secret("prometheus-token/token"))]:
+            file.write_text(pods.magnetar(f"token create {role} --key {keys}/private.key --algorithm ES256").strip())
+        cls.token = (pods.folder / "admin.jwt").read_text()
+        pods.start()
+
+    def magnetar(self, line):
+        is_tls = any(scheme in line for scheme in ("+ssl://", "+quic://", "https://"))
+        return self.pods.magnetar(self.pods.local(line) + (" --tls-ca ca.crt --token-file admin.jwt" if is_tls else ""))
+
+    def assert_delivers(self, topic, url, admin_url):
+        self.magnetar(f"admin topics create-subscription {topic} -s readers --admin-url {admin_url}")
+        self.magnetar(f"client produce {topic} -m hello --service-url {url}")
+        self.assertIn("hello", self.magnetar(f"client consume {topic} -s readers -n 1 --service-url {url}"))
+
+    def assert_needs_a_token(self, url):
+        line = self.pods.local(f"client produce refused -m hello --tls-ca ca.crt --service-url {url}")
+        self.assertIn("authentication is required", self.pods.attempt(BINARY, *line.split()).stderr)
+
+    def assert_kafka_delivers(self, brokers, is_secured):
+        config = {"bootstrap.servers": self.pods.local(brokers[0])}
+        if is_secured:
+            config |= {
+                "security.protocol": "SASL_SSL",
+                "ssl.ca.location": str(self.pods.folder / "ca.crt"),
+                "sasl.mechanism": "PLAIN",
+                "sasl.username": "public/default",
+                "sasl.password": f"token:{self.token}",
+            }
+        producer = confluent_kafka.Producer(config)
+
+        def advertised():
+            return {f"{each.host}:{each.port}" for each in producer.list_topics(timeout=TIMEOUT).brokers.values()}
+
+        wait_for(lambda: advertised() == set(map(self.pods.local, brokers)), lambda: str(advertised()))
+        producer.produce("records", b"hello")
+        self.assertEqual(producer.flush(TIMEOUT), 0)
+        with contextlib.closing(confluent_kafka.Consumer(config | {"group.id": "readers"})) as consumer:
+            consumer.assign([confluent_kafka.TopicPartition("records", 0, 0)])
+            self.assertEqual(consumer.poll(TIMEOUT).value(), b"hello")
+
+    def curl(self, url, *flags):
+        return self.pods.run("curl", "-sS", "--location-trusted", *flags, self.pods.local(url))
+
+    def brokers(self, admin_url):
+        """Returns both brokers of a cluster. A broker can be ready shortly before the other one lists it."""
+
+        def both():
+            brokers = self.magnetar(f"admin brokers list standalone --admin-url {admin_url}").split()
+            return len(brokers) == 2 and brokers
+
+        return wait_for(both, lambda: "a broker is not listed")
+
+    def move(self, topic, index, admin_url):
+        """Makes one broker the owner of a topic."""
+        address = self.pods.pods[f"magnetar-broker-{index}"].address
+        (broker,) = (each for each in self.brokers(admin_url) if each.startswith(f"{address}:"))
+        bundle = self.magnetar(f"admin topics bundle-range {topic} --admin-url {admin_url}").strip()
+        url = f"{admin_url}/admin/v2/namespaces/public/default/{bundle}/unload?destinationBroker={broker}"
+
+        def is_moved():
+            if broker in self.magnetar(f"admin topics lookup {topic} --admin-url {admin_url}"):
+                return True
+            self.curl(url, "-X", "PUT", "--cacert", "ca.crt", "--oauth2-bearer", self.token)
+            return False
+
+        wait_for(is_moved, lambda: f"{broker} does not own {topic}")
+
+    def assert_external_listener_delivers(self, urls, admin_url, **options):
+        """Connects to each of two brokers, and checks that the client follows a topic to the other one's Service."""
+        for owner, other in [(0, 1), (1, 0)]:
+            self.move("outside", owner, admin_url)
+            service = self.pods.forwarders[self.pods.local(urls[owner]).partition("://")[2]]
+            before = service.connections
+            logger = pulsar.ConsoleLogger(pulsar.LoggerLevel.Error)
+            client = pulsar.Client(self.pods.local(urls[other]), listener_name="external", logger=logger, **options)
+            with contextlib.closing(client):
+                consumer = client.subscribe("outside", f"readers-{owner}")
+                client.create_producer("outside").send(b"hello")
+                self.assertEqual(consumer.receive(TIMEOUT * 1000).data(), b"hello")
+            self.assertGreater(service.connections, before)
+
+    def scrape(self, pod, endpoint):
+        """Reads a pod's metrics as Prometheus would with this endpoint of a ServiceMonitor."""
+        self.assertEqual(endpoint["scheme"], "https")
+        tls = endpoint["tlsConfig"]
+        credentials = endpoint["authorization"]["credentials"]
+        token = (self.pods.secret(credentials["name"]) / credentials["key"]).read_text()
+        authority = self.pods.secret(tls["ca"]["secret"]["name"]) / tls["ca"]["secret"]["key"]
+        address = (pod.address, self.pods.port(pod.port(endpoint["port"])))
+        with contextlib.closing(http.client.HTTPConnection(*address)) as connection:
+            connection.sock = ssl.create_default_context(cafile=authority).wrap_socket(
+                socket.create_connection(address, TIMEOUT), server_hostname=tls["serverName"]
+            )
+            connection.request("GET", endpoint["path"], headers={"authorization": f"Bearer {token}"})
+            return connection.getresponse().read().decode()
+
+    def assert_scrapes_once(self, names):
+        scraped = []
+        for monitor in of_kind(self.pods.objects, "ServiceMonitor"):
+            (endpoint,) = monitor["spec"]["endpoints"]
+            for service in of_kind(self.pods.objects, "Service"):
+                if matches(monitor["spec"]["selector"]["matchLabels"], service["metadata"]["labels"]):
+                    self.assertIn(endpoint["port"], [port["name"] for port in service["spec"]["ports"]])
+                    for pod in self.pods.selected(service["spec"]["selector"]):
+                        self.assertIn("# TYPE", self.scrape(pod, endpoint))
+                        scraped.append(pod.name)
+        self.assertCountEqual(scraped, names)
+
+
+class PlainManifests(Deployment):
+    """These are the chart's default values too, as test_chart.py checks."""
+
+    def test_a_message_is_delivered(self):
+        self.start(plain_manifests())
+        self.assert_delivers("orders", f"pulsar://magnetar.{DOMAIN}:6650", f"http://magnetar.{DOMAIN}:8080")
+
+
+class Standalone(Deployment):
+    def test_a_message_is_delivered(self):
+        self.start(render(VALUE_SETS["standalone"]))
+        self.assert_delivers("orders", f"pulsar://magnetar.{DOMAIN}:6650", f"http://magnetar.{DOMAIN}:8080")
+
+
+class SecuredStandalone(Deployment):
+    @classmethod
+    def setUpClass(cls):
+        cls.start(render(VALUE_SETS["secured-standalone"]))
+
+    def test_clients_outside_use_pulsar_https_and_kafka(self):
+        self.assert_delivers("orders", "pulsar+ssl://broker-0.example.com:6651", "https://broker-0.example.com:8443")
+        self.assert_kafka_delivers(["broker-0.example.com:9093"], is_secured=True)
+
+    def test_a_client_without_a_token_is_refused(self):
+        self.assert_needs_a_token("pulsar+ssl://broker-0.example.com:6651")
+
+    def test_the_service_monitor_reads_the_metrics(self):
+        self.assert_scrapes_once(["magnetar-standalone-0"])
+
+
+class SecuredCluster(Deployment):
+    ADMIN_URL = f"https://magnetar.{DOMAIN}:8443"
+
+    @classmethod
+    def setUpClass(cls):
+        cls.start(render(VALUE_SETS["secured"]))
+
+    def test_a_message_is_delivered_over_tls(self):
+        self.assert_delivers("orders", f"pulsar+ssl://magnetar.{DOMAIN}:6651", self.ADMIN_URL)
+
+    def test_a_message_is_delivered_over_quic(self):
+        self.assert_delivers("quick", f"pulsar+quic://magnetar-broker-1.magnetar-broker.{DOMAIN}:6651", self.ADMIN_URL)
+
+    def test_a_client_without_a_token_is_refused(self):
+        self.assert_needs_a_token(f"pulsar+ssl://magnetar.{DOMAIN}:6651")
+
+    def test_a_client_without_tls_is_refused(self):
+        url = self.pods.local(f"pulsar://magnetar-broker-0.magnetar-broker.{DOMAIN}:6650")
+        done = self.pods.attempt(BINARY, *f"client produce a -m a --token-file admin.jwt --service-url {url}".split())
+        self.assertIn("TLS", done.stderr)
+
+    def test_pulsar_clients_outside_reach_each_broker_through_its_load_balancer(self):
+        self.assert_external_listener_delivers(
+            [f"pulsar+ssl://broker-{index}.example.com:6651" for index in range(2)],
+            self.ADMIN_URL,
+            authentication=pulsar.AuthenticationToken(self.token),
+            tls_trust_certs_file_path=str(self.pods.folder / "ca.crt"),
+        )
+
+    def test_kafka_clients_outside_reach_each_broker_through_its_load_balancer(self):
+        self.assert_kafka_delivers([f"broker-{index}.example.com:9093" for index in range(2)], is_secured=True)
+
+    def test_each_bookie_has_its_zone_as_its_rack(self):
+        # The admin API does not show the rack that a bookie reports, so this reads the registrations in etcd.
+        keys = {"key": b"/ledgers/available/", "range_end": b"/ledgers/available0"}
+        query = json.dumps({name: base64.b64encode(key).decode() for name, key in keys.items()})
+        tls = self.pods.secret("etcd-tls")
+        flags = ["--cacert", f"{tls}/ca.crt", "--cert", f"{tls}/tls.crt", "--key", f"{tls}/tls.key", "--data", query]
+        found = json.loads(self.curl("https://magnetar-etcd-0.magnetar-etcd:2379/v3/kv/range", *flags))["kvs"]
+        registrations = b"".join(base64.b64decode(each.get("value", "")) for each in found)
+        self.assertEqual(re.findall(rb"/zone-\w", registrations), [b"/zone-a", b"/zone-b", b"/zone-c", b"/zone-a"])
+
+    def test_the_service_monitors_read_the_metrics_of_each_broker_and_bookie(self):
+        self.assert_scrapes_once([name for name in self.pods.pods if "etcd" not in name])
+
+
+class NodePorts(Deployment):
+    def test_clients_outside_reach_each_broker_through_its_node_ports(self):
+        self.start(render(VALUE_SETS["node-ports"] | SMALL_CLUSTER))
+        self.assert_external_listener_delivers(
+            ["pulsar://nodes.example.com:30650", "pulsar://nodes.example.com:30652"], f"http://magnetar.{DOMAIN}:8080"
+        )
+        self.assert_kafka_delivers(["nodes.example.com:30651", "nodes.example.com:30653"], is_secured=False)
+
+
+class AdvertisedToAll(Deployment):
+    def test_clients_outside_need_no_listener_name_and_can_use_https(self):
+        self.start(render(SECURED | SMALL_CLUSTER | {"external": EXTERNAL | {"advertiseToAll": True}}))
+        admin_url = "https://broker-1.example.com:8443"
+        hosts = [f"broker-{index}.example.com" for index in range(2)]
+        self.assertCountEqual([each.split(":")[0] for each in self.brokers(admin_url)], map(self.pods.local, hosts))
+        self.assert_delivers("orders", f"pulsar+ssl://{hosts[0]}:6651", admin_url)
+        # One of the two lookups reaches the broker that does not own the topic.
+        self.magnetar(f"client produce orders -m again --service-url pulsar+ssl://{hosts[1]}:6651")
+
+
+class OptionalTls(Deployment):
+    def test_clients_choose_between_plaintext_and_tls(self):
+        self.start(render(SMALL_CLUSTER | {"tls": SECURED["tls"] | {"required": False}}))
+        self.assert_delivers("plain", f"pulsar://magnetar.{DOMAIN}:6650", f"http://magnetar.{DOMAIN}:8080")
+        self.assert_delivers("private", f"pulsar+ssl://magnetar.{DOMAIN}:6651", f"https://magnetar.{DOMAIN}:8443")
