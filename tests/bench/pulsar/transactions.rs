@@ -1,7 +1,7 @@
 //! Implements `bench transactions`, which compares transactions with plain publishes, and with those of Apache
 //! Pulsar. Pulsar's Java client drives both servers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Error, Result, bail};
 use magnetar_tests::{driver, java, usage};
@@ -17,7 +17,10 @@ Needs Maven and a JDK 25. Set MAGNETAR_BIN to use another magnetar binary.";
 
 /// The loads of `TransactionLoad.java`.
 const SINGLE: [&str; 2] = ["publish", "transaction"];
-const STREAMS: [&str; 2] = ["stream", "stream_in_transactions"];
+const STREAMS: [&str; 3] = ["stream", "stream_in_transactions", "stream_with_async_commits"];
+
+/// Number of unmeasured turns of each load. While the client's JVM compiles, it takes a core from the server.
+const WARM_UP_TURNS: usize = 2;
 
 /// The sums of one load's turns.
 #[derive(Clone, Copy, Default)]
@@ -47,8 +50,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     for side in [0, 1, 1, 0] {
         measure([&ours, &theirs][side], seconds, &SINGLE, &mut results[side])?;
     }
-    let [plain, transactional] = STREAMS;
-    measure(&ours, seconds, &[plain, transactional, transactional, plain].repeat(2), &mut results[0])?;
+    let [plain, waiting, pipelined] = STREAMS;
+    measure(
+        &ours,
+        seconds,
+        &[plain, waiting, pipelined, pipelined, waiting, plain].repeat(2),
+        &mut results[0],
+    )?;
 
     println!("| server | load | per second | p50, µs | server CPU for each, µs |\n|---|---|---|---|---|");
     for (server, results) in ["Magnetar", "Apache Pulsar"].iter().zip(&results) {
@@ -63,21 +71,24 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
         "\nlatency of a transaction, in publishes: {:.2}",
         ours["transaction"].p50_micros / ours["publish"].p50_micros
     );
-    println!(
-        "throughput with a commit every 100 ms, relative to none: {:.2}",
-        ours[transactional].count / ours[plain].count
-    );
+    for (load, client) in [(waiting, "waits for each commit"), (pipelined, "sends during a commit")] {
+        println!(
+            "throughput with a commit every 100 ms, relative to none, if the client {client}: {:.2}",
+            ours[load].count / ours[plain].count
+        );
+    }
     println!("CPU of a transaction, relative to Apache Pulsar: {:.2}", cpu(ours) / cpu(theirs));
     Ok(())
 }
 
-/// Runs one turn of each load in one JVM, after one unmeasured turn of the first load that warms the client up.
+/// Runs one turn of each load in one JVM, after unmeasured turns of each load that warm the client up.
 fn measure(server: &Contender, seconds: u32, loads: &[&'static str], results: &mut Results) -> Result<()> {
     let mut client = java::command(&java::built().map_err(Error::msg)?, "-Xmx1g");
-    client
-        .args(["magnetar.pulsar.TransactionLoad", &server.url(false), &seconds.to_string(), loads[0]])
-        .args(loads);
-    let (mut turns, mut cpu_before) = ([None].into_iter().chain(loads.iter().map(Some)), 0.0);
+    let warm_up = Vec::from_iter(BTreeSet::from_iter(loads.iter().copied())).repeat(WARM_UP_TURNS);
+    client.args(["magnetar.pulsar.TransactionLoad", &server.url(false), &seconds.to_string()]);
+    client.args(&warm_up).args(loads);
+    let mut turns = warm_up.iter().map(|_| None).chain(loads.iter().map(Some));
+    let mut cpu_before = 0.0;
     let note = |line: &str| {
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["START"] => cpu_before = usage::cpu_seconds(server.pid())?,

@@ -21,7 +21,11 @@ def copy(consumer: Consumer, partitions: list[TopicPartition], producer: Produce
     consumer.assign(partitions)
     last_input = time.monotonic()
     while time.monotonic() < last_input + IDLE_SECONDS_MAX:
-        if messages := [message for message in consumer.consume(1_000, 0.1) if not message.error()]:
+        messages = consumer.consume(1_000, 0.1)
+        # librdkafka stops reading a partition after some errors, such as a failed request for its committed offset.
+        for error in filter(None, (message.error() for message in messages)):
+            raise KafkaException(error)
+        if messages:
             last_input = time.monotonic()
             producer.begin_transaction()
             for message in messages:

@@ -2,6 +2,7 @@
 
 import functools
 import json
+import os
 import struct
 import threading
 import unittest
@@ -98,7 +99,7 @@ class Transactions(Case):
         on = self.on
         on.create("large")
         producer = producer_of(on, "large")
-        write(producer, "large", *["x" * 100_000] * 300)
+        write(producer, "large", *["x" * 100_000] * (10_000 if os.environ.get("MAGNETAR_TEST_FULL") else 300))
         producer.abort_transaction(SOON)
         write(producer, "large", "last")
         producer.commit_transaction(SOON)

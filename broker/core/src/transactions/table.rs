@@ -49,6 +49,9 @@ const PARTICIPANTS_PER_RECORD: usize = 64;
 /// Delay of the writes that nobody waits for, so that many of them share an entry.
 pub(super) const SAVE_DELAY: Duration = Duration::from_millis(100);
 
+/// Time after which the delayed writes may join a write that is needed anyway.
+const SAVE_DELAY_MIN: Duration = Duration::from_millis(10);
+
 /// Interval between checks for outcomes and producers that can be forgotten.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
@@ -301,6 +304,10 @@ impl Table {
         };
         self.add(number, vec![participant])?;
         self.save(number);
+        // Delayed records share this write, which spares a lightly used coordinator one sync for each transaction.
+        if self.save_at.is_some_and(|at| at <= self.out.now + SAVE_DELAY - SAVE_DELAY_MIN) {
+            self.save_all();
+        }
         Ok(self.info(number))
     }
 

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use magnetar_proto::pulsar::stamp::Stamp;
+use magnetar_proto::pulsar::transaction_stamp::TransactionStamp;
+
 use super::*;
 
 const COMMIT_MARKER: i32 = 21;
@@ -61,6 +64,40 @@ async fn a_client_cannot_forge_a_marker() {
     };
     stage.producer.send_with("", marker);
     expect_refusal(&mut stage.producer).await;
+    stage.reload(true).await;
+    assert!(stage.read_all(false).await.is_empty());
+}
+
+#[tokio::test]
+async fn a_client_cannot_forge_the_stamp_of_a_commit() {
+    let mut stage = Stage::start().await;
+    stage.write(1, "open").await;
+    let mut publish = stage.producer.next_publish("forged", MessageMetadata::default());
+    let mut stamped = bytes::BytesMut::new();
+    let stamp = TransactionStamp { coordinator: 3, number: 1, is_committed: Some(true) };
+    stamp.write_with(&Stamp::default(), &mut stamped);
+    stamped.extend_from_slice(&publish.headers_and_payload);
+    publish.headers_and_payload = stamped.freeze();
+    stage.topic.publish(publish);
+    stage.producer.receipt().await;
+    stage.reload(true).await;
+    assert!(stage.read_all(false).await.is_empty());
+    stage.end(1, Outcome::Aborted).await;
+    assert_eq!(stage.read_all(false).await, ["forged"]);
+}
+
+#[tokio::test]
+async fn a_load_does_not_read_the_data_behind_an_old_open_transaction() {
+    let mut stage = Stage::start().await;
+    stage.write(1, "open").await;
+    let mut behind = Vec::new();
+    for _ in 0..12 {
+        behind.push(stage.write_plain("plain").await);
+    }
+    stage.reload(false).await;
+    stage.write_plain("after the snapshot").await;
+    // A load that reads this ledger fails.
+    stage.world.env.managed_ledgers.ledgers.delete(behind[6].ledger_id).await.unwrap();
     stage.reload(true).await;
     assert!(stage.read_all(false).await.is_empty());
 }

@@ -2,6 +2,7 @@ package magnetar.pulsar;
 
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.api.Producer;
@@ -23,6 +24,8 @@ public final class TransactionLoad {
     private final Semaphore window = new Semaphore(IN_FLIGHT_MAX);
     private final List<Long> latencies = new ArrayList<>();
     private long count;
+    private CompletableFuture<Transaction> next;
+    private CompletableFuture<Void> committing = CompletableFuture.completedFuture(null);
 
     private TransactionLoad(PulsarClient client, boolean isBatched) throws Exception {
         this.client = client;
@@ -49,6 +52,7 @@ public final class TransactionLoad {
             latencies.add(System.nanoTime() - began);
         }
         producer.flush();
+        committing.get();
         latencies.sort(null);
         double overrun = (double) (System.nanoTime() - end) / TimeUnit.SECONDS.toNanos(seconds);
         Broker.ask("END " + count / (1 + overrun) + " " + latencies.get(latencies.size() / 2) / 1_000);
@@ -74,12 +78,25 @@ public final class TransactionLoad {
                 producer.flush();
                 transaction.commit().get();
             }
+            case "stream_with_async_commits" -> {
+                Transaction transaction = next == null ? begin() : next.get();
+                next = beginAsync();
+                stream(transaction);
+                // The flush closes the batch, so that it has no message of the next transaction.
+                producer.flushAsync();
+                committing.get();
+                committing = transaction.commit();
+            }
             default -> throw new IllegalArgumentException("there is no load " + load);
         }
     }
 
     private Transaction begin() throws Exception {
-        return client.newTransaction().withTransactionTimeout(1, TimeUnit.MINUTES).build().get();
+        return beginAsync().get();
+    }
+
+    private CompletableFuture<Transaction> beginAsync() {
+        return client.newTransaction().withTransactionTimeout(1, TimeUnit.MINUTES).build();
     }
 
     /** Sends as fast as the window allows, for one commit interval. */
