@@ -113,6 +113,8 @@ async fn delete_if_exists(store: &SharedMetadata, key: &str) -> Result<(), Metad
 pub struct Bookies {
     writable: BTreeMap<BookieId, Registration>,
     read_only: BTreeMap<BookieId, Registration>,
+    /// Number of different bookies that the list has ever shown as writable.
+    arrivals: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,13 +147,19 @@ impl Bookies {
         self.registered(id).map(|registered| registered.number)
     }
 
+    /// Returns a number that grows whenever a bookie is writable for the first time. A restart does not change it.
+    #[doc(hidden)]
+    pub fn arrivals(&self) -> usize {
+        self.arrivals
+    }
+
     fn registered(&self, id: &BookieId) -> Option<&Registration> {
         self.writable.get(id).or_else(|| self.read_only.get(id))
     }
 
     /// Reads the registered bookies once. For repeated lookups, use a [`BookieDirectory`].
     pub async fn read(store: &SharedMetadata) -> Result<Arc<Self>, MetadataError> {
-        Listing { store: store.clone(), registrations: 0, before: Arc::default() }.reload().await
+        Listing::new(store.clone()).reload().await
     }
 
     /// Returns whether a bookie is registered as writable or read-only.
@@ -183,7 +191,7 @@ impl BookieDirectory {
     /// timer enabled.
     pub async fn follow(store: SharedMetadata) -> Result<Self, MetadataError> {
         let watch = store.watch(layout::BOOKIES);
-        let mut list = Listing { store, registrations: 0, before: Arc::default() };
+        let mut list = Listing::new(store);
         let (sender, bookies) = watch::channel(list.reload().await?);
         let (refresh, refreshes) = mpsc::channel(QUEUED_REFRESHES_MAX);
         tokio::spawn(watch_registrations(list, watch, refreshes, sender));
@@ -278,17 +286,29 @@ struct Listing {
     /// The last registration number that was assigned.
     registrations: u64,
     before: Arc<Bookies>,
+    /// The bookies that have ever been writable.
+    arrived: BTreeSet<BookieId>,
 }
 
 impl Listing {
+    fn new(store: SharedMetadata) -> Self {
+        Listing { store, registrations: 0, before: Arc::default(), arrived: BTreeSet::new() }
+    }
+
+    fn finish(&mut self, bookies: Bookies) -> Arc<Bookies> {
+        let new = Vec::from_iter(bookies.writable.keys().filter(|id| !self.arrived.contains(*id)).cloned());
+        self.arrived.extend(new);
+        self.before = Arc::new(Bookies { arrivals: self.arrived.len(), ..bookies });
+        self.before.clone()
+    }
+
     async fn reload(&mut self) -> Result<Arc<Bookies>, MetadataError> {
         let prefix = format!("{}/", layout::BOOKIES);
         let mut bookies = Bookies::default();
         for (key, value) in self.store.scan(&prefix, None, usize::MAX).await? {
             self.add(&mut bookies, &key, value);
         }
-        self.before = Arc::new(bookies);
-        Ok(self.before.clone())
+        Ok(self.finish(bookies))
     }
 
     /// Reads only the registrations of the bookies that `keys` name.
@@ -304,8 +324,7 @@ impl Listing {
         for (key, value) in found.into_iter().flatten() {
             self.add(&mut bookies, &key, value);
         }
-        self.before = Arc::new(bookies);
-        Ok(self.before.clone())
+        Ok(self.finish(bookies))
     }
 
     /// Returns a bookie's registration with its key. A bookie that changes its mode writes its new key before it

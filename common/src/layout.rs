@@ -24,6 +24,9 @@ pub const BOOKIES_READ_ONLY: &str = "/ledgers/available/readonly";
 pub const BOOKIE_RACKS: &str = "/bookies";
 /// Parent key of operators' requests to drain bookies, which moves their ledgers to other bookies.
 pub const DRAINING: &str = "/magnetar/draining";
+/// Parent key of the notices that ledgers have moved off a bookie. A notice exists only while its author holds the
+/// ledger's repair lock.
+const MOVED: &str = "/magnetar/moved";
 /// Parent key of the bookies' cookies, which record their identities.
 pub const COOKIES: &str = "/ledgers/cookies";
 /// Key of the counter that generates ledger ids below 2^31.
@@ -171,4 +174,10 @@ pub fn cookie(id: &BookieId) -> String {
 /// Returns the key of an operator's request to drain a bookie.
 pub fn draining(id: &BookieId) -> String {
     format!("{DRAINING}/{id}")
+}
+
+/// Returns the parent key of the notices about ledgers that have moved off a bookie. Each child is a ledger id.
+#[doc(hidden)]
+pub fn moved_from(id: &BookieId) -> String {
+    format!("{MOVED}/{id}")
 }

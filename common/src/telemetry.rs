@@ -3,18 +3,22 @@
 //! Lines pass through a bounded queue. If standard error is not read, lines are dropped and the process never
 //! blocks. Lines that one call site repeats too often are counted instead of written (see [`repeats`]).
 
+mod json;
+#[doc(hidden)]
+pub mod process;
 mod queue;
 mod repeats;
 
 use std::io::Write;
 use std::panic::PanicHookInfo;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
 
 use self::queue::Queue;
 use self::repeats::Repeats;
@@ -36,12 +40,24 @@ static LOG: OnceLock<(Arc<Queue>, Arc<Repeats>)> = OnceLock::new();
 /// Warnings that were raised before [`init`] and have not been logged yet.
 static EARLY_WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
+/// Whether the log's lines are JSON objects.
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Initialises logging like [`init`], with one JSON object on each line.
+#[doc(hidden)]
+pub fn init_json() {
+    IS_JSON.store(true, Ordering::Relaxed);
+    init();
+}
+
 /// Initialises logging for the process. Later calls have no effect.
 pub fn init() {
     let queue = Arc::new(Queue::default());
     let repeats = Arc::new(Repeats::new(Arc::new(SystemClock::default())));
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     let lines = tracing_subscriber::fmt::layer().with_writer(Arc::clone(&queue)).with_ansi(false);
+    let lines =
+        if IS_JSON.load(Ordering::Relaxed) { lines.event_format(json::Json).boxed() } else { lines.boxed() };
     let started = tracing_subscriber::registry().with(filter).with(repeats.layer()).with(lines).try_init();
     if started.is_err() || LOG.set((Arc::clone(&queue), Arc::clone(&repeats))).is_err() {
         return;
@@ -69,6 +85,10 @@ pub fn warn_early(text: String) {
 /// lines are being dropped. If the process is about to exit, call [`flush`] afterwards.
 pub fn say(line: &str) {
     match LOG.get() {
+        Some((queue, _)) if IS_JSON.load(Ordering::Relaxed) => {
+            let fields = serde_json::Map::from_iter([("message".into(), line.into())]);
+            queue.push_always(&json::line("ERROR", "magnetar", fields));
+        }
         Some((queue, _)) => queue.push_always(line),
         // An error means that standard error is closed.
         None => drop(writeln!(std::io::stderr(), "{line}")),

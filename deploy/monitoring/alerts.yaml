@@ -9,6 +9,34 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not responding"
           description: "Prometheus cannot scrape the process. Check its log and restart it."
+      - alert: MagnetarMetadataStoreDown
+        expr: magnetar_metadata_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Broker {{ $labels.instance }} cannot read from the metadata store"
+          description: "No topic can be opened or moved, and no ledger can be created. Check etcd and the network to it."
+      - alert: MagnetarSlowPublishing
+        expr: histogram_quantile(0.99, rate(magnetar_publish_latency_seconds_bucket[5m])) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 publish latency of broker {{ $labels.instance }} is over 500 ms"
+          description: "The bookies are slow to confirm messages. Check their journal latency and the network to them."
+      - alert: MagnetarServerErrors
+        expr: rate(magnetar_errors_total{cause=~"PersistenceError|MetadataError|UnknownError|UnknownServerError|500|503"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.instance }} keeps failing {{ $labels.protocol }} requests with {{ $labels.cause }}"
+          description: "The cause is on the server's side. Check the broker's log, and run: magnetar doctor"
+      - alert: MagnetarFewFileDescriptors
+        expr: process_open_fds{job=~"magnetar.*"} / process_max_fds > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses over 80 % of its file descriptors"
+          description: "Further connections will be rejected. Raise the limit on open files, or add servers."
       - alert: MagnetarBookieReadOnly
         expr: bookie_SERVER_STATUS < 1
         for: 2m

@@ -46,7 +46,7 @@ impl Contexts {
         // contexts are loaded.
         let read = || {
             anyhow::Ok(if path.exists() {
-                serde_json::from_slice(&std::fs::read(&path)?)?
+                serde_json::from_str(&crate::text_file::read(&path)?)?
             } else {
                 Contexts::default()
             })

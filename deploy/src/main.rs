@@ -22,6 +22,8 @@ mod perf;
 mod security;
 mod settings;
 mod standalone;
+mod text_file;
+mod traces;
 
 use std::process::ExitCode;
 

@@ -49,3 +49,45 @@ fn any_broker_answers_for_the_whole_cluster() -> Result<()> {
 fn the_console_works_in_a_browser() -> Result<()> {
     run("console", variable("MAGNETAR_CHROMIUM").map(drop))
 }
+
+#[test]
+fn every_action_of_the_console_works_for_an_allowed_role_and_for_no_other() -> Result<()> {
+    run("actions", variable("MAGNETAR_CHROMIUM").map(drop))
+}
+
+#[test]
+fn a_stock_websocket_client_publishes_and_consumes() -> Result<()> {
+    run("websocket", etcd::program().map(drop))
+}
+
+#[test]
+fn metrics_logs_and_traces_show_what_happened() -> Result<()> {
+    run("monitoring", etcd::program().map(drop))
+}
+
+#[test]
+fn prometheus_fires_each_alert_for_its_cause() -> Result<()> {
+    run("alerts", etcd::program().and(variable("MAGNETAR_PROMETHEUS")).map(drop))
+}
+
+#[test]
+fn added_bookies_and_brokers_get_their_share() -> Result<()> {
+    run("scaling", etcd::program().map(drop))
+}
+
+#[test]
+fn files_and_settings_are_read_as_people_write_them() -> Result<()> {
+    run("files", etcd::program().map(drop))
+}
+
+#[test]
+fn the_rest_api_agrees_with_its_openapi_description() -> Result<()> {
+    run("openapi", Ok(()))
+}
+
+#[test]
+fn a_cluster_of_the_previous_release_is_upgraded_under_load() -> Result<()> {
+    let is_full =
+        variable("MAGNETAR_TEST_FULL").map_err(|_| "only `tests/run full` builds that release".to_owned());
+    run("upgrade", is_full.and(etcd::program()).map(drop))
+}

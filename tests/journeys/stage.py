@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import queue
+import re
 import shlex
 import socket
 import subprocess
@@ -23,9 +24,9 @@ TOPICS = "/admin/v2/persistent/public/default"
 SOON = 60
 
 
-def wait_for(condition, what=lambda: ""):
+def wait_for(condition, what=lambda: "", seconds=SOON):
     """Asks again and again until it gives something."""
-    give_up = time.monotonic() + SOON
+    give_up = time.monotonic() + seconds
     while not (found := condition()):
         assert time.monotonic() < give_up, f"never: {what()}"
         time.sleep(0.05)
@@ -36,6 +37,16 @@ def receive(consumer, count):
     return [consumer.receive(SOON * 1000) for _ in range(count)]
 
 
+def metric(text, pattern):
+    """Adds up the samples whose name and labels begin with the pattern."""
+    return sum(float(value) for value in re.findall(rf"^{pattern}\S* (\S+)$", text, re.MULTILINE))
+
+
+def scrape(process):
+    with urllib.request.urlopen(process.told["http"] + "/metrics", timeout=SOON) as response:
+        return response.read().decode()
+
+
 class Stage(contextlib.ExitStack):
     """A folder, and the processes that run in it until it is closed."""
 
@@ -43,7 +54,7 @@ class Stage(contextlib.ExitStack):
         super().__init__()
         self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.variables = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "TMPDIR": str(self.folder)}
-        self.token = None
+        self.token, self.ports = None, {}
 
     def spawn(self, line, program=BINARY, stderr=subprocess.PIPE, **variables):
         process = subprocess.Popen(
@@ -63,10 +74,10 @@ class Stage(contextlib.ExitStack):
         assert done.returncode == 0, done
         return done.stdout
 
-    def serve(self, line):
+    def serve(self, line, **options):
         """Starts a role; `told` has the addresses of its ready line."""
         with open(self.folder / "log", "a") as log:
-            process = self.spawn(line, stderr=log)
+            process = self.spawn(line, stderr=log, **options)
         process.told = dict(word.split("=", 1) for word in process.stdout.readline().split() if "=" in word)
         assert process.told, (self.folder / "log").read_text()
         return process
@@ -75,14 +86,23 @@ class Stage(contextlib.ExitStack):
         """Starts one, and gives the flag that names it."""
         clients, peers = (f"http://127.0.0.1:{self.closed_port()}" for _ in range(2))
         flags = f"--listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {peers}"
-        self.spawn(flags, os.environ["MAGNETAR_ETCD"], subprocess.DEVNULL)
+        self.etcd_process = self.spawn(flags, os.environ["MAGNETAR_ETCD"], subprocess.DEVNULL)
         flag = f"--metadata etcd:{clients}"
         wait_for(lambda: "holds no cluster" in self.attempt(f"bookie under-replicated {flag}").stderr)
         return flag
 
+    def bookie(self, etcd, name, flags="", **options):
+        """Starts a bookie, whose directories are named after it. A restarted one gets the same port."""
+        port = self.ports.setdefault(name, self.closed_port())
+        places = f"--bookie-id {name} --journal-dir {name}/journal --ledger-dir {name}/ledgers"
+        return self.serve(f"bookie {etcd} --bind 127.0.0.1 --port {port} --http-port 0 {places} {flags}", **options)
+
     def broker(self, line="standalone"):
         """Starts the broker that everything else here talks to."""
-        self.process = self.serve(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        return self.connect(self.serve(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0"))
+
+    def connect(self, process):
+        self.process = process
         self.http, self.service = self.process.told["http"], self.process.told["broker"]
         self.variables |= {"MAGNETAR_ADMIN_URL": self.http, "MAGNETAR_CLIENT_SERVICE_URL": self.service}
         login = self.token and pulsar.AuthenticationToken(self.token)

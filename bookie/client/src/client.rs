@@ -8,7 +8,7 @@ use crate::ids::LedgerIdAllocator;
 use crate::info::{self, DiskSpace};
 use crate::last_segment::LastSegment;
 use crate::metadata;
-use crate::placement::{FreeSpaceCache, PlacementPolicy, TopologyWatch};
+use crate::placement::{FreeSpaceCache, PlacementPolicy, Replacements, TopologyWatch};
 use crate::pool::Pool;
 use crate::protocol::quorum::Quorum;
 use crate::reader::Reader;
@@ -52,6 +52,7 @@ struct Shared {
     directory: BookieDirectory,
     topology: TopologyWatch,
     space: FreeSpaceCache,
+    replacements: Replacements,
     pool: Pool,
     env: Environment,
     config: ClientConfig,
@@ -84,6 +85,7 @@ impl Client {
             directory,
             topology,
             space,
+            replacements: Replacements::default(),
             pool,
             env,
             config,
@@ -233,6 +235,10 @@ impl Client {
 
     pub(crate) fn space(&self) -> &FreeSpaceCache {
         &self.shared.space
+    }
+
+    pub(crate) fn replacements(&self) -> &Replacements {
+        &self.shared.replacements
     }
 
     pub(crate) fn placement_policy(&self) -> &PlacementPolicy {

@@ -20,6 +20,7 @@ use magnetar_proto_bookkeeper::paths::ledger_path;
 use magnetar_proto_bookkeeper::v2::Flags;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// An event that a ledger's writer reports to its caller.
@@ -61,6 +62,17 @@ pub struct Writer {
     directory: BookieDirectory,
     slow: watch::Receiver<u64>,
     reported: Option<EntryId>,
+    placement: Placement,
+}
+
+/// Whether the ledger's ensemble was chosen among all bookies that the cluster has now.
+#[derive(Clone, Copy)]
+enum Placement {
+    /// No bookie has joined since the directory reported this number of arrivals.
+    Current(usize),
+    Outdated,
+    /// The ledger should be replaced from this time on.
+    Expires(Duration),
 }
 
 impl Writer {
@@ -71,6 +83,7 @@ impl Writer {
             machine: WriterMachine::new(quorum),
             directory: client.directory().clone(),
             slow: client.pool().slow_version(),
+            placement: Placement::Current(client.directory().now().arrivals()),
             client,
             id,
             current,
@@ -84,6 +97,23 @@ impl Writer {
     /// Returns the id of the ledger.
     pub fn id(&self) -> LedgerId {
         self.id
+    }
+
+    /// Returns whether the caller should go on in a new ledger, so that a bookie that has joined the cluster gets a
+    /// share of the writes. The ledgers of one client become due one after another, in the order of their first call.
+    #[doc(hidden)]
+    pub fn should_make_way(&mut self, now: Duration) -> bool {
+        if matches!(self.placement, Placement::Outdated) {
+            self.placement = Placement::Expires(self.client.replacements().schedule(now));
+        }
+        matches!(self.placement, Placement::Expires(at) if at <= now)
+    }
+
+    fn on_directory_changed(&mut self) {
+        self.machine.on_bookies_changed();
+        if matches!(self.placement, Placement::Current(known) if known != self.directory.now().arrivals()) {
+            self.placement = Placement::Outdated;
+        }
     }
 
     /// Assigns the next entry id to the payload and sends the entry to its write set. Never blocks and never
@@ -132,7 +162,7 @@ impl Writer {
                 biased;
                 change = finished(&mut self.change) => self.on_change(change),
                 () = self.sending.outcomes() => self.sending.apply_outcomes(&mut self.machine),
-                () = self.directory.changed() => self.machine.on_bookies_changed(),
+                () = self.directory.changed() => self.on_directory_changed(),
                 () = finished(&mut self.postponed) => self.machine.on_bookies_changed(),
                 () = slow_bookies_changed(&mut self.slow) => self.replace_slow(),
             }

@@ -16,7 +16,10 @@ pub(super) fn routes() -> Routes {
             "/namespaces/{tenant}/{namespace}/antiAffinity",
             get(TenantAdmin, read).post(TenantAdmin, write).delete(TenantAdmin, remove),
         )
-        .route("/namespaces/{cluster}/antiAffinity/{group}", get(Superuser, members))
+        .route(
+            "/namespaces/{cluster}/antiAffinity/{group}",
+            get(Superuser, members).query(&["tenant", "property"]),
+        )
 }
 
 async fn read(service: Service, Namespace(name): Namespace) -> AdminResult<Response> {

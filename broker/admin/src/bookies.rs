@@ -35,7 +35,7 @@ pub(super) fn routes() -> Routes {
         .route("/bookies/racks-info", get(Superuser, racks))
         .route(
             "/bookies/racks-info/{bookie}",
-            get(Superuser, rack).post(Superuser, place).delete(Superuser, remove),
+            get(Superuser, rack).post(Superuser, place).query(&["group"]).delete(Superuser, remove),
         )
 }
 

@@ -25,8 +25,14 @@ pub(super) fn routes() -> Routes {
         .route("/bundles", get(Superuser, served))
         .route("/namespaces/{tenant}/{namespace}/bundles", get(Lookup, list))
         .route("/namespaces/{tenant}/{namespace}/unload", put(Superuser, unload_all))
-        .route("/namespaces/{tenant}/{namespace}/{bundle}/unload", put(Superuser, unload))
-        .route("/namespaces/{tenant}/{namespace}/{bundle}/split", put(Superuser, split))
+        .route(
+            "/namespaces/{tenant}/{namespace}/{bundle}/unload",
+            put(Superuser, unload).query(&["destinationBroker"]),
+        )
+        .route(
+            "/namespaces/{tenant}/{namespace}/{bundle}/split",
+            put(Superuser, split).query(&["unload", "splitAlgorithmName"]),
+        )
         .route("/namespaces/{tenant}/{namespace}/{bundle}/topicHashPositions", get(TenantAdmin, positions))
         .route("/namespaces/{tenant}/{namespace}/{bundle}/takeOver", put(Broker, take_over))
 }

@@ -20,7 +20,10 @@ pub(super) fn routes() -> Routes {
             get(Superuser, read).put(Superuser, create).post(Superuser, update).delete(Superuser, remove),
         )
         .route("/clusters/{cluster}/peers", get(Superuser, peers).post(Superuser, set_peers))
-        .route("/clusters/{cluster}/migrate", get(Superuser, migration).post(Superuser, migrate))
+        .route(
+            "/clusters/{cluster}/migrate",
+            get(Superuser, migration).post(Superuser, migrate).query(&["migrated"]),
+        )
 }
 
 async fn list(service: Service) -> AdminResult<Json<Vec<String>>> {

@@ -27,7 +27,7 @@ pub(super) fn routes() -> Routes {
         get(TenantAdmin, read).put(TenantAdmin, write).post(TenantAdmin, write).delete(TenantAdmin, remove),
     );
     Routes::new()
-        .route("/{tenant}/{namespace}/{topic}/entry", put(Broker, store))
+        .route("/{tenant}/{namespace}/{topic}/entry", put(Broker, store).query(&["subscription"]))
         .nest("/{tenant}/{namespace}/{topic}/subscription/{subscription}", subscription_routes)
 }
 

@@ -37,7 +37,10 @@ pub(super) fn routes() -> Routes {
         .route("/{tenant}/{namespace}/{topic}/subscription/{subscription}/position/{n}", get(Consume, peek))
         .route("/{tenant}/{namespace}/{topic}/ledger/{ledger}/entry/{entry}", get(Consume, read))
         .route("/{tenant}/{namespace}/{topic}/messageid/{unix_ms}", get(Consume, find_by_time))
-        .route("/{tenant}/{namespace}/{topic}/examinemessage", get(Consume, examine))
+        .route(
+            "/{tenant}/{namespace}/{topic}/examinemessage",
+            get(Consume, examine).query(&["initialPosition", "messagePosition"]),
+        )
         .route("/{tenant}/{namespace}/{topic}/backlogSize", put(Consume, size_from))
 }
 

@@ -22,18 +22,16 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::{ORIGINAL_PRINCIPAL, REDIRECTS_MAX, redirected};
 use magnetar_common::net::Link;
 
+use super::cross_site::SCRIPT_HEADER;
 use super::error::{AdminError, AdminResult};
 use super::redirect::Redirect;
 
 /// Timeout for the response headers from another broker. It is longer than any admin request takes there.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The header that marks a request from a web page's script. Such a request is always proxied, because a
-/// browser would block a cross-origin redirect.
-const SCRIPT_HEADER: &str = "x-requested-with";
 /// Headers that are not forwarded: hop-by-hop headers (RFC 9110, 7.6.1) and those that are regenerated for
 /// the next hop.
-const HOP_BY_HOP_HEADERS: [&str; 12] = [
+const HOP_BY_HOP_HEADERS: [&str; 13] = [
     SCRIPT_HEADER,
     ORIGINAL_PRINCIPAL,
     "authorization",
@@ -42,6 +40,7 @@ const HOP_BY_HOP_HEADERS: [&str; 12] = [
     "expect",
     "host",
     "keep-alive",
+    "origin",
     "te",
     "trailer",
     "transfer-encoding",
@@ -62,6 +61,7 @@ pub(super) async fn forward(
         .as_ref()
         .filter(|_| is_encrypted)
         .unwrap_or(&service.advertised.http_url);
+    // A script's request is always proxied, because a browser would block a cross-origin redirect.
     if !service.ownership.is_shared()
         || (uses_advertised_host(&request, own) && !request.headers().contains_key(SCRIPT_HEADER))
     {

@@ -23,7 +23,7 @@ use magnetar_common::net::Link;
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Subscription, Tenant, Topic};
 use super::routes::{Requirement, Requirements};
-use super::{request_body, streaming};
+use super::{cross_site, request_body, streaming, websocket};
 
 /// Authenticates and authorizes a request, then runs it. Adds the
 /// [`Caller`](magnetar_broker_core::access::Caller) to the request's extensions for the handlers.
@@ -34,6 +34,9 @@ pub(super) async fn check(
 ) -> Response {
     let link = request.extensions().get::<Link>().cloned().unwrap_or_default();
     let mut response = authorize_and_run(&service, &requirements, &link, request, next).await.into_response();
+    if response.status().is_client_error() || response.status().is_server_error() {
+        service.meters.count_error("http", response.status());
+    }
     if service.access.is_on() && !link.admitted.is_given() {
         // The connection is still unauthenticated, so its login deadline could otherwise close it in the
         // middle of a later request.
@@ -60,6 +63,14 @@ async fn authorize_and_run(
     let caller = admitted.as_ref().map(|admitted| admitted.session.caller().clone()).unwrap_or_default();
     let is_read = head.method.is_safe();
     head.extensions.insert(caller.clone());
+    if let Some(admitted) = admitted.as_ref().filter(|_| route.starts_with(websocket::PREFIX)) {
+        head.extensions.insert(admitted.clone());
+    }
+    // A person who publishes from the console is audited, unlike an application.
+    let is_routine = match requirement {
+        Requirement::Publish => !head.headers.contains_key(cross_site::SCRIPT_HEADER),
+        other => matches!(other, Requirement::Login | Requirement::Lookup | Requirement::Broker),
+    };
     let permit = admitted.as_ref().map(|admitted| &admitted.permit);
     let payer = match permit.and_then(Permit::produced_topic).filter(|_| requirement == Requirement::Publish)
     {
@@ -74,10 +85,7 @@ async fn authorize_and_run(
             response = handling => response,
             ended = session.ended(Renewal::Unsupported) => return Err(ended.into()),
         }
-    } else if matches!(
-        requirement,
-        Requirement::Login | Requirement::Lookup | Requirement::Publish | Requirement::Broker
-    ) {
+    } else if is_routine {
         handling.await
     } else {
         let (response, written) = recording(handling).await;
@@ -89,15 +97,17 @@ async fn authorize_and_run(
     Ok(if service.access.is_on() { streaming::end_with_session(response, session, permit) } else { response })
 }
 
-struct Admitted {
-    session: Session,
+/// The session of a request, and its permit. The request to open a WebSocket has them in its extensions.
+#[derive(Clone)]
+pub(super) struct Admitted {
+    pub(super) session: Session,
     permit: Permit,
 }
 
 fn requirement(requirements: &Requirements, route: &str, method: &Method) -> Requirement {
     let method = if method == Method::HEAD { &Method::GET } else { method };
-    match requirements.get(route).into_iter().flatten().find(|(known, _)| known == method) {
-        Some((_, requirement)) => *requirement,
+    match requirements.get(route).into_iter().flatten().find(|known| known.method == method) {
+        Some(known) => known.requirement,
         // No route matched. Any authenticated client may learn that the path does not exist.
         None if route.is_empty() => Requirement::Login,
         None => Requirement::Superuser,
@@ -118,8 +128,7 @@ async fn admit(
     }
     // A browser would let any web page use its client certificate or network access, so cross-site changes
     // are rejected (CSRF).
-    let site = head.headers.get("sec-fetch-site");
-    if !head.method.is_safe() && site.is_some_and(|site| site == "cross-site" || site == "same-site") {
+    if !head.method.is_safe() && cross_site::is_cross_site(&head.headers) {
         return Err(AdminError::new(
             StatusCode::FORBIDDEN,
             "cross-site requests may not make changes; use the console at /console/",
@@ -129,7 +138,9 @@ async fn admit(
         .headers
         .get(ORIGINAL_PRINCIPAL)
         .map(|role| String::from_utf8_lossy(role.as_bytes()).into_owned());
-    let login = Login { credentials: Credentials::of_headers(&head.headers), original };
+    let token = route.starts_with(websocket::PREFIX).then(|| websocket::token(head)).flatten();
+    let login =
+        Login { credentials: token.unwrap_or_else(|| Credentials::of_headers(&head.headers)), original };
     let session = Session::login(service, login, link).await?;
     let permission = match permission(requirement, route, head).await {
         Ok(permission) => permission,

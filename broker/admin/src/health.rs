@@ -159,6 +159,7 @@ async fn round_trip(
     let mut producer =
         Producer::internal(topic.clone(), service.new_client_id(), Format::Pulsar, budget, sender).await?;
     let options = ConsumerOptions {
+        start: None,
         subscription: "health".into(),
         // A random consumer name keeps the subscribe rate limit from rejecting repeated checks.
         consumer_name: Some(format!("{:016x}", service.random.next_u64())),

@@ -19,6 +19,7 @@ pub mod browse;
 mod bundles;
 mod clusters;
 pub mod console;
+mod cross_site;
 mod dead_letters;
 mod detached;
 mod dynamic_configuration;
@@ -31,6 +32,7 @@ mod forwarding;
 mod guard;
 mod header_names;
 mod health;
+mod history;
 mod internal_info;
 mod isolation;
 mod kafka_groups;
@@ -41,6 +43,7 @@ mod messages;
 mod metrics;
 mod namespace_topics;
 mod namespaces;
+mod openapi;
 mod overview;
 mod partitions;
 mod permissions;
@@ -69,6 +72,7 @@ mod topics;
 mod transactions;
 mod unsupported;
 mod v1;
+mod websocket;
 mod why;
 
 use std::sync::Arc;
@@ -76,12 +80,12 @@ use std::sync::Arc;
 use axum::extract::DefaultBodyLimit;
 use axum::http::StatusCode;
 use axum::response::Redirect;
-use axum::{Router, middleware};
+use axum::{Extension, Router, middleware};
 use magnetar_broker_core::service::BrokerService;
 
 use error::AdminError;
 pub use kafka_groups::KafkaGroup;
-use routes::Requirement::{Metrics, Public};
+use routes::Requirement::{Login, Metrics, Public};
 use routes::{Routes, get};
 pub use similar::HINTS;
 
@@ -93,9 +97,11 @@ type Service = axum::extract::State<Arc<BrokerService>>;
 /// Builds the router for the whole REST API, including authentication and authorization.
 pub fn router(service: Arc<BrokerService>) -> Router {
     let (router, requirements) = all_routes(&service).into_parts();
+    let requirements = Arc::new(requirements);
     router
+        .layer(Extension(Arc::clone(&requirements)))
         .layer(middleware::from_fn_with_state(Arc::clone(&service), similar::suggest))
-        .layer(middleware::from_fn_with_state((Arc::clone(&service), Arc::new(requirements)), guard::check))
+        .layer(middleware::from_fn_with_state((Arc::clone(&service), requirements), guard::check))
         .layer(middleware::from_fn(detached::detached))
         .with_state(service)
 }
@@ -117,6 +123,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
             // themselves.
             .merge(partitions::routes())
             .merge(kafka_groups::routes())
+            .merge(history::topic_routes())
             .merge(messages::routes())
             .merge(permissions::topic_routes())
     };
@@ -137,6 +144,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(broker_stats::routes())
         .merge(top::routes())
         .merge(overview::routes())
+        .merge(history::routes())
         .merge(dynamic_configuration::routes())
         .merge(bookies::routes())
         .merge(resource_groups::routes())
@@ -165,9 +173,11 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(transactions::routes())
         .merge(lookup::routes())
         .merge(publishing::routes())
+        .merge(websocket::routes())
         .route("/metrics", get(Metrics, || async { Redirect::temporary("/metrics/") }))
         .route("/metrics/", get(Metrics, metrics::scrape))
         .route("/metrics/summary", get(Metrics, metrics::scrape_summary))
+        .route(openapi::PATH, get(Login, openapi::serve))
         .route("/status.html", get(Public, || async { "OK" }))
         .wrapped(|router| {
             router

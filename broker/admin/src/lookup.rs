@@ -17,7 +17,10 @@ use super::{Routes, Service, targets};
 pub(super) fn routes() -> Routes {
     let topics = || {
         Routes::new()
-            .route("/{tenant}/{namespace}/{topic}", get(Lookup, owner))
+            .route(
+                "/{tenant}/{namespace}/{topic}",
+                get(Lookup, owner).query(&["listenerName", "authoritative"]),
+            )
             .route("/{tenant}/{namespace}/{topic}/bundle", get(List, bundle))
     };
     let schemes = ["persistent", "non-persistent", "topic", "segment"].into_iter();

@@ -25,7 +25,10 @@ use super::{Routes, Service, targets};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
-        .route("/namespaces/{tenant}/{namespace}/topics", get(Lookup, list))
+        .route(
+            "/namespaces/{tenant}/{namespace}/topics",
+            get(Lookup, list).query(&["mode", "includeSystemTopic"]),
+        )
         .route("/namespaces/{tenant}/{namespace}/clearBacklog", post(ConsumeAll, clear_backlogs))
         .route("/namespaces/{tenant}/{namespace}/clearBacklog/{subscription}", post(Consume, clear_backlog))
         .route("/namespaces/{tenant}/{namespace}/unsubscribe/{subscription}", post(Consume, unsubscribe))

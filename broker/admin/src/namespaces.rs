@@ -19,7 +19,11 @@ use super::{Routes, Service, dead_letters, targets};
 pub(super) fn routes() -> Routes {
     Routes::new().route("/namespaces/{tenant}", get(TenantAdmin, list)).route(
         "/namespaces/{tenant}/{namespace}",
-        get(TenantAdmin, read).put(TenantAdmin, create).post(TenantAdmin, create).delete(TenantAdmin, remove),
+        get(TenantAdmin, read)
+            .put(TenantAdmin, create)
+            .post(TenantAdmin, create)
+            .delete(TenantAdmin, remove)
+            .query(&["force"]),
     )
 }
 

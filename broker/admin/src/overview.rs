@@ -35,11 +35,20 @@ type StorageCache = Arc<tokio::sync::Mutex<(Storage, Duration)>>;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
-        .route("/broker-stats/overview", get(Metrics, overview))
+        .route("/broker-stats/overview", get(Metrics, overview).query(&["limit", "match", "sort", "whole"]))
         .wrapped(|router| router.layer(Extension(StorageCache::default())))
-        .route("/broker-stats/summary", get(Metrics, cluster_summary))
-        .route("/tenants/{tenant}/summary", get(TenantAdmin, tenant_summary))
-        .route("/namespaces/{tenant}/{namespace}/summary", get(List, namespace_summary))
+        .route(
+            "/broker-stats/summary",
+            get(Metrics, cluster_summary).query(&["limit", "match", "sort", "whole"]),
+        )
+        .route(
+            "/tenants/{tenant}/summary",
+            get(TenantAdmin, tenant_summary).query(&["limit", "match", "sort", "whole"]),
+        )
+        .route(
+            "/namespaces/{tenant}/{namespace}/summary",
+            get(List, namespace_summary).query(&["limit", "match", "sort", "whole"]),
+        )
 }
 
 async fn overview(
@@ -103,6 +112,7 @@ fn query(params: &Params) -> AdminResult<SummaryQuery> {
     Ok(SummaryQuery {
         tenant: None,
         namespace: None,
+        is_whole: params.flag("whole"),
         text: params.get("match").unwrap_or_default().to_owned(),
         sort: params.get("sort").unwrap_or("backlog").parse().map_err(AdminError::bad_request)?,
         limit: limit.ok_or_else(|| {

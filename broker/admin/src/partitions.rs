@@ -23,7 +23,10 @@ use super::{Routes, Service, merged_stats, message_id, targets};
 
 /// Returns the partition metadata route for segments, because tools request it for every topic.
 pub(super) fn segment_routes() -> Routes {
-    Routes::new().route("/{tenant}/{namespace}/{topic}/partitions", get(Lookup, read))
+    Routes::new().route(
+        "/{tenant}/{namespace}/{topic}/partitions",
+        get(Lookup, read).query(&["checkAllowAutoCreation"]),
+    )
 }
 
 pub(super) fn routes() -> Routes {
@@ -31,10 +34,15 @@ pub(super) fn routes() -> Routes {
         .route("/{tenant}/{namespace}/partitioned", get(Lookup, list))
         .route(
             "/{tenant}/{namespace}/{topic}/partitions",
-            get(Lookup, read).put(TenantAdmin, create).post(TenantAdmin, grow).delete(TenantAdmin, remove),
+            get(Lookup, read)
+                .query(&["checkAllowAutoCreation"])
+                .put(TenantAdmin, create)
+                .post(TenantAdmin, grow)
+                .delete(TenantAdmin, remove)
+                .query(&["force"]),
         )
         .route("/{tenant}/{namespace}/{topic}/createMissedPartitions", post(TenantAdmin, create_missed))
-        .route("/{tenant}/{namespace}/{topic}/partitioned-stats", get(Lookup, stats))
+        .route("/{tenant}/{namespace}/{topic}/partitioned-stats", get(Lookup, stats).query(&["perPartition"]))
         .route("/{tenant}/{namespace}/{topic}/partitioned-internalStats", get(Lookup, internal_stats))
         .route("/{tenant}/{namespace}/{topic}/terminate/partitions", post(TenantAdmin, terminate))
 }

@@ -38,21 +38,26 @@ pub(super) fn namespace_routes() -> Routes {
 
 pub(super) fn topic_routes() -> Routes {
     let path = "/{tenant}/{namespace}/{topic}";
-    policy_routes(path)
-        .route(&format!("{path}/policies"), delete(TenantAdmin, remove_all))
-        .route(&format!("{path}/{{subscription}}/dispatchRate"), get(TenantAdmin, read_subscription_rate))
+    policy_routes(path).route(&format!("{path}/policies"), delete(TenantAdmin, remove_all)).route(
+        &format!("{path}/{{subscription}}/dispatchRate"),
+        get(TenantAdmin, read_subscription_rate).query(&["applied"]),
+    )
 }
 
 fn policy_routes(path: &str) -> Routes {
     Routes::new()
-        .route(&format!("{path}/backlogQuotaMap"), get(TenantAdmin, backlog_quotas))
+        .route(&format!("{path}/backlogQuotaMap"), get(TenantAdmin, backlog_quotas).query(&["applied"]))
         .route(
             &format!("{path}/backlogQuota"),
-            post(TenantAdmin, set_backlog_quota).delete(TenantAdmin, remove_backlog_quota),
+            post(TenantAdmin, set_backlog_quota)
+                .query(&["backlogQuotaType"])
+                .delete(TenantAdmin, remove_backlog_quota)
+                .query(&["backlogQuotaType"]),
         )
         .route(
             &format!("{path}/{{policy}}"),
             get(TenantAdmin, read)
+                .query(&["applied"])
                 .post(TenantAdmin, write)
                 .put(TenantAdmin, write)
                 .delete(TenantAdmin, remove),

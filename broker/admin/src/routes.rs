@@ -36,8 +36,20 @@ pub(super) enum Requirement {
     Broker,
 }
 
-/// The required permission of each HTTP method, by route pattern.
-pub(super) type Requirements = HashMap<String, Vec<(Method, Requirement)>>;
+/// The facts about one method of a route.
+#[derive(Clone, Debug)]
+pub(super) struct Operation {
+    pub(super) method: Method,
+    pub(super) requirement: Requirement,
+    /// The Rust path of the handler, and the types of its arguments.
+    pub(super) handler: &'static str,
+    pub(super) arguments: &'static str,
+    /// The names of the query parameters that the handler reads.
+    pub(super) query: &'static [&'static str],
+}
+
+/// The operations of each route pattern.
+pub(super) type Requirements = HashMap<String, Vec<Operation>>;
 
 #[derive(Default)]
 pub(super) struct Routes {
@@ -49,7 +61,7 @@ pub(super) struct Routes {
 #[derive(Default)]
 pub(super) struct Methods {
     router: MethodRouter<State>,
-    requirements: Vec<(Method, Requirement)>,
+    requirements: Vec<Operation>,
 }
 
 macro_rules! methods {
@@ -60,7 +72,13 @@ macro_rules! methods {
 
         impl Methods {
             pub(super) fn $name<T: 'static>(mut self, requirement: Requirement, handler: impl Handler<T, State>) -> Self {
-                self.requirements.push((Method::$method, requirement));
+                self.requirements.push(Operation {
+                    method: Method::$method,
+                    requirement,
+                    handler: std::any::type_name_of_val(&handler),
+                    arguments: std::any::type_name::<T>(),
+                    query: &[],
+                });
                 Self { router: self.router.$name(handler), ..self }
             }
         }
@@ -68,6 +86,14 @@ macro_rules! methods {
 }
 
 methods!(get GET, put PUT, post POST, delete DELETE);
+
+impl Methods {
+    /// Names the query parameters of the handler that was added last.
+    pub(super) fn query(mut self, names: &'static [&'static str]) -> Self {
+        self.requirements.last_mut().expect("a handler comes before its parameters").query = names;
+        self
+    }
+}
 
 impl Routes {
     pub(super) fn new() -> Self {

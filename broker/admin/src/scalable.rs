@@ -23,15 +23,18 @@ use super::{Routes, Service, scalable_stats, targets};
 
 pub(super) fn routes() -> Routes {
     let topic_routes = Routes::new()
-        .route("/", get(Lookup, read).put(TenantAdmin, create).delete(TenantAdmin, remove))
-        .route("/migrate", post(TenantAdmin, migrate))
+        .route("/", get(Lookup, read).put(TenantAdmin, create).delete(TenantAdmin, remove).query(&["force"]))
+        .route("/migrate", post(TenantAdmin, migrate).query(&["force"]))
         .route("/split/{segment}", post(TenantAdmin, split))
         .route("/merge/{segment}/{other}", post(TenantAdmin, merge))
         .route("/rebucket/{segment}", post(TenantAdmin, rebucket))
         .route("/stats", get(Lookup, scalable_stats::topic_stats))
         .route("/segments/{segment}/stats", get(Lookup, scalable_stats::segment_stats))
         .route("/subscriptions", get(Consume, subscriptions))
-        .route("/subscriptions/{subscription}", put(Consume, subscribe).delete(Consume, unsubscribe))
+        .route(
+            "/subscriptions/{subscription}",
+            put(Consume, subscribe).delete(Consume, unsubscribe).query(&["force"]),
+        )
         .route("/subscriptions/{subscription}/seek", post(Consume, seek))
         .route("/subscriptions/{subscription}/skip-all", post(Consume, skip_all));
     Routes::new()

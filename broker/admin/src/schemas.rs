@@ -50,7 +50,7 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .route(
             "/schemas/{tenant}/{namespace}/{topic}/schema",
-            get(Lookup, latest).post(Produce, add).delete(TenantAdmin, remove),
+            get(Lookup, latest).post(Produce, add).delete(TenantAdmin, remove).query(&["force"]),
         )
         .route("/schemas/{tenant}/{namespace}/{topic}/schema/{version}", get(Lookup, version))
         .route("/schemas/{tenant}/{namespace}/{topic}/schemas", get(Lookup, all))

@@ -25,7 +25,7 @@ pub(super) fn names() -> Routes {
 
 pub(super) fn routes() -> Routes {
     let subscription_routes = Routes::new()
-        .route("/", put(Consume, create).delete(Consume, remove))
+        .route("/", put(Consume, create).delete(Consume, remove).query(&["force"]))
         .route("/skip_all", post(Consume, skip_all))
         .route("/skip/{count}", post(Consume, skip))
         .route("/skipByMessageIds", post(Consume, skip_ids))

@@ -13,7 +13,11 @@ use super::{Routes, Service};
 pub(super) fn routes() -> Routes {
     Routes::new().route("/tenants", get(Superuser, list)).route(
         "/tenants/{tenant}",
-        get(TenantAdmin, read).put(Superuser, create).post(Superuser, update).delete(Superuser, remove),
+        get(TenantAdmin, read)
+            .put(Superuser, create)
+            .post(Superuser, update)
+            .delete(Superuser, remove)
+            .query(&["force"]),
     )
 }
 

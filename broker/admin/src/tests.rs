@@ -512,7 +512,7 @@ async fn every_route_has_its_row_in_the_table_of_access() {
     let (_, needs) = super::all_routes(&Admin::service().await).into_parts();
     let routes = needs
         .iter()
-        .flat_map(|(path, needs)| needs.iter().map(move |(method, _)| format!("{method} {path}")));
+        .flat_map(|(path, needs)| needs.iter().map(move |known| format!("{} {path}", known.method)));
     let differing = &rows ^ &routes.collect();
     assert!(differing.is_empty(), "routes without a row, or rows without a route: {differing:#?}");
 }

@@ -25,18 +25,24 @@ use super::{Routes, Service, internal_info, message_id, partitions, targets};
 
 pub(super) fn segment_routes() -> Routes {
     Routes::new()
-        .route("/{tenant}/{namespace}/{topic}/stats", get(Lookup, stats))
-        .route("/{tenant}/{namespace}/{topic}/internalStats", get(Lookup, internal_stats))
+        .route(
+            "/{tenant}/{namespace}/{topic}/stats",
+            get(Lookup, stats).query(&["excludePublishers", "excludeConsumers"]),
+        )
+        .route(
+            "/{tenant}/{namespace}/{topic}/internalStats",
+            get(Lookup, internal_stats).query(&["metadata"]),
+        )
         .route("/{tenant}/{namespace}/{topic}/timeline", get(Lookup, timeline))
         .route("/{tenant}/{namespace}/{topic}/unload", put(TenantAdmin, unload))
 }
 
 pub(super) fn routes() -> Routes {
     segment_routes()
-        .route("/{tenant}/{namespace}", get(List, list))
+        .route("/{tenant}/{namespace}", get(List, list).query(&["bundle", "includeSystemTopic"]))
         .route(
             "/{tenant}/{namespace}/{topic}",
-            get(List, list_in_bundle).put(TenantAdmin, create).delete(TenantAdmin, remove),
+            get(List, list_in_bundle).put(TenantAdmin, create).delete(TenantAdmin, remove).query(&["force"]),
         )
         .route("/{tenant}/{namespace}/{topic}/internal-info", get(Lookup, internal_info::read))
         .route(
@@ -53,7 +59,10 @@ pub(super) fn routes() -> Routes {
         )
         .route(
             "/{tenant}/{namespace}/{topic}/properties",
-            get(Lookup, properties).put(TenantAdmin, set_properties).delete(TenantAdmin, remove_property),
+            get(Lookup, properties)
+                .put(TenantAdmin, set_properties)
+                .delete(TenantAdmin, remove_property)
+                .query(&["key"]),
         )
 }
 

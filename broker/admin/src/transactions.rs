@@ -47,8 +47,8 @@ pub(super) fn routes() -> Routes {
     };
     let routes = Routes::new()
         .route("/coordinators", get(Superuser, coordinators))
-        .route("/coordinatorStats", get(Superuser, coordinator_stats))
-        .route("/slowTransactions/{age_ms}", get(Login, slow))
+        .route("/coordinatorStats", get(Superuser, coordinator_stats).query(&["coordinatorId"]))
+        .route("/slowTransactions/{age_ms}", get(Login, slow).query(&["coordinatorId"]))
         .route("/transactionMetadata/{coordinator}/{number}", get(Login, describe))
         .route("/abortTransaction/{coordinator}/{number}", post(Login, abort))
         .route("/transactionCoordinator/replicas", post(Superuser, scale))

@@ -72,7 +72,9 @@ impl Context {
                         .map(|offset| offsets.push(offset)),
                     Err(error) => Err(error.clone()),
                 };
-                let error_code = checked.map_or_else(code, |()| Code::None).code();
+                let error = checked.map_or_else(code, |()| Code::None);
+                self.count_error(error);
+                let error_code = error.code();
                 partitions.push(OffsetCommitResponsePartition {
                     partition_index: requested.partition_index,
                     error_code,
@@ -94,6 +96,7 @@ impl Context {
                 .flat_map(|topic| &mut topic.partitions)
                 .filter(|partition| partition.error_code == 0);
             taken.for_each(|partition| partition.error_code = refused.code());
+            self.count_error(refused);
         }
         OffsetCommitResponseData { topics, ..Default::default() }
     }

@@ -173,7 +173,7 @@ impl Connection {
                 tokio::task::consume_budget().await;
             }
             let was_full = self.producing.is_full();
-            self.producing.write_responses(&mut self.out)?;
+            self.producing.write_responses(&mut self.out, &self.handler.service.meters)?;
             self.flush().await?;
             if was_full && !self.producing.is_full() {
                 continue;
@@ -293,7 +293,7 @@ impl Connection {
 
     /// Sends the responses to all earlier Produce requests.
     async fn finish_produce_requests(&mut self) -> Result<(), CloseReason> {
-        while self.producing.write_responses(&mut self.out)? {
+        while self.producing.write_responses(&mut self.out, &self.handler.service.meters)? {
             let clock = &self.handler.service.clock;
             tokio::select! {
                 () = self.producing.receive_events() => {}

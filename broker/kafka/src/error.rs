@@ -147,3 +147,12 @@ impl From<ListError> for KafkaError {
         KafkaError::new(RETRIABLE, error)
     }
 }
+
+impl crate::context::Context {
+    /// Counts an error code that is sent to the client, unless it stands for success.
+    pub(super) fn count_error(&self, code: Code) {
+        if code != Code::None {
+            self.service.meters.count_error("kafka", code);
+        }
+    }
+}

@@ -156,6 +156,7 @@ impl FetchState {
                     .filter(|_| self.sessions.len() < REQUEST_ITEMS_MAX)
                     .map(|session| (key(), Session { used_at, ..session })),
             );
+            context.count_error(response.error);
             responses.push(response);
         }
         Ok((fetch::answer_with_stable(header, Code::None, &responses, stable.into_iter()), progress.ticket))

@@ -152,6 +152,9 @@ impl Authentication {
                 Err(KafkaError::new(Code::IllegalSaslState, "SaslAuthenticate must follow SaslHandshake"))
             }
         };
+        if let Err(error) = &outcome {
+            self.handler.service.meters.count_error("kafka", error.code);
+        }
         let (error_code, error_message) = error_fields(&outcome);
         let context = self.context.as_ref().filter(|_| outcome.is_ok());
         let time_left = context.and_then(|context| context.session.time_left());

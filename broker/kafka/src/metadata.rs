@@ -75,6 +75,7 @@ impl Context {
                 }
             };
             let described = described.map_err(|error| error.with_retriable_code(Code::LeaderNotAvailable));
+            described.as_ref().err().into_iter().for_each(|error| self.count_error(error.code));
             MetadataResponseTopic {
                 error_code: error_fields(&described).0,
                 // The topic name may be null only from version 12 on.

@@ -10,6 +10,7 @@ use magnetar_broker_core::client::{ClientError, EntrySchema, Producer, ProducerE
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_message::Format;
 use magnetar_broker_topic::TopicError;
+use magnetar_broker_topic::meters::Meters;
 use magnetar_broker_topic::transactions::{Claim, ProducerEpoch};
 use magnetar_broker_topic::{Bounds, Converter};
 use magnetar_proto::kafka::batch::{self, Sequence};
@@ -363,10 +364,16 @@ impl ProduceState {
 
     /// Appends the responses of the completed requests to `out`, in request order. Returns whether any
     /// requests are still pending.
-    pub(super) fn write_responses(&mut self, out: &mut BytesMut) -> Result<bool, CloseReason> {
+    pub(super) fn write_responses(
+        &mut self,
+        out: &mut BytesMut,
+        meters: &Meters,
+    ) -> Result<bool, CloseReason> {
         while let Some(pending) =
             self.pending.pop_front_if(|pending| pending.slots.iter().all(|slot| slot.outcome.is_some()))
         {
+            let errors = pending.slots.iter().filter_map(|slot| slot.outcome.as_ref()?.as_ref().err());
+            errors.for_each(|error| meters.count_error("kafka", error.code));
             if !pending.expects_response {
                 // A request with `acks=0` has no response, so closing the connection is the only way to
                 // report an error.

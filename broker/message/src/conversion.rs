@@ -319,6 +319,14 @@ pub fn records(entry: &Entry) -> Option<Vec<Record>> {
     }
 }
 
+/// Returns the records of an entry of either format, or nothing if they are damaged or exceed `expansion`.
+pub fn records_within(entry: &Entry, expansion: &mut Expansion) -> Vec<Record> {
+    match entry.format {
+        Format::Kafka => records_of_batch(&entry.bytes, expansion).unwrap_or_default(),
+        Format::Pulsar => records_of_entry(entry, expansion),
+    }
+}
+
 /// Returns the offset delta and the timestamp of each record that a Kafka consumer receives for the entry. An
 /// unreadable Kafka batch counts as one record with the latest timestamp in its header, so that a search does
 /// not skip it.

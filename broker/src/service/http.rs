@@ -48,7 +48,7 @@ impl ConnectionHandler for HttpHandler {
             let connection = tokio::io::join(stream.reader, stream.writer);
             let login_timeout = self.clock.sleep(login_deadline.saturating_sub(self.clock.now()));
             tokio::select! {
-                () = http::serve(connection, link.clone(), self.router.clone(), self.stop.given()) => {}
+                () = http::serve_with_upgrades(connection, link.clone(), self.router.clone(), &self.stop) => {}
                 () = link.overdue(login_timeout) => {}
             }
         }

@@ -137,6 +137,7 @@ impl TwoBrokers {
 
     async fn consumer(&self) -> Consumer {
         let options = ConsumerOptions {
+            start: None,
             subscription: "s".into(),
             consumer_name: None,
             kind: SubscriptionType::Failover,

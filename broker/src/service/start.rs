@@ -14,7 +14,9 @@ use magnetar_broker_core::namespace::{
 };
 use magnetar_broker_core::protocol::Registration;
 use magnetar_broker_core::service::loader::Loader;
-use magnetar_broker_core::service::{BrokerService, EntryStore, balancing, group_rates, idle, policy_store};
+use magnetar_broker_core::service::{
+    BrokerService, EntryStore, balancing, group_lag, group_rates, history, idle, policy_store,
+};
 use magnetar_broker_core::transactions;
 use magnetar_broker_core::{controller, unloaded};
 use magnetar_broker_kafka::KafkaProtocol;
@@ -201,6 +203,10 @@ impl Broker {
         }
         tokio::spawn(delete_unused(Arc::clone(&service), stop_accepting.clone(), reported));
         tokio::spawn(resume_deletions(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(history::run(Arc::clone(&service), stop_accepting.clone()));
+        if service.config.kafka.is_some() || service.cluster.is_some() {
+            tokio::spawn(group_lag::run(Arc::clone(&service), stop_accepting.clone()));
+        }
         tokio::spawn(transactions::run(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(unloaded::run_maintenance(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(controller::run_maintenance(Arc::clone(&service), stop_accepting.clone()));

@@ -1,6 +1,6 @@
 //! Holds the state that all modules of a topic share.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{MlError, Quorums};
@@ -13,6 +13,7 @@ use super::error::TopicError;
 use super::event::Events;
 use super::index::Index;
 use super::log::Log;
+use super::meters::Meters;
 use super::opening::TopicEnv;
 use super::request::Name;
 use super::subscription::Context;
@@ -35,6 +36,8 @@ pub(super) struct Base {
     pub(super) transactions: Option<Box<Transactions>>,
     /// The first entry of the oldest open transaction, before which readers stop.
     pub(super) unstable_from: Option<Position>,
+    /// The broker's measurements. The broker's own topics do not count in them.
+    pub(super) meters: Option<Arc<Meters>>,
     /// Cache of the newest entries.
     pub(super) cache: TailCache,
     /// The converter for this topic's entries, created on first use; see [`Self::converter`].

@@ -29,6 +29,10 @@ pub struct Gauges {
     /// Publish rate, in messages per second.
     pub rate_in: f32,
     pub rate_out: f32,
+    /// Mean publish latency of the latest messages, in ms.
+    pub latency_ms: f32,
+    /// The first readable index and the index after the last message. Both are 0 if the topic is not indexed.
+    pub indexes: (u64, u64),
     pub producers: u32,
     pub consumers: u32,
     pub subscriptions: u32,
@@ -46,6 +50,8 @@ pub(super) struct Sample {
     pub(super) gauges: Gauges,
     pub(super) messages_in: u64,
     pub(super) messages_out: u64,
+    /// The sum of the publish latencies of `messages_in`.
+    pub(super) latency_micros: u64,
     /// Position of the oldest entry that some subscription has not acknowledged.
     pub(super) oldest: Option<Position>,
 }
@@ -129,6 +135,14 @@ impl GaugeWriter {
                 written.gauges.rate_out,
                 sample.messages_out.saturating_sub(self.last.messages_out),
             ),
+            latency_ms: match sample.messages_in.saturating_sub(self.last.messages_in) {
+                0 => written.gauges.latency_ms,
+                more => {
+                    sample.latency_micros.wrapping_sub(self.last.latency_micros) as f32
+                        / more as f32
+                        / 1_000.0
+                }
+            },
             oldest_ms: if sample.oldest == self.last.oldest {
                 written.gauges.oldest_ms
             } else {
@@ -172,6 +186,7 @@ impl Topic {
         self.subscriptions.sample(&mut sample, self.base.log.ledgers());
         if let Some(index) = &self.base.index {
             sample.messages_out += index.messages_out();
+            sample.gauges.indexes = index.range();
             sample.gauges.consumers += index.readers() as u32;
         }
         sample

@@ -30,6 +30,7 @@ mod in_process;
 mod index;
 mod log;
 mod mailbox;
+pub mod meters;
 mod opening;
 pub mod policies;
 mod policy_changes;

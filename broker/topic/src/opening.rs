@@ -150,6 +150,7 @@ pub async fn open_if(
         is_sealing,
         transactions: None,
         unstable_from: None,
+        meters: env.elsewhere.meters().filter(|_| name.namespace().tenant() != "pulsar"),
         cut_off: None,
         log,
         index: None,

@@ -41,6 +41,7 @@ pub(crate) struct Config {
     pub(crate) idle_topics: Duration,
     pub(crate) tls: Option<TlsPorts>,
     pub(crate) kafka: Option<KafkaConfig>,
+    pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) security: Security,
     pub(crate) own_credentials: CredentialsFrom,
 }
@@ -106,6 +107,9 @@ impl Role {
         let ledgers = magnetar_ledger::Client::new(store.clone(), env.clone(), client);
         let ledgers = ledgers.await.context("cannot start the ledger client")?;
         let broker = Broker::start(broker, store, ledgers, env).await.context("cannot start the broker")?;
+        if let Some(endpoint) = config.otlp_endpoint {
+            crate::traces::export(&broker, endpoint);
+        }
         Ok(Self { broker })
     }
 

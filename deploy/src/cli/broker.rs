@@ -73,6 +73,10 @@ pub(crate) struct Args {
     #[command(flatten)]
     pub(super) runtime: super::runtime::Args,
     #[command(flatten)]
+    log: super::telemetry::Log,
+    #[command(flatten)]
+    traces: super::telemetry::Traces,
+    #[command(flatten)]
     tls_ports: super::security::Ports,
     #[command(flatten)]
     security: super::security::Args,
@@ -104,13 +108,14 @@ fn by_name(listeners: Vec<(String, String)>) -> BTreeMap<String, String> {
 
 /// Starts the broker, prints the ready line, and serves until a stop signal arrives.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
-    magnetar_common::telemetry::init();
+    args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
     let security = args.security.checked()?;
     security.warn_if_open(args.bind);
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
+        otlp_endpoint: args.traces.otlp_endpoint,
         kafka: args.kafka.checked(tls.is_some())?,
         tls,
         security,

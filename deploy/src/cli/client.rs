@@ -3,15 +3,17 @@
 //! All Pulsar protocol traffic goes through [`crate::client`]; this module does not handle frames.
 
 use std::collections::VecDeque;
-use std::io::{BufRead, BufReader, Read};
+use std::io::Read;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use magnetar_common::Environment;
+use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 
 use super::admin::AdminUrl;
+use super::lines::Lines;
 use super::{browse, send};
 use crate::client::{Batching, Client, Consumer, Message, Producer, SubType, Subscribe};
 use crate::login::Login;
@@ -62,9 +64,13 @@ struct ProduceArgs {
     /// Message payload; may be repeated
     #[arg(short, long = "messages", value_name = "TEXT", conflicts_with = "file")]
     messages: Vec<String>,
-    /// Publish each line of this file as a message; "-" reads standard input
+    /// Publish each line of this file as a message, as soon as it arrives; "-" reads standard input. UTF-16 is
+    /// converted to UTF-8
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// Keep byte order marks and carriage returns of --file in the messages, and convert nothing
+    #[arg(long, requires = "file")]
+    raw: bool,
     /// Number of times to publish the given messages
     #[arg(short, long, default_value_t = 1, value_name = "COUNT")]
     num: u64,
@@ -143,29 +149,49 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 async fn produce(client: &Client, args: ProduceArgs) -> anyhow::Result<()> {
-    let payloads = payloads(&args)?;
+    let mut input = payloads(&args)?;
     let mut producers = Vec::new();
     for partition in client.partitions(&args.topic).await? {
         producers.push(client.producer::<()>(&partition, BATCHING).await?);
     }
-    let mut sent = 0_usize;
-    for _ in 0..args.num {
-        for payload in &payloads {
-            let chosen = partition_of(args.key.as_deref(), sent, producers.len());
-            let producer = &mut producers[chosen];
-            wait_for_capacity(producer).await?;
-            producer.send(Message { payload: payload.clone(), key: args.key.clone() }, ())?;
-            sent += 1;
+    let (mut sent, mut repeated, mut failure) = (0, Vec::new(), None);
+    while args.num > 0
+        && let Some(payloads) = input.recv().await
+    {
+        match payloads {
+            Ok(payloads) => {
+                send_all(&mut producers, &payloads, &args.key, &mut sent).await?;
+                repeated.extend(payloads.into_iter().filter(|_| args.num > 1));
+                producers.iter_mut().for_each(Producer::flush);
+            }
+            Err(error) => failure = Some(error),
         }
     }
-    let mut stored = 0;
-    for producer in producers {
-        let waiting = producer.outstanding();
-        producer.close(drop).await?;
-        stored += waiting;
+    for _ in (1..args.num).take_while(|_| failure.is_none()) {
+        send_all(&mut producers, &repeated, &args.key, &mut sent).await?;
     }
-    tracing::debug!(stored, "received the receipts of the remaining messages");
-    output::print(&format!("{sent} messages published to {}", args.topic))
+    for producer in producers {
+        producer.close(drop).await?;
+    }
+    match failure {
+        Some(error) => anyhow::bail!("{error:#}; {sent} messages were published before that"),
+        None => output::print(&format!("{sent} messages published to {}", args.topic)),
+    }
+}
+
+async fn send_all(
+    producers: &mut [Producer<()>],
+    payloads: &[Bytes],
+    key: &Option<String>,
+    sent: &mut usize,
+) -> anyhow::Result<()> {
+    for payload in payloads {
+        let producer = &mut producers[partition_of(key.as_deref(), *sent, producers.len())];
+        wait_for_capacity(producer).await?;
+        producer.send(Message { payload: payload.clone(), key: key.clone() }, ())?;
+        *sent += 1;
+    }
+    Ok(())
 }
 
 async fn wait_for_capacity(producer: &mut Producer<()>) -> anyhow::Result<()> {
@@ -189,35 +215,31 @@ fn partition_of(key: Option<&str>, turn: usize, partitions: usize) -> usize {
     }
 }
 
-fn payloads(args: &ProduceArgs) -> anyhow::Result<Vec<Bytes>> {
+/// Returns the payloads in groups, as they arrive. The channel closes after the last group, or after an error.
+fn payloads(args: &ProduceArgs) -> anyhow::Result<mpsc::Receiver<anyhow::Result<Vec<Bytes>>>> {
+    let (sender, payloads) = mpsc::channel(1);
     let Some(file) = &args.file else {
-        if args.messages.is_empty() {
-            anyhow::bail!("nothing to publish; pass -m TEXT or --file FILE");
-        }
-        return Ok(args.messages.iter().map(|text| Bytes::from(text.clone())).collect());
+        ensure!(!args.messages.is_empty(), "nothing to publish; pass -m TEXT or --file FILE");
+        sender.try_send(Ok(args.messages.iter().map(|text| Bytes::from(text.clone())).collect()))?;
+        return Ok(payloads);
     };
-    if file.as_os_str() == "-" {
-        return lines(std::io::stdin().lock()).context("cannot read standard input");
-    }
-    let source =
-        std::fs::File::open(file).with_context(|| format!("cannot read --file {}", file.display()))?;
-    lines(source).with_context(|| format!("cannot read --file {}", file.display()))
-}
-
-/// Reads one payload per line, without the newline.
-fn lines(source: impl Read) -> std::io::Result<Vec<Bytes>> {
-    let mut source = BufReader::new(source);
-    let mut payloads = Vec::new();
-    loop {
-        let mut line = Vec::new();
-        if source.read_until(b'\n', &mut line)? == 0 {
-            return Ok(payloads);
+    let failure = format!("cannot read --file {}", file.display());
+    let source: Box<dyn Read + Send> = if file.as_os_str() == "-" {
+        Box::new(std::io::stdin())
+    } else {
+        Box::new(std::fs::File::open(file).context(failure.clone())?)
+    };
+    let mut lines = Lines::new(source, args.raw);
+    tokio::task::spawn_blocking(move || {
+        loop {
+            let next = lines.next_lines().context(failure.clone());
+            let is_last = !next.as_ref().is_ok_and(|lines| !lines.is_empty());
+            if sender.blocking_send(next).is_err() || is_last {
+                return;
+            }
         }
-        if line.last() == Some(&b'\n') {
-            line.pop();
-        }
-        payloads.push(Bytes::from(line));
-    }
+    });
+    Ok(payloads)
 }
 
 async fn consume(client: &Client, args: ConsumeArgs) -> anyhow::Result<()> {
@@ -307,11 +329,5 @@ mod tests {
     fn keys_stick_to_a_partition_and_unkeyed_messages_go_round_robin() {
         assert_eq!(partition_of(Some("a"), 0, 7), partition_of(Some("a"), 5, 7));
         assert_eq!((0..4).map(|turn| partition_of(None, turn, 3)).collect::<Vec<_>>(), [0, 1, 2, 0]);
-    }
-
-    #[test]
-    fn each_line_is_a_payload() {
-        let payloads = lines(&b"a\n\nb"[..]).unwrap();
-        assert_eq!(payloads, [&b"a"[..], b"", b"b"]);
     }
 }

@@ -12,6 +12,7 @@ mod client;
 mod context;
 mod doctor;
 mod kafka;
+mod lines;
 mod memory;
 mod metadata;
 mod perf;
@@ -21,6 +22,7 @@ mod runtime;
 mod security;
 mod send;
 mod standalone;
+mod telemetry;
 mod token;
 pub(crate) mod units;
 mod usage;
@@ -153,7 +155,8 @@ pub(crate) fn parse(
     arguments: &[OsString],
     environment: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Command, ParseError> {
-    let command = without_empty_variables(Cli::command(), &environment);
+    let home = environment("HOME").filter(|home| !home.is_empty()).map(std::path::PathBuf::from);
+    let command = settings::expanding(without_empty_variables(Cli::command(), &environment), home.as_deref());
     // `--help` must work even if the saved context cannot be loaded.
     let unless_help = |error| match Cli::command().try_get_matches_from(arguments) {
         Err(help) if !help.use_stderr() => ParseError::Help(help),

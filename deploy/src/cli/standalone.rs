@@ -46,6 +46,10 @@ pub(crate) struct Args {
     #[command(flatten)]
     pub(super) runtime: super::runtime::Args,
     #[command(flatten)]
+    log: super::telemetry::Log,
+    #[command(flatten)]
+    traces: super::telemetry::Traces,
+    #[command(flatten)]
     tls_ports: super::security::Ports,
     #[command(flatten)]
     security: super::security::Args,
@@ -63,13 +67,14 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             args.metadata
         );
     }
-    magnetar_common::telemetry::init();
+    args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
     let security = args.security.checked()?;
     security.warn_if_open(args.bind);
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
+        otlp_endpoint: args.traces.otlp_endpoint,
         kafka: args.kafka.checked(tls.is_some())?,
         tls,
         auth: security.auth,

@@ -7,6 +7,7 @@
 //! `broker-port` (or `broker_port`) in the file's `[standalone]` table.
 
 mod file;
+mod home;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -15,6 +16,7 @@ use clap::builder::OsStr;
 use magnetar_common::text::similar;
 
 pub(crate) use file::{File, as_flag_value};
+pub(crate) use home::expanding;
 
 /// The server subcommands, which read settings from the environment and the config file.
 pub(crate) const ROLES: [&str; 3] = ["standalone", "broker", "bookie"];
@@ -57,9 +59,10 @@ pub(crate) fn layered(
         None => File::default(),
     };
     let (mut outcome, mut origins) = (Ok(()), Vec::new());
-    let command = command.mut_subcommand(role, |mut role_command| {
-        role_command.build();
-        let known = role_command.get_arguments().map(|arg| arg.get_id().to_string()).collect::<Vec<_>>();
+    let command = command.mut_subcommand(role, |role_command| {
+        let mut built = role_command.clone();
+        built.build();
+        let known = built.get_arguments().map(|arg| arg.get_id().to_string()).collect::<Vec<_>>();
         let values = match file.values(role, &known) {
             Ok(values) => values,
             Err(error) => {
@@ -67,9 +70,9 @@ pub(crate) fn layered(
                 Vec::new()
             }
         };
-        role_command.mut_args(|arg| {
+        let mut with_default = |arg: clap::Arg| {
             let id = arg.get_id().to_string();
-            if ["help", "version"].contains(&id.as_str()) {
+            if ["help", "version"].contains(&id.as_str()) || !known.contains(&id) {
                 return arg;
             }
             let variable = variable(role, &id);
@@ -80,15 +83,17 @@ pub(crate) fn layered(
             let value =
                 environment(&variable).map(|value| (OsStr::from(value), variable.clone())).or(from_file);
             let help = format!("{} [env: {variable}]", arg.get_help().cloned().unwrap_or_default());
-            let arg = arg.help(help);
+            let arg = if arg.get_env().is_some() { arg } else { arg.help(help) };
             match value {
                 Some((value, origin)) => {
                     origins.push((format!("--{}", arg.get_long().unwrap_or(&id)), origin));
-                    arg.default_value(value)
+                    arg.default_value(value).required(false)
                 }
                 None => arg,
             }
-        })
+        };
+        // A role's tools share its settings, so that they work on a server without further flags.
+        role_command.mut_args(&mut with_default).mut_subcommands(|tool| tool.mut_args(&mut with_default))
     });
     outcome.map(|()| Layered { command, origins })
 }

@@ -49,6 +49,7 @@ pub(crate) struct Config {
     pub(crate) cluster: String,
     pub(crate) tls: Option<TlsPorts>,
     pub(crate) kafka: Option<KafkaConfig>,
+    pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) auth: Option<AuthConfig>,
 }
 
@@ -112,6 +113,9 @@ impl Standalone {
         let broker = Broker::start(broker_config, metadata.clone(), ledgers, env)
             .await
             .context("cannot start the broker")?;
+        if let Some(endpoint) = config.otlp_endpoint {
+            crate::traces::export(&broker, endpoint);
+        }
         let ready_line = format!("magnetar standalone ready {}", crate::broker::addresses(&broker));
         Ok(Self { broker, bookies, store, metadata, ready_line, copying, data_dir })
     }

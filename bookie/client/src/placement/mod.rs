@@ -4,6 +4,7 @@
 //! racks and isolation groups, recent failures and free space. The module must never depend on why a bookie
 //! is needed.
 
+mod arrivals;
 mod isolation;
 mod location;
 mod select;
@@ -14,6 +15,7 @@ mod weights;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::arrivals::Replacements;
 pub use self::isolation::Isolation;
 pub use self::location::Location;
 pub use self::select::{Candidate, PlacementError, RackRule, Slot, Trust, place};
@@ -146,6 +148,33 @@ pub(crate) fn replacement(
     let chosen = choose(client, constraints, &slots, &excluded, Trust::First)?;
     let none = PlacementError::TooFewBookies { needed: 1, found: 0 };
     chosen.into_iter().next().map(|(_, bookie)| bookie).ok_or(none)
+}
+
+/// Returns whether `by` can take the place of the bookie in `slot` without leaving a better isolation group, and
+/// without a write set that spans fewer racks or regions than before.
+pub(crate) fn is_as_good(
+    client: &Client,
+    constraints: &Constraints,
+    ensemble: &[BookieId],
+    slot: usize,
+    by: &BookieId,
+) -> bool {
+    let topology = client.topology().now();
+    let tier = |bookie| constraints.isolation.tier(&topology, bookie);
+    if tier(by).is_none_or(|new| tier(&ensemble[slot]).is_some_and(|old| old < new)) {
+        return false;
+    }
+    let before = Vec::from_iter(ensemble.iter().map(|bookie| location(client, bookie, None)));
+    let mut after = before.clone();
+    after[slot] = location(client, by, None);
+    let spread = |places: &[Location], first: usize, part: fn(&Location) -> &str| {
+        let write_set = places.iter().cycle().skip(first).take(constraints.write_quorum.min(places.len()));
+        std::collections::BTreeSet::from_iter(write_set.map(part)).len()
+    };
+    let parts: [fn(&Location) -> &str; 2] = [Location::rack, Location::region];
+    (0..ensemble.len()).all(|first| {
+        parts.into_iter().all(|part| spread(&after, first, part) >= spread(&before, first, part))
+    })
 }
 
 fn slots_of(client: &Client, ensemble: &[BookieId], is_wanted: impl Fn(usize) -> bool) -> Vec<Slot> {

@@ -20,6 +20,8 @@ mod once;
 pub mod plan;
 mod queue;
 pub mod readmission;
+#[doc(hidden)]
+pub mod rebalance;
 pub mod rejoin;
 mod repair;
 mod session;

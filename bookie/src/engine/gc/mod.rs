@@ -10,9 +10,10 @@
 //! mostly the ledgers of other bookies, so the bookie reads its own ledgers instead. It reads all of them
 //! only if it has a reason to, and otherwise the share that each sweep checks for over-replication.
 //!
-//! Ledgers that have been re-replicated away from this bookie are dropped too; see `overreplicated`.
+//! Ledgers that have been re-replicated away from this bookie are dropped too; see `overreplicated` and `moved`.
 
 mod deletions;
+mod moved;
 mod overreplicated;
 mod removal;
 mod request;
@@ -124,6 +125,7 @@ impl<T: Send + 'static> Collector<T> {
             () = self.listen(&deletions) => {}
             () = self.forward_sweep_requests(&deletions) => {}
             () = self.collect(&deletions) => {}
+            () = self.drop_moved_ledgers() => {}
         }
     }
 

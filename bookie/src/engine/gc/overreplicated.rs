@@ -143,7 +143,7 @@ impl<T: Send + 'static> Collector<T> {
 
     /// Returns whether `record` describes a closed ledger whose ensembles do not include this bookie. Returns
     /// false if the record cannot be decoded.
-    fn is_overreplicated(&self, record: &[u8]) -> bool {
+    pub(super) fn is_overreplicated(&self, record: &[u8]) -> bool {
         let Ok(metadata) = LedgerMetadata::decode(record) else { return false };
         let names_us = metadata.segments.values().flatten().any(|bookie| *bookie == self.identity.bookie);
         matches!(metadata.state, LedgerState::Closed { .. }) && !names_us

@@ -15,4 +15,4 @@ pub use message::{Change, Line, Message, Progress};
 pub use query::Query;
 pub(crate) use query::QueryError;
 pub(crate) use search::{Page, Search};
-pub(crate) use unpacked::{EditError, SchemaRef, UnpackedEntry};
+pub(crate) use unpacked::{EditError, SchemaRef, UnpackedEntry, UnpackedMessage};

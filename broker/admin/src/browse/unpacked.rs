@@ -1,6 +1,8 @@
 //! Unpacks a stored entry into its messages. An entry that cannot be unpacked is shown as one message with a
 //! note, so that no data is hidden.
 
+use std::ops::Deref;
+
 use bytes::Bytes;
 use magnetar_broker_message::compression::inflate;
 use magnetar_broker_message::contents::{open as open_entry, single_message_metadata, unbatched_metadata};
@@ -15,7 +17,7 @@ use super::{Change, Id};
 const METADATA_BYTES_MAX: u32 = 1 << 20;
 
 pub(crate) struct UnpackedEntry {
-    pub(super) metadata: MessageMetadata,
+    pub(crate) metadata: MessageMetadata,
     /// The entry's payload. It is uncompressed unless `note` is set.
     pub(super) payload: Bytes,
     note: Option<&'static str>,
@@ -23,10 +25,10 @@ pub(crate) struct UnpackedEntry {
 
 /// One message of an entry.
 pub(crate) struct UnpackedMessage {
-    pub(super) metadata: SingleMessageMetadata,
-    pub(super) payload: Bytes,
+    pub(crate) metadata: SingleMessageMetadata,
+    pub(crate) payload: Bytes,
     /// The reason why `payload` is not the readable message, such as encryption or damage.
-    pub(super) note: Option<&'static str>,
+    pub(crate) note: Option<&'static str>,
 }
 
 /// The schema that a message was written with.
@@ -80,7 +82,7 @@ impl UnpackedEntry {
         self.batch_size().unwrap_or(1)
     }
 
-    fn batch_size(&self) -> Option<u32> {
+    pub(crate) fn batch_size(&self) -> Option<u32> {
         self.metadata
             .num_messages_in_batch
             .filter(|size| *size > 0 && self.note.is_none())
@@ -88,20 +90,25 @@ impl UnpackedEntry {
     }
 
     pub(crate) fn parts(&self) -> impl Iterator<Item = UnpackedMessage> {
-        let (mut batch, mut is_yielded) =
-            (self.batch_size().map(|size| batch::decode(self.payload.clone(), size)), false);
+        Self::parts_of(self)
+    }
+
+    /// Returns the messages of an entry that is borrowed or shared.
+    pub(crate) fn parts_of<E: Deref<Target = Self>>(entry: E) -> impl Iterator<Item = UnpackedMessage> {
+        let mut batch = entry.batch_size().map(|size| batch::decode(entry.payload.clone(), size));
+        let mut is_yielded = false;
         std::iter::from_fn(move || match &mut batch {
             Some(batch) if batch.next_metadata_bytes() > Some(METADATA_BYTES_MAX) => {
                 (!std::mem::replace(&mut is_yielded, true)).then(|| UnpackedMessage {
                     note: Some("a batch with too many properties"),
-                    ..self.whole()
+                    ..entry.whole()
                 })
             }
             Some(batch) => Some(match batch.next()? {
                 Ok((metadata, payload)) => UnpackedMessage { metadata, payload, note: None },
-                Err(_) => UnpackedMessage { note: Some("damaged"), ..self.whole() },
+                Err(_) => UnpackedMessage { note: Some("damaged"), ..entry.whole() },
             }),
-            None => (!std::mem::replace(&mut is_yielded, true)).then(|| self.whole()),
+            None => (!std::mem::replace(&mut is_yielded, true)).then(|| entry.whole()),
         })
     }
 

@@ -16,7 +16,7 @@ const LEDGERS_SHOWN: usize = 50;
 
 pub(super) async fn overview(visit: PageRequest) -> Content {
     let Overview { health, alerts, summary, .. } =
-        visit.get("/admin/v2/broker-stats/overview?limit=10").await?;
+        visit.get("/admin/v2/broker-stats/overview?limit=10&whole=true").await?;
     let total = summary.total;
     let figures = [
         ("Messages in/s", rate(total.msg_rate_in)),
@@ -37,6 +37,7 @@ pub(super) async fn overview(visit: PageRequest) -> Content {
                 }
             }
             (tiles(&figures))
+            (super::graphs::of(&visit, "/admin/v2/broker-stats").await)
             h2 { "Largest backlogs" }
             @if summary.topics.is_empty() {
                 p.empty { "No topics yet. Create one: " code { "magnetar client produce greetings -m hello" } }

@@ -16,6 +16,8 @@ const ROWS: u64 = 50;
 /// Maximum number of messages fetched from all partitions together for the newest-first view.
 const NEWEST_MAX: u64 = 200;
 const PAYLOAD_BYTES: u64 = 600;
+/// Length of a JSON payload up to which it is readable on one line. A longer one is indented.
+const LINE_BYTES: usize = 40;
 /// Time limit of a search. After it, the page shows the results so far and a link to continue.
 const SEARCH_SECONDS: u64 = 10;
 
@@ -189,7 +191,7 @@ pub(super) fn item(
             @if let Some(death) = message.death() { p.state { (death) } }
             // Browsers drop the first newline in a `pre` element, so one is added to preserve the payload's
             // own.
-            pre { "\n" (message.payload) }
+            pre { "\n" @if message.payload.len() > LINE_BYTES { (super::json::indented(&message.payload)) } @else { (message.payload) } }
         }
     }
 }

@@ -4,11 +4,17 @@
 //! access only to that router, so it cannot show more than the visitor may see. It makes no changes itself;
 //! its script calls the REST API.
 
+mod action;
+mod changes;
 mod cluster;
+mod graphs;
+mod json;
 mod layout;
 mod message;
 mod messages;
 mod parts;
+mod schema;
+mod settings;
 mod timeline;
 mod topic;
 mod topics;
@@ -39,6 +45,8 @@ pub fn beside(rest: Router) -> Router {
         .route("/console/topics", page("Topics", topics::all))
         .route("/console/dead-letters", page("Dead letters", topics::dead_letter_topics))
         .route("/console/topic", page("Topics", topic::show))
+        .route("/console/schema", page("Topics", schema::show))
+        .route("/console/settings", page("Topics", settings::show))
         .route("/console/messages", page("Topics", messages::search))
         .route("/console/live", page("Topics", messages::live))
         .route("/console/letters", page("Dead letters", messages::letters))

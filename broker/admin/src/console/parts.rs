@@ -64,6 +64,7 @@ pub(super) fn topic_table(visit: &PageRequest, rows: &[Row], page: &str) -> Mark
                     a href=(visit.link(page, &[("topic", name)])) {
                         @for part in name.trim_start_matches("persistent://").split_inclusive('/') { (part) wbr; }
                     }
+                    @if usage.topics > 1 { " " span.chip.muted { (count(usage.topics)) " partitions" } }
                 }
                 (usage_cells(usage))
                 td { @if usage.msg_backlog > 0 { "≈ " (age(usage.backlog_age_seconds)) } @else { "–" } }
@@ -76,11 +77,25 @@ pub(super) fn topic_table(visit: &PageRequest, rows: &[Row], page: &str) -> Mark
 
 /// Renders a topic's heading and the tabs for its views.
 pub(super) fn topic_head(visit: &PageRequest, topic: &TopicName, current: &str) -> Markup {
-    let pages = [("topic", "Subscriptions"), ("messages", "Messages"), ("live", "Live")];
+    let pages = [
+        ("topic", "Subscriptions"),
+        ("messages", "Messages"),
+        ("live", "Live"),
+        ("schema", "Schema"),
+        ("settings", "Settings"),
+    ];
+    let whole = topic.without_partition();
     let letters =
         (current == "letters" || topic.local().contains("-DLQ")).then_some(("letters", "Dead letters"));
     html! {
-        h1 { small { (topic.namespace()) "/" } wbr; (topic.local()) }
+        h1 {
+            small { (topic.namespace()) "/" } wbr;
+            @if let Some(number) = topic.partition() {
+                a href=(visit.link(current, &[("topic", whole.as_str())])) { (whole.local()) } small { " partition " (number) }
+            } @else {
+                (topic.local())
+            }
+        }
         nav.tabs aria-label="This topic" {
             @for (page, name) in pages.into_iter().chain(letters) {
                 a href=(visit.link(page, &[("topic", topic.as_str())]))

@@ -2,6 +2,7 @@
 //! diagnosis.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use magnetar_broker_core::service::peers::topic_path;
 use magnetar_broker_topic::{Timeline, Why, is_internal_cursor};
@@ -12,8 +13,8 @@ use serde_json::Value;
 
 use super::layout::Content;
 use super::parts::{rate, tiles, topic_head};
-use super::timeline;
 use super::visit::PageRequest;
+use super::{changes, graphs, timeline};
 use crate::KafkaGroup;
 
 const SUBSCRIPTIONS_MAX: usize = 50;
@@ -44,13 +45,14 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     let publishing = why(&visit, &path).await;
     Ok(html! {
         (topic_head(&visit, &topic, "topic"))
+        (changes::of_topic(&visit, &topic, partitions))
         div id=[is_refreshed.then_some("fresh")] {
             (tiles(&figures))
+            (graphs::of(&visit, &path).await)
             @if !is_refreshed { p.muted { "This topic has too many partitions or subscriptions for automatic refresh; reload the \
                  page to update it." } }
             section.card {
                 h2 { "Publishing" }
-                (publishing)
                 @if let Some(line) = &line { (timeline::axis(line)) }
                 @if partitions > 0 {
                     p {
@@ -60,15 +62,17 @@ pub(super) async fn show(visit: PageRequest) -> Content {
                         }
                     }
                 }
+                (publishing)
             }
             @if subscriptions.is_empty() && groups.is_empty() { p.empty { "No subscriptions: messages are deleted unless a retention policy keeps them." } }
             @for (name, stats) in subscriptions.iter().take(SUBSCRIPTIONS_MAX) {
                 @let why = why(&visit, &format!("{path}/subscription/{}", encode(name))).await;
-                section.card {
+                section.card aria-label={ "Subscription " (name) } {
                     h2 { (name) }
-                    (why)
                     @if let Some(line) = &line { (timeline::lane(line, name)) }
+                    (why)
                     (facts(stats, &visit.link("messages", &[("topic", topic.as_str()), ("subscription", name)])))
+                    @if topic.domain() == Domain::Persistent { (changes::of_subscription(&topic, partitions, name)) }
                 }
             }
             @for group in groups.iter().take(SUBSCRIPTIONS_MAX) {
@@ -94,15 +98,18 @@ async fn why(visit: &PageRequest, path: &str) -> Markup {
 }
 
 fn facts(stats: &Value, backlog_link: &str) -> Markup {
-    let consumers = stats["consumers"].as_array().map_or(&[][..], Vec::as_slice);
+    // A consumer of a partitioned topic is in the statistics once for each partition.
+    let consumers = stats["consumers"].as_array().into_iter().flatten();
+    let host = |consumer| text(consumer).rsplit_once(':').map_or(text(consumer), |(host, _)| host);
+    let consumers = BTreeSet::from_iter(
+        consumers.map(|consumer| (text(&consumer["consumerName"]), host(&consumer["address"]))),
+    );
     html! {
         p.facts {
             a href=(backlog_link) { "backlog " (count(number(&stats["msgBacklog"]))) }
             span { (per_second(&stats["msgRateOut"])) " out/s" }
             @if !consumers.is_empty() { span { (text(&stats["type"])) } }
-            @for consumer in consumers.iter().take(CONSUMERS_SHOWN) {
-                span { (text(&consumer["consumerName"])) " at " (text(&consumer["address"])) }
-            }
+            @for (name, host) in consumers.iter().take(CONSUMERS_SHOWN) { span { (name) " at " (host) } }
             @if consumers.len() > CONSUMERS_SHOWN { span { (consumers.len() - CONSUMERS_SHOWN) " more consumers" } }
         }
     }

@@ -2,12 +2,14 @@
 
 use magnetar_common::text::{count, size};
 use magnetar_common::topic_name::encode;
-use maud::html;
+use maud::{Markup, html};
 
 use super::layout::Content;
 use super::parts::{field, hidden_fields, topic_table};
 use super::visit::{PageError, PageRequest};
 use crate::survey::{Sort, Summary};
+
+const NAMESPACES_SHOWN: usize = 50;
 
 /// Fetches the summary of the tenant or namespace that the visitor selected, or of the whole cluster.
 pub(super) async fn summary(visit: &PageRequest, query: &str) -> Result<Summary, PageError> {
@@ -18,7 +20,7 @@ pub(super) async fn summary(visit: &PageRequest, query: &str) -> Result<Summary,
             format!("namespaces/{}/{}", encode(tenant), encode(namespace))
         }
     };
-    visit.get(&format!("/admin/v2/{of}/summary?{query}")).await
+    visit.get(&format!("/admin/v2/{of}/summary?whole=true&{query}")).await
 }
 
 pub(super) async fn all(visit: PageRequest) -> Content {
@@ -27,12 +29,14 @@ pub(super) async fn all(visit: PageRequest) -> Content {
     let found = summary(&visit, &format!("limit=100&sort={}&match={}", encode(sort), encode(text))).await?;
     Ok(html! {
         h1 { "Topics" }
+        (super::changes::create_topic(&visit))
         form.fields role="search" action="/console/topics" {
             (field(&visit, "Name contains", "match", ""))
             (field(&visit, "Tenant or namespace", "in", "all"))
             (hidden_fields(&visit, &["sort"]))
             button { "Filter" }
         }
+        (namespaces(&visit).await)
         nav.tabs aria-label="Order" {
             @for (name, _) in Sort::ALL {
                 a href=(visit.link("topics", &[("sort", name), ("match", text)]))
@@ -45,12 +49,31 @@ pub(super) async fn all(visit: PageRequest) -> Content {
             }
             @if found.topics.is_empty() { p.empty { "No matching topics." } } @else { (topic_table(&visit, &found.topics, "topic")) }
             p.muted {
-                (found.topics.len()) " of " (count(found.total.topics)) " topics, which store "
+                (found.topics.len()) " rows of " (count(found.total.topics)) " topics and partitions, which store "
                 (size(found.total.storage_size)) ". Backlogs are counted in entries; a batch is one entry."
                 @if found.unmeasured > 0 { " " (count(found.unmeasured)) " more have not been measured yet." }
             }
         }
     })
+}
+
+/// Renders links to the settings of the selected namespace, or of the selected tenant's namespaces.
+async fn namespaces(visit: &PageRequest) -> Markup {
+    let names: Vec<String> = match visit.parameter("in") {
+        None => Vec::new(),
+        Some(namespace) if namespace.contains('/') => vec![namespace.to_owned()],
+        Some(tenant) => {
+            visit.get(&format!("/admin/v2/namespaces/{}", encode(tenant))).await.unwrap_or_default()
+        }
+    };
+    html! {
+        @if !names.is_empty() {
+            p.facts {
+                span { "Policies and permissions of" }
+                @for name in names.iter().take(NAMESPACES_SHOWN) { a href=(visit.link("settings", &[("namespace", name)])) { (name) } }
+            }
+        }
+    }
 }
 
 pub(super) async fn dead_letter_topics(visit: PageRequest) -> Content {

@@ -70,7 +70,9 @@ impl PageRequest {
 
     /// Builds a link to a console page that preserves the visitor's selected tenant or namespace.
     pub(super) fn link(&self, page: &str, parameters: &[(&str, &str)]) -> String {
-        let all = parameters.iter().copied().chain(self.parameter("in").map(|scope| ("in", scope)));
+        let has_scope = parameters.iter().any(|(name, value)| *name == "in" && !value.is_empty());
+        let scope = self.parameter("in").filter(|_| !has_scope);
+        let all = parameters.iter().copied().chain(scope.map(|scope| ("in", scope)));
         let pairs: Vec<_> = all
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| format!("{name}={}", encode(value)))
@@ -79,7 +81,8 @@ impl PageRequest {
     }
 
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, PageError> {
-        serde_json::from_slice(&self.call(path).await?).map_err(PageError::bad_gateway)
+        let body = self.call(path).await?;
+        serde_json::from_slice(if body.is_empty() { b"null" } else { &body }).map_err(PageError::bad_gateway)
     }
 
     pub(super) async fn partitions(&self, topic: &TopicName) -> Result<u32, PageError> {

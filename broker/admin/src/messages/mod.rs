@@ -29,7 +29,23 @@ use super::routes::{get, post};
 use crate::browse::{Query, SchemaRef};
 
 pub(super) fn routes() -> Routes {
-    Routes::new().route("/{tenant}/{namespace}/{topic}/messages", get(Consume, stream::messages))
+    Routes::new().route(
+        "/{tenant}/{namespace}/{topic}/messages",
+        get(Consume, stream::messages).query(&[
+            "from",
+            "since",
+            "last",
+            "subscription",
+            "key",
+            "grep",
+            "where",
+            "limit",
+            "seconds",
+            "follow",
+            "cut",
+            "hex",
+        ]),
+    )
 }
 
 /// Returns the route for a page of messages. Like [`owner_routes`], it must be served by the topic's owner.

@@ -158,6 +158,10 @@ impl Families {
         self.over_quota.get_or_create(&labels).set(number(total.over_quota));
     }
 
+    pub(super) fn backlog(&self, cluster: &str, topic: &TopicName, backlog: u64) {
+        self.backlog.get_or_create(&TopicLabels::new(cluster, topic)).set(number(backlog));
+    }
+
     pub(super) fn age(&self, cluster: &str, topic: &TopicName, usage: &Usage) {
         self.backlog_age
             .get_or_create(&TopicLabels::new(cluster, topic))

@@ -5,6 +5,7 @@
 //! because a backlog matters most when no consumer is connected.
 
 mod families;
+mod health;
 mod kafka;
 mod lines;
 mod transactions;
@@ -19,6 +20,7 @@ use axum::response::{IntoResponse, Response};
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::{BrokerService, Census};
 use magnetar_broker_topic::{Handle, TopicStats};
+use magnetar_common::telemetry::process;
 use magnetar_common::topic_name::TopicName;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
@@ -46,7 +48,7 @@ pub(crate) async fn scrape_summary(State(service): State<Arc<BrokerService>>) ->
     let Some(census) = service.census().await else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
     let own = Arc::clone(&service);
     let mut registry = Registry::default();
-    transactions::register(&mut registry, &service).await;
+    register_broker(&mut registry, &service).await;
     response(
         service
             .searches
@@ -55,6 +57,12 @@ pub(crate) async fn scrape_summary(State(service): State<Arc<BrokerService>>) ->
             .await
             .unwrap_or(Err(std::fmt::Error)),
     )
+}
+
+/// Registers the metrics that both endpoints have, and that do not depend on the number of topics.
+async fn register_broker(registry: &mut Registry, service: &Arc<BrokerService>) {
+    let (probe, ()) = futures::join!(health::probe(service), transactions::register(registry, service));
+    health::register(registry, service, probe);
 }
 
 fn summary(
@@ -69,7 +77,7 @@ fn summary(
         let (topic, gauges) = &census.topics[at];
         families.summarized(&service.config.cluster, topic, &Usage::of(gauges, now_ms));
     }
-    let mut text = String::new();
+    let mut text = process::metrics(true);
     encode(&mut text, &registry).map(|()| text)
 }
 
@@ -115,14 +123,18 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     if service.config.kafka.is_some() {
         kafka::register(&mut registry, service, &topics).await;
     }
-    transactions::register(&mut registry, service).await;
+    register_broker(&mut registry, service).await;
     let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
     for (topic, figures) in service.unloaded.figures() {
         if !loaded.contains(&topic) && service.ownership.is_owned(&topic) {
             families.unloaded(&service.config.cluster, &topic, &figures);
         }
     }
-    let mut text = String::new();
+    // Only the census includes the lag of consumer groups.
+    for (topic, gauges) in census.topics.iter().filter(|(_, gauges)| gauges.indexes.1 > 0) {
+        families.backlog(&service.config.cluster, topic, gauges.backlog);
+    }
+    let mut text = process::metrics(true);
     encode(&mut text, &registry)?;
     Ok(text)
 }

@@ -2,7 +2,7 @@
 //! brokers. This module does no I/O.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap, HashMap};
 use std::str::FromStr;
 
 use magnetar_broker_core::service::Census;
@@ -90,6 +90,8 @@ pub(crate) struct SummaryQuery {
     pub(crate) text: String,
     pub(crate) sort: Sort,
     pub(crate) limit: usize,
+    /// Whether the partitions of a topic share one row.
+    pub(crate) is_whole: bool,
 }
 
 impl Sort {
@@ -207,11 +209,18 @@ impl Summary {
             census.tenants.iter().map(|(name, number)| Row { name: name.clone(), usage: tenants[*number] });
         let severities =
             chosen.iter().map(|at| (usage(*at).severity(), *at)).filter(|(severity, _)| *severity > 0);
+        let (partitions, others): (Vec<usize>, Vec<usize>) =
+            chosen.iter().partition(|at| query.is_whole && census.topics[**at].0.partition().is_some());
+        let mut topics = Vec::from_iter(
+            greatest(others.iter().map(|at| (query.sort.key(&usage(*at)), *at)), query.limit).map(row),
+        );
+        if !partitions.is_empty() {
+            let wholes = whole_topics(partitions.iter().map(|at| (&census.topics[*at].0, usage(*at))), query);
+            topics = merged([topics, wholes], query.limit, |usage| query.sort.key(usage));
+        }
         Summary {
             total,
-            topics: greatest(chosen.iter().map(|at| (query.sort.key(&usage(*at)), *at)), query.limit)
-                .map(row)
-                .collect(),
+            topics,
             troubled: greatest(severities, TROUBLED_MAX).map(row).collect(),
             tenants: tenants.filter(|row| row.usage.topics > 0).collect(),
             brokers: Vec::new(),
@@ -231,6 +240,24 @@ impl Summary {
             ..self
         }
     }
+}
+
+/// Adds up partitions by their topic, and returns the top rows.
+fn whole_topics<'a>(
+    partitions: impl Iterator<Item = (&'a TopicName, Usage)>,
+    query: &SummaryQuery,
+) -> Vec<Row> {
+    let (mut places, mut sums) = (HashMap::<&str, usize>::new(), Vec::<(&str, Usage)>::new());
+    for (partition, usage) in partitions {
+        let name = partition.as_str().rsplit_once("-partition-").map_or(partition.as_str(), |(name, _)| name);
+        let at = *places.entry(name).or_insert_with(|| {
+            sums.push((name, Usage::default()));
+            sums.len() - 1
+        });
+        sums[at].1.add(&usage);
+    }
+    let top = greatest(sums.iter().map(|(_, usage)| query.sort.key(usage)).zip(0..), query.limit);
+    top.map(|at| Row { name: sums[at].0.to_owned(), usage: sums[at].1 }).collect()
 }
 
 fn merged(lists: [Vec<Row>; 2], most: usize, key: impl Fn(&Usage) -> u64) -> Vec<Row> {

@@ -2,7 +2,7 @@
 //! which bundles it splits.
 //!
 //! The input is load reports and the time, and the output is actions. Moving a bundle briefly interrupts its
-//! topics, so moves are restricted: a broker must be overloaded for several rounds, a move must clearly
+//! topics, so moves are restricted: a broker must be overloaded or underloaded for several rounds, a move must clearly
 //! reduce the load of the busier of the two brokers, a moved bundle has a cooldown, and the number of actions
 //! per minute is capped.
 
@@ -92,7 +92,13 @@ pub struct Balancer {
     cooling_down: HashMap<String, Duration>,
     /// Number of consecutive rounds in which each broker was overloaded.
     busy: BTreeMap<String, u32>,
+    /// Number of consecutive rounds in which each broker was underloaded.
+    idle: BTreeMap<String, u32>,
 }
+
+/// The fraction of the mean load below which a broker is underloaded, as a new one is. It then gets bundles although
+/// no broker is overloaded.
+const IDLE_RATIO: f64 = 0.5;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -110,9 +116,18 @@ impl Balancer {
         let mut loads = Loads::of(view);
         let mean = loads.mean();
         let line = (mean * self.limits.busy_ratio).max(mean + self.limits.busy_excess);
-        self.count_busy_rounds(&loads, line);
+        count_rounds(&mut self.busy, &loads, |load| load > line);
+        count_rounds(&mut self.idle, &loads, |load| load < mean * IDLE_RATIO);
         while self.is_below_action_limit() {
-            let Some(action) = self.best_move(&loads, view, line, mean, &may) else { break };
+            let is_due = |rounds: &BTreeMap<String, u32>, broker: &str| {
+                rounds.get(broker).is_some_and(|rounds| *rounds >= self.limits.busy_rounds)
+            };
+            let is_busy = |broker: &str, load| load > line && is_due(&self.busy, broker);
+            let is_idle = |broker: &str, load| load < mean * IDLE_RATIO && is_due(&self.idle, broker);
+            let action = self
+                .best_move(&loads, view, is_busy, |_, load| load < mean, &may)
+                .or_else(|| self.best_move(&loads, view, |_, load| load > mean, is_idle, &may));
+            let Some(action) = action else { break };
             if let Action::Move { bundle, from, to } = &action {
                 loads.shift(view, bundle, from, to);
                 self.record_action(now, bundle);
@@ -131,32 +146,21 @@ impl Balancer {
         self.cooling_down.insert(bundle.to_owned(), now);
     }
 
-    fn count_busy_rounds(&mut self, loads: &Loads, line: f64) {
-        self.busy.retain(|broker, _| loads.0.contains_key(broker));
-        for (broker, load) in &loads.0 {
-            let rounds = self.busy.entry(broker.clone()).or_default();
-            *rounds = if *load > line { rounds.saturating_add(1) } else { 0 };
-        }
-    }
-
-    /// Returns the next move, if one is worthwhile. It prefers the busiest broker that has been overloaded
-    /// for long enough as the source and the least loaded broker as the destination, and picks the bundle
-    /// that evens out their loads best.
+    /// Returns the next move, if one is worthwhile. It prefers the busiest source and the least loaded destination,
+    /// and picks the bundle that evens out their loads best. The two predicates take a broker and its load.
     fn best_move(
         &self,
         loads: &Loads,
         view: &View,
-        line: f64,
-        mean: f64,
+        is_source: impl Fn(&str, f64) -> bool,
+        is_destination: impl Fn(&str, f64) -> bool,
         may: &impl Fn(&str, &str) -> bool,
     ) -> Option<Action> {
-        let is_due = |broker: &&String| {
-            self.busy.get(*broker).is_some_and(|rounds| *rounds >= self.limits.busy_rounds)
-        };
         let mut from: Vec<&String> =
-            loads.0.keys().filter(is_due).filter(|broker| loads.0[*broker] > line).collect();
+            loads.0.keys().filter(|broker| is_source(broker, loads.0[*broker])).collect();
         from.sort_by(|a, b| loads.0[*b].total_cmp(&loads.0[*a]));
-        let mut to: Vec<&String> = loads.0.keys().filter(|broker| loads.0[*broker] < mean).collect();
+        let mut to: Vec<&String> =
+            loads.0.keys().filter(|broker| is_destination(broker, loads.0[*broker])).collect();
         to.sort_by(|a, b| loads.0[*a].total_cmp(&loads.0[*b]));
         for from in from {
             let largest = view.brokers[from].values().map(bundle_load).fold(0.0, f64::max);
@@ -204,6 +208,15 @@ impl Balancer {
         let action = Action::Split { bundle: bundle.clone(), owner: owner.clone() };
         self.record_action(now, &bundle.clone());
         vec![action]
+    }
+}
+
+/// Counts, for each broker, the consecutive rounds in which its load has met a condition.
+fn count_rounds(counts: &mut BTreeMap<String, u32>, loads: &Loads, is_met: impl Fn(f64) -> bool) {
+    counts.retain(|broker, _| loads.0.contains_key(broker));
+    for (broker, load) in &loads.0 {
+        let rounds = counts.entry(broker.clone()).or_default();
+        *rounds = if is_met(*load) { rounds.saturating_add(1) } else { 0 };
     }
 }
 

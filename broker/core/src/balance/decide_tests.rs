@@ -143,6 +143,21 @@ fn a_broker_that_joins_gets_its_share() {
 }
 
 #[test]
+fn under_a_light_load_each_new_broker_gets_a_bundle_and_a_single_bundle_stays() {
+    for (before, expected) in [
+        (&[&[1.0; 4][..], &[], &[]][..], &[2, 1, 1][..]),
+        (&[&[1.0], &[]], &[1, 0]),
+        (&[&[1.0; 2], &[1.0]], &[2, 1]),
+    ] {
+        let (mut view, mut balancer) = (view(before), Balancer::default());
+        for round in 0..100 {
+            rounds(&mut balancer, &view, round, 1).iter().for_each(|action| apply_action(&mut view, action));
+        }
+        assert_eq!(Vec::from_iter(view.brokers.values().map(BTreeMap::len)), expected);
+    }
+}
+
+#[test]
 fn a_load_that_swings_moves_nothing() {
     let mut balancer = Balancer::default();
     let (left, right) = (view(&[&[9_000.0, 9_000.0], &[1_000.0]]), view(&[&[1_000.0, 1_000.0], &[9_000.0]]));

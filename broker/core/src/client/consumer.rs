@@ -7,10 +7,11 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_topic::{
-    AckError, AckWaiter, Acks, ConsumerKey, Delivery, InProcess, InitialPosition, KeySharedPolicy, Subscribe,
-    SubscriptionType, TopicError, TopicEvent, Welcome,
+    AckError, AckWaiter, Acks, ConsumerKey, Delivery, InProcess, InitialPosition, KeySharedPolicy,
+    StartPosition, Subscribe, SubscriptionType, TopicError, TopicEvent, Welcome,
 };
 use magnetar_common::topic_name::TopicName;
+use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::message::summarize_entry;
 
 use super::ClientError;
@@ -32,6 +33,8 @@ pub struct ConsumerOptions {
     /// Whether the subscription is durable. A non-durable subscription ends when its topic is unloaded, and
     /// its consumer fails with [`ClientError::Detached`].
     pub is_durable: bool,
+    /// The first entry for a subscription that is not durable. It overrides `initial_position`.
+    pub start: Option<Position>,
 }
 
 /// Receives the entries of one subscription in Pulsar's format. Dropping the consumer leaves the subscription.
@@ -46,6 +49,7 @@ pub struct Consumer {
     /// their number.
     buffered: VecDeque<Delivery>,
     next_request_id: u64,
+    has_reached_end: bool,
 }
 
 struct Target {
@@ -82,6 +86,7 @@ impl Consumer {
             permits: Permits::new(),
             buffered: VecDeque::new(),
             next_request_id: 0,
+            has_reached_end: false,
         })
     }
 
@@ -117,7 +122,7 @@ impl Consumer {
         loop {
             let awaited = self.next_request_id;
             self.next_request_id += 1;
-            self.source().await?.acknowledge(acks.clone(), awaited);
+            self.source().await?.acknowledge(acks.clone(), Some(awaited));
             while let State::Subscribed(source) = &mut self.state {
                 match source.next().await {
                     TopicEvent::Acknowledged { request_id, outcome, .. } if request_id == awaited => {
@@ -136,6 +141,30 @@ impl Consumer {
                 }
             }
         }
+    }
+
+    /// Acknowledges entries without waiting. If the topic is moving or its broker crashes, they are redelivered.
+    pub fn acknowledge_unconfirmed(&self, acks: Acks) {
+        if let State::Subscribed(source) = &self.state {
+            source.acknowledge(acks, None);
+        }
+    }
+
+    /// Asks for an entry again. An Exclusive or Failover subscription redelivers all unacknowledged entries.
+    pub fn redeliver(&self, position: Position) {
+        match &self.state {
+            State::Subscribed(Source::Local(client, key)) => {
+                client.topic().redeliver(*key, vec![position], None)
+            }
+            State::Subscribed(Source::Remote(remote)) => remote.redeliver(position),
+            // A consumer that subscribes again receives every unacknowledged entry.
+            State::Subscribing(_) | State::Failed(_) => {}
+        }
+    }
+
+    /// Returns whether the topic is terminated and the subscription has acknowledged all its entries.
+    pub fn has_reached_end(&self) -> bool {
+        self.has_reached_end
     }
 
     /// Waits until the consumer is subscribed. Cancel-safe.
@@ -166,6 +195,7 @@ impl Consumer {
         match event {
             TopicEvent::Delivered(delivery) => self.buffered.push_back(delivery),
             TopicEvent::Detached { .. } => self.on_detached(),
+            TopicEvent::ReachedEnd { .. } => self.has_reached_end = true,
             _ => {}
         }
     }
@@ -213,7 +243,7 @@ impl Target {
             consumer_name: options.consumer_name.clone(),
             priority: 0,
             durable: options.is_durable,
-            start: None,
+            start: options.start.map(|position| StartPosition::At { position, ack_set: Vec::new() }),
             rollback: None,
             initial_position: options.initial_position,
             read_compacted: false,
@@ -240,11 +270,11 @@ impl Source {
         }
     }
 
-    fn acknowledge(&self, acks: Acks, request_id: u64) {
+    fn acknowledge(&self, acks: Acks, request_id: Option<u64>) {
         match self {
             Source::Local(client, key) => {
-                let waiter = AckWaiter::new(client.client(), key.consumer_id, request_id);
-                client.topic().ack(*key, acks, Some(waiter));
+                let waiter = request_id.map(|id| AckWaiter::new(client.client(), key.consumer_id, id));
+                client.topic().ack(*key, acks, waiter);
             }
             Source::Remote(remote) => remote.acknowledge(acks, request_id),
         }

@@ -73,6 +73,7 @@ impl BrokerService {
         while let Some((at, answer)) = answers.next().await {
             census.topics[at].1 = answer.unwrap_or(census.topics[at].1);
         }
+        self.group_lag.add_to(&mut census.topics, &*self.clock);
         let counted = census.topics.len() + census.unmeasured.len();
         *last = (
             Arc::new(census),

@@ -70,6 +70,10 @@ impl StoreElsewhere for EntryStore {
     fn coordinators(&self) -> Option<&dyn Coordinators> {
         Some(self)
     }
+
+    fn meters(&self) -> Option<Arc<magnetar_broker_topic::meters::Meters>> {
+        Some(Arc::clone(&self.service.get()?.upgrade()?.meters))
+    }
 }
 
 impl EntryStore {

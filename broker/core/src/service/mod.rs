@@ -9,7 +9,9 @@ mod budgets;
 mod census;
 mod connections;
 mod entry_store;
+pub mod group_lag;
 pub mod group_rates;
+pub mod history;
 pub mod idle;
 mod keyed_locks;
 mod listings;
@@ -28,6 +30,7 @@ use std::sync::Arc;
 pub use keyed_locks::KeyedLocks;
 use magnetar_broker_message::schemas::is_of_bytes;
 use magnetar_broker_topic::ResourceGroups;
+use magnetar_broker_topic::meters::Meters;
 use magnetar_common::Environment;
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
@@ -86,6 +89,11 @@ pub struct BrokerService {
     /// The connections to the topics of other brokers.
     pub(crate) relay: Relay,
     census: census::CensusCache,
+    #[doc(hidden)]
+    pub meters: Arc<Meters>,
+    #[doc(hidden)]
+    pub history: history::History,
+    group_lag: group_lag::Reports,
     /// Every wire protocol of the broker, with or without a port.
     pub protocols: Vec<Arc<dyn protocol::Protocol>>,
     pub scalable: controller::Scalable,
@@ -139,6 +147,9 @@ impl BrokerService {
             searches: Default::default(),
             relay: Relay::default(),
             census: Default::default(),
+            meters: Arc::default(),
+            history: Default::default(),
+            group_lag: Default::default(),
             protocols: Vec::new(),
             scalable: Default::default(),
             transactions: Default::default(),

@@ -22,6 +22,8 @@ pub struct Figures {
     /// The approximate time at which the oldest backlog entry was stored, in ms since the Unix epoch. It is 0
     /// if there is no backlog or the time is unknown.
     pub(crate) oldest_ms: u64,
+    /// See [`Gauges::indexes`].
+    pub(crate) indexes: (u64, u64),
     pub subscriptions: Box<[SubscriptionFigures]>,
 }
 
@@ -45,6 +47,7 @@ impl Figures {
             storage_bytes: stats.storage_size,
             backlog_bytes: stats.backlog_size,
             oldest_ms: stats.earliest_msg_publish_time_in_backlogs,
+            indexes: stats.kafka.map_or((0, 0), |index| (index.start_offset, index.end_offset)),
             subscriptions: durable.map(of).collect(),
         }
     }
@@ -54,6 +57,7 @@ impl Figures {
             storage_bytes: self.storage_bytes,
             backlog: self.subscriptions.iter().map(|subscription| subscription.backlog).sum(),
             oldest_ms: self.oldest_ms,
+            indexes: self.indexes,
             subscriptions: self.subscriptions.len() as u32,
             ..Gauges::default()
         }

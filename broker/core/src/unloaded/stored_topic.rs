@@ -83,6 +83,9 @@ impl StoredTopic {
             self.slowest_subscription().map(|mark| list.next_after(mark)).filter(|first| list.holds(*first));
         self.has_complete_records().then(|| Figures {
             oldest_ms: oldest.and_then(|first| list.estimated_time_ms(first, 0)).unwrap_or(0),
+            indexes: list.next_index().map_or((0, 0), |end| {
+                (list.iter().find_map(|(_, info)| info.indexes).map_or(end, |indexes| indexes.first), end)
+            }),
             storage_bytes: self.ledgers.size_bytes(),
             backlog_bytes: self.slowest_subscription().map_or(0, |mark| self.ledgers.bytes_after(mark)),
             subscriptions: self.subscriptions().map(of).collect(),

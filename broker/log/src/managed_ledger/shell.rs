@@ -296,17 +296,19 @@ impl ManagedLedger {
     }
 
     pub(super) fn roll_over_if_due(&mut self) {
-        let Tail::Writing { writer, opened_at } = &self.tail else { return };
+        let Tail::Writing { writer, opened_at } = &mut self.tail else { return };
         let now = self.env.clock.now();
         let usage = LedgerUsage {
             entries: tail::entries_of(writer),
             bytes: writer.length(),
             age: now.saturating_sub(*opened_at),
         };
+        let makes_way = usage.entries > 0 && writer.should_make_way(now);
+        let id = writer.id();
         // The space of expired entries is freed only when their whole ledger is deleted, so that ledger must
         // stop growing.
-        let has_expired = self.ledgers().expired().is_some_and(|last| last.ledger_id == writer.id());
-        if (has_expired || rollover::is_due(usage, &self.config))
+        let has_expired = self.ledgers().expired().is_some_and(|last| last.ledger_id == id);
+        if (has_expired || makes_way || rollover::is_due(usage, &self.config))
             && self.prepared.is_none()
             && !self.stopping
             && now >= self.create_not_before

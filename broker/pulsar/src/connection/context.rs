@@ -49,6 +49,7 @@ pub(crate) struct RequestPermit {
 
 impl Context {
     pub(crate) fn new(service: Arc<BrokerService>, outbound: Outbound) -> Self {
+        outbound.meters.get_or_init(|| Arc::clone(&service.meters));
         Context {
             service,
             outbound,

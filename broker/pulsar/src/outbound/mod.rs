@@ -19,12 +19,14 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use magnetar_broker_topic::Client;
 pub use magnetar_broker_topic::ConnectionId;
+use magnetar_broker_topic::meters::Meters;
 use magnetar_proto::pulsar::{Command, api};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use crate::outbound::frames::Part;
 use crate::outbound::slow_clients::{REDUCED_HIGH_WATER_BYTES, SlowClients};
+use crate::wire::error::error_of;
 
 /// Queue size above which no more messages should be dispatched to the connection. It is large enough to keep
 /// a fast network busy between two dispatcher runs, and small enough to afford for each of thousands of
@@ -120,6 +122,8 @@ pub struct Connection {
     /// Number of PONGs received. `ponged` wakes the tasks that wait for the next one.
     pongs: AtomicU64,
     ponged: Notify,
+    /// The broker's measurements, in which the errors that the connection sends are counted.
+    pub(crate) meters: OnceLock<Arc<Meters>>,
 }
 
 #[derive(Default)]
@@ -167,6 +171,7 @@ impl Outbound {
             is_paused: AtomicBool::new(false),
             pongs: AtomicU64::new(0),
             ponged: Notify::new(),
+            meters: OnceLock::new(),
         }))
     }
 
@@ -187,6 +192,9 @@ impl Deref for Outbound {
 impl Connection {
     /// Queues a command without a payload.
     pub fn send(&self, command: Command) {
+        if let Some((cause, meters)) = error_of(&command).zip(self.meters.get()) {
+            meters.count_error("pulsar", cause);
+        }
         self.push(Queued::Frame { command, payload: Bytes::new() });
     }
 

@@ -8,6 +8,7 @@ use magnetar_broker_core::service::partitions::ChangeError;
 use magnetar_broker_topic::TopicError;
 use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
+use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::api::{self, ServerError};
 
 /// An error as a Pulsar client receives it: an error code and a message.
@@ -33,6 +34,21 @@ impl PulsarError {
     pub(crate) fn into_command(self, request_id: u64) -> api::CommandError {
         api::CommandError { request_id, error: self.code as i32, message: self.message }
     }
+}
+
+/// Returns the error that a response reports to its client, if it reports one.
+pub(crate) fn error_of(response: &Command) -> Option<ServerError> {
+    let code = match response {
+        Command::Error(response) => response.error,
+        Command::SendError(response) => response.error,
+        Command::LookupTopicResponse(response) => response.error?,
+        Command::PartitionMetadataResponse(response) => response.error?,
+        Command::AckResponse(response) => response.error?,
+        Command::NewTxnResponse(response) => response.error?,
+        Command::EndTxnResponse(response) => response.error?,
+        _ => return None,
+    };
+    ServerError::try_from(code).ok()
 }
 
 impl From<TopicError> for PulsarError {

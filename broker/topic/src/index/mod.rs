@@ -120,6 +120,10 @@ impl Index {
     }
 
     /// Returns whether the state of the idempotent producers has been recovered, which every append needs.
+    pub(super) fn range(&self) -> (u64, u64) {
+        (self.start(), self.end)
+    }
+
     pub(super) fn can_append(&self) -> bool {
         self.producers.is_some()
     }

@@ -182,8 +182,8 @@ impl IndexReader {
         // The ledger may return durable entries beyond the end index that the topic has published so far.
         let entries = amount.of(visible.filter(entries));
         if delivery.is_some() {
-            let delivered = totals(&entries);
-            self.topic.run_sync(move |topic| topic.delivered(delivered)).await?;
+            let delivered = move |topic: &mut Topic| topic.delivered_entries(&entries).map(|()| entries);
+            return self.topic.run_sync(delivered).await.map(Read::Entries);
         }
         Ok(Read::Entries(entries))
     }
@@ -290,7 +290,7 @@ impl Topic {
         let cached = visible.filter(amount.of(cached.cloned()));
         if !cached.is_empty() {
             if is_delivery {
-                self.delivered(totals(&cached))?;
+                self.delivered_entries(&cached)?;
             }
             return Ok(Plan::Done(Read::Entries(cached)));
         }
@@ -299,6 +299,15 @@ impl Topic {
             (None, Some(compacted)) => Plan::Compacted(compacted, self.log_from(from + 1)?, amount),
             _ => Plan::Done(Read::Gap(self.log_from(from + 1)?)),
         })
+    }
+
+    fn delivered_entries(&mut self, entries: &[Entry]) -> Result<(), TopicError> {
+        let totals = totals(entries);
+        if let Some(first) = entries.first() {
+            self.base.note_delivery(first.position, totals.0, self.base.now_ms());
+        }
+        entries.iter().for_each(|entry| self.base.trace_delivery(entry, None));
+        self.delivered(totals)
     }
 
     fn delivered(&mut self, (messages, bytes): (u64, usize)) -> Result<(), TopicError> {

@@ -31,6 +31,7 @@ use crate::error::TopicError;
 use crate::index::SequenceError;
 use crate::log::Log;
 use crate::mailbox::Reply;
+use crate::meters::{Latencies, Step};
 use crate::request::{ProducerKey, Publish};
 use crate::transactions::{FirstEntry, Outcome, ProducerEpoch, TransactionId};
 use crate::upkeep::millis;
@@ -56,6 +57,9 @@ struct Sender {
     client: Arc<dyn Client>,
     sequence_id: u64,
     highest_sequence_id: Option<u64>,
+    /// The times at which the message reached the topic and the log, on the broker's clock.
+    arrived: Duration,
+    appended: Duration,
     /// The message's share of the publish budget, released when the receipt has been sent.
     _ticket: Ticket,
 }
@@ -89,13 +93,13 @@ impl Publishing {
         if base.transactions.is_some() {
             self.publish_among_transactions(publish, None, base);
         } else {
-            self.enqueue(Queued { publish, membership: Membership::Plain }, base);
+            self.enqueue(Queued { publish, membership: Membership::Plain, arrived: base.now() }, base);
         }
     }
 
     pub(super) fn enqueue(&mut self, queued: Queued, base: &mut Base) {
         if self.deferred.is_empty() {
-            self.is_throttled = !self.may_publish(base.now());
+            self.is_throttled = !self.may_publish(queued.arrived);
             if !self.is_throttled {
                 return self.append(queued, Arrival::Now, base);
             }
@@ -174,7 +178,7 @@ impl Publishing {
     }
 
     fn append(&mut self, queued: Queued, arrival: Arrival, base: &mut Base) {
-        let Queued { mut publish, membership } = queued;
+        let Queued { mut publish, membership, arrived } = queued;
         assert!(self.deferred.is_empty(), "a message must not overtake deferred messages");
         let Some(producer) = self.producers.get_mut(publish.key) else { return };
         // Ignore messages that arrive after CLOSE_PRODUCER. Messages that were deferred before it are still
@@ -238,7 +242,7 @@ impl Publishing {
                         (position, index, Kind::Entry(identity, transaction))
                     }
                     Err(AppendRefused { reason: AppendErrorKind::QueueFull, .. }) => {
-                        return self.deferred.push_back(Queued { publish, membership });
+                        return self.deferred.push_back(Queued { publish, membership, arrived });
                     }
                     // The last ledger was closed because it was fully consumed and idle, so a new one must be
                     // opened.
@@ -246,7 +250,7 @@ impl Publishing {
                         if let Ok(ml) = base.log.stored_mut() {
                             ml.start_writing();
                         }
-                        return self.deferred.push_back(Queued { publish, membership });
+                        return self.deferred.push_back(Queued { publish, membership, arrived });
                     }
                     Err(refused) => return base.fail(&refused.to_string()),
                 }
@@ -268,6 +272,8 @@ impl Publishing {
             client: Arc::clone(&producer.client),
             sequence_id: publish.sequence_id,
             highest_sequence_id: publish.highest_sequence_id,
+            arrived,
+            appended: if arrival == Arrival::Now { arrived } else { base.now() },
             _ticket: publish.ticket,
         };
         self.in_flight.push_back(InFlight {
@@ -285,6 +291,7 @@ impl Publishing {
     /// them to the tail cache.
     pub(crate) fn on_confirmed(&mut self, up_to: Position, base: &mut Base) {
         let (now, now_ms) = (base.now(), base.now_ms());
+        let mut latencies = Latencies::default();
         while self.in_flight.front().is_some_and(|entry| entry.position <= up_to) {
             let Some(entry) = self.in_flight.pop_front() else { break };
             entry.receipt(base.log.is_stored());
@@ -317,16 +324,23 @@ impl Publishing {
                 index.confirm(first, entry.summary.num_messages);
             }
             self.entries_added += 1;
-            base.cache.push(Entry {
+            let stored = Entry {
                 position: entry.position,
                 format: entry.format,
                 bytes: if entry.format == Format::Pulsar { with_checksum(entry.bytes) } else { entry.bytes },
                 index: entry.index.unwrap_or(0),
                 summary: Arc::new(entry.summary),
                 stored_ms: now_ms,
-            });
+            };
+            if let Some(Sender { arrived, appended, .. }) = entry.sender {
+                latencies.add(now.saturating_sub(appended), stored.summary.num_messages.into());
+                base.trace(&stored, || Step::Published { arrived, appended });
+            }
+            base.cache.push(stored);
             self.settle(entry.sender, base);
         }
+        self.latency_micros = self.latency_micros.wrapping_add(latencies.sum_micros);
+        base.meters.iter().for_each(|meters| meters.publish_latency.add(&latencies));
         if let Some(known) = &mut self.deduplication {
             known.confirmed(up_to);
         }

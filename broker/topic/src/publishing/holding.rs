@@ -15,6 +15,8 @@ use crate::transactions::{Claim, TransactionError, TransactionId};
 pub(super) struct Queued {
     pub(super) publish: Publish,
     pub(super) membership: Membership,
+    /// The time at which the message was ready to be appended, on the broker's clock.
+    pub(super) arrived: std::time::Duration,
 }
 
 pub(super) enum Membership {
@@ -55,7 +57,9 @@ impl Publishing {
             _ => Ok(Membership::Plain),
         };
         match state {
-            Ok(membership) if producer.held.is_empty() => self.enqueue(Queued { publish, membership }, base),
+            Ok(membership) if producer.held.is_empty() => {
+                self.enqueue(Queued { publish, membership, arrived: base.now() }, base)
+            }
             state => producer.held.push_back(Held { publish, state }),
         }
     }
@@ -91,7 +95,7 @@ impl Publishing {
         while let Some(Held { publish, state }) = producer.held.pop_front() {
             match state.or_else(|claim| verify(claim, key, base)) {
                 Ok(membership) => {
-                    let queued = Queued { publish, membership };
+                    let queued = Queued { publish, membership, arrived: base.now() };
                     self.deferred_bytes += cost(&queued);
                     self.deferred.push_back(queued);
                 }

@@ -39,6 +39,9 @@ use super::timestamp::iso8601;
 use super::why::{Reason, Why, flowing, stalled};
 use crate::policies::Rate;
 
+/// Time without a message after which `why` calls the producers idle.
+const IDLE_AFTER_MS: u64 = 10_000;
+
 pub(super) struct Publishing {
     producers: Producers,
     /// Entries that are appended and not durable yet, in order of position. The publish budget bounds the
@@ -58,6 +61,8 @@ pub(super) struct Publishing {
     /// Whether a producer has left, so that a producer that waits for exclusive access may be able to get it.
     producer_left: bool,
     incoming: Counter,
+    /// The sum of the publish latencies of the messages in `incoming`.
+    latency_micros: u64,
     entries_added: u64,
     chunks_published: bool,
     last_publish_ms: u64,
@@ -76,6 +81,7 @@ impl Publishing {
             deduplication: None,
             producer_left: false,
             incoming: Counter::new(base.now()),
+            latency_micros: 0,
             entries_added: 0,
             chunks_published: false,
             last_publish_ms: 0,
@@ -146,6 +152,7 @@ impl Publishing {
 
     pub(super) fn sample(&self, sample: &mut Sample) {
         sample.messages_in = self.incoming.messages;
+        sample.latency_micros = self.latency_micros;
         sample.gauges.producers = self.producers.len() as u32;
         sample.gauges.is_throttled |= self.is_throttled && !self.deferred.is_empty();
     }
@@ -180,6 +187,8 @@ impl Publishing {
                 "producers are waiting for exclusive access, and the producer that holds it has sent \
                  nothing yet",
             )
+        } else if base.now_ms() < self.last_publish_ms + IDLE_AFTER_MS {
+            flowing("the producers are sending, and everything that was sent is stored")
         } else {
             flowing("everything that was sent is stored, and the producers are idle")
         };

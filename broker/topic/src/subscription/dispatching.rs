@@ -103,7 +103,14 @@ impl Subscription {
                     false
                 }
                 Want::Replay(positions) => self.dispatch_replay(&positions, cx),
-                Want::New => self.dispatch_new(cx, runs),
+                Want::New => {
+                    let (first, before) = (self.read_position, self.counters.out.messages);
+                    let progress = self.dispatch_new(cx, runs);
+                    if self.counters.out.messages > before {
+                        cx.topic.note_delivery(first, self.counters.out.messages - before, cx.now_ms);
+                    }
+                    progress
+                }
             };
             if !progress {
                 break;
@@ -281,6 +288,10 @@ impl Subscription {
         };
         consumer.delivered(&piece, cx.now_ms);
         taker.deliver_run(&piece.encoded, piece.entries);
+        if cx.topic.is_traced() {
+            let sent = cx.topic.cache.run_from(from).take_while(|entry| entry.position <= piece.last);
+            sent.for_each(|entry| cx.topic.trace_delivery(entry, Some(&self.name)));
+        }
         self.dispatcher.streamed(piece.messages);
         if !client.takes_more() {
             self.dispatcher.set_writable(id, false);
@@ -494,6 +505,7 @@ impl Subscription {
             epoch: consumer.epoch.filter(|_| self.kind.is_single()),
         };
         consumer.deliver(delivery, messages, cx.now_ms);
+        cx.topic.trace_delivery(entry, Some(&self.name));
         if !consumer.client.takes_more() {
             self.dispatcher.set_writable(id, false);
         }

@@ -10,7 +10,7 @@ use crate::admin::verb::{Values, Verb, delete, flag, get, option, post};
 /// "…", "properties": {}}`.
 fn file(values: &Values) -> Result<Option<Value>> {
     let name = values.get("filename")?;
-    let text = std::fs::read_to_string(name).with_context(|| format!("cannot read {name}"))?;
+    let text = crate::text_file::read(name).with_context(|| format!("cannot read {name}"))?;
     Ok(Some(serde_json::from_str(&text).with_context(|| format!("{name} is not valid JSON"))?))
 }
 

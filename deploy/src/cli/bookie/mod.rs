@@ -25,8 +25,8 @@ impl Args {
     }
 }
 
-/// Maintenance tools for the directories of a stopped bookie and for a bookie's cluster membership. The
-/// config file and the generated `MAGNETAR_BOOKIE_*` defaults apply only to the server's flags.
+/// Maintenance tools for the directories of a stopped bookie and for a bookie's cluster membership. A tool's
+/// flag takes its default from the server's setting of the same name.
 #[derive(Debug, clap::Subcommand)]
 enum Tool {
     /// Show the contents of a bookie's directories, of one ledger or of one file; read-only
@@ -55,6 +55,11 @@ enum Tool {
     /// because it would report entries that it had acknowledged as absent. A bookie that still has its data
     /// is not affected and starts normally.
     Readmit(cluster::readmit::Args),
+    /// Move closed ledgers from fuller to emptier bookies, and show the progress
+    ///
+    /// Each bookie's share is proportional to the size of its disks. The data passes through this process. It is safe
+    /// to interrupt the command, and running it again resumes the work.
+    Rebalance(cluster::rebalance::Args),
     /// List the under-replicated ledgers, the elected auditor and the bookies that are draining
     UnderReplicated(cluster::under_replicated::Args),
 }
@@ -68,6 +73,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(Tool::Drain(args)) => cluster::drain::run(args).await,
         Some(Tool::Forget(args)) => cluster::forget::run(args).await,
         Some(Tool::Readmit(args)) => cluster::readmit::run(args).await,
+        Some(Tool::Rebalance(args)) => cluster::rebalance::run(args).await,
         Some(Tool::UnderReplicated(args)) => cluster::under_replicated::run(args).await,
         None => serve::run(args.serve).await.map(|()| ExitCode::SUCCESS),
     }

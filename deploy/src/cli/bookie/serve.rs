@@ -18,7 +18,7 @@ use crate::standalone::StopSignals;
 #[group(id = "serve")]
 pub(super) struct Args {
     /// TOML config file with a [bookie] table; flags and environment variables override it
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
     metadata: metadata::Args,
@@ -86,6 +86,8 @@ pub(super) struct Args {
     #[command(flatten)]
     pub(super) runtime: crate::cli::runtime::Args,
     #[command(flatten)]
+    log: crate::cli::telemetry::Log,
+    #[command(flatten)]
     security: security::Args,
 }
 
@@ -97,7 +99,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     if args.ledger_dir.is_empty() {
         anyhow::bail!("a bookie needs --ledger-dir DIR[,DIR...], the directories for its ledgers");
     }
-    magnetar_common::telemetry::init();
+    args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
     let security = args.security.checked()?;

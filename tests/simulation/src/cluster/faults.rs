@@ -1,12 +1,15 @@
 //! Injects faults into a cluster.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use magnetar_common::storage::Unsynced;
+use magnetar_ledger::Client;
+use magnetar_ledger::replication::rebalance;
 
 use super::Cluster;
 use crate::plan::{Fault, Node};
-use crate::world::{now, sleep, within};
+use crate::world::{Host, now, sleep, within};
 
 /// The free space of a disk that is not full.
 const DISK_BYTES: u64 = 1 << 30;
@@ -80,7 +83,26 @@ impl Cluster {
                 state.power_cut = Some(Unsynced::Lost);
             }
             Fault::SkewClock { node, skew_ms } => self.host(node).set_clock_skew(skew_ms),
+            Fault::Rebalance { pause_at, pause, duration } => self.rebalance(pause_at, pause, duration).await,
         }
+    }
+
+    async fn rebalance(&self, pause_at: Duration, pause: Duration, duration: Duration) {
+        let host = Host::new("operator".into(), Ipv4Addr::new(10, 0, 3, 1));
+        let (environment, metadata) = self.world.environment(&host, Default::default(), &self.metadata);
+        let (process, _handle) = self.world.spawn(&host, async move {
+            let Ok(client) = Client::new(metadata, environment, Default::default()).await else { return };
+            let settings = rebalance::Settings { bytes_per_second: 0, tolerance: 0.0, is_dry_run: false };
+            loop {
+                // The operator runs the command again whenever it has ended.
+                _ = rebalance::run(&client, settings, |_| {}).await;
+                sleep(Duration::from_secs(1)).await;
+            }
+        });
+        sleep(pause_at).await;
+        host.pause(pause);
+        sleep(duration).await;
+        process.kill();
     }
 
     pub(crate) fn reset_connections_between_brokers(&self) {

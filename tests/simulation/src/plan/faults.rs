@@ -68,6 +68,12 @@ pub(crate) enum Fault {
         node: Node,
         skew_ms: i64,
     },
+    /// An operator's rebalance moves ledgers between bookies. Its process is paused once, and is killed after `duration`.
+    Rebalance {
+        pause_at: Duration,
+        pause: Duration,
+        duration: Duration,
+    },
 }
 
 /// The largest difference between a host's wall clock and true time.

@@ -43,8 +43,8 @@ async function show(url, notice = "") {
   }
 }
 
-// A section is not refreshed while it has keyboard focus or while text is selected.
-const isInUse = (part) => part.querySelector(":focus-visible") || !getSelection().isCollapsed;
+// A section is not refreshed while it has keyboard focus or an open form, or while text is selected.
+const isInUse = (part) => part.querySelector(":focus-visible, details[open]") || !getSelection().isCollapsed;
 
 async function refresh() {
   const part = byId("live") ?? byId("fresh");
@@ -92,6 +92,81 @@ async function change(form, body, next) {
   }
 }
 
+// The message ids that stand for the two ends of a topic. They are text, because JavaScript would round them.
+const ENDS = {
+  earliest: '{"ledgerId":-1,"entryId":-1}',
+  latest: '{"ledgerId":9223372036854775807,"entryId":9223372036854775807}',
+};
+
+// Each builder returns the parts of a call that the form's fields do not give directly. It throws if a field is invalid.
+const builders = {
+  topic({ namespace, name, partitions }, url) {
+    const path = `${url}/${[...namespace.split("/"), name].map(encodeURIComponent).join("/")}`;
+    const next = `/console/topic?${new URLSearchParams({ topic: `${namespace}/${name}`, in: namespace })}`;
+    return partitions ? { url: `${path}/partitions`, body: `${partitions}`, next } : { url: path, next };
+  },
+
+  message({ key, properties, payload }) {
+    const pair = (line) => /^([^=]+)=(.*)$/.exec(line)?.slice(1) ?? fail(`The property "${line}" must have the form NAME=VALUE.`);
+    const pairs = properties.split("\n").filter((line) => line.trim()).map(pair);
+    return { body: JSON.stringify({ messages: [{ payload, key: key || null, properties: Object.fromEntries(pairs) }] }) };
+  },
+
+  subscription: ({ position }) => ({ body: ENDS[position] }),
+
+  position({ position, time }, url) {
+    if (position !== "time") return { body: ENDS[position] };
+    return { url: `${url}/${Date.parse(`${time}Z`) || fail("Enter the time to move to.")}` };
+  },
+
+  policy: (values) => ({ body: values["."] }),
+
+  grant(values) {
+    const actions = ["produce", "consume"].filter((action) => values[action]);
+    return { body: JSON.stringify(actions.length ? actions : fail("Select at least one permission.")) };
+  },
+};
+
+function fail(reason) {
+  throw new Error(reason);
+}
+
+// Builds the REST call of a form. broker/admin/src/console/action.rs describes the names of its fields.
+function callOf(form) {
+  const value = (field) => (field.type === "checkbox" ? field.checked : field.type === "number" ? Number(field.value) : field.value);
+  const values = Object.fromEntries([...form.querySelectorAll("[name]")].map((field) => [field.name, value(field)]));
+  const url = form.dataset.url.replace(/\{(\w+)\}/g, (_, name) => encodeURIComponent(values[name]));
+  const properties = Object.entries(values).filter(([name]) => name.startsWith("."));
+  const body = properties.length ? JSON.stringify(values["."] ?? Object.fromEntries(properties.map(([name, value]) => [name.slice(1), value]))) : undefined;
+  const built = { url, body, next: form.dataset.next ?? location.href, ...builders[form.dataset.builder]?.(values, url) };
+  // The browser would resolve such a name, and call the path of something else.
+  if (/\/(\.|%2e){1,2}(\/|\?|$)/i.test(built.url)) fail("A name that consists of dots cannot be used here; use the command line.");
+  return built;
+}
+
+async function act(form) {
+  let built;
+  try {
+    built = callOf(form);
+  } catch (error) {
+    return showNotice(error.message);
+  }
+  if (form.dataset.question && !confirm(form.dataset.question)) return;
+  form.inert = true;
+  showNotice("Sending…");
+  try {
+    const response = await call(built.url, { method: form.dataset.method, body: built.body });
+    const { reason, messagePublishResults } = (await response.json().catch(() => null)) ?? {};
+    const failure = response.ok ? messagePublishResults?.[0].errorMsg : (reason ?? `The broker responded with ${response.status}.`);
+    if (failure) showNotice(failure);
+    else await show(built.next, form.dataset.done);
+  } catch (error) {
+    showNotice(`No response (${error.message}). Check whether the operation succeeded before you retry.`);
+  } finally {
+    form.inert = false;
+  }
+}
+
 const forms = {
   "sign-in"() {
     const [user, secret] = [byId("user").value, byId("secret").value];
@@ -120,10 +195,15 @@ function search(form) {
   show(`${form.action}?${new URLSearchParams([...new FormData(form)].filter(([, value]) => value))}`);
 }
 
-document.addEventListener("input", (event) => (event.target.dataset.changed = ""));
+document.addEventListener("input", ({ target }) => {
+  target.dataset.changed = "";
+  // Entering a time means moving to it.
+  if (target.name === "time") target.form.elements.position.value = "time";
+});
 document.addEventListener("submit", (event) => {
   event.preventDefault();
-  (forms[event.target.id] ?? search)(event.target, event.submitter);
+  const form = event.target;
+  (form.dataset.url ? act : (forms[form.id] ?? search))(form, event.submitter);
 });
 document.addEventListener("click", (event) => {
   const link = event.target.closest("a");

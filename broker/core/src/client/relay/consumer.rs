@@ -6,6 +6,7 @@ use magnetar_broker_topic::{
     Acked, Acks, Attached, InitialPosition, SubscriptionType, TopicError, TopicEvent,
 };
 use magnetar_common::topic_name::TopicName;
+use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::api::command_ack::AckType;
 use magnetar_proto::pulsar::api::command_subscribe::{self, SubType};
 use magnetar_proto::pulsar::{Command, api};
@@ -88,15 +89,22 @@ impl RemoteConsumer {
         self.member.connection.send(api::CommandFlow { consumer_id: self.member.id, message_permits }.into());
     }
 
-    /// Sends an acknowledgement. The owner responds with an `Acknowledged` event that carries this request
-    /// id.
-    pub(in crate::client) fn acknowledge(&self, acks: Acks, request_id: u64) {
+    /// Sends an acknowledgement. With a request id, the owner responds with an `Acknowledged` event.
+    pub(in crate::client) fn acknowledge(&self, acks: Acks, request_id: Option<u64>) {
         let ack_type = if acks.cumulative { AckType::Cumulative } else { AckType::Individual };
         self.member.connection.send(Command::from(api::CommandAck {
             consumer_id: self.member.id,
             ack_type: ack_type.into(),
             message_id: acks.entries.into_iter().map(message_id).collect(),
-            request_id: Some(request_id),
+            request_id,
+            ..Default::default()
+        }));
+    }
+
+    pub(in crate::client) fn redeliver(&self, position: Position) {
+        self.member.connection.send(Command::from(api::CommandRedeliverUnacknowledgedMessages {
+            consumer_id: self.member.id,
+            message_ids: vec![whole(position)],
             ..Default::default()
         }));
     }
@@ -126,9 +134,14 @@ fn subscribe_command(
         consumer_id,
         request_id,
         durable: Some(options.is_durable),
+        start_message_id: options.start.map(whole),
         initial_position: Some(initial_position.into()),
         ..Default::default()
     })
+}
+
+fn whole(position: Position) -> api::MessageIdData {
+    message_id(Acked { position, remaining: Vec::new(), batch_size: None })
 }
 
 fn message_id(acked: Acked) -> api::MessageIdData {
@@ -144,7 +157,7 @@ fn message_id(acked: Acked) -> api::MessageIdData {
 #[cfg(test)]
 mod tests {
     use magnetar_broker_topic::Delivery;
-    use magnetar_proto::ids::{EntryId, LedgerId, Position};
+    use magnetar_proto::ids::{EntryId, LedgerId};
 
     use super::*;
 

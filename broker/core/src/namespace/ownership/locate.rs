@@ -87,6 +87,19 @@ impl Ownership for Cluster {
 }
 
 impl Cluster {
+    /// Returns the key of the ownership record of the bundle that contains a topic.
+    pub(crate) async fn bundle_key(&self, topic: &TopicName) -> Result<String, StoreError> {
+        let cut = self.boundaries.get(topic.namespace()).await?;
+        Ok(layout::bundle_owner(topic.namespace(), cut.bundles.of_hash(topic.bundle_hash())))
+    }
+
+    /// Returns the broker that owns the bundle with this key now. Unlike a lookup, this never assigns the bundle.
+    pub(crate) async fn recorded_owner(&self, key: &str) -> Result<Option<Owner>, StoreError> {
+        let found = self.metadata.get(key).await?;
+        let record = found.and_then(|found| serde_json::from_slice::<BundleOwner>(&found.bytes).ok());
+        Ok(record.and_then(|record| record.owner(None).ok()))
+    }
+
     /// Returns whether this broker may serve a heartbeat topic. Each broker owns its own, and any broker may
     /// load that of a departed broker in order to delete it.
     fn owns_heartbeat(&self, topic: &TopicName) -> bool {

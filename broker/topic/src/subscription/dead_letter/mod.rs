@@ -41,6 +41,12 @@ pub trait StoreElsewhere: Send + Sync + 'static {
     fn coordinators(&self) -> Option<&dyn Coordinators> {
         None
     }
+
+    /// Returns the broker's measurements, to which topics add their own.
+    #[doc(hidden)]
+    fn meters(&self) -> Option<std::sync::Arc<crate::meters::Meters>> {
+        None
+    }
 }
 
 /// The result of an attempt to store an entry in the dead-letter topic.

@@ -1,11 +1,12 @@
-//! Implements the `magnetar bookie` tools for cluster membership. They use only the metadata store, so they
-//! run on any machine.
+//! Implements the `magnetar bookie` tools for cluster membership. They need no bookie's directories, so
+//! they run on any machine.
 //!
 //! Re-replication itself is implemented in `magnetar_ledger::replication`.
 
 pub(super) mod drain;
 pub(super) mod forget;
 pub(super) mod readmit;
+pub(super) mod rebalance;
 pub(super) mod under_replicated;
 
 use magnetar_common::metadata::SharedMetadata;

@@ -75,6 +75,19 @@ impl Generator {
         }
     }
 
+    pub(super) fn add_rebalance(&mut self) {
+        let (cluster, dice) = (&self.plan.cluster, &self.dice);
+        if cluster.bookies > cluster.quorums[0] as usize && dice.percent(25) {
+            let pause = dice.millis(0..=dice.pick(&[0, 15_000]));
+            let fault = Fault::Rebalance {
+                pause_at: dice.millis(0..=2_000),
+                pause,
+                duration: pause + dice.millis(0..=10_000),
+            };
+            self.add(Stage::Turbulence, self.any_time(), Action::Inject(fault));
+        }
+    }
+
     fn fault(&self, kind: Kind) -> Fault {
         let dice = &self.dice;
         let cluster = &self.plan.cluster;

@@ -75,6 +75,7 @@ impl Plan {
             generator.add(Stage::Teardown, Duration::ZERO, Action::DeleteTenants);
         }
         generator.add_faults(deletes_tenants);
+        generator.add_rebalance();
         generator.plan
     }
 }

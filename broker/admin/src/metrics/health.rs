@@ -1,0 +1,102 @@
+//! Exports the broker-wide metrics to page on: the state of the metadata store, latencies and errors.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::meters::{BOUNDS_MICROS, Latencies};
+use magnetar_common::layout;
+use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+/// Timeout for the read that probes the metadata store. It is well below Prometheus's default scrape timeout.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The errors that alert rules name. They are reported from 0, because Prometheus sees no increase in a new series.
+const ALERTED_ERRORS: [(&str, &str); 6] = [
+    ("pulsar", "PersistenceError"),
+    ("pulsar", "MetadataError"),
+    ("pulsar", "UnknownError"),
+    ("kafka", "UnknownServerError"),
+    ("http", "500"),
+    ("http", "503"),
+];
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ErrorLabels {
+    protocol: &'static str,
+    cause: String,
+}
+
+#[derive(Debug)]
+struct LatencyHistogram(Latencies);
+
+impl EncodeMetric for LatencyHistogram {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        let Latencies { counts, sum_micros } = self.0;
+        let bounds = BOUNDS_MICROS.iter().map(|micros| *micros as f64 / 1e6).chain([f64::INFINITY]);
+        let buckets = Vec::from_iter(bounds.zip(counts));
+        encoder.encode_histogram::<NoLabelSet>(sum_micros as f64 / 1e6, counts.iter().sum(), &buckets, None)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
+}
+
+/// The result of one read from the metadata store.
+pub(super) struct Probe {
+    is_up: bool,
+    took: Duration,
+}
+
+pub(super) async fn probe(service: &BrokerService) -> Probe {
+    let started = service.clock.now();
+    let is_up = tokio::select! {
+        biased;
+        read = service.metadata.get(layout::INSTANCE_ID) => read.is_ok(),
+        () = service.clock.sleep(PROBE_TIMEOUT) => false,
+    };
+    Probe { is_up, took: service.clock.now() - started }
+}
+
+pub(super) fn register(registry: &mut Registry, service: &BrokerService, probe: Probe) {
+    let (up, seconds) = (Gauge::<i64>::default(), Gauge::<f64, AtomicU64>::default());
+    up.set(probe.is_up.into());
+    seconds.set(probe.took.as_secs_f64());
+    registry.register(
+        "magnetar_metadata_up",
+        "1 if the metadata store has served a read for this scrape, otherwise 0",
+        up,
+    );
+    registry.register("magnetar_metadata_read_seconds", "Duration of that read", seconds);
+
+    let meters = &service.meters;
+    registry.register(
+        "magnetar_publish_latency_seconds",
+        "Time from a message's append to its receipt, without the wait for a rate limit",
+        LatencyHistogram(meters.publish_latency.totals()),
+    );
+    registry.register(
+        "magnetar_delivery_latency_seconds",
+        "Time from a message's receipt to its first delivery to a subscription",
+        LatencyHistogram(meters.delivery_latency.totals()),
+    );
+    let errors = Family::<ErrorLabels, Counter>::default();
+    let zeros = ALERTED_ERRORS.map(|(protocol, cause)| ((protocol, cause.to_owned()), 0));
+    for ((protocol, cause), count) in meters.errors().into_iter().chain(zeros) {
+        errors.get_or_create(&ErrorLabels { protocol, cause }).inc_by(count);
+    }
+    registry.register("magnetar_errors", "Errors that were sent to clients", errors);
+    let dropped = Counter::<u64>::default();
+    dropped.inc_by(meters.dropped_traces.load(Ordering::Relaxed));
+    registry.register(
+        "magnetar_traces_dropped",
+        "Entries and spans whose traces could not be exported",
+        dropped,
+    );
+}

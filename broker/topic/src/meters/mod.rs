@@ -1,0 +1,85 @@
+//! Collects the measurements that all topics and protocols of a broker share: latencies, errors and traces.
+//!
+//! Topics and protocol handlers write them, and the metrics and the trace exporter read them. Nothing that a broker
+//! does may ever depend on them.
+
+mod histogram;
+mod tracing;
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use magnetar_broker_message::Entry;
+use magnetar_proto::ids::Position;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+pub use self::histogram::{BOUNDS_MICROS, Histogram, Latencies};
+pub use self::tracing::{Step, Traced};
+use crate::base::Base;
+
+/// The measurements of one broker.
+#[derive(Default)]
+pub struct Meters {
+    /// The time from a message's append to its receipt, which excludes the wait for a rate limit.
+    pub publish_latency: Histogram,
+    /// The time from a message's receipt to its first delivery to a subscription.
+    pub delivery_latency: Histogram,
+    /// Number of errors that were sent to clients, by protocol and cause.
+    errors: Mutex<BTreeMap<(&'static str, String), u64>>,
+    traces: OnceLock<tracing::Queue>,
+    /// Number of entries and spans that were not exported, because the collector was slow or unavailable.
+    pub dropped_traces: AtomicU64,
+}
+
+impl Meters {
+    /// Counts an error that is sent to a client. `cause` must be one of a fixed set, such as the protocol's error codes.
+    pub fn count_error(&self, protocol: &'static str, cause: impl Debug) {
+        *self.errors.lock().entry((protocol, format!("{cause:?}"))).or_default() += 1;
+    }
+
+    pub fn errors(&self) -> BTreeMap<(&'static str, String), u64> {
+        self.errors.lock().clone()
+    }
+
+    /// Turns tracing on, and returns the steps of all entries from now on. Returns `None` if tracing is on already.
+    pub fn start_tracing(&self) -> Option<mpsc::UnboundedReceiver<Traced>> {
+        let (queue, steps) = tracing::Queue::new();
+        self.traces.set(queue).ok().map(|()| steps)
+    }
+}
+
+impl Base {
+    pub(crate) fn is_traced(&self) -> bool {
+        self.meters.as_ref().is_some_and(|meters| meters.traces.get().is_some())
+    }
+
+    /// Reports a step of an entry that has just ended, if tracing is on.
+    pub(crate) fn trace(&self, entry: &Entry, step: impl FnOnce() -> Step) {
+        if let Some(meters) = &self.meters
+            && let Some(queue) = meters.traces.get()
+        {
+            queue.push(&self.name, entry, step(), self.now(), &meters.dropped_traces);
+        }
+    }
+
+    pub(crate) fn trace_delivery(&self, entry: &Entry, subscription: Option<&Arc<str>>) {
+        self.trace(entry, || Step::Delivered { subscription: subscription.cloned() });
+    }
+
+    /// Records the delivery of `messages` new messages from `first` on. All of them count with the latency of the first.
+    pub(crate) fn note_delivery(&self, first: Position, messages: u64, now_ms: u64) {
+        let Some(meters) = &self.meters else { return };
+        let first = self.log.ledgers().valid_from(first);
+        let stored_ms = match self.cache.get(first) {
+            Some(entry) => Some(entry.stored_ms),
+            None => self.log.ledgers().estimated_time_ms(first, now_ms),
+        };
+        let mut latencies = Latencies::default();
+        latencies.add(Duration::from_millis(now_ms.saturating_sub(stored_ms.unwrap_or(now_ms))), messages);
+        meters.delivery_latency.add(&latencies);
+    }
+}

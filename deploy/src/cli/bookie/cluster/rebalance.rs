@@ -1,0 +1,117 @@
+//! Implements `magnetar bookie rebalance`, which evens out the stored data of the bookies.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
+use magnetar_common::text::{age, size};
+use magnetar_ledger::replication::rebalance::{self, Progress, Settings, Usage};
+use magnetar_ledger::{Client, ClientConfig};
+
+use super::{connect, print_line};
+use crate::cli::{metadata, units};
+
+/// Minimum interval between two lines of progress.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Flags of `magnetar bookie rebalance`.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli::bookie) struct Args {
+    #[command(flatten)]
+    metadata: metadata::Args,
+    /// Maximum bytes per second to copy (KiB, MiB, GiB); 0 means no limit
+    #[arg(long, default_value = "16MiB", value_parser = units::bytes, value_name = "SIZE")]
+    rate: u64,
+    /// Percentage by which a bookie may store more or less than its share, 1 to 100
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=100), value_name = "PERCENT")]
+    tolerance: u8,
+    /// Show what would be moved, without moving it
+    #[arg(long)]
+    dry_run: bool,
+    /// PEM file with the CA certificates of the bookies [default: connect without TLS]
+    #[arg(long, value_name = "FILE")]
+    tls_ca: Option<PathBuf>,
+    /// PEM file with the certificate to present to the bookies
+    #[arg(long, value_name = "FILE")]
+    tls_cert: Option<PathBuf>,
+    /// PEM file with the private key of --tls-cert
+    #[arg(long, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
+}
+
+pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    ensure!(
+        args.tls_cert.is_some() == args.tls_key.is_some(),
+        "--tls-cert and --tls-key must be given together"
+    );
+    let identity = args.tls_cert.zip(args.tls_key).map(|(certificate, key)| TlsIdentity { certificate, key });
+    let tls = args.tls_ca.map(|ca| TlsClientConfig { ca, identity });
+    let (store, env) = connect(args.metadata).await?;
+    let client = Client::new(store, env.clone(), ClientConfig { tls, ..ClientConfig::default() });
+    let client = client.await.context("cannot start the ledger client")?;
+    let tolerance = f64::from(args.tolerance) / 100.0;
+    let settings = Settings { bytes_per_second: args.rate, tolerance, is_dry_run: args.dry_run };
+
+    let (started, mut reported) = (env.clock.now(), env.clock.now());
+    let report = |progress: &Progress| {
+        let now = env.clock.now();
+        if progress.moves == 0 {
+            print_usage(&progress.usage);
+        } else if now >= reported + REPORT_INTERVAL && !args.dry_run {
+            reported = now;
+            print_line(&progress_line(progress, now - started));
+        }
+    };
+    let progress = rebalance::run(&client, settings, report).await;
+    let progress = progress.context("the rebalance has stopped; run the command again to resume it")?;
+    if progress.moves > 0 {
+        let verb = if args.dry_run { "would move" } else { "moved" };
+        print_line(&format!("{verb} {} in {} ledger replicas", size(progress.moved_bytes), progress.moves));
+        print_usage(&progress.usage);
+    }
+    print_line(&verdict(&progress, args.tolerance));
+    for bookie in &progress.slow_to_drop {
+        print_line(&format!(
+            "bookie {bookie} did not drop its moved ledgers; it frees their space within two days"
+        ));
+    }
+    match progress.last_failure.filter(|_| progress.failures > 0) {
+        Some(failure) => {
+            anyhow::bail!("{} moves failed, and their ledgers are unchanged; {failure}", progress.failures)
+        }
+        None => Ok(ExitCode::SUCCESS),
+    }
+}
+
+fn print_usage(usage: &Usage) {
+    let width = usage.rows().map(|(id, ..)| id.as_str().len()).max().unwrap_or(0).max("BOOKIE".len());
+    print_line(&format!("{:width$}  {:>10}  {:>10}", "BOOKIE", "STORED", "SHARE"));
+    for (id, stored, share) in usage.rows() {
+        print_line(&format!("{:width$}  {:>10}  {:>10}", id.as_str(), size(stored), size(share)));
+    }
+}
+
+fn progress_line(progress: &Progress, elapsed: Duration) -> String {
+    let left = progress.usage.excess_bytes();
+    let seconds_left = elapsed.as_secs_f64() * left as f64 / progress.moved_bytes.max(1) as f64;
+    format!(
+        "moved {}; at most {} and {} are left",
+        size(progress.moved_bytes),
+        size(left),
+        age(seconds_left as u64)
+    )
+}
+
+fn verdict(progress: &Progress, tolerance: u8) -> String {
+    let percent = (progress.usage.deviation() * 100.0).ceil();
+    if percent <= f64::from(tolerance) {
+        return format!("every bookie is within {tolerance} % of its share");
+    }
+    format!(
+        "a bookie still differs from its share by {percent} %, and no further move helps: a ledger moves only as a \
+         whole, keeps its racks and isolation groups, and must be closed ({} are in open ledgers)",
+        size(progress.open_bytes)
+    )
+}

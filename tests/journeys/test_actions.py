@@ -1,0 +1,173 @@
+"""The console's actions in Chromium. Each is tried by a role without the permission, and then by the tenant's administrator."""
+
+import json
+import os
+import re
+import unittest
+import urllib.parse
+
+import pulsar
+from playwright.sync_api import expect, sync_playwright
+from stage import ROOT, SOON, Stage, receive, wait_for
+
+MARKUP = '"><img id=planted src=x onerror=alert(1)>{force}'
+STORE = "token => sessionStorage.setItem('magnetar-authorization', `Bearer ${token}`)"
+
+expect.set_options(timeout=SOON * 1000)
+
+
+class Actions(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.on = on = cls.enterClassContext(Stage()).secured()
+        cls.allowed, cls.forbidden = on.token_of("shop"), on.token_of("other")
+        on.admin("namespaces set-retention shop/eu --time -1 --size -1")
+        cls.browser = cls.enterClassContext(sync_playwright()).chromium.launch(executable_path=os.environ["MAGNETAR_CHROMIUM"])
+
+    def setUp(self):
+        self.page = self.enterContext(self.browser.new_context(base_url=self.on.http)).new_page()
+        self.errors, self.questions, self.is_confirmed = [], [], True
+        self.page.on("pageerror", lambda error: self.errors.append(error.message))
+        self.page.on("dialog", self.answer)
+        self.notice, self.main = self.page.locator("#notice"), self.page.locator("main")
+        self.page.goto("/console/")
+        self.page.evaluate(STORE, self.allowed)
+
+    def tearDown(self):
+        self.assertEqual((self.errors, self.page.locator("#planted").count()), ([], 0))
+
+    def answer(self, dialog):
+        self.questions.append(dialog.message)
+        if self.is_confirmed:
+            dialog.accept()
+        else:
+            dialog.dismiss()
+
+    def open(self, page, **parameters):
+        self.page.goto(f"/console/{page}?{urllib.parse.urlencode(parameters)}")
+        expect(self.page.get_by_role("button", name="Sign out")).to_be_visible()
+
+    def changes(self):
+        return len(re.findall(r"audit.*\bshop\b", (self.on.folder / "log").read_text()))
+
+    def fill(self, title, fields, within):
+        form = (within or self.main).locator(f"details:has(form[aria-label='{title}'])").first
+        form.locator("summary").click()
+        form = form.get_by_role("form", name=title, exact=True)
+        for label, value in fields.items():
+            field = form.get_by_label(re.compile(f"^{re.escape(label)}(?![a-z])"))
+            if isinstance(value, bool):
+                field.set_checked(value)
+            elif isinstance(value, list):
+                form.get_by_role("combobox", name=label).select_option(*value)
+            else:
+                field.fill(value)
+        return form.get_by_role("button")
+
+    def act(self, title, fields=None, within=None, destroys=False):
+        """Performs an action, after it was declined and after a forbidden role has tried it."""
+        button, before = self.fill(title, fields or {}, within), self.changes()
+        self.questions, self.is_confirmed = [], False
+        if destroys:
+            button.click()
+        self.is_confirmed = True
+        self.page.evaluate(STORE, self.forbidden)
+        button.click()
+        expect(self.notice).to_contain_text('"other"')
+        self.page.evaluate(STORE, self.allowed)
+        self.assertEqual(self.changes(), before)
+        button.click()
+        expect(self.notice).to_have_text(re.compile(r"^The \w+ (was|were) \w+\.$"))
+        self.assertEqual(len(self.questions), 3 if destroys else 0)
+        wait_for(lambda: self.changes() > before)
+
+    def test_a_topic_is_created_published_to_purged_and_deleted(self):
+        on = self.on
+        for name, partitions in (("plain", "0"), ("wide", "3")):
+            self.open("topics", **{"in": "shop/eu"})
+            self.act("Create a topic", {"Name": name, "Partitions": partitions})
+            expect(self.page.get_by_role("heading", level=1)).to_have_text(f"shop/eu/{name}")
+            self.act("Publish", {"Key": "k", "Properties": "a=b=c", "Payload": MARKUP})
+            (message,) = on.browse(f"shop/eu/{name}")
+            self.assertEqual((message["payload"], message["key"], message["properties"]), (MARKUP, "k", {"a": "b=c"}))
+            self.act("Purge", destroys=True)
+            self.assertEqual(on.browse(f"shop/eu/{name}"), [])
+            self.act("Delete", destroys=True)
+            self.assertNotIn(name, on.run("admin topics list shop/eu"))
+
+    def test_a_subscription_is_created_moved_skipped_purged_and_deleted(self):
+        on, topic = self.on, "shop/eu/moved"
+        on.send(topic, "abcde")
+        self.open("topic", topic=topic)
+        self.act("Add a subscription", {"Name": MARKUP, "Start at": ["earliest"]})
+        card = self.page.get_by_role("region", name="Subscription ")
+        for title, fields, backlog in (
+            ("Skip", {"Number of entries": "2"}, 3),
+            ("Reset the position", {"Move to": ["latest"]}, 0),
+            ("Reset the position", {"Move to": ["time"], "Time (UTC)": "2020-01-01T00:00"}, 5),
+            ("Purge the backlog", {}, 0),
+            ("Reset the position", {"Move to": ["earliest"]}, 5),
+        ):
+            self.act(title, fields, card, destroys=True)
+            self.assertEqual(on.backlog(topic, MARKUP), backlog, title)
+        self.act("Delete", within=card, destroys=True)
+        self.assertEqual(on.admin(f"topics subscriptions {topic}"), [])
+
+    def test_a_name_of_dots_cannot_reach_another_path(self):
+        self.on.admin("topics create shop/eu/dots")
+        self.open("topic", topic="shop/eu/dots")
+        self.fill("Add a subscription", {"Name": ".."}, None).click()
+        expect(self.notice).to_contain_text("consists of dots")
+
+    def test_policies_and_grants_are_edited_on_a_topic_and_on_a_namespace(self):
+        on = self.on
+        on.admin("namespaces create shop/us")
+        on.admin("topics create shop/us/t")
+        for subject, path in (({"topic": "shop/us/t"}, "persistent/shop/us/t"), ({"namespace": "shop/us"}, "namespaces/shop/us")):
+
+            def stored(rest, path=path):
+                return json.loads(on.text(f"/admin/v2/{path}/{rest}") or "null")
+
+            self.open("settings", **subject)
+            self.act("Retention of acknowledged messages", {"Minutes": "90", "Megabytes": "-1"}, destroys=True)
+            self.assertEqual(stored("retention"), {"retentionTimeInMinutes": 90, "retentionSizeInMB": -1})
+            expect(self.main).to_contain_text("minutes: 90, megabytes: unlimited")
+            self.act("Remove: Retention of acknowledged messages", destroys=True)
+            self.assertEqual(stored("retention"), None)
+            self.act("Message TTL", {"Seconds": "60"}, destroys=True)
+            self.act("Deduplication", {"On": True})
+            self.act("Publish rate", {"Messages/s": "5", "Bytes/s": "-1"})
+            self.act("Backlog quota", {"Bytes": "1000"}, destroys=True)
+            self.act("Any other policy", {"Policy": ["maxSubscriptionsPerTopic"], "Value as JSON": "7"}, destroys=True)
+            self.assertEqual([stored("messageTTL"), stored("maxSubscriptionsPerTopic")], [60, 7])
+            self.act("Grant permissions", {"Role": "app", "consume": True})
+            self.assertEqual(stored("permissions"), {"app": ["consume"]})
+            self.page.screenshot(path=ROOT / "target/console/settings.png", full_page=True)
+            self.act("Revoke: app")
+            self.assertEqual(stored("permissions"), {})
+
+    def test_a_page_of_another_site_can_change_nothing(self):
+        for headers in ({"origin": "http://other.invalid"}, {"sec-fetch-site": "cross-site"}):
+            headers |= {"authorization": f"Bearer {self.allowed}"}
+            response = self.page.request.put("/admin/v2/persistent/shop/eu/forged", headers=headers)
+            self.assertEqual((response.status, "cross-site" in response.text()), (403, True))
+
+    def test_a_partitioned_topic_is_one_row_and_one_page_with_graphs_and_each_consumer_once(self):
+        on, topic = self.on, "shop/eu/clicks"
+        on.admin(f"topics create-partitioned-topic {topic} -p 4")
+        schema = pulsar.schema.StringSchema()
+        consumer = on.client.subscribe(topic, "s", consumer_name="counter-1", schema=schema)
+        producer = on.client.create_producer(topic, schema=schema, batching_enabled=False)
+        for number in range(20):
+            producer.send(json.dumps({"number": number, "page": "/a/rather/long/path/to/a/page"}), partition_key=str(number))
+        receive(consumer, 20)
+        self.open("topics", **{"in": "shop", "match": "clicks"})
+        expect(self.page.locator("tbody tr")).to_have_text([re.compile(r"shop/eu/clicks 4 partitions20")])
+        self.page.get_by_role("link", name=topic).click()
+        expect(self.main.get_by_text("counter-1 at")).to_have_count(1)
+        expect(self.page.locator("figure", has_text="Backlog")).to_contain_text("entries 20")
+        self.page.get_by_role("link", name="Messages", exact=True).click()
+        expect(self.page.locator(".messages pre")).to_have_count(20)
+        self.assertEqual(self.page.locator(".messages pre").first.inner_text().count("\n"), 3)
+        self.page.get_by_role("link", name="Schema").click()
+        expect(self.main).to_contain_text("Version 0STRING")

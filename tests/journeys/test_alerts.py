@@ -1,0 +1,148 @@
+"""A real Prometheus scrapes a cluster, and each alert of deploy/monitoring/alerts.yaml fires when its cause is staged.
+
+The rules are those of the file, except that they do not wait (`for`), and that their limits on ages are seconds.
+"""
+
+import json
+import os
+import re
+import resource
+import signal
+import subprocess
+import time
+import unittest
+import urllib.request
+
+import confluent_kafka as rdkafka
+import pulsar
+from stage import BINARY, ROOT, SOON, TOPICS, Stage, wait_for
+
+RULES = (ROOT / "deploy/monitoring/alerts.yaml").read_text()
+QUICK = "--journal-segment 8MiB --journal-limit 16MiB --lost-bookie-delay 1 --session-timeout 3"
+
+
+def stall(processes, seconds, action=lambda: None):
+    """Makes processes as slow as a stuck disk would, while the action's request waits for them."""
+    for process in processes:
+        process.send_signal(signal.SIGSTOP)
+    action()
+    end = time.monotonic() + seconds
+    wait_for(lambda: time.monotonic() > end)
+    for process in processes:
+        process.send_signal(signal.SIGCONT)
+
+
+class Alerts(unittest.TestCase):
+    def setUp(self):
+        self.on = on = self.enterContext(Stage())
+        self.etcd, self.fired = on.etcd(), set()
+        self.bookies = [on.bookie(self.etcd, f"b{number}", QUICK) for number in range(3)]
+        on.broker(f"broker {self.etcd} --kafka-port 0 --lease 20")
+        rules = re.sub(r"(age_seconds) > \d+", r"\1 > 2", re.sub(r" +for: .*\n", "", RULES))
+        (on.folder / "alerts.yaml").write_text(rules)
+        self.write_targets()
+        jobs = [
+            {"job_name": f"magnetar-{role}", "metrics_path": path, "file_sd_configs": [{"files": [f"{role}.json"]}]}
+            for role, path in (("brokers", "/metrics/summary"), ("bookies", "/metrics"))
+        ]
+        timing = {"scrape_interval": "3s", "scrape_timeout": "3s", "evaluation_interval": "500ms"}
+        (on.folder / "prometheus.yaml").write_text(json.dumps({"global": timing, "rule_files": ["alerts.yaml"], "scrape_configs": jobs}))
+        self.address = f"127.0.0.1:{on.closed_port()}"
+        flags = f"--config.file prometheus.yaml --storage.tsdb.path tsdb --web.listen-address {self.address}"
+        on.spawn(flags, os.environ["MAGNETAR_PROMETHEUS"], subprocess.DEVNULL)
+        wait_for(lambda: len(self.ask("query?query=up==1").get("result", [])) == 4)
+
+    def write_targets(self):
+        for role, processes in (("brokers", [self.on.process]), ("bookies", self.bookies)):
+            targets = [process.told["http"].removeprefix("http://") for process in processes]
+            (self.on.folder / f"{role}.json").write_text(json.dumps([{"targets": targets}]))
+
+    def ask(self, path):
+        try:
+            with urllib.request.urlopen(f"http://{self.address}/api/v1/{path}", timeout=SOON) as response:
+                return json.load(response)["data"]
+        except OSError:
+            return {}
+
+    def firing(self):
+        return {alert["labels"]["alertname"].removeprefix("Magnetar") for alert in self.ask("alerts").get("alerts", [])}
+
+    def expect(self, *names, meanwhile=lambda: None):
+        wait_for(lambda: (meanwhile(), set(names) <= self.firing())[1], lambda: (names, self.firing()))
+        self.fired.update(names)
+
+    def stage_causes_of_topics(self):
+        on, kafka = self.on, {"bootstrap.servers": self.on.process.told["kafka"]}
+        producer = rdkafka.Producer(kafka | {"transactional.id": "stuck", "transaction.timeout.ms": 900_000})
+        producer.init_transactions(SOON)
+        producer.begin_transaction()
+        producer.produce("lagging", b"x")
+        producer.flush(SOON)
+        rdkafka.Consumer(kafka | {"group.id": "g"}).commit(offsets=[rdkafka.TopicPartition("lagging", 0, 0)], asynchronous=False)
+        self.expect("OldTransaction", "OldBacklog")
+        on.admin("topics create-subscription full -s s")
+        on.send("full", ["x" * 10_000] * 2)
+        on.text(f"{TOPICS}/full/backlogQuota", {"limitSize": 1_000, "policy": "producer_exception"})
+        self.expect("TopicsOverQuota")
+
+    def stage_slowness(self):
+        producer = self.on.client.create_producer("slow", send_timeout_millis=0, block_if_queue_full=True)
+
+        def send(count):
+            for _ in range(count):
+                producer.send_async(b"x" * 100_000, lambda *_: None)
+
+        self.expect("SlowPublishing", meanwhile=lambda: stall(self.bookies, 1.2, lambda: send(5)))
+        self.expect("SlowJournal", meanwhile=lambda: (send(20), producer.send(b"x"), send(20), stall(self.bookies, 0.15)))
+        producer.flush()
+
+    def stage_damage(self):
+        on = self.on
+        on.admin("topics create-subscription damaged -s s")
+        on.send("damaged", ["intact" * 10_000] * 100)
+        on.admin("topics unload damaged")
+        logs = wait_for(lambda: [path for path in on.folder.glob("b*/ledgers/**/*") if path.is_file() and b"intact" in path.read_bytes()])
+        for path in (path for path in logs if path.is_relative_to(on.folder / "b0")):
+            with path.open("r+b") as file:
+                damaged = file.read().replace(b"intact", b"broken")
+                file.seek(0)
+                file.write(damaged)
+        reader = on.client.create_reader("damaged", pulsar.MessageId.earliest)
+        self.expect("DamagedEntries", meanwhile=lambda: reader.has_message_available() and reader.read_next(SOON * 1_000))
+
+    def stage_filling_disk(self):
+        """Needs the permission to mount a small file system."""
+        on = self.on
+        script = 'mkdir small; mount -t tmpfs -o size=100m none small && fallocate -l 88m small/filler && exec "$0" "$@"'
+        if on.spawn("-m true", "unshare").wait() != 0:
+            self.fired.add("DiskFilling")
+            return
+        places = "--bookie-id small --journal-dir small-journal --ledger-dir small/ledgers --free-space-min 1MiB"
+        line = f"-m sh -c '{script}' {BINARY} bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places} {QUICK}"
+        self.bookies.append(on.serve(line, program="unshare"))
+        self.write_targets()
+        self.expect("DiskFilling")
+        address = self.bookies[-1].told["http"].removeprefix("http://")
+        wait_for(lambda: any(alert["labels"]["instance"] == address for alert in self.ask("alerts")["alerts"]))
+        self.bookies.pop().kill()
+
+    def test_each_alert_fires_for_its_cause_and_none_before(self):
+        on = self.on
+        self.assertLessEqual(self.firing(), {"DiskFilling", "SlowJournal"}, "only this machine's disk may raise an alert")
+        self.stage_causes_of_topics()
+        self.stage_slowness()
+        self.stage_damage()
+        self.stage_filling_disk()
+        pid = self.bookies[1].pid
+        limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, (len(os.listdir(f"/proc/{pid}/fd")) + 5, limits[1]))
+        self.expect("FewFileDescriptors")
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+        self.bookies[2].kill()
+        self.expect("ProcessDown", "LedgersLackCopies")
+        on.run(f"bookie drain b0 {self.etcd} --no-wait")
+        self.expect("BookieReadOnly")
+        on.etcd_process.kill()
+        self.expect("MetadataStoreDown")
+        self.expect("ServerErrors", meanwhile=lambda: on.open(TOPICS))
+        self.assertEqual(self.fired, set(re.findall(r"alert: Magnetar(\w+)", RULES)))

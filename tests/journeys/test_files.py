@@ -1,0 +1,79 @@
+"""Files, paths and settings in the forms in which people write them."""
+
+import json
+import signal
+import subprocess
+import unittest
+
+from stage import BINARY, Case, Stage, receive
+
+
+class Produce(Case):
+    def test_a_file_from_windows_gives_the_same_messages(self):
+        lines = ['{"a":1}', '{"a":"é"}']
+        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+            (self.on.folder / "lines").write_bytes("".join(line + "\r\n" for line in lines).encode(encoding))
+            self.on.run(f"client produce {encoding} -f lines -n 2")
+            self.assertEqual(self.on.payloads(encoding), lines * 2)
+
+    def test_each_line_of_a_pipe_is_published_before_the_pipe_ends(self):
+        consumer = self.on.client.subscribe("piped", "s")
+        command = [BINARY, "client", "produce", "piped", "-f", "-"]
+        with subprocess.Popen(command, env=self.on.variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+            for line in (b"one", b"two"):
+                process.stdin.write(line + b"\n")
+                process.stdin.flush()
+                self.assertEqual(receive(consumer, 1)[0].data(), line)
+            self.assertEqual(process.communicate()[0], b"2 messages published to piped\n")
+
+    def test_contexts_and_schemas_are_read_with_a_byte_order_mark(self):
+        on = self.on
+        contexts = on.folder / "marked/magnetar/contexts.json"
+        contexts.parent.mkdir(parents=True)
+        for encoding in ("utf-8-sig", "utf-16"):
+            contexts.write_text(json.dumps({"current": "here", "saved": {"here": {"admin-url": on.http}}}), encoding)
+            self.assertIn("public", on.run("admin tenants list", XDG_CONFIG_HOME="marked", MAGNETAR_ADMIN_URL=""))
+            (on.folder / "schema").write_text(json.dumps({"type": "STRING", "schema": "", "properties": {}}), encoding)
+            on.run(f"admin schemas upload schema-{encoding} -f schema")
+
+    def test_why_does_not_call_a_sending_producer_idle(self):
+        producer = self.on.client.create_producer("sending")
+        self.assertIn("idle", self.on.run("admin topics why sending"))
+        producer.send(b"x")
+        self.assertIn("the producers are sending", self.on.run("admin topics why sending"))
+
+
+class Servers(unittest.TestCase):
+    def setUp(self):
+        self.on = self.enterContext(Stage())
+
+    def stop(self, process):
+        process.send_signal(signal.SIGTERM)
+        self.assertEqual(process.wait(), 0)
+
+    def test_a_tilde_is_the_home_directory_and_data_under_a_literal_one_is_still_found(self):
+        on = self.on
+        on.variables["HOME"] = str(on.folder / "home")
+        (on.folder / "settings.toml").write_text('[standalone]\ndata-dir = "~/x"\n')
+        on.broker("standalone --config settings.toml").admin("topics create kept")
+        self.stop(on.process)
+        self.assertFalse((on.folder / "~").exists())
+        (on.folder / "home").rename(on.folder / "~")
+        self.assertIn("kept", on.broker("standalone --config settings.toml").run("admin topics list public/default"))
+        self.assertIn("using ./~/x", (on.folder / "log").read_text())
+
+    def test_the_bookie_tools_use_the_servers_settings_and_no_role_warns_at_a_clean_stop(self):
+        on = self.on
+        etcd = on.etcd()
+        bookies = [on.bookie(etcd, f"b{number}") for number in range(3)]
+        on.broker(f"broker {etcd} --kafka-port 0").send("t", "abc")
+        url = etcd.split()[1]
+        (on.folder / "settings.toml").write_text(f'[bookie]\nmetadata = "{url}"\njournal-dir = "b0/journal"\nledger-dir = "b0/ledgers"\n')
+        for tool in ("under-replicated", "rebalance --dry-run", "drain b0 --cancel"):
+            on.run(f"bookie {tool}", MAGNETAR_BOOKIE_METADATA=url)
+            on.run(f"bookie {tool} --config settings.toml")
+        (on.folder / "log").write_text("")
+        for process in (on.process, *bookies, on.broker("standalone --kafka-port 0").process):
+            self.stop(process)
+        self.assertNotRegex((on.folder / "log").read_text(), "WARN|ERROR")
+        on.run("bookie verify", MAGNETAR_BOOKIE_CONFIG="settings.toml")

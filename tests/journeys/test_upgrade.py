@@ -1,0 +1,101 @@
+"""A cluster of release 0b170d4 is upgraded and rolled back under load, one process at a time.
+
+MAGNETAR_RELEASED_BIN names that release's binary. Without it, the release is built from the repository's history.
+"""
+
+import os
+import subprocess
+import unittest
+
+import confluent_kafka as rdkafka
+from load import Load
+from stage import BINARY, ROOT, SOON, Stage, wait_for
+
+RELEASE = "0b170d4"
+
+
+def released_binary():
+    if named := os.environ.get("MAGNETAR_RELEASED_BIN"):
+        return named
+    folder = ROOT / "target" / RELEASE
+    if not folder.exists():
+        sources = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
+        folder.mkdir()
+        subprocess.run(["tar", "x"], cwd=folder, input=sources, check=True)
+    subprocess.run(["cargo", "build", "--locked", "-p", "magnetar", "--target-dir", "target"], cwd=folder, check=True)
+    return str(folder / "target/debug/magnetar")
+
+
+class Upgrade(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.released = released_binary()
+
+    def setUp(self):
+        self.on = on = self.enterContext(Stage())
+        self.etcd, self.running = on.etcd(), {}
+        self.ports = {f"broker-{number}": [on.closed_port() for _ in range(3)] for number in range(2)}
+        self.bookies, self.brokers = [f"b{number}" for number in range(4)], list(self.ports)
+        for name in self.bookies + self.brokers:
+            self.start(name, self.released)
+        on.connect(self.running["broker-0"])
+        on.admin("namespaces set-retention public/default --time -1 --size -1")
+        self.load = Load(on, [f"t{number}" for number in range(8)], padding=1_000)
+        self.kafka = {"bootstrap.servers": ",".join(self.running[name].told["kafka"] for name in self.brokers), "log_level": 0}
+        self.producer, self.records = rdkafka.Producer(self.kafka | {"enable.idempotence": True}), 0
+        self.group = rdkafka.Consumer(self.kafka | {"group.id": "g", "enable.auto.commit": False})
+
+    def start(self, name, program):
+        if name in self.ports:
+            ports = "--broker-port {} --http-port {} --kafka-port {}".format(*self.ports[name])
+            line = f"broker {self.etcd} --bind 127.0.0.1 {ports} --ledger-entries-max 100"
+            self.running[name] = self.on.serve(line, program=program)
+        else:
+            self.running[name] = self.on.bookie(self.etcd, name, "--journal-segment 16MiB --journal-limit 32MiB", program=program)
+
+    def use_kafka(self):
+        """Checks the offset that was committed before the last restart, and commits the next one."""
+
+        def is_committed():
+            try:
+                before = self.group.committed([rdkafka.TopicPartition("records", 0)], 5)[0].offset
+                self.assertIn(max(before, 0), (self.records - 1, self.records))
+                return self.group.commit(offsets=[rdkafka.TopicPartition("records", 0, self.records)], asynchronous=False)
+            except rdkafka.KafkaException:
+                return False
+
+        self.producer.produce("records", str(self.records), partition=0)
+        self.assertEqual(self.producer.flush(SOON), 0)
+        self.records += 1
+        wait_for(is_committed)
+
+    def roll(self, names, program):
+        for name in names:
+            self.use_kafka()
+            self.running[name].terminate()
+            self.assertEqual(self.running[name].wait(), 0)
+            self.load.flows()
+            self.start(name, program)
+            self.load.flows(400)
+
+    def finish(self):
+        self.use_kafka()
+        self.load.finish()
+        self.assertEqual(self.on.payloads("records"), [str(number) for number in range(self.records)])
+        stored = {int(text) for number in range(8) for text in self.on.payloads(f"t{number}")}
+        self.assertEqual(stored, set(range(self.load.sent)))
+
+    def test_bookies_first_and_back(self):
+        self.roll(self.bookies + self.brokers, BINARY)
+        self.roll(self.brokers + self.bookies, self.released)
+        self.finish()
+
+    def test_brokers_first_with_no_transaction_before_the_last_one(self):
+        def begin():
+            rdkafka.Producer(self.kafka | {"transactional.id": "t"}).init_transactions(10)
+
+        self.roll(self.brokers[:1], BINARY)
+        self.assertRaises(rdkafka.KafkaException, begin)
+        self.roll(self.brokers[1:] + self.bookies, BINARY)
+        begin()
+        self.finish()
