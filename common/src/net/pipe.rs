@@ -25,6 +25,9 @@ const BUFFERS_MAX: usize = 1024;
 /// them would hold thousands of small allocations.
 const LARGE_BYTES: usize = 32 << 10;
 
+/// Size of the memory that a writer reuses for small buffers.
+const SLAB_BYTES: usize = 16 << 10;
+
 #[derive(Default)]
 struct Pipe {
     /// The unread buffers. None of them is empty.
@@ -39,7 +42,12 @@ struct Pipe {
 type SharedPipe = Arc<Mutex<Pipe>>;
 
 pub(super) struct Reader(SharedPipe);
-pub(super) struct Writer(SharedPipe);
+
+pub(super) struct Writer {
+    pipe: SharedPipe,
+    /// The memory from which small buffers are split. The reader copies them at once, so it is soon reused.
+    slab: BytesMut,
+}
 
 /// Receives the buffers of an in-process connection without copying them. It takes from the same bytes as
 /// the connection's reading half, so the two may be used in turns, but not concurrently.
@@ -47,7 +55,7 @@ pub struct Buffers(SharedPipe);
 
 pub(super) fn pipe() -> (Writer, Reader) {
     let pipe = SharedPipe::default();
-    (Writer(Arc::clone(&pipe)), Reader(pipe))
+    (Writer { pipe: Arc::clone(&pipe), slab: BytesMut::with_capacity(SLAB_BYTES) }, Reader(pipe))
 }
 
 impl Buffers {
@@ -123,12 +131,12 @@ impl AsyncWrite for Writer {
     }
 
     fn poll_write_vectored(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let budget = ready!(coop::poll_proceed(context));
-        let mut pipe = self.0.lock();
+        let mut pipe = self.pipe.lock();
         if pipe.is_closed {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
@@ -138,10 +146,10 @@ impl AsyncWrite for Writer {
         }
         let room = CAPACITY_BYTES - pipe.bytes;
         drop(pipe);
-        let buffer = gather(slices, room);
+        let buffer = gather(slices, room, &mut self.slab);
         let bytes = buffer.len();
         if bytes > 0 {
-            let mut pipe = self.0.lock();
+            let mut pipe = self.pipe.lock();
             pipe.buffers.push_back(buffer);
             pipe.bytes += bytes;
             let reader = pipe.reader.take();
@@ -161,14 +169,14 @@ impl AsyncWrite for Writer {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        close(&self.0);
+        close(&self.pipe);
         Poll::Ready(Ok(()))
     }
 }
 
 /// Copies slices into one buffer until it has at least `room` bytes. It ends with a whole slice if it can,
 /// because the reader must copy a frame that spans two buffers.
-fn gather(slices: &[IoSlice<'_>], room: usize) -> BytesMut {
+fn gather(slices: &[IoSlice<'_>], room: usize, slab: &mut BytesMut) -> BytesMut {
     let mut bytes = 0;
     for slice in slices {
         bytes += slice.len().min(CAPACITY_BYTES);
@@ -176,7 +184,13 @@ fn gather(slices: &[IoSlice<'_>], room: usize) -> BytesMut {
             break;
         }
     }
-    let mut buffer = BytesMut::with_capacity(bytes);
+    let mut buffer = if bytes < SLAB_BYTES / 2 {
+        slab.reserve(bytes);
+        let rest = slab.split_off(bytes);
+        std::mem::replace(slab, rest)
+    } else {
+        BytesMut::with_capacity(bytes)
+    };
     for slice in slices {
         buffer.extend_from_slice(&slice[..slice.len().min(bytes - buffer.len())]);
     }
@@ -191,7 +205,7 @@ impl Drop for Reader {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        close(&self.0);
+        close(&self.pipe);
     }
 }
 

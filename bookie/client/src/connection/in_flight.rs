@@ -12,15 +12,21 @@ use super::request::RequestKey;
 
 type Adds<T> = VecDeque<(EntryId, T)>;
 
+/// Maximum number of spare queues, and the maximum capacity of each.
+const SPARE_MAX: usize = 64;
+const SPARE_CAPACITY_MAX: usize = 16;
+
 pub(super) struct InFlight<T> {
     /// The adds of each ledger, sorted by entry id. No queue is empty.
     adds: HashMap<LedgerId, Adds<T>>,
     reads: HashMap<RequestKey, T>,
+    /// Small empty queues for reuse. With many ledgers that have one add each, every add needs a queue.
+    spare: Vec<Adds<T>>,
 }
 
 impl<T> Default for InFlight<T> {
     fn default() -> Self {
-        InFlight { adds: HashMap::default(), reads: HashMap::default() }
+        InFlight { adds: HashMap::default(), reads: HashMap::default(), spare: Vec::new() }
     }
 }
 
@@ -35,7 +41,7 @@ impl<T> InFlight<T> {
         let RequestKey::Add(ledger, entry) = key else {
             return assert!(self.reads.insert(key, value).is_none(), "a read is in flight only once");
         };
-        let adds = self.adds.entry(ledger).or_default();
+        let adds = self.adds.entry(ledger).or_insert_with(|| self.spare.pop().unwrap_or_default());
         let at = search(adds, entry).expect_err("an add is in flight only once");
         adds.insert(at, (entry, value));
     }
@@ -45,7 +51,9 @@ impl<T> InFlight<T> {
         let adds = self.adds.get_mut(&ledger)?;
         let (_, value) = adds.remove(search(adds, entry).ok()?)?;
         if adds.is_empty() {
-            self.adds.remove(&ledger);
+            let empty = self.adds.remove(&ledger);
+            let is_kept = self.spare.len() < SPARE_MAX;
+            self.spare.extend(empty.filter(|queue| is_kept && queue.capacity() <= SPARE_CAPACITY_MAX));
         }
         Some(value)
     }
