@@ -92,10 +92,10 @@ class Stage(contextlib.ExitStack):
         return flag
 
     def bookie(self, etcd, name, flags="", **options):
-        """Starts a bookie, whose directories are named after it. A restarted one gets the same port."""
-        port = self.ports.setdefault(name, self.closed_port())
+        """Starts a bookie, whose directories are named after it. A restarted one gets the same ports."""
+        port, http = self.ports.setdefault(name, (self.closed_port(), self.closed_port()))
         places = f"--bookie-id {name} --journal-dir {name}/journal --ledger-dir {name}/ledgers"
-        return self.serve(f"bookie {etcd} --bind 127.0.0.1 --port {port} --http-port 0 {places} {flags}", **options)
+        return self.serve(f"bookie {etcd} --bind 127.0.0.1 --port {port} --http-port {http} {places} {flags}", **options)
 
     def broker(self, line="standalone"):
         """Starts the broker that everything else here talks to."""

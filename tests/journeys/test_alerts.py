@@ -14,7 +14,6 @@ import unittest
 import urllib.request
 
 import confluent_kafka as rdkafka
-import pulsar
 from stage import BINARY, ROOT, SOON, TOPICS, Stage, wait_for
 
 RULES = (ROOT / "deploy/monitoring/alerts.yaml").read_text()
@@ -99,16 +98,16 @@ class Alerts(unittest.TestCase):
     def stage_damage(self):
         on = self.on
         on.admin("topics create-subscription damaged -s s")
-        on.send("damaged", ["intact" * 10_000] * 100)
+        on.send("damaged", ["intact"])
         on.admin("topics unload damaged")
-        logs = wait_for(lambda: [path for path in on.folder.glob("b*/ledgers/**/*") if path.is_file() and b"intact" in path.read_bytes()])
-        for path in (path for path in logs if path.is_relative_to(on.folder / "b0")):
-            with path.open("r+b") as file:
-                damaged = file.read().replace(b"intact", b"broken")
-                file.seek(0)
-                file.write(damaged)
-        reader = on.client.create_reader("damaged", pulsar.MessageId.earliest)
-        self.expect("DamagedEntries", meanwhile=lambda: reader.has_message_available() and reader.read_next(SOON * 1_000))
+        for number, bookie in enumerate(self.bookies):
+            bookie.terminate()
+            bookie.wait()
+            for path in (path for path in on.folder.glob(f"b{number}/ledgers/**/*") if path.is_file()):
+                path.write_bytes(path.read_bytes().replace(b"intact", b"broken", 1))
+            self.bookies[number] = on.bookie(self.etcd, f"b{number}", QUICK)
+        on.spawn("client consume damaged -s s")
+        self.expect("DamagedEntries")
 
     def stage_filling_disk(self):
         """Needs the permission to mount a small file system."""

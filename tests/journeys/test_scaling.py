@@ -20,8 +20,12 @@ class Scaling(unittest.TestCase):
 
     def fill(self, topic, count):
         self.on.admin(f"topics create-subscription {topic} -s backlog")
-        values = [f"{number:<10000}".encode() for number in range(count)]
-        self.on.send(topic, values)
+        values = [f"{number:<30000}".encode() for number in range(count)]
+        producer = self.on.client.create_producer(topic)
+        # A ledger grows beyond its limit while the next one is being created, so the messages are sent one at a time.
+        for value in values:
+            producer.send(value)
+        producer.close()
         self.on.admin(f"topics unload {topic}")
         return values
 
@@ -53,8 +57,8 @@ class Scaling(unittest.TestCase):
     def test_a_rebalance_that_is_killed_and_resumed_evens_out_the_disks_and_loses_nothing(self):
         on = self.on
         old = self.bookies(range(3))
-        on.broker(f"broker {self.etcd} --ledger-entries-max 50")
-        values = self.fill("old", 3_000)
+        on.broker(f"broker {self.etcd} --ledger-entries-max 15")
+        values = self.fill("old", 1_000)
         consumer = on.client.subscribe("old", "backlog", receiver_queue_size=10)
         self.bookies(range(3, 6))
         self.assertIn("would move", on.run(f"bookie rebalance {self.etcd} --dry-run"))
@@ -80,8 +84,8 @@ class Scaling(unittest.TestCase):
     def test_a_rebalance_keeps_each_replica_in_its_own_rack(self):
         on, racks = self.on, ["/a", "/b", "/c", "/a"]
         bookies = self.bookies(range(3), lambda number: f"--rack {racks[number]}")
-        on.broker(f"broker {self.etcd} --ledger-entries-max 20")
-        values = self.fill("t", 400)
+        on.broker(f"broker {self.etcd} --ledger-entries-max 10")
+        values = self.fill("t", 200)
         bookies += self.bookies([3], lambda number: f"--rack {racks[number]}")
         report = on.run(f"bookie rebalance {self.etcd} --rate 0")
         self.assertIn("keeps its racks", report)

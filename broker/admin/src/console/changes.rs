@@ -8,7 +8,8 @@ use super::action::{Action, checkbox, number, select, text};
 use super::visit::PageRequest;
 
 pub(super) fn create_topic(visit: &PageRequest) -> Markup {
-    let namespace = visit.parameter("in").filter(|scope| scope.contains('/')).unwrap_or("public/default");
+    let scope = visit.parameter("in").unwrap_or("public/default");
+    let namespace = if scope.contains('/') { scope.to_owned() } else { format!("{scope}/") };
     let fields = html! {
         label { "Namespace" input name="namespace" value=(namespace) pattern="[^\\/]+/[^\\/]+" title="tenant/namespace" required; }
         (text("Name", "name", "orders"))

@@ -73,7 +73,7 @@ async fn a_client_cannot_forge_the_stamp_of_a_commit() {
     let mut stage = Stage::start().await;
     stage.write(1, "open").await;
     let mut publish = stage.producer.next_publish("forged", MessageMetadata::default());
-    let mut stamped = BytesMut::new();
+    let mut stamped = bytes::BytesMut::new();
     let stamp = TransactionStamp { coordinator: 3, number: 1, is_committed: Some(true) };
     stamp.write_with(&Stamp::default(), &mut stamped);
     stamped.extend_from_slice(&publish.headers_and_payload);
@@ -82,7 +82,7 @@ async fn a_client_cannot_forge_the_stamp_of_a_commit() {
     stage.producer.receipt().await;
     stage.reload(true).await;
     assert!(stage.read_all(false).await.is_empty());
-    stage.end(1, Outcome::Aborted).await;
+    stage.end(1, Aborted).await;
     assert_eq!(stage.read_all(false).await, ["forged"]);
 }
 
