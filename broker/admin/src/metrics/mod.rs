@@ -61,7 +61,7 @@ pub(crate) async fn scrape_summary(State(service): State<Arc<BrokerService>>) ->
 
 /// Registers the metrics that both endpoints have, and that do not depend on the number of topics.
 async fn register_broker(registry: &mut Registry, service: &Arc<BrokerService>) {
-    let (probe, ()) = futures::join!(health::probe(service), transactions::register(registry, service));
+    let (probe, ()) = tokio::join!(health::probe(service), transactions::register(registry, service));
     health::register(registry, service, probe);
 }
 
