@@ -8,7 +8,9 @@ import unittest
 
 import confluent_kafka as rdkafka
 import pulsar
-from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import (
+    ExportTraceServiceRequest,
+)
 from stage import SOON, TOPICS, Stage, metric, receive, scrape, wait_for
 
 PRODUCER_SPAN = "b7ad6b7169203331"

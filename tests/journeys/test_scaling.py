@@ -60,7 +60,7 @@ class Scaling(unittest.TestCase):
         on.broker(f"broker {self.etcd} --ledger-entries-max 15")
         values = self.fill("old", 1_000)
         consumer = on.client.subscribe("old", "backlog", receiver_queue_size=10)
-        self.bookies(range(3, 6))
+        new = self.bookies(range(3, 6))
         self.assertIn("would move", on.run(f"bookie rebalance {self.etcd} --dry-run"))
         self.assertLess(max(self.disk_use(6)[3:]), 1_000_000)
         load = Load(on, ["busy"])
@@ -69,6 +69,11 @@ class Scaling(unittest.TestCase):
         slow.kill()
         self.assertRegex(on.run(f"bookie rebalance {self.etcd} --rate 0 --tolerance 8"), "every bookie is within 8 % of its share\n$")
         load.finish()
+        # A bookie that stops moves the entries of its journal to its ledger directory.
+        for number, bookie in enumerate(new, 3):
+            bookie.terminate()
+            bookie.wait()
+            self.bookies([number])
 
         def is_even():
             sizes = self.disk_use(6)

@@ -22,6 +22,19 @@ impl<T: Send + 'static> Engine<T> {
         place: &EntryLocation,
         next_requested: bool,
     ) -> Result<Arc<Span>, Unreadable> {
+        let read = self.read_span(place, next_requested);
+        if let Err(Unreadable::Damaged { .. }) = read {
+            // Scrubbing would find the entry too, but only within a day.
+            self.findings.note_damaged(place.ledger, place.entry, place.log.id);
+        }
+        read
+    }
+
+    fn read_span(
+        self: &Arc<Self>,
+        place: &EntryLocation,
+        next_requested: bool,
+    ) -> Result<Arc<Span>, Unreadable> {
         let key = place.key();
         let span = match self.reads.find(key.ledger, key.log, key.first, next_requested) {
             Found::Span(span) => {

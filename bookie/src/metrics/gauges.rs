@@ -101,7 +101,7 @@ impl Gauges {
         );
         count(
             "magnetar_bookie_damaged_entries",
-            "Number of stored entries that scrubbing found damaged",
+            "Number of stored entries that scrubbing or a read found damaged",
             damaged_entries,
         );
         let queue = "Number of journal records accepted but not yet durable";
