@@ -34,13 +34,18 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     let mut subscriptions = Vec::from_iter(stats["subscriptions"].as_object().into_iter().flatten());
     subscriptions.retain(|(name, _)| !is_internal_cursor(name));
     subscriptions.sort_by_key(|(_, stats)| Reverse(number(&stats["msgBacklog"])));
+    let groups: Vec<KafkaGroup> = visit.get(&format!("{path}/kafkaGroups")).await.unwrap_or_default();
+    let backlog = match groups.iter().map(|group| group.lag).max().filter(|_| subscriptions.is_empty()) {
+        Some(lag) => ("Largest lag", magnetar_common::text::count(lag)),
+        None => ("Largest backlog", size(number(&stats["backlogSize"]))),
+    };
     let figures = [
         ("Messages in/s", per_second(&stats["msgRateIn"])),
         ("Messages out/s", per_second(&stats["msgRateOut"])),
         ("Stored", size(number(&stats["storageSize"]))),
-        ("Largest backlog", size(number(&stats["backlogSize"]))),
+        backlog,
     ];
-    let groups: Vec<KafkaGroup> = visit.get(&format!("{path}/kafkaGroups")).await.unwrap_or_default();
+
     let is_refreshed = subscriptions.len().max(1) * partitions.max(1) as usize <= REFRESHED_MAX;
     let publishing = why(&visit, &path).await;
     Ok(html! {

@@ -13,6 +13,7 @@ use magnetar_broker_core::session::Payer;
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_broker_topic::{Acked, Acks, Delivery, InitialPosition, SubscriptionType, Timer, TopicError};
 use magnetar_common::runtime::spawn_blocking;
+use magnetar_common::topic_name::Domain;
 use magnetar_proto::pulsar::message::summarize_entry;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -62,6 +63,8 @@ struct Flow {
 struct WebConsumer {
     /// The consumer of each partition, with the partition's number.
     consumers: Vec<(Option<u32>, Consumer)>,
+    /// The permits that each consumer gets when the client pulls again. Until then, other consumers get the entries.
+    withheld: Vec<u32>,
     /// The index of the consumer that is read first, which rotates so that none is starved.
     turn: usize,
     flow: Flow,
@@ -164,7 +167,13 @@ async fn open(
     flow: Flow,
 ) -> AdminResult<Response> {
     let (parts, mut consumers) = (topic.parts(), Vec::new());
-    let prefetch = if flow.permits.is_some() { 1 } else { flow.window.min(PREFETCH_MAX) };
+    let prefetch = match flow.permits {
+        Some(_) => 0,
+        // A non-persistent topic drops the messages for which a consumer has no permit.
+        None if topic.0.domain() == Domain::NonPersistent => flow.window * parts.len(),
+        None => flow.window.min(PREFETCH_MAX),
+    };
+    let withheld = vec![u32::from(flow.permits.is_some()); parts.len()];
     for part in &parts {
         let mut consumer = Consumer::subscribe(&upgrade.service, part, options.clone()).await.map_err(
             |error| match error {
@@ -178,7 +187,8 @@ async fn open(
         consumers.push((part.partition(), consumer));
     }
     let payer = Payer::new(Some(topic.0.namespace().tenant()), upgrade.admitted.session.caller());
-    let consumer = WebConsumer { consumers, turn: 0, flow, pending: Pending::default(), unsent: None };
+    let consumer =
+        WebConsumer { consumers, withheld, turn: 0, flow, pending: Pending::default(), unsent: None };
     Ok(upgrade.accept(consumer, topic, payer, COMMAND_BYTES_MAX))
 }
 
@@ -189,6 +199,7 @@ impl Endpoint for WebConsumer {
         loop {
             timer.set(self.pending.deadline());
             let may_send = self.flow.permits != Some(0) && self.pending.has_room(self.flow.window);
+            let held = self.unsent.as_ref().map(|unsent| unsent.consumer);
             let message = tokio::select! {
                 biased;
                 received = socket.receive() => self.on_command(&received?.bytes, clock.now())?,
@@ -199,9 +210,9 @@ impl Endpoint for WebConsumer {
                     None
                 }
                 () = std::future::ready(()), if may_send && self.unsent.is_some() => self.next_message(clock.now())?,
-                (consumer, delivery) = next_entry(&mut self.consumers, self.turn), if self.unsent.is_none() => {
+                (consumer, delivery) = next_entry(&mut self.consumers, self.turn, held) => {
                     self.turn = consumer + 1;
-                    self.unsent = Some(unpack(consumer, delivery.map_err(|error| Closed::Failed(error.to_string()))?).await?);
+                    self.on_entry(consumer, delivery).await?;
                     None
                 }
             };
@@ -212,16 +223,22 @@ impl Endpoint for WebConsumer {
     }
 }
 
-/// Returns the next entry of any consumer, with that consumer's index. Cancel-safe.
+/// Returns the next entry of any consumer, with that consumer's index. While an entry of the consumer `held` is unsent,
+/// only returns `None` once that consumer is detached from its topic. Cancel-safe.
 async fn next_entry(
     consumers: &mut [(Option<u32>, Consumer)],
     first: usize,
-) -> (usize, Result<Delivery, ClientError>) {
+    held: Option<usize>,
+) -> (usize, Option<Result<Delivery, ClientError>>) {
+    if let Some(held) = held {
+        consumers[held].1.detached().await;
+        return (held, None);
+    }
     let (count, first) = (consumers.len(), first % consumers.len());
     let (before, from) = consumers.split_at_mut(first);
     let (delivery, index, _) =
         select_all(from.iter_mut().chain(before).map(|(_, consumer)| Box::pin(consumer.receive()))).await;
-    ((first + index) % count, delivery)
+    ((first + index) % count, Some(delivery))
 }
 
 async fn unpack(consumer: usize, delivery: Delivery) -> Result<Unsent, Closed> {
@@ -239,6 +256,21 @@ async fn unpack(consumer: usize, delivery: Delivery) -> Result<Unsent, Closed> {
 }
 
 impl WebConsumer {
+    async fn on_entry(
+        &mut self,
+        consumer: usize,
+        delivery: Option<Result<Delivery, ClientError>>,
+    ) -> Result<(), Closed> {
+        if let Some(delivery) = delivery {
+            self.unsent =
+                Some(unpack(consumer, delivery.map_err(|error| Closed::Failed(error.to_string()))?).await?);
+        } else if let Some(stale) = self.unsent.take() {
+            // The topic delivers the entry again in its proper order, if the subscription still needs it.
+            self.consumers[consumer].1.grant(stale.messages.count() as u32);
+        }
+        Ok(())
+    }
+
     fn consumer_of(&self, id: MessageId) -> Option<&Consumer> {
         let index = if self.consumers.len() == 1 { 0 } else { id.partition? as usize };
         self.consumers
@@ -276,6 +308,11 @@ impl WebConsumer {
             Some("permit") => {
                 let more = command.permit_messages.ok_or_else(|| invalid(&"it has no permitMessages"))?;
                 self.flow.permits = self.flow.permits.map(|permits| permits.saturating_add(more.into()));
+                for ((_, consumer), withheld) in
+                    self.consumers.iter_mut().zip(&mut self.withheld).filter(|_| more > 0)
+                {
+                    consumer.grant(std::mem::take(withheld));
+                }
             }
             Some("isEndOfTopic") => {
                 let is_at_end = self.unsent.is_none()
@@ -290,6 +327,7 @@ impl WebConsumer {
     /// Takes the next message of the latest entry. Returns `None` if it is skipped, or if the entry has no more.
     fn next_message(&mut self, now: Duration) -> Result<Option<Value>, Closed> {
         let Some(Unsent { consumer, delivery, entry, messages }) = &mut self.unsent else { return Ok(None) };
+        let withheld = &mut self.withheld[*consumer];
         let (partition, consumer) = &mut self.consumers[*consumer];
         let Some((index, message)) = messages.next() else {
             if self.flow.is_reader {
@@ -310,7 +348,6 @@ impl WebConsumer {
         if !delivery.ack_set.is_empty() && word >> (index % 64) & 1 == 0 {
             return Ok(None);
         }
-        consumer.grant(1);
         let id = MessageId {
             partition: *partition,
             position: delivery.position,
@@ -320,7 +357,13 @@ impl WebConsumer {
             after.position == id.position && after.batch.is_none_or(|(last, _)| index <= last)
         };
         if self.flow.after.is_some_and(is_before_start) {
+            consumer.grant(1);
             return Ok(None);
+        }
+        if self.flow.permits == Some(1) {
+            *withheld += 1;
+        } else {
+            consumer.grant(1);
         }
         self.pending.on_sent(id, self.flow.ack_timeout.map(|timeout| now + timeout));
         self.flow.permits = self.flow.permits.map(|permits| permits - 1);

@@ -55,10 +55,17 @@ impl Pending {
         self.due.first().map(|(due, _)| *due)
     }
 
-    /// Removes and returns a message that must be redelivered by now.
+    /// Returns a message that must be redelivered by now. A redelivery covers the whole entry, so all messages of its
+    /// entry are removed; otherwise each would count as another redelivery.
     pub(super) fn pop_due(&mut self, now: Duration) -> Option<MessageId> {
         let (_, id) = *self.due.first().filter(|(due, _)| *due <= now)?;
-        self.remove(id);
+        let entry = MessageId { batch: None, ..id };
+        let batch = self
+            .messages
+            .range(entry..)
+            .map(|(other, _)| *other)
+            .take_while(|other| MessageId { batch: None, ..*other } == entry);
+        Vec::from_iter(batch).into_iter().for_each(|other| self.remove(other));
         Some(id)
     }
 }
@@ -84,5 +91,22 @@ mod tests {
         assert_eq!((pending.has_room(2), pending.has_room(1)), (true, false));
         assert_eq!([pending.pop_due(second), pending.pop_due(second)], [Some(id(0)), None]);
         assert_eq!(pending.deadline(), Some(9 * second));
+    }
+
+    #[test]
+    fn a_batch_is_due_once_however_many_of_its_messages_were_rejected() {
+        let id = |entry, index| MessageId {
+            partition: None,
+            position: Position::new(LedgerId(1), EntryId(entry)),
+            batch: Some((index, 3)),
+        };
+        let mut pending = Pending::default();
+        for (ms, id) in (1..).zip([id(0, 1), id(0, 0), id(1, 0), id(0, 2)]) {
+            pending.on_sent(id, Some(Duration::from_millis(ms)));
+        }
+        assert_eq!(
+            Vec::from_iter(std::iter::from_fn(|| pending.pop_due(Duration::from_secs(1)))),
+            [id(0, 1), id(1, 0)]
+        );
     }
 }

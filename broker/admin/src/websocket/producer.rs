@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::Extension;
 use axum::response::Response;
@@ -26,6 +27,9 @@ use crate::extract::{Params, Topic};
 
 /// Maximum number of messages without a response. The socket is not read while it is reached.
 const IN_FLIGHT_MAX: usize = 1_000;
+
+/// Time for which the messages of a closed socket may still wait for their topic.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum length of a producer's name and of a message's context.
 const TEXT_BYTES_MAX: usize = 1_024;
@@ -114,6 +118,24 @@ pub(super) async fn open_producer(
 
 impl Endpoint for WebProducer {
     async fn serve(mut self, socket: &mut Socket) -> Result<Infallible, Closed> {
+        let Err(closed) = self.exchange(socket).await;
+        // A client may close without waiting for its receipts, and dropping the producers would discard its messages.
+        let stored = async { while !self.in_flight.is_empty() && self.on_event_of_closed().await {} };
+        tokio::select! {
+        () = stored => {}
+        () = socket.service.clock.sleep(DRAIN_TIMEOUT) => {}
+        }
+        Err(closed)
+    }
+}
+
+impl WebProducer {
+    /// Waits for the outcome of a message. Returns false if the topic has closed the producer.
+    async fn on_event_of_closed(&mut self) -> bool {
+        matches!(self.events.recv().await, Some(ProducerEvent::Outcome { tag, .. }) if self.in_flight.remove(&tag).is_some())
+    }
+
+    async fn exchange(&mut self, socket: &mut Socket) -> Result<Infallible, Closed> {
         loop {
             let response = tokio::select! {
                 biased;

@@ -116,6 +116,15 @@ impl Consumer {
         Ok(delivery)
     }
 
+    /// Waits until the consumer is detached from its topic, as it is by a move or a reset. Entries that arrive meanwhile are
+    /// kept for [`Self::receive`]. Cancel-safe.
+    pub async fn detached(&mut self) {
+        while let State::Subscribed(source) = &mut self.state {
+            let event = source.next().await;
+            self.on_event(event);
+        }
+    }
+
     /// Acknowledges entries, and returns when the acknowledgement is durable. The acknowledgement is retried
     /// if the topic moves in the meantime.
     pub async fn acknowledge(&mut self, acks: Acks) -> Result<(), ClientError> {

@@ -59,6 +59,8 @@ pub struct Progress {
     pub last_failure: Option<String>,
     /// The bookies that free the space of moved ledgers only with their daily check.
     pub slow_to_drop: BTreeSet<BookieId>,
+    /// The bookies that store ledgers but are not running. Their ledgers are not moved.
+    pub unavailable: BTreeSet<BookieId>,
 }
 
 /// Moves ledgers until no further move helps. Calls `report` after the first measurement and after each move.
@@ -113,10 +115,11 @@ impl<R: FnMut(&Progress)> Rebalance<'_, R> {
                 }
             }
             if self.progress.moves == before || self.settings.is_dry_run {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
+        // The result is measured, because the estimate misses what others have moved meanwhile.
+        self.measure().await
     }
 
     fn scan(&self) -> LedgerScan {
@@ -134,6 +137,7 @@ impl<R: FnMut(&Progress)> Rebalance<'_, R> {
         });
         let mut usage = Usage::new(capacities.buffered(CONCURRENCY).collect().await);
         self.progress.open_bytes = 0;
+        self.progress.unavailable.clear();
         let mut scan = self.scan();
         while let Some(page) = scan.next(&mut 0).await? {
             let sizes = stream::iter(page).map(|(ledger, record)| async move {
@@ -141,9 +145,11 @@ impl<R: FnMut(&Progress)> Rebalance<'_, R> {
             });
             for (is_closed, stored) in sizes.buffered(CONCURRENCY).collect::<Vec<_>>().await {
                 stored.iter().for_each(|(bookie, bytes)| usage.add(bookie, *bytes));
+                self.progress.unavailable.extend(stored.keys().cloned());
                 self.progress.open_bytes += if is_closed { 0 } else { stored.values().sum() };
             }
         }
+        self.progress.unavailable.retain(|bookie| !usage.contains(bookie) && !draining.contains(bookie));
         self.progress.usage = usage;
         Ok(())
     }

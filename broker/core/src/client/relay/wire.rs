@@ -35,6 +35,9 @@ pub(super) fn to_event(command: Command, payload: Option<Bytes>) -> Option<(u64,
         Command::CloseConsumer(api::CommandCloseConsumer { consumer_id, .. }) => {
             (consumer_id, TopicEvent::Detached { attached: Attached::Consumer(consumer_id), next: None })
         }
+        Command::ReachedEndOfTopic(api::CommandReachedEndOfTopic { consumer_id }) => {
+            (consumer_id, TopicEvent::ReachedEnd { consumer_id })
+        }
         Command::Message(message) => {
             let delivery = Delivery {
                 consumer_id: message.consumer_id,

@@ -71,6 +71,11 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
         print_line(&format!("{verb} {} in {} ledger replicas", size(progress.moved_bytes), progress.moves));
         print_usage(&progress.usage);
     }
+    let unavailable = Vec::from_iter(progress.unavailable.iter().map(ToString::to_string)).join(", ");
+    ensure!(
+        unavailable.is_empty(),
+        "the ledgers of bookies that are not running were not moved ({unavailable}); run the command again when they are back, or when their ledgers are re-replicated"
+    );
     print_line(&verdict(&progress, args.tolerance));
     for bookie in &progress.slow_to_drop {
         print_line(&format!(
