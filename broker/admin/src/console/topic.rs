@@ -36,7 +36,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     subscriptions.sort_by_key(|(_, stats)| Reverse(number(&stats["msgBacklog"])));
     let groups: Vec<KafkaGroup> = visit.get(&format!("{path}/kafkaGroups")).await.unwrap_or_default();
     let backlog = match groups.iter().map(|group| group.lag).max().filter(|_| subscriptions.is_empty()) {
-        Some(lag) => ("Largest lag", magnetar_common::text::count(lag)),
+        Some(lag) => ("Largest lag", count(lag)),
         None => ("Largest backlog", size(number(&stats["backlogSize"]))),
     };
     let figures = [
