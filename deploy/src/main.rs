@@ -17,6 +17,7 @@ mod doctor;
 mod env_vars;
 mod login;
 mod metadata;
+mod object_stores;
 mod output;
 mod perf;
 mod security;

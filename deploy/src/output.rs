@@ -74,6 +74,11 @@ pub(crate) fn error(line: &str) {
     telemetry::say(&format!("magnetar: {}", printable(line)));
 }
 
+/// Prints a line of progress on stderr. A closed stderr is ignored.
+pub(crate) fn note(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
 /// A status line on a terminal's standard error. Each update overwrites it, and dropping the value clears it.
 #[derive(Default)]
 pub(crate) struct Status {

@@ -124,6 +124,15 @@ impl Client {
         reused_ids::reserve_id(self).await
     }
 
+    /// Makes sure that every ledger of the cluster that is created from now on gets a higher id than `id`.
+    #[doc(hidden)]
+    pub async fn skip_ids_up_to(&self, id: LedgerId) -> Result<(), LedgerError> {
+        if self.shared.ids.allocate().await? <= id {
+            self.shared.ids.start_new_range(id).await?;
+        }
+        Ok(())
+    }
+
     /// Creates a ledger like [`Self::create`], but with an id from [`Self::new_id`]. A caller that stores the
     /// id first can find the ledger again after a crash. Returns `None` if the id is in use or cannot be
     /// shown to be unused.

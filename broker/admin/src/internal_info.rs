@@ -42,7 +42,7 @@ async fn topic_info(service: &BrokerService, topic: &TopicName) -> AdminResult<V
     let stats = targets::load(service, topic).await?.internal_stats().await?;
     let (mut ledgers, mut created, mut changed) = (Vec::new(), None, None);
     for ledger in &stats.ledgers {
-        let at = match LedgerId::from_wire(ledger.ledger_id) {
+        let at = match LedgerId::from_wire(ledger.ledger_id).filter(|_| !ledger.offloaded) {
             Some(id) => created_at(service, id).await?,
             None => None,
         };
@@ -52,7 +52,7 @@ async fn topic_info(service: &BrokerService, topic: &TopicName) -> AdminResult<V
             "entries": ledger.entries,
             "size": ledger.size,
             "timestamp": at,
-            "isOffloaded": false,
+            "isOffloaded": ledger.offloaded,
         }));
     }
     let cursors = stats.cursors.iter().map(|(name, cursor)| {

@@ -11,6 +11,7 @@
 mod anti_affinity;
 mod applied;
 mod backlog;
+mod backups;
 mod bookie_affinity;
 mod bookies;
 mod broker_stats;
@@ -43,6 +44,7 @@ mod messages;
 mod metrics;
 mod namespace_topics;
 mod namespaces;
+mod offload;
 mod openapi;
 mod overview;
 mod partitions;
@@ -116,6 +118,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
             .merge(dead_letters::routes())
             .merge(messages::owner_routes())
             .merge(replay::routes())
+            .merge(offload::topic_routes())
             .merge(why::routes())
             .merge(policies::topic_routes())
             .wrapped(|router| router.layer(to_owner.clone()))
@@ -171,6 +174,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .nest("/admin/v2", admin)
         .merge(v1::routes())
         .merge(transactions::routes())
+        .merge(backups::routes())
         .merge(lookup::routes())
         .merge(publishing::routes())
         .merge(websocket::routes())

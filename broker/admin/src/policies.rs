@@ -21,7 +21,7 @@ use super::error::{AdminError, AdminResult, not_implemented};
 use super::extract::{Body, InPath, Last, Namespace, Params, Topic};
 use super::routes::Requirement::TenantAdmin;
 use super::routes::{delete, get, post, put};
-use super::{Routes, Service, applied, dead_letters, targets, unsupported};
+use super::{Routes, Service, applied, dead_letters, offload, targets, unsupported};
 
 /// The property of a policy record that holds the backlog quotas.
 pub(super) const BACKLOG_QUOTAS: &str = "backlog_quota_map";
@@ -88,6 +88,7 @@ impl Level {
     /// Returns the policy served at `path`. Returns 404 for an unknown policy, and 501 for a policy of an
     /// unimplemented Pulsar feature.
     fn find(&self, path: &str) -> AdminResult<&'static Policy> {
+        let path = if path == "removeOffloadPolicies" { "offloadPolicies" } else { path };
         let path_of = |policy: &Policy| match self {
             Level::Namespace(_) => policy.namespace_path,
             // Pulsar 5 added this policy to topics, under the same path.
@@ -157,6 +158,9 @@ impl Level {
     /// Sets one property; `null` unsets it.
     async fn set(&self, service: &BrokerService, property: &str, value: Value) -> AdminResult<NoContent> {
         self.edit(service, |record| {
+            if offload::is_policy(property) {
+                return offload::set(record, property, &value, matches!(self, Level::Namespace(_)));
+            }
             let (record, property) = match self {
                 Level::Namespace(_) => place(record, property, &service.config.cluster),
                 Level::Topic(_) => (record, property),
@@ -231,6 +235,10 @@ async fn write(
         return Ok(NoContent);
     }
     let Policy { property, kind, .. } = level.find(&path)?;
+    if offload::is_policy(property) {
+        offload::check(&service, property, &value)?;
+        return level.set(&service, property, value).await;
+    }
     if *kind == Kind::Switch && value.is_null() {
         value = json!(true);
     }

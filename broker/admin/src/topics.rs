@@ -14,7 +14,7 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
 use magnetar_proto::bookkeeper::paths::ledger_path;
 use magnetar_proto::ids::LedgerId;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::error::{AdminError, AdminResult, not_implemented};
 use super::extract::{Body, Last, Namespace, Params, RouteDomain, Topic};
@@ -45,10 +45,6 @@ pub(super) fn routes() -> Routes {
             get(List, list_in_bundle).put(TenantAdmin, create).delete(TenantAdmin, remove).query(&["force"]),
         )
         .route("/{tenant}/{namespace}/{topic}/internal-info", get(Lookup, internal_info::read))
-        .route(
-            "/{tenant}/{namespace}/{topic}/offload",
-            get(TenantAdmin, offload_status).put(TenantAdmin, offload),
-        )
         .route("/{tenant}/{namespace}/{topic}/lastMessageId", get(Consume, last_message_id))
         .route("/{tenant}/{namespace}/{topic}/terminate", post(TenantAdmin, terminate))
         .route("/{tenant}/{namespace}/{topic}/truncate", delete(TenantAdmin, truncate))
@@ -91,16 +87,6 @@ async fn list_in_bundle(
     let no_bundle = format!("{topic} is not a bundle range; to inspect a topic, use …/stats");
     let range = bundle(&topic).map_err(|_| AdminError::new(StatusCode::METHOD_NOT_ALLOWED, no_bundle))?;
     listed(&service, &name, &[domain], &params, Some(range)).await
-}
-
-async fn offload_status(service: Service, Topic(topic): Topic) -> AdminResult<Json<Value>> {
-    targets::load(&service, &topic).await?;
-    Ok(Json(json!({ "status": "NOT_RUN", "lastError": "", "firstUnoffloadedMessage": null })))
-}
-
-async fn offload(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
-    targets::load(&service, &topic).await?;
-    Err(not_implemented("ledger offloading"))
 }
 
 /// Creates a non-partitioned topic. The body may contain the topic's properties. A broker that adds
@@ -244,7 +230,9 @@ async fn internal_stats(service: Service, Topic(topic): Topic, params: Params) -
     let mut stats = serde_json::to_value(stats).map_err(AdminError::internal)?;
     if params.flag("metadata") {
         for ledger in stats["ledgers"].as_array_mut().into_iter().flatten() {
-            let Some(id) = ledger["ledgerId"].as_i64().and_then(LedgerId::from_wire) else { continue };
+            // The id of a restored ledger may belong to another topic's ledger on the bookies.
+            let id = ledger["ledgerId"].as_i64().and_then(LedgerId::from_wire);
+            let Some(id) = id.filter(|_| ledger["offloaded"] != true) else { continue };
             // The metadata is `null` for a ledger that was deleted in the meantime.
             let record = service.metadata.get(&ledger_path(id)).await.map_err(StoreError::from)?;
             let record = record.and_then(|record| LedgerMetadata::decode(&record.bytes).ok());

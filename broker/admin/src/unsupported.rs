@@ -27,17 +27,9 @@ const PATHS: [(&str, &str); 12] = [
     ("/proxy-stats", "the Pulsar proxy is"),
 ];
 
-const OFFLOADING: &str = "ledger offloading";
-
 /// Policies of unimplemented features, each with the name of its feature.
-const POLICIES: [(&str, &str); 9] = [
+const POLICIES: [(&str, &str); 3] = [
     ("migration", "migration between clusters"),
-    ("offload", OFFLOADING),
-    ("offloadDeletionLagMs", OFFLOADING),
-    ("offloadPolicies", OFFLOADING),
-    ("offloadThreshold", OFFLOADING),
-    ("offloadThresholdInSeconds", OFFLOADING),
-    ("removeOffloadPolicies", OFFLOADING),
     ("replicatorDispatchRate", "replication to other clusters"),
     ("shadowTopics", "replication to shadow topics"),
 ];

@@ -8,6 +8,7 @@
 //! paths.
 
 pub mod access;
+pub mod backup;
 pub mod balance;
 pub mod client;
 pub mod config;

@@ -171,6 +171,29 @@ pub trait Groups: Send + Sync {
         decision: Decision,
     ) -> BoxFuture<'a, Result<(), TransactionError>>;
 
+    /// Returns the topics that store the groups. The owner of each one serves it for [`Self::export`] and [`Self::import`].
+    fn shards(&self) -> Vec<TopicName>;
+
+    /// Returns the committed offsets in one shard for a backup: all of them, or those on the topics of one namespace. Each
+    /// value holds some offsets of one group.
+    fn export<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        shard: u32,
+        namespace: Option<NamespaceName>,
+    ) -> BoxFuture<'a, Result<Vec<serde_json::Value>, GroupsError>>;
+
+    /// Durably stores offsets that [`Self::export`] has returned for this shard. Offsets that exist already are kept.
+    fn import<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        shard: u32,
+        offsets: Vec<serde_json::Value>,
+    ) -> BoxFuture<'a, Result<(), GroupsError>>;
+
+    /// Creates the topics of [`Self::shards`], unless they exist.
+    fn create_shards<'a>(&'a self, service: &'a Arc<BrokerService>) -> BoxFuture<'a, Result<(), StoreError>>;
+
     /// Returns the groups that this broker has in memory. Groups whose coordinator does not respond within
     /// `timeout` are omitted.
     fn in_memory(&self, timeout: Duration) -> BoxFuture<'_, Vec<Group>>;

@@ -248,7 +248,8 @@ impl Context {
             let (mut own, inherited) = self.policies_of(&topic).await?;
             let change = |own: &mut Map<String, Value>| {
                 settings::change(own, inherited, |configs| {
-                    changes.iter().try_for_each(|change| apply(configs, change.clone()))
+                    changes.iter().try_for_each(|change| apply(configs, change.clone()))?;
+                    settings::check_remote_storage(configs, self.service.tier.as_deref())
                 })
             };
             let mut outcome = change(&mut own);

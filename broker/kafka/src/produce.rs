@@ -447,8 +447,11 @@ impl Context {
             let Ok(block) = self.service.metadata.next_sequence(PRODUCER_ID_COUNTER).await else {
                 return refused(Code::CoordinatorLoadInProgress);
             };
-            *ids = (block * PRODUCER_ID_BLOCK_SIZE).cast_signed()
-                ..((block + 1) * PRODUCER_ID_BLOCK_SIZE).cast_signed();
+            // The time keeps the ids apart from those in topics that were restored from another cluster's backup. A repeated
+            // id would make new batches look like duplicates.
+            let first =
+                (self.service.clock.unix_ms() / 1_000) << 30 | (block % (1 << 20) * PRODUCER_ID_BLOCK_SIZE);
+            *ids = first.cast_signed()..(first + PRODUCER_ID_BLOCK_SIZE).cast_signed();
         }
         InitProducerIdResponseData {
             producer_id: ids.next().expect("an exhausted block of producer ids was replaced above"),

@@ -18,13 +18,13 @@ use magnetar_broker_topic::transactions::{Decision, TransactionError};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto::kafka::Code;
 
 use super::nodes::Node;
 use super::state::{Kafka, State, TopicDescription};
 use super::{KafkaHandler, connection};
-use crate::groups::{CommittedOffset, Description, GroupName, Partition};
+use crate::groups::{CommittedOffset, Description, GroupName, Partition, SHARDS, STATE_TOPIC};
 
 /// The Kafka protocol implementation of one broker.
 #[derive(Default)]
@@ -187,7 +187,7 @@ impl Groups for KafkaProtocol {
     }
 
     fn state_topic_of(&self, group: &str) -> TopicName {
-        crate::state::shard_topic(crate::groups::STATE_TOPIC.shard_of(group))
+        crate::state::shard_topic(STATE_TOPIC.shard_of(group))
     }
 
     fn end_transaction<'a>(
@@ -208,6 +208,32 @@ impl Groups for KafkaProtocol {
         .boxed()
     }
 
+    fn shards(&self) -> Vec<TopicName> {
+        (0..SHARDS).map(crate::state::shard_topic).collect()
+    }
+
+    fn export<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        shard: u32,
+        namespace: Option<NamespaceName>,
+    ) -> BoxFuture<'a, Result<Vec<serde_json::Value>, GroupsError>> {
+        async move { self.on(service).export_offsets(shard, namespace).await.map_err(unavailable) }.boxed()
+    }
+
+    fn import<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        shard: u32,
+        offsets: Vec<serde_json::Value>,
+    ) -> BoxFuture<'a, Result<(), GroupsError>> {
+        async move { self.on(service).import_offsets(shard, offsets).await.map_err(unavailable) }.boxed()
+    }
+
+    fn create_shards<'a>(&'a self, service: &'a Arc<BrokerService>) -> BoxFuture<'a, Result<(), StoreError>> {
+        async move { STATE_TOPIC.create(service).await }.boxed()
+    }
+
     fn in_memory(&self, timeout: Duration) -> BoxFuture<'_, Vec<Group>> {
         let groups = self.state.coordinators.running().into_iter().map(move |coordinator| async move {
             let all = coordinator
@@ -218,11 +244,15 @@ impl Groups for KafkaProtocol {
     }
 }
 
+fn unavailable(code: Code) -> GroupsError {
+    GroupsError::CoordinatorUnavailable(format!("{code:?}"))
+}
+
 async fn groups_of_topic(kafka: Kafka, topic: &TopicName) -> Result<Option<TopicGroups>, GroupsError> {
     let Some(described) = kafka.describe(&topic.without_partition(), Duration::ZERO).await? else {
         return Ok(None);
     };
-    let unavailable = |code: Code| GroupsError::CoordinatorUnavailable(format!("{code:?}"));
+
     let (coordinators, other_brokers) = kafka.all_coordinators().await.map_err(unavailable)?;
     let mut local = Vec::new();
     for coordinator in coordinators {

@@ -4,6 +4,7 @@
 //! policy overrides a setting, the policy's value is reported.
 
 use magnetar_broker_log::managed_ledger::Retention;
+use magnetar_broker_log::offload::Tier;
 use magnetar_broker_topic::BATCH_BYTES_MAX;
 use magnetar_broker_topic::policies::cleanup::{
     CLEANUP, DIRTY_RATIO, LAG_MS_MAX, LAG_MS_MIN, MB, MINUTE_MS, NEVER, OWN_PROPERTY, RETENTION_BYTES,
@@ -11,6 +12,7 @@ use magnetar_broker_topic::policies::cleanup::{
     overrides_compacted, retention_of_compacted, rounded_up,
 };
 pub(super) use magnetar_broker_topic::policies::cleanup::{Configs, items, stored};
+use magnetar_broker_topic::policies::offload::{COPY_DISABLED, LOCAL_BYTES, LOCAL_MS, REMOTE_STORAGE, is_on};
 use magnetar_broker_topic::policies::{TopicPolicies, pulsar_retention};
 use magnetar_proto::kafka::Code;
 use serde_json::{Map, Value, json};
@@ -20,7 +22,6 @@ use super::error::KafkaError;
 const SEGMENT_BYTES: Setting = setting("segment.bytes", "1073741824");
 const BATCH_BYTES: Setting = setting("max.message.bytes", "1048588");
 const TIME_TYPE: Setting = setting("message.timestamp.type", "CreateTime");
-const REMOTE_STORAGE: Setting = setting("remote.storage.enable", "false");
 
 /// The keys of the retention and the compaction threshold in a topic's own policies.
 const RETENTION: &str = "retention_policies";
@@ -72,8 +73,8 @@ pub(super) const KNOWN_SETTINGS: [(Setting, Kind); 39] = [
     (setting("follower.replication.throttled.replicas", ""), Kind::List(&[])),
     (setting("index.interval.bytes", "4096"), Kind::Long(0)),
     (setting("leader.replication.throttled.replicas", ""), Kind::List(&[])),
-    (setting("local.retention.bytes", "-2"), Kind::Long(-2)),
-    (setting("local.retention.ms", "-2"), Kind::Long(-2)),
+    (LOCAL_BYTES, Kind::Long(-2)),
+    (LOCAL_MS, Kind::Long(-2)),
     (LAG_MS_MAX, Kind::Long(1)),
     (setting("max.decompressed.message.bytes", "2147483639"), Kind::Int(1, 2_147_483_639)),
     (BATCH_BYTES, Kind::Long(0)),
@@ -88,7 +89,7 @@ pub(super) const KNOWN_SETTINGS: [(Setting, Kind); 39] = [
     (setting("preallocate", "false"), Kind::Flag),
     (setting("remote.copy.lag.bytes", "-1"), Kind::Long(-1)),
     (setting("remote.copy.lag.ms", "0"), Kind::Long(-1)),
-    (setting("remote.log.copy.disable", "false"), Kind::Flag),
+    (COPY_DISABLED, Kind::Flag),
     (setting("remote.log.delete.on.disable", "false"), Kind::Flag),
     (REMOTE_STORAGE, Kind::Flag),
     (RETENTION_BYTES, Kind::Long(i64::MIN)),
@@ -135,11 +136,17 @@ pub(super) fn check(name: &str, value: &str) -> Result<(), KafkaError> {
             format!("{name} must be {expected}, not {value:?}"),
         ));
     }
-    if name == REMOTE_STORAGE.name && flag == Ok(true) {
-        return Err(KafkaError::new(
-            Code::InvalidConfig,
-            format!("{name} must be false: the brokers have no remote storage"),
-        ));
+    Ok(())
+}
+
+/// Rejects remote storage if the broker has no object store for it.
+pub(super) fn check_remote_storage(configs: &Configs, tier: Option<&Tier>) -> Result<(), KafkaError> {
+    if is_on(REMOTE_STORAGE, configs) && tier.is_none_or(|tier| tier.for_offloading(None).is_err()) {
+        let reason = format!(
+            "{} must be false: the brokers have no remote storage; start them with --object-store",
+            REMOTE_STORAGE.name
+        );
+        return Err(KafkaError::new(Code::InvalidConfig, reason));
     }
     Ok(())
 }

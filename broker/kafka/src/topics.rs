@@ -119,6 +119,7 @@ impl Context {
             configs.insert(config.name.to_string(), value.into());
         }
         settings::check_together(&configs)?;
+        settings::check_remote_storage(&configs, self.service.tier.as_deref())?;
         let exists = || {
             KafkaError::new(Code::TopicAlreadyExists, format!("Topic '{}' already exists.", requested.name))
         };

@@ -9,3 +9,4 @@
 pub mod cursor;
 pub mod failure_log;
 pub mod managed_ledger;
+pub mod offload;

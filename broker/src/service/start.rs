@@ -15,12 +15,13 @@ use magnetar_broker_core::namespace::{
 use magnetar_broker_core::protocol::Registration;
 use magnetar_broker_core::service::loader::Loader;
 use magnetar_broker_core::service::{
-    BrokerService, EntryStore, balancing, group_lag, group_rates, history, idle, policy_store,
+    BrokerService, EntryStore, balancing, group_lag, group_rates, history, idle, object_sweep, policy_store,
 };
 use magnetar_broker_core::transactions;
 use magnetar_broker_core::{controller, unloaded};
 use magnetar_broker_kafka::KafkaProtocol;
 use magnetar_broker_log::managed_ledger::MlEnv;
+use magnetar_broker_log::offload::Tier;
 use magnetar_broker_topic::policies::PolicySource;
 use magnetar_broker_topic::{
     ProducerNames, ResourceGroups, StoreElsewhere, TailBudget, TopicEnv, TopicLimits,
@@ -106,12 +107,24 @@ pub struct Broker {
 impl Broker {
     /// Starts a broker: binds its ports, writes the initial metadata if the cluster is new, and begins to
     /// serve. On failure, only that metadata may be left behind.
-    #[magnetar_common::boxed]
     pub async fn start(
         config: BrokerConfig,
         metadata: SharedMetadata,
         ledgers: Client,
         environment: Environment,
+    ) -> Result<Broker, StartError> {
+        Self::start_with(config, metadata, ledgers, environment, None).await
+    }
+
+    /// Starts a broker like [`Self::start`], with object stores for offloading and backups.
+    #[doc(hidden)]
+    #[magnetar_common::boxed]
+    pub async fn start_with(
+        config: BrokerConfig,
+        metadata: SharedMetadata,
+        ledgers: Client,
+        environment: Environment,
+        tier: Option<Arc<Tier>>,
     ) -> Result<Broker, StartError> {
         let authenticator = config
             .auth
@@ -126,7 +139,7 @@ impl Broker {
         let advertised = ports.advertised(&config.advertised_host());
         write_initial_metadata(&config, &metadata, &advertised).await?;
 
-        let entries = Arc::new(EntryStore::default());
+        let entries = Arc::new(EntryStore::with_tier(tier.clone()));
         let shared = Arc::clone(&entries) as Arc<dyn StoreElsewhere>;
         let policies = Arc::new(PolicyCache::new(policy_store(&config, &metadata)));
         let source = Arc::clone(&policies);
@@ -164,6 +177,7 @@ impl Broker {
             peer_tls,
         );
         service.ledgers = Some(ledgers);
+        service.tier = tier;
         service.resource_groups = Arc::clone(&groups);
         service.protocols = protocols;
         let service = Arc::new(service);
@@ -203,6 +217,7 @@ impl Broker {
         }
         tokio::spawn(delete_unused(Arc::clone(&service), stop_accepting.clone(), reported));
         tokio::spawn(resume_deletions(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(object_sweep::run(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(history::run(Arc::clone(&service), stop_accepting.clone()));
         if service.config.kafka.is_some() || service.cluster.is_some() {
             tokio::spawn(group_lag::run(Arc::clone(&service), stop_accepting.clone()));

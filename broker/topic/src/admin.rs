@@ -196,7 +196,7 @@ impl Handle {
     pub async fn properties(&self) -> Result<BTreeMap<String, String>, TopicError> {
         self.run_sync(|topic| {
             let Ok(ml) = topic.base.log.stored() else { return Ok(BTreeMap::new()) };
-            let shown = ml.properties().iter().filter(|(key, _)| !is_reserved(key));
+            let shown = ml.properties().iter().filter(|(key, _)| !is_reserved_property(key));
             Ok(shown.map(|(key, value)| (key.clone(), value.clone())).collect())
         })
         .await
@@ -204,7 +204,7 @@ impl Handle {
 
     /// Sets topic properties, and removes those whose value is `None`. The change is durable on return.
     pub async fn change_properties(&self, changes: Vec<(String, Option<String>)>) -> Result<(), TopicError> {
-        if let Some((key, _)) = changes.iter().find(|(key, _)| is_reserved(key)) {
+        if let Some((key, _)) = changes.iter().find(|(key, _)| is_reserved_property(key)) {
             return Err(TopicError::Invalid(format!(
                 "property {key} is reserved for the broker; choose a name that does not start with \
                  'pulsar.' or 'magnetar.'"
@@ -532,6 +532,6 @@ impl Topic {
     }
 }
 
-fn is_reserved(property: &str) -> bool {
+pub fn is_reserved_property(property: &str) -> bool {
     property.starts_with("pulsar.") || property.starts_with("magnetar.")
 }

@@ -71,6 +71,9 @@ impl Topic {
             CloseReason::Unused if parts.compaction.is_some_and(Compaction::is_running) => {
                 Err(TopicError::InUse("the topic is being compacted".into()))
             }
+            CloseReason::Unused if parts.base.log.stored().is_ok_and(|ml| ml.is_copying()) => {
+                Err(TopicError::InUse("the topic is being copied to an object store".into()))
+            }
             CloseReason::Inactive { before } => upkeep.check_deletable(before, &parts),
             _ => Ok(()),
         };

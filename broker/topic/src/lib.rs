@@ -12,6 +12,7 @@
 
 mod actor;
 mod admin;
+mod backup;
 mod base;
 mod client;
 mod closing;
@@ -31,6 +32,7 @@ mod index;
 mod log;
 mod mailbox;
 pub mod meters;
+mod offloading;
 mod opening;
 pub mod policies;
 mod policy_changes;
@@ -53,6 +55,7 @@ pub mod transactions;
 mod upkeep;
 mod why;
 
+pub use admin::is_reserved_property;
 pub use client::{
     AckError, Addressee, Attached, Client, ConnectionId, Delivery, Encoded, Receipt, TakesRuns,
 };

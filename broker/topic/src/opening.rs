@@ -134,7 +134,8 @@ pub async fn open_if(
         let opening =
             ManagedLedger::open_if(env.managed_ledgers.clone(), &ml_name, config.clone(), found, &conditions);
         let (ml, cursors) = join(opening, taking).await;
-        let ml = ml.map_err(unopened)?.ok_or(TopicError::NotFound)?;
+        let mut ml = ml.map_err(unopened)?.ok_or(TopicError::NotFound)?;
+        env.elsewhere.tier().into_iter().for_each(|tier| ml.set_tier(tier));
         (Log::Stored(Box::new(ml)), policies, cursors?)
     };
     let (sender, mailbox) = mailbox();
@@ -180,6 +181,7 @@ pub async fn open_if(
     topic.recover(cursors).await?;
     Box::pin(topic.recover_index()).await?;
     Box::pin(topic.base.locate_open_transactions()).await?;
+    topic.end_restored_transactions();
     topic.publish_bounds();
     Box::pin(topic.base.find_cut_off()).await;
     topic.write_gauges(None);

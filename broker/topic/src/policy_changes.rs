@@ -14,6 +14,9 @@ impl Topic {
         let base = &mut self.base;
         let policies =
             if base.log.is_stored() { with_timely_snapshots(policies) } else { for_non_persistent(policies) };
+        if let Log::Stored(ml) = &mut base.log {
+            ml.set_offload_policy(policies.offload());
+        }
         if base.policies == policies {
             return;
         }

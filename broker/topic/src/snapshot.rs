@@ -29,6 +29,7 @@ impl Topic {
         }
         let Ok(ml) = self.base.log.stored() else { return stats };
         stats.storage_size = ml.size_bytes();
+        crate::offloading::describe(ml, &mut stats);
         if let Some(compaction) = &self.compaction {
             let msg_backlog = ml.ledgers().count_after(compaction.mark_delete());
             let of_compaction = SubscriptionStats {
@@ -53,7 +54,13 @@ impl Topic {
                     LedgerState::Closed { entries, size, .. } => (entries, size),
                     _ => (0, 0),
                 };
-                LedgerInternalStats { ledger_id: id.to_wire(), entries, size, ..Default::default() }
+                LedgerInternalStats {
+                    ledger_id: id.to_wire(),
+                    entries,
+                    size,
+                    offloaded: info.is_offloaded(),
+                    ..Default::default()
+                }
             })
             .collect();
         let current = last.filter(|p| list.get(p.ledger_id).is_some_and(|info| info.entries().is_none()));

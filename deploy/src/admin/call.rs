@@ -87,6 +87,11 @@ impl Rest {
         Ok(BufReader::new(self.open(&Call { method: Method::Get, path, body: None }, None)?.into_reader()))
     }
 
+    /// Works like [`Self::stream`], with a POST request.
+    pub(crate) fn post_and_stream(&self, path: String) -> Result<impl BufRead + use<>> {
+        Ok(BufReader::new(self.open(&Call { method: Method::Post, path, body: None }, None)?.into_reader()))
+    }
+
     /// Sends a request and returns the body of a successful response. Blocks for at most two minutes per
     /// redirect hop.
     pub(super) fn send(&self, call: &Call) -> Result<String> {

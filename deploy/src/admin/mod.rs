@@ -18,7 +18,7 @@ use clap::{ArgMatches, Command, FromArgMatches};
 use self::call::Call;
 pub(crate) use self::call::Rest;
 pub(crate) use self::output::Output;
-pub(crate) use self::path::topic_path;
+pub(crate) use self::path::{encode, topic_path};
 use self::verb::Verb;
 
 /// A parsed admin command, ready to be sent.

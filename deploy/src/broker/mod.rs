@@ -42,6 +42,7 @@ pub(crate) struct Config {
     pub(crate) tls: Option<TlsPorts>,
     pub(crate) kafka: Option<KafkaConfig>,
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
+    pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) security: Security,
     pub(crate) own_credentials: CredentialsFrom,
 }
@@ -66,6 +67,7 @@ impl Role {
             config.ack_quorum
         );
         let env = Environment::system();
+        let tier = config.object_stores.connect(&env.clock)?;
         anyhow::ensure!(
             !config.security.tls_required || config.security.peer_tls.is_some(),
             "--tls-required needs --tls-ca, because brokers connect to each other"
@@ -106,7 +108,8 @@ impl Role {
         let client = magnetar_ledger::ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let ledgers = magnetar_ledger::Client::new(store.clone(), env.clone(), client);
         let ledgers = ledgers.await.context("cannot start the ledger client")?;
-        let broker = Broker::start(broker, store, ledgers, env).await.context("cannot start the broker")?;
+        let broker =
+            Broker::start_with(broker, store, ledgers, env, tier).await.context("cannot start the broker")?;
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }

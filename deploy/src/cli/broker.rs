@@ -82,6 +82,8 @@ pub(crate) struct Args {
     security: super::security::Args,
     #[command(flatten)]
     kafka: super::kafka::Args,
+    #[command(flatten)]
+    object_stores: super::object_stores::Args,
 }
 
 fn listener(text: &str) -> Result<(String, String), String> {
@@ -116,6 +118,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
         otlp_endpoint: args.traces.otlp_endpoint,
+        object_stores: args.object_stores.into(),
         kafka: args.kafka.checked(tls.is_some())?,
         tls,
         security,

@@ -4,6 +4,7 @@
 //! standalone) and awaits that role; it does not depend on the role's internals.
 
 mod admin;
+mod backup;
 mod bookie;
 mod broker;
 mod browse;
@@ -15,6 +16,7 @@ mod kafka;
 mod lines;
 mod memory;
 mod metadata;
+mod object_stores;
 mod perf;
 #[cfg(test)]
 mod reference;
@@ -62,6 +64,8 @@ pub(crate) enum Command {
     Bookie(bookie::Args),
     /// Administer a cluster, with the same command names as pulsar-admin
     Admin(admin::Args),
+    /// Create, verify and restore backups, and export or import definitions
+    Backup(backup::Args),
     /// Publish, consume, search and edit messages from the command line
     Client(client::Args),
     /// Measure throughput and latency
@@ -226,6 +230,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Standalone(args) => standalone::run(args).await,
         Command::Broker(args) => broker::run(args).await,
         Command::Admin(args) => admin::run(args).await,
+        Command::Backup(args) => backup::run(args).await,
         Command::Client(args) => client::run(args).await,
         Command::Perf(args) => perf::run(args).await,
         Command::Doctor(args) => return doctor::run(args).await,

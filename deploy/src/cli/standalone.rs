@@ -55,6 +55,8 @@ pub(crate) struct Args {
     security: super::security::Args,
     #[command(flatten)]
     kafka: super::kafka::Args,
+    #[command(flatten)]
+    object_stores: super::object_stores::Args,
 }
 
 /// Starts the standalone, prints the ready line, and serves until a stop signal or a fatal error.
@@ -75,6 +77,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
         otlp_endpoint: args.traces.otlp_endpoint,
+        object_stores: args.object_stores.into(),
         kafka: args.kafka.checked(tls.is_some())?,
         tls,
         auth: security.auth,

@@ -7,6 +7,7 @@
 //! ```text
 //! VERSION              format version of everything below, one decimal number
 //! LOCK                 flock'ed while a process uses the directory
+//! RUNNING              exists from a start until a clean stop
 //! metadata/            the embedded metadata store
 //! bookie-N/journal/    N = 0, 1, …
 //! bookie-N/ledgers/

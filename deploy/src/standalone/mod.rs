@@ -5,6 +5,7 @@
 //! reverse order, without depending on their internals.
 
 mod bookies;
+mod copied;
 mod data_dir;
 mod signals;
 
@@ -24,6 +25,7 @@ use magnetar_common::metadata::{EmbeddedStore, SharedMetadata};
 use magnetar_common::net::PrivateNetwork;
 use tokio::task::{JoinHandle, JoinSet};
 
+use self::copied::RunningMarker;
 use self::data_dir::DataDir;
 pub(crate) use self::signals::StopSignals;
 
@@ -50,6 +52,7 @@ pub(crate) struct Config {
     pub(crate) tls: Option<TlsPorts>,
     pub(crate) kafka: Option<KafkaConfig>,
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
+    pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) auth: Option<AuthConfig>,
 }
 
@@ -65,6 +68,7 @@ pub(crate) struct Standalone {
     copying: JoinHandle<()>,
     /// Holds the lock on the data directory until shutdown is complete.
     data_dir: DataDir,
+    marker: RunningMarker,
 }
 
 impl Standalone {
@@ -74,17 +78,29 @@ impl Standalone {
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let data_dir = DataDir::open(&config.data_dir, config.bookies)?;
         let env = Environment::system();
+        let tier = config.object_stores.connect(&env.clock)?;
         // Loopback sockets would cost system calls for each message and would let every local user read the
         // ledgers.
         let bookie_env = Environment { network: Arc::new(PrivateNetwork::default()), ..env.clone() };
-        let store =
-            EmbeddedStore::open(&data_dir.metadata()).context("cannot open the embedded metadata store")?;
-        let metadata: SharedMetadata = Arc::new(store.clone());
-        let count = match config.bookies {
-            Some(count) => count,
-            None => bookies::known(&data_dir, &metadata).await?.max(1),
+        let marker = RunningMarker::read(&config.data_dir);
+        let storage = async {
+            let store = EmbeddedStore::open(&data_dir.metadata())
+                .context("cannot open the embedded metadata store")?;
+            let metadata: SharedMetadata = Arc::new(store.clone());
+            let count = match config.bookies {
+                Some(count) => count,
+                None => bookies::known(&data_dir, &metadata).await?.max(1),
+            };
+            let bookies = bookies::start(count, &data_dir, &metadata, &bookie_env).await?;
+            let ledgers =
+                magnetar_ledger::Client::new(metadata.clone(), bookie_env, Default::default()).await;
+            let ledgers = ledgers.context("cannot start the ledger client")?;
+            marker.check_copy(&metadata, &ledgers).await?;
+            anyhow::Ok((store, metadata, count, bookies, ledgers))
         };
-        let bookies = bookies::start(count, &data_dir, &metadata, &bookie_env).await?;
+        let (store, metadata, count, bookies, ledgers) =
+            storage.await.map_err(|error| marker.explain(error))?;
+        marker.write();
 
         // No other process shares this metadata, so the cluster name stored at the first start takes
         // precedence.
@@ -105,19 +121,15 @@ impl Standalone {
             auth: config.auth,
             ..BrokerConfig::default()
         };
-        let client_config = magnetar_ledger::ClientConfig::default();
-        let ledgers = magnetar_ledger::Client::new(metadata.clone(), bookie_env, client_config)
-            .await
-            .context("cannot start the ledger client")?;
         let copying = tokio::spawn(bookies::restore_replicas(ledgers.clone()));
-        let broker = Broker::start(broker_config, metadata.clone(), ledgers, env)
+        let broker = Broker::start_with(broker_config, metadata.clone(), ledgers, env, tier)
             .await
             .context("cannot start the broker")?;
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }
         let ready_line = format!("magnetar standalone ready {}", crate::broker::addresses(&broker));
-        Ok(Self { broker, bookies, store, metadata, ready_line, copying, data_dir })
+        Ok(Self { broker, bookies, store, metadata, ready_line, copying, data_dir, marker })
     }
 
     /// Returns the ready line, from which scripts read the addresses to connect to.
@@ -143,7 +155,7 @@ impl Standalone {
 
     /// Shuts down the broker, then the bookies, then the metadata store.
     async fn stop(self) -> anyhow::Result<()> {
-        let Self { broker, bookies, store, metadata, ready_line: _, copying, data_dir } = self;
+        let Self { broker, bookies, store, metadata, ready_line: _, copying, data_dir, marker } = self;
         copying.abort();
         if tokio::time::timeout(BROKER_STOP_MAX, broker.shutdown()).await.is_err() {
             tracing::warn!(
@@ -172,6 +184,7 @@ impl Standalone {
             );
         }
         drop((metadata, store));
+        marker.remove();
         drop(data_dir);
         Ok(())
     }

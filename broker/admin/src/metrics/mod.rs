@@ -8,6 +8,7 @@ mod families;
 mod health;
 mod kafka;
 mod lines;
+mod object_stores;
 mod transactions;
 
 use std::collections::HashSet;
@@ -63,6 +64,7 @@ pub(crate) async fn scrape_summary(State(service): State<Arc<BrokerService>>) ->
 async fn register_broker(registry: &mut Registry, service: &Arc<BrokerService>) {
     let (probe, ()) = tokio::join!(health::probe(service), transactions::register(registry, service));
     health::register(registry, service, probe);
+    service.tier.iter().for_each(|tier| object_stores::register(registry, tier));
 }
 
 fn summary(

@@ -173,7 +173,8 @@ impl Sizes {
             let name = layout.name_of(topic, segment).managed_ledger_name();
             let record = service.metadata.get(&layout::managed_ledger(&name)).await?;
             // A record that cannot be decoded counts as empty, which errs towards retaining more.
-            let ledgers = record.and_then(|record| StoredLedgers::decode(&name, &record.bytes).ok());
+            let Some(record) = record else { continue };
+            let ledgers = StoredLedgers::read(&service.metadata, &name, &record.bytes).await.ok();
             stored.extend(ledgers.map(|ledgers| (segment.id, ledgers.size_bytes())));
         }
         Ok(Sizes { stored, kept })

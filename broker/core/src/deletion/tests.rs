@@ -512,6 +512,8 @@ fn every_kind_of_metadata_key_is_deleted_with_its_owner_or_belongs_to_the_cluste
         layout::SCALABLE_TOPICS,
         layout::BUNDLE_OWNERS,
         "/magnetar/deletions",
+        magnetar_broker_log::managed_ledger::PAGES,
+        magnetar_broker_log::offload::TOMBSTONES,
     ];
     let of_the_cluster = [
         layout::CLUSTERS,
@@ -525,6 +527,7 @@ fn every_kind_of_metadata_key_is_deleted_with_its_owner_or_belongs_to_the_cluste
         "/counters/",
         "/magnetar/cluster",
         "/magnetar/moved",
+        "/magnetar/backup-lock",
         "/magnetar/kafka/nodes",
     ];
     // Only Apache Pulsar's brokers write these keys.

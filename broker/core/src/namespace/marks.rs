@@ -96,7 +96,7 @@ impl Target {
     }
 
     /// Returns a transaction check that passes only if the target is not being deleted.
-    pub(super) fn is_unmarked(&self) -> Op {
+    pub(crate) fn is_unmarked(&self) -> Op {
         Op::Check { key: self.mark_key(), expect: Expect::Missing }
     }
 

@@ -43,7 +43,7 @@ impl NamespaceStore {
     }
 
     /// Returns whether a plain, partitioned or scalable topic uses the schemas of this name.
-    pub(super) async fn has_persistent_topic(&self, topic: &TopicName) -> Result<bool, StoreError> {
+    pub(crate) async fn has_persistent_topic(&self, topic: &TopicName) -> Result<bool, StoreError> {
         let whole = persistent_name(topic);
         for check in is_missing(&whole) {
             if self.records.exists(check.key()).await? {

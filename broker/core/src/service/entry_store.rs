@@ -7,6 +7,7 @@ use axum::http::Method;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_log::offload::Tier;
 use magnetar_broker_topic::transactions::{
     Claim, Coordinators, Participant, Status, TransactionError, TransactionId, TransactionInfo,
 };
@@ -36,6 +37,7 @@ const STOPPING: &str = "the broker is stopping";
 pub struct EntryStore {
     service: OnceLock<Weak<BrokerService>>,
     waiting: Arc<LetterQueues>,
+    tier: Option<Arc<Tier>>,
 }
 
 /// The queued dead letters for each destination topic. A topic has an entry while a task writes to it. Each
@@ -48,6 +50,11 @@ struct Letter {
 }
 
 impl EntryStore {
+    #[doc(hidden)]
+    pub fn with_tier(tier: Option<Arc<Tier>>) -> Self {
+        EntryStore { tier, ..EntryStore::default() }
+    }
+
     /// Connects the store to the broker's service. Must be called once, before any topic is loaded.
     pub fn belongs_to(&self, service: &Arc<BrokerService>) {
         let _ = self.service.set(Arc::downgrade(service));
@@ -65,6 +72,10 @@ impl StoreElsewhere for EntryStore {
             self.waiting.lock().entry(topic).or_insert_with_key(start_writer).push(Letter { entry, reply });
         }
         outcome.map(|outcome| outcome.unwrap_or_else(|_| Err(STOPPING.into()))).boxed()
+    }
+
+    fn tier(&self) -> Option<Arc<Tier>> {
+        self.tier.clone()
     }
 
     fn coordinators(&self) -> Option<&dyn Coordinators> {

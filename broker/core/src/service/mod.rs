@@ -18,6 +18,7 @@ mod listings;
 pub mod loader;
 mod lookups;
 mod non_persistent;
+pub mod object_sweep;
 mod outside_usage;
 pub mod partitions;
 pub mod peers;
@@ -100,6 +101,10 @@ pub struct BrokerService {
     pub(crate) transactions: crate::transactions::Transactions,
     /// The ledger client, used to query bookies for their status.
     pub ledgers: Option<magnetar_ledger::Client>,
+    /// The broker's object stores, if it has any.
+    #[doc(hidden)]
+    pub tier: Option<Arc<magnetar_broker_log::offload::Tier>>,
+    pub(crate) backup_copies: crate::backup::Copies,
     /// The brokers' shares of the resource groups' rate limits. Only the leader uses this field.
     shares: Mutex<Shares>,
     /// The memory budget for messages that were received but are not yet durable. All topics without a
@@ -154,6 +159,8 @@ impl BrokerService {
             scalable: Default::default(),
             transactions: Default::default(),
             ledgers: None,
+            tier: None,
+            backup_copies: Default::default(),
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock))
                 .with_limits(store.clone()),
             topics: TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership)),

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_log::managed_ledger::MlError;
 use magnetar_broker_topic::policies::TopicPolicies;
 use magnetar_broker_topic::{AtRest, READER_GRACE_PERIOD};
 use magnetar_common::layout;
@@ -32,7 +33,7 @@ use claims::Claims;
 pub use figures::{Figures, Unloaded};
 use namespaces::Namespaces;
 use records::{Pages, TopicRecords};
-use stored_topic::{Due, StoredTopic};
+use stored_topic::{Due, RecordError, StoredTopic};
 
 use crate::namespace::StoreError;
 use crate::service::BrokerService;
@@ -57,6 +58,9 @@ const REVISIT_INTERVAL_LONG: Duration = Duration::from_secs(60 * 60);
 
 /// Delay before a failed inspection or maintenance visit is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// Delay before a topic is loaded again for an offload that has failed.
+const OFFLOAD_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 
 static INSPECTION_FAILURES: FailureLog = FailureLog::new("inspect unloaded topics");
 
@@ -200,15 +204,27 @@ async fn note(
 ) {
     let (now, now_ms) = (service.clock.now(), service.clock.unix_ms());
     let Some(record) = &records.ledgers else { return service.unloaded.forget(topic) };
-    let stored = match StoredTopic::new(topic.as_str(), record, &records.cursors) {
-        Ok(stored) => stored,
-        // A topic with unreadable records gets no maintenance. Loading the topic reports the error in more
-        // detail.
-        Err(error) => {
-            INSPECTION_FAILURES.failed(now, topic.as_str(), &error);
-            return service.unloaded.forget(topic);
-        }
-    };
+    let stored =
+        match StoredTopic::read(&service.metadata, &topic.managed_ledger_name(), record, &records.cursors)
+            .await
+        {
+            Err(error @ RecordError::Ledgers(MlError::Metadata(_))) => {
+                INSPECTION_FAILURES.failed(now, topic.as_str(), &error);
+                return service.unloaded.note(
+                    topic.clone(),
+                    None,
+                    Due::At(later(now_ms, RETRY_DELAY)),
+                    now_ms,
+                );
+            }
+            Ok(stored) => stored,
+            // A topic with unreadable records gets no maintenance. Loading the topic reports the error in more
+            // detail.
+            Err(error) => {
+                INSPECTION_FAILURES.failed(now, topic.as_str(), &error);
+                return service.unloaded.forget(topic);
+            }
+        };
     let oldest_ms = visited.as_ref().and_then(|visited| visited.at_rest.oldest_ms);
     let unused_ms = service.unloaded.unused_ms(topic).unwrap_or(now_ms);
     let compaction_ms =
@@ -216,7 +232,14 @@ async fn note(
     // A visit skips a compaction whose entries have not reached the minimum lag yet, so another visit may be
     // useful soon.
     let compaction_ms = compaction_ms.map(|at| at.max(now_ms + 1));
-    let due = stored.due(policies, oldest_ms, unused_ms, now_ms).earlier(compaction_ms);
+    // An offload that is still due after a visit has failed, and is retried by another visit.
+    let retry_ms = visited.as_ref().map_or(0, |_| later(now_ms, OFFLOAD_RETRY_DELAY));
+    let offload_ms = service
+        .tier
+        .as_ref()
+        .and_then(|_| stored.offload_ms(policies))
+        .map(|at| if at <= now_ms { at.max(retry_ms) } else { at });
+    let due = stored.due(policies, oldest_ms, unused_ms, now_ms).earlier(compaction_ms).earlier(offload_ms);
     // The first visit is delayed, because clients that lost their broker may be reconnecting, and the topic
     // is better loaded on their behalf.
     let back = later(now_ms, READER_GRACE_PERIOD);

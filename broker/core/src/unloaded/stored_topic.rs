@@ -6,7 +6,7 @@ use magnetar_broker_log::cursor::{Cursor, CursorError, StoredCursor};
 use magnetar_broker_log::managed_ledger::{MarkDelete, MlError, Retention, StoredLedgers};
 use magnetar_broker_topic::policies::{Keeps, QuotaAction, TopicPolicies};
 use magnetar_broker_topic::{COMPACTION_CURSOR, CompactionSummary, is_internal_cursor};
-use magnetar_common::metadata::Value;
+use magnetar_common::metadata::{SharedMetadata, Value};
 
 use super::figures::{Figures, SubscriptionFigures};
 
@@ -50,12 +50,13 @@ impl Due {
 }
 
 impl StoredTopic {
-    pub(super) fn new(
+    pub(super) async fn read(
+        metadata: &SharedMetadata,
         name: &str,
         record: &Value,
         cursors: &[StoredCursor],
     ) -> Result<StoredTopic, RecordError> {
-        let ledgers = StoredLedgers::decode(name, &record.bytes)?;
+        let ledgers = StoredLedgers::read(metadata, name, &record.bytes).await?;
         let state = |cursor: &StoredCursor| Ok((cursor.name.clone(), cursor.state(ledgers.list())?));
         let subscriptions = cursors.iter().filter(|cursor| !is_internal_cursor(&cursor.name));
         let longest_unused_ms = subscriptions.map(|cursor| cursor.unused_since_ms().unwrap_or(0)).min();
@@ -154,6 +155,11 @@ impl StoredTopic {
             .filter(|_| cleanup.expires_compacted && summary.bytes != Some(0));
         let compacted = expiring.map(|time| closed_ms.unwrap_or(began_ms).saturating_add(millis(time)));
         log.into_iter().chain(replaced).chain(compacted).min()
+    }
+
+    /// Returns when a ledger is next uploaded or released, in ms since the Unix epoch.
+    pub(super) fn offload_ms(&self, policies: &TopicPolicies) -> Option<u64> {
+        self.ledgers.next_offload(policies.offload())
     }
 
     fn compaction(&self) -> Option<(MarkDelete, CompactionSummary)> {

@@ -35,8 +35,14 @@ async fn subscribe(cluster: &Cluster, name: &str, acked: Position) {
 async fn read_stored(cluster: &Cluster) -> StoredTopic {
     let topic: TopicName = "persistent://public/default/topic".parse().expect("a name");
     let records = TopicRecords::read(&cluster.env.metadata, &topic).await.expect("records");
-    StoredTopic::new(topic.as_str(), &records.ledgers.expect("a topic"), &records.cursors)
-        .expect("a stored topic")
+    StoredTopic::read(
+        &cluster.env.metadata,
+        topic.as_str(),
+        &records.ledgers.expect("a topic"),
+        &records.cursors,
+    )
+    .await
+    .expect("a stored topic")
 }
 
 #[tokio::test]

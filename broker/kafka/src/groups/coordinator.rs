@@ -271,6 +271,17 @@ impl Coordinator {
         .await
     }
 
+    /// Stores offsets from a backup, except where the group has an offset already.
+    pub(crate) async fn restore_offsets(
+        &self,
+        groups: Vec<(GroupName, Vec<(Partition, CommittedOffset)>)>,
+    ) -> Result<(), Code> {
+        self.call(move |table| {
+            groups.into_iter().try_for_each(|(name, offsets)| table.restore_offsets(&name, offsets))
+        })
+        .await
+    }
+
     /// Returns the topics among `topics` that the member does not subscribe to yet.
     pub(crate) async fn new_topics(
         &self,

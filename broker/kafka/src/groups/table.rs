@@ -260,6 +260,23 @@ impl Table {
         })
     }
 
+    /// Stores offsets from a backup. An offset that the group has committed on the same topic since is kept.
+    pub(super) fn restore_offsets(
+        &mut self,
+        name: &GroupName,
+        offsets: Vec<(Partition, CommittedOffset)>,
+    ) -> Result<(), Code> {
+        self.check_name(name)?;
+        self.change(name, |group, out| {
+            for (partition, committed) in offsets {
+                if group.offsets().get(&partition).is_none_or(|known| known.topic_id != committed.topic_id) {
+                    group.store_offset(name, partition, Some(committed), out);
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Stores offsets that take effect when their transaction commits.
     pub(super) fn commit_pending(
         &mut self,

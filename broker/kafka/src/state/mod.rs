@@ -1,6 +1,7 @@
 //! Holds the state that all Kafka connections of a broker share: cached topic descriptions and the group
 //! coordinators.
 
+mod backup;
 mod catalog;
 mod coordination;
 mod purge;

@@ -31,3 +31,12 @@ pub use state::{AckOutcome, Cursor};
 pub use store::{CursorStore, StoredCursor, Written};
 
 pub use crate::managed_ledger::MarkDelete;
+
+/// Encodes a snapshot as a cursor ledger stores it.
+pub(crate) fn encode_snapshot(snapshot: &Snapshot) -> bytes::Bytes {
+    codec::encode(snapshot)
+}
+
+pub(crate) fn decode_snapshot(cursor: &str, bytes: &[u8]) -> Result<Snapshot, CursorError> {
+    codec::decode(bytes).map_err(|error| error.for_cursor(cursor))
+}

@@ -71,6 +71,12 @@ impl StoredCursor {
         Head::decode(&self.head.bytes).ok()?.unused_since_ms
     }
 
+    /// Returns the properties of the cursor's subscription.
+    #[doc(hidden)]
+    pub fn properties(&self) -> BTreeMap<String, String> {
+        Head::decode(&self.head.bytes).map(|head| head.properties).unwrap_or_default()
+    }
+
     /// Returns the cursor's state without taking the cursor over, or `None` if the state is stored in a
     /// cursor ledger.
     pub fn state(&self, ledgers: &LedgerList) -> Result<Option<Cursor>, CursorError> {
@@ -135,6 +141,23 @@ impl CursorStore {
             },
         )?;
         Ok(store)
+    }
+
+    /// Creates a cursor of any size for a topic that is not loaded.
+    pub(crate) async fn create_closed(
+        env: &MlEnv,
+        config: &MlConfig,
+        managed_ledger: &str,
+        name: &str,
+        snapshot: Snapshot,
+        properties: BTreeMap<String, String>,
+    ) -> Result<(), CursorError> {
+        if Self::at(env, config, managed_ledger, name).fits_head(&snapshot) {
+            return Self::create(env, config, managed_ledger, name, snapshot, properties).await.map(drop);
+        }
+        let start = Cursor::new(snapshot.mark).snapshot();
+        let store = Self::create(env, config, managed_ledger, name, start, properties).await?;
+        store.close(snapshot, env.clock.unix_ms()).await
     }
 
     /// Returns the cursor's key in the metadata store, which also identifies the topic.
@@ -477,6 +500,7 @@ impl CursorStore {
             version: self.version,
             created,
             dropped,
+            tombstone: None,
         };
         let versions = put.run(self.env.metadata.clone(), self.env.clock.clone()).await?;
         self.version = versions.record;

@@ -10,6 +10,7 @@ use magnetar_proto::ids::LedgerId;
 
 use super::deleting::transact_deleting;
 use super::error::MlError;
+use super::pages::PageChanges;
 use crate::failure_log::FailureLog;
 
 /// Maximum number of attempts to write a record while the metadata store is unavailable, after which the
@@ -38,6 +39,8 @@ pub(crate) struct CheckedPut {
     /// The operation that creates a ledger; see [`magnetar_ledger::Draft::put`].
     pub(crate) created: Option<Op>,
     pub(crate) dropped: Vec<LedgerId>,
+    /// The operation that writes a tombstone for the objects that the record ceases to list.
+    pub(crate) tombstone: Option<Op>,
 }
 
 /// The metadata versions that a [`CheckedPut`] wrote.
@@ -47,10 +50,37 @@ pub(crate) struct Versions {
 }
 
 impl CheckedPut {
+    /// Runs the transaction after writing the record's new pages, and then deletes its obsolete pages.
+    pub(super) async fn run_with(
+        self,
+        pages: PageChanges,
+        metadata: SharedMetadata,
+        clock: SharedClock,
+    ) -> Result<Versions, MlError> {
+        let unchanged = Op::Check { key: self.key.clone(), expect: Expect::Version(self.version) };
+        for attempt in 1.. {
+            match pages.write(&metadata, &unchanged).await {
+                Ok(()) => break,
+                Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => {
+                    return Err(MlError::Fenced(self.name));
+                }
+                Err(MetadataError::Unavailable(_)) if attempt < WRITE_ATTEMPTS_MAX => {
+                    clock.sleep(RETRY_DELAY).await
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let versions = self.run(metadata.clone(), clock).await?;
+        // A page that stays is deleted by the next owner, or with the managed ledger.
+        _ = pages.clean_up(&metadata).await;
+        Ok(versions)
+    }
+
     pub(crate) async fn run(self, metadata: SharedMetadata, clock: SharedClock) -> Result<Versions, MlError> {
         let expect = Expect::Version(self.version);
         let put = Op::Put { key: self.key.clone(), value: self.value.clone(), expect, lease: None };
-        let puts: Vec<Op> = [put].into_iter().chain(self.created.clone()).collect();
+        let puts: Vec<Op> =
+            [put].into_iter().chain(self.created.clone()).chain(self.tombstone.clone()).collect();
         let mut attempt = 0;
         loop {
             attempt += 1;

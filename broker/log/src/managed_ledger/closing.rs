@@ -27,6 +27,7 @@ impl ManagedLedger {
     /// readers without a durable cursor.
     pub async fn close_read(mut self, slowest: Option<MarkDelete>) -> Result<(), MlError> {
         self.stopping = true;
+        self.offloader = None;
         self.quiesce().await?;
         if !self.close_in_one_transaction(slowest).await? {
             self.stop().await?;
@@ -36,7 +37,7 @@ impl ManagedLedger {
     }
 
     /// Waits until all appends are confirmed and no rollover or metadata write is in progress.
-    async fn quiesce(&mut self) -> Result<(), MlError> {
+    pub(super) async fn quiesce(&mut self) -> Result<(), MlError> {
         loop {
             if let Some(error) = &self.failed {
                 return Err(error.clone());

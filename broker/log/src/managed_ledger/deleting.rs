@@ -43,6 +43,7 @@ impl ManagedLedger {
     /// Waits until the stored record is up to date and no new ledger will be added to it.
     async fn stop_changes(&mut self) -> Result<(), MlError> {
         self.stopping = true;
+        self.offloader = None;
         while self.creating.is_some() {
             let step = self.step().await;
             self.on_step(step);

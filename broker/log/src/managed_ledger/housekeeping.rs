@@ -124,10 +124,17 @@ impl ManagedLedger {
 
     /// Removes a closed ledger that no bookie stores from the list, so that subscriptions do not wait forever
     /// for its entries. This happens when the metadata store is restored from a backup that was taken before
-    /// the ledger was trimmed.
+    /// the ledger was trimmed. A ledger that was offloaded instead is read from its objects.
     pub(super) fn on_ledger_missing(&mut self, ledger: LedgerId) {
-        let is_closed = |info: &LedgerInfo| matches!(info.state, LedgerState::Closed { .. });
-        if self.ledgers().get(ledger).is_some_and(is_closed) && self.start_deleting(vec![ledger]) > 0 {
+        let is_closed =
+            |info: &LedgerInfo| matches!(info.state, LedgerState::Closed { .. }) && !info.is_released();
+        if self.ledgers().get(ledger).is_some_and(is_closed) && !self.search_objects(ledger) {
+            self.drop_missing_ledger(ledger);
+        }
+    }
+
+    pub(super) fn drop_missing_ledger(&mut self, ledger: LedgerId) {
+        if self.start_deleting(vec![ledger]) > 0 {
             tracing::warn!(topic = self.name, %ledger, "no bookie stores this ledger of the topic; removing it from the topic and skipping its \
                  entries");
         }
@@ -151,8 +158,8 @@ impl ManagedLedger {
         old.into_iter().chain(release).chain(idle).min()
     }
 
-    fn start_deleting(&mut self, mut ledgers_to_delete: Vec<LedgerId>) -> usize {
-        if self.pending_deletion.is_some() || self.failed.is_some() {
+    pub(super) fn start_deleting(&mut self, mut ledgers_to_delete: Vec<LedgerId>) -> usize {
+        if self.pending_deletion.is_some() || self.failed.is_some() || self.is_captured() {
             self.trim_missed |= !ledgers_to_delete.is_empty();
             return 0;
         }
@@ -175,7 +182,7 @@ impl ManagedLedger {
     pub fn is_at_rest(&self) -> bool {
         let is_changing =
             self.creating.is_some() || self.prepared.is_some() || self.pending_deletion.is_some();
-        !is_changing && self.info.is_settled() && self.events.is_empty()
+        !is_changing && !self.is_copying() && self.info.is_settled() && self.events.is_empty()
     }
 
     /// Returns the value of a topic property.

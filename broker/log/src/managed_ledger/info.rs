@@ -1,6 +1,7 @@
 //! Encodes the record of a managed ledger in the metadata store (Pulsar's `ManagedLedgerInfo`).
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use bytes::Bytes;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
@@ -64,9 +65,14 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Encodes the record. A sealed ledger is written as open, because its end is not final until all its
-    /// entries are confirmed. After a crash, recovery must find the real end.
+    /// Encodes the record with all its ledgers, without pages.
     pub(super) fn encode(&self) -> Bytes {
+        self.to_wire(Bound::Unbounded).encode_to_vec().into()
+    }
+
+    /// Converts the record with its ledgers from `start` on. A sealed ledger is written as open, because its end is not
+    /// final until all its entries are confirmed. After a crash, recovery must find the real end.
+    pub(super) fn to_wire(&self, start: Bound<LedgerId>) -> wire::ManagedLedgerInfo {
         let last_deleted =
             self.list.last_deleted().map(|last| key_value(LAST_DELETED_PROPERTY, &last.to_string()));
         let began = Some(self.list.began_ms()).filter(|began| *began > 0);
@@ -84,23 +90,30 @@ impl Record {
         });
         let own = [last_deleted, began, next_index, expired, unused, incarnation];
         let properties = self.properties.iter().map(|(key, value)| key_value(key, value));
-        let info = wire::ManagedLedgerInfo {
-            ledger_info: self.list.iter().map(|(id, info)| encode_ledger(id, info)).collect(),
+        let ledgers = self.list.shared((start, Bound::Unbounded));
+        wire::ManagedLedgerInfo {
+            ledger_info: ledgers.map(|(id, info)| encode_ledger(*id, info)).collect(),
             terminated_position: self.terminated.map(|mark| {
                 let (ledger_id, entry_id) = mark.to_wire();
                 wire::NestedPositionInfo { ledger_id, entry_id }
             }),
             properties: properties.chain(own.into_iter().flatten()).collect(),
             magnetar_owner: Some(self.owner).filter(|owner| *owner != 0),
-        };
-        info.encode_to_vec().into()
+        }
     }
 
-    /// Decodes the record of the managed ledger `name`. Only the entries of closed ledgers count as
-    /// confirmed.
+    /// Decodes a record that has no pages.
     pub(super) fn decode(name: &str, bytes: &[u8]) -> Result<Self, MlError> {
+        let (info, pages) = super::pages::split(name, bytes)?;
+        if !pages.is_empty() {
+            return Err(MlError::Corrupt { name: name.to_owned(), reason: "its pages were not read".into() });
+        }
+        Self::from_wire(name, info)
+    }
+
+    /// Converts the record of the managed ledger `name`. Only the entries of closed ledgers count as confirmed.
+    pub(super) fn from_wire(name: &str, info: wire::ManagedLedgerInfo) -> Result<Self, MlError> {
         let corrupt = |reason: String| MlError::Corrupt { name: name.to_owned(), reason };
-        let info = wire::ManagedLedgerInfo::decode(bytes).map_err(|error| corrupt(error.to_string()))?;
         let mut ledgers = BTreeMap::new();
         for ledger in info.ledger_info {
             let (id, decoded) = decode_ledger(ledger).map_err(|reason| corrupt(reason.to_owned()))?;
@@ -156,7 +169,7 @@ impl Record {
     }
 }
 
-fn encode_ledger(id: LedgerId, info: &LedgerInfo) -> managed_ledger_info::LedgerInfo {
+pub(super) fn encode_ledger(id: LedgerId, info: &LedgerInfo) -> managed_ledger_info::LedgerInfo {
     let closed = match info.state {
         LedgerState::Closed { entries, size, closed_at_ms } => {
             Some((entries as i64, size as i64, closed_at_ms as i64))

@@ -8,11 +8,14 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Version, version_of_put};
 use magnetar_ledger::Draft;
 use magnetar_proto::ids::LedgerId;
+use magnetar_proto::pulsar::managed_ledger::OffloadContext;
 
 use super::checked_put::{CheckedPut, RETRY_DELAY, Versions};
 use super::deleting::transact_deleting;
 use super::error::MlError;
 use super::info::{Record, Unused};
+use super::pages::{Encoded, Pages};
+use crate::offload::{is_borrowed, is_released, tombstone};
 
 /// Timeout for deleting a managed ledger. It is short because a client waits for the result.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -24,6 +27,8 @@ pub(super) struct InfoStore {
     name: String,
     key: String,
     record: Record,
+    /// The pages of the newest write of the record.
+    pages: Pages,
     /// Version of the stored record. The next write is conditional on it, and so fails if another owner has
     /// written the record.
     version: Version,
@@ -33,6 +38,8 @@ pub(super) struct InfoStore {
     durable: u64,
     /// Ledgers that were removed from the list. The next write deletes them in the same transaction.
     dropped: Vec<LedgerId>,
+    /// Objects that the list no longer names. The next write creates their tombstone in the same transaction.
+    dead: Vec<(LedgerId, OffloadContext)>,
     /// The operation that creates a newly listed ledger. The next write applies it in the same transaction.
     created: Option<Op>,
     write: Option<Write>,
@@ -60,6 +67,7 @@ impl InfoStore {
         clock: SharedClock,
         name: &str,
         record: Record,
+        pages: Pages,
         version: Version,
     ) -> Self {
         let key = magnetar_common::layout::managed_ledger(name);
@@ -69,7 +77,9 @@ impl InfoStore {
             name: name.to_owned(),
             key,
             record,
+            pages,
             version,
+            dead: Vec::new(),
             generation: 0,
             durable: 0,
             dropped: Vec::new(),
@@ -113,8 +123,42 @@ impl InfoStore {
     /// Removes ledgers from the list and schedules a write that also deletes them. Returns the generation,
     /// like [`Self::change`].
     pub(super) fn drop_ledgers(&mut self, ledgers: &[LedgerId]) -> u64 {
-        self.dropped.extend_from_slice(ledgers);
+        let (on_bookies, objects) = self.copies_of(ledgers);
+        self.dropped.extend(on_bookies);
+        self.dead.extend(objects);
         self.change(|record| ledgers.iter().for_each(|id| record.list.remove(*id)))
+    }
+
+    /// Replaces the offload context of a listed ledger, and schedules a write. That write also deletes the bookies' copy if the
+    /// context releases it, and writes a tombstone for the objects of a replaced claim.
+    pub(super) fn set_offload(&mut self, id: LedgerId, context: OffloadContext) -> u64 {
+        let info = self.record.list.get_mut(id).expect("only a listed ledger is offloaded");
+        assert!(!is_released(info), "the only copy of ledger {id} must not be replaced");
+        let uuid = |context: &OffloadContext| (context.uid_msb, context.uid_lsb);
+        let replaced = info.offload.take().filter(|former| uuid(former) != uuid(&context));
+        info.offload = Some(context);
+        self.dead.extend(replaced.map(|former| (id, former)));
+        self.dropped.extend(is_released(info).then_some(id));
+        self.change(|_| {})
+    }
+
+    /// Returns the ledgers among `ledgers` that are on the bookies, and the objects that the topic owns for them.
+    fn copies_of(&self, ledgers: &[LedgerId]) -> (Vec<LedgerId>, Vec<(LedgerId, OffloadContext)>) {
+        let listed = || ledgers.iter().filter_map(|id| Some((*id, self.record.list.get(*id)?)));
+        let objects = listed().filter_map(|(id, info)| Some((id, info.offload.clone()?)));
+        let on_bookies = listed().filter(|(_, info)| !is_released(info)).map(|(id, _)| id);
+        (on_bookies.collect(), objects.filter(|(_, context)| !is_borrowed(context)).collect())
+    }
+
+    /// Applies `op` to the record, and deletes all copies of `ledgers` in the same transaction.
+    async fn transact_dropping(
+        &mut self,
+        op: Op,
+        ledgers: &[LedgerId],
+    ) -> Result<Vec<Option<Version>>, MetadataError> {
+        let (on_bookies, objects) = self.copies_of(ledgers);
+        let ops = [op].into_iter().chain(tombstone(&self.name, objects, self.clock.unix_ms())).collect();
+        transact_deleting(&self.metadata, ops, &on_bookies).await
     }
 
     /// Writes pending changes. Stays pending while there is nothing to write. Cancel-safe. An error is final,
@@ -122,18 +166,21 @@ impl InfoStore {
     pub(super) async fn next(&mut self) -> Result<Recorded, MlError> {
         if self.write.is_none() && self.durable < self.generation {
             debug_assert!(
-                self.dropped.iter().all(|id| self.record.list.get(*id).is_none()),
-                "a ledger must not be deleted while the record lists it"
+                self.dropped.iter().all(|id| self.record.list.get(*id).is_none_or(is_released)),
+                "a ledger must not be deleted while the record needs it"
             );
+            let Encoded { record, pages, changes } = self.pages.encode(&self.name, &self.record);
+            self.pages = pages;
             let put = CheckedPut {
                 name: self.name.clone(),
                 key: self.key.clone(),
-                value: self.record.encode(),
+                value: record,
                 version: self.version,
                 created: self.created.take(),
                 dropped: std::mem::take(&mut self.dropped),
+                tombstone: tombstone(&self.name, std::mem::take(&mut self.dead), self.clock.unix_ms()),
             };
-            let future = put.run(self.metadata.clone(), self.clock.clone());
+            let future = put.run_with(changes, self.metadata.clone(), self.clock.clone());
             self.write = Some(Write { generation: self.generation, future: future.boxed() });
         }
         let Some(write) = &mut self.write else { return std::future::pending().await };
@@ -160,14 +207,15 @@ impl InfoStore {
         generation <= self.durable
     }
 
-    /// Returns a conditional put of the record with `change` applied, for a transaction that closes or
-    /// deletes the managed ledger. The record in memory is not changed. All earlier changes must be durable.
+    /// Returns a conditional put of the record with `change` applied, for a transaction that closes the
+    /// managed ledger. `change` may touch only the last ledger. The record in memory is not changed. All earlier changes must
+    /// be durable.
     pub(super) fn last_put(&self, change: impl FnOnce(&mut Record)) -> Op {
         assert!(self.is_settled(), "the final write of the record must not overtake a pending write");
         let mut record = self.record.clone();
         change(&mut record);
         let (key, expect) = (self.key.clone(), Expect::Version(self.version));
-        Op::Put { key, value: record.encode(), expect, lease: None }
+        Op::Put { key, value: self.pages.record_only(&record), expect, lease: None }
     }
 
     /// Checks that no other owner has changed the record. All changes must be durable.
@@ -185,23 +233,39 @@ impl InfoStore {
 
     /// Deletes ledgers and removes them from the list in one transaction. All changes must be durable.
     pub(super) async fn delete_ledgers(&mut self, ledgers: &[LedgerId]) -> Result<(), MlError> {
-        let remove = |record: &mut Record| ledgers.iter().for_each(|id| record.list.remove(*id));
-        match transact_deleting(&self.metadata, vec![self.last_put(remove)], ledgers).await {
+        assert!(self.is_settled(), "the deletion must not overtake a pending write");
+        let mut record = self.record.clone();
+        ledgers.iter().for_each(|id| record.list.remove(*id));
+        let Encoded { record: value, pages, changes } = self.pages.encode(&self.name, &record);
+        let put =
+            Op::Put { key: self.key.clone(), value, expect: Expect::Version(self.version), lease: None };
+        let (metadata, unchanged) = (self.metadata.clone(), self.unchanged());
+        let written = async {
+            changes.write(&metadata, &unchanged).await?;
+            self.transact_dropping(put, ledgers).await
+        };
+        match written.await {
             Ok(versions) => self.version = version_of_put(versions.first())?,
             Err(MetadataError::Conflict { .. }) => return Err(MlError::Fenced(self.name.clone())),
             Err(error) => return Err(error.into()),
         }
-        remove(&mut self.record);
-        Ok(())
+        (self.record, self.pages) = (record, pages);
+        Ok(changes.clean_up(&metadata).await?)
     }
 
     /// Deletes the record and its remaining `ledgers` if no other owner has changed it. All changes must be
     /// durable. If the outcome of an attempt is unknown, the record is read to find out.
     pub(super) async fn delete(&mut self, ledgers: &[LedgerId]) -> Result<(), MlError> {
+        let unused = self.pages.unused(&self.metadata, &self.name).await?;
+        if !unused.is_empty() {
+            // The pages were listed first, so they cannot be those of a newer owner.
+            self.check_owner().await?;
+            unused.clean_up(&self.metadata).await?;
+        }
         let give_up = self.clock.now() + DELETE_TIMEOUT;
         loop {
             let record = Op::Delete { key: self.key.clone(), expect: Expect::Version(self.version) };
-            let error = match transact_deleting(&self.metadata, vec![record], ledgers).await.map(drop) {
+            let error = match self.transact_dropping(record, ledgers).await.map(drop) {
                 Ok(()) | Err(MetadataError::NotFound { .. }) => return Ok(()),
                 Err(error @ (MetadataError::Conflict { .. } | MetadataError::Unavailable(_))) => error,
                 Err(error) => return Err(error.into()),

@@ -1,6 +1,8 @@
 //! Keeps the ordered list of a topic's ledgers, and navigates between positions in them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
+use std::ops::RangeBounds;
+use std::sync::Arc;
 
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use magnetar_proto::pulsar::managed_ledger::OffloadContext;
@@ -38,7 +40,7 @@ pub struct LedgerInfo {
     pub state: LedgerState,
     /// The ledger's properties, which are preserved but not interpreted.
     pub properties: Vec<(String, String)>,
-    /// Pulsar's tiered storage metadata, which is preserved but not interpreted.
+    /// The ledger's objects in tiered storage, and how far their upload has come.
     pub offload: Option<OffloadContext>,
     /// The index range of the ledger's messages, including unconfirmed ones. `None` if the ledger is empty or
     /// its messages have not been counted.
@@ -72,6 +74,18 @@ impl LedgerInfo {
         }
     }
 
+    /// Returns whether the ledger is completely stored in an object store.
+    #[doc(hidden)]
+    pub fn is_offloaded(&self) -> bool {
+        crate::offload::is_complete(self)
+    }
+
+    /// Returns whether the ledger is stored only in an object store.
+    #[doc(hidden)]
+    pub fn is_released(&self) -> bool {
+        crate::offload::is_released(self)
+    }
+
     fn last_entry(&self) -> Option<Option<EntryId>> {
         self.entries().map(|entries| entries.checked_sub(1).map(EntryId))
     }
@@ -83,7 +97,8 @@ impl LedgerInfo {
 /// are deleted, the next position follows the last deleted entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LedgerList {
-    ledgers: BTreeMap<LedgerId, LedgerInfo>,
+    /// Copies of the list share each ledger until it changes, so copying a long list is cheap.
+    ledgers: BTreeMap<LedgerId, Arc<LedgerInfo>>,
     /// The newest entry that may be read. It never moves back.
     last_confirmed: Option<Position>,
     /// Lower bound for the write time of all entries in these ledgers, in ms since the Unix epoch, or 0 if
@@ -100,6 +115,7 @@ pub struct LedgerList {
 impl LedgerList {
     /// Creates a list in which only the entries of closed ledgers are confirmed.
     pub fn new(ledgers: BTreeMap<LedgerId, LedgerInfo>) -> Self {
+        let ledgers = ledgers.into_iter().map(|(id, info)| (id, Arc::new(info))).collect();
         let mut list = Self { ledgers, last_confirmed: None, began_ms: 0, next_index: None, expired: None };
         list.last_confirmed = list.ledgers.iter().rev().find_map(|(id, info)| match info.state {
             LedgerState::Closed { entries, .. } => {
@@ -201,7 +217,7 @@ impl LedgerList {
 
     /// Records the index range of a ledger's messages.
     pub(super) fn set_indexes(&mut self, id: LedgerId, indexes: Indexes) {
-        if let Some(info) = self.ledgers.get_mut(&id) {
+        if let Some(info) = self.get_mut(id) {
             info.indexes = Some(indexes);
         }
         self.index_from(indexes.end);
@@ -226,12 +242,24 @@ impl LedgerList {
 
     /// Iterates over all ledgers in order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (LedgerId, &LedgerInfo)> {
-        self.ledgers.iter().map(|(id, info)| (*id, info))
+        self.ledgers.iter().map(|(id, info)| (*id, &**info))
+    }
+
+    /// Iterates over the shared metadata of the ledgers in a range.
+    pub(super) fn shared(
+        &self,
+        range: impl RangeBounds<LedgerId>,
+    ) -> btree_map::Range<'_, LedgerId, Arc<LedgerInfo>> {
+        self.ledgers.range(range)
+    }
+
+    pub(super) fn get_mut(&mut self, id: LedgerId) -> Option<&mut LedgerInfo> {
+        self.ledgers.get_mut(&id).map(Arc::make_mut)
     }
 
     /// Returns the metadata of the ledger with this id, if it is in the list.
     pub fn get(&self, id: LedgerId) -> Option<&LedgerInfo> {
-        self.ledgers.get(&id)
+        self.ledgers.get(&id).map(|info| &**info)
     }
 
     /// Returns the number of ledgers.
@@ -256,7 +284,7 @@ impl LedgerList {
     /// Panics if `id` is not higher than all other ledger ids, because positions would not be ordered.
     pub fn push_open(&mut self, id: LedgerId) {
         assert!(self.may_follow(id), "a new ledger must have a higher id than all earlier ledgers");
-        self.ledgers.insert(id, LedgerInfo::open());
+        self.ledgers.insert(id, Arc::new(LedgerInfo::open()));
     }
 
     /// Sets the state of a ledger.
@@ -266,7 +294,7 @@ impl LedgerList {
     /// Panics if the ledger would end before a confirmed entry.
     pub fn set_state(&mut self, id: LedgerId, state: LedgerState) {
         let confirmed = self.confirmed_in(id);
-        if let Some(info) = self.ledgers.get_mut(&id) {
+        if let Some(info) = self.get_mut(id) {
             info.state = state;
             let holds = |last: EntryId| info.entries().is_none_or(|entries| last.0 < entries);
             assert!(confirmed.is_none_or(holds), "ledger {id} must not end before its last confirmed entry");
@@ -275,8 +303,8 @@ impl LedgerList {
 
     /// Removes a ledger from the list.
     pub fn remove(&mut self, id: LedgerId) {
-        if let Some(LedgerInfo { state: LedgerState::Closed { closed_at_ms, .. }, .. }) =
-            self.ledgers.remove(&id)
+        if let Some(LedgerState::Closed { closed_at_ms, .. }) =
+            self.ledgers.remove(&id).map(|info| info.state)
         {
             self.begin(closed_at_ms);
         }

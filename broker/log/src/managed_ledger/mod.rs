@@ -7,6 +7,7 @@
 
 mod append_queue;
 mod backlog;
+mod capture;
 mod checked_put;
 mod closing;
 mod compat;
@@ -16,13 +17,17 @@ mod error;
 mod expiry;
 mod housekeeping;
 mod idle;
+mod image;
 mod indexing;
 mod info;
 mod info_store;
 mod ledger_list;
 mod mark_delete;
+mod offloading;
 mod open;
+mod pages;
 mod reader;
+mod restore;
 mod rollover;
 mod shell;
 mod stored;
@@ -31,6 +36,8 @@ mod trim;
 
 #[cfg(test)]
 mod handover_tests;
+#[cfg(test)]
+mod offload_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_cluster;
 #[cfg(any(test, feature = "testing"))]
@@ -38,18 +45,23 @@ pub mod test_store;
 #[cfg(test)]
 mod tests;
 
+pub use capture::Capture;
 pub(crate) use checked_put::CheckedPut;
 pub use compat::Refusal;
 pub use config::{MlConfig, MlEnv, Quorums, Retention};
 pub(crate) use deleting::transact_deleting;
 pub use error::{AppendErrorKind, AppendRefused, MlError};
 pub use housekeeping::MlStats;
+pub use image::{BACKUP_LEDGERS, ImageError, TopicImage};
 pub use indexing::Indexes;
 pub use info::{Unused, parse_position};
 pub use ledger_list::{LedgerInfo, LedgerList, LedgerState};
 pub use mark_delete::MarkDelete;
+pub use offloading::OffloadStatus;
 pub use open::{Conditions, Found, exists};
+pub use pages::PAGES;
 pub use reader::MlReader;
+pub use restore::Restored;
 pub use shell::{ManagedLedger, MlEvent};
 pub use stored::StoredLedgers;
 

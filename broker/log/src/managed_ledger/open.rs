@@ -10,6 +10,7 @@ use super::error::MlError;
 use super::info::Record;
 use super::info_store::InfoStore;
 use super::ledger_list::LedgerState;
+use super::pages::{Encoded, PageChanges, Pages};
 use super::shell::ManagedLedger;
 
 /// Maximum number of attempts to take a managed ledger over. Brokers that open it concurrently force each
@@ -120,30 +121,27 @@ async fn take_over(
     let key = layout::managed_ledger(name);
     for _ in 0..TAKE_OVER_ATTEMPTS {
         let mut checks = conditions.to_open.clone();
-        let (mut record, expect) = match &found.record {
-            None => {
-                let Some(to_create) = &conditions.to_create else { return Ok(None) };
-                checks.extend_from_slice(to_create);
-                (Record { incarnation: Some(env.random.next_u64()), ..Record::default() }, Expect::Missing)
-            }
-            Some(value) => (Record::decode(name, &value.bytes)?, Expect::Version(value.version)),
-        };
-        let empty = match recover_open_ledgers(env, config, &mut record).await {
-            Ok(empty) => empty,
-            // The previous owner deletes an empty ledger and removes it from the list in one transaction. If
-            // the record has changed since it was read, that explains the missing ledger, so the takeover is
-            // retried with the new record.
-            Err(error @ MlError::Ledger(LedgerError::NoSuchLedger(_))) => {
-                let version = |found: &Found| found.record.as_ref().map(|value| value.version);
-                let again = ManagedLedger::look(env, name, found.id.is_some()).await?;
-                if version(&again) == version(&found) {
-                    return Err(error);
+        let expect = found.record.as_ref().map_or(Expect::Missing, |value| Expect::Version(value.version));
+        if found.record.is_none() {
+            let Some(to_create) = &conditions.to_create else { return Ok(None) };
+            checks.extend_from_slice(to_create);
+        }
+        let Recovered { mut record, pages, unused_pages, empty } =
+            match recover(env, name, config, &found).await {
+                Ok(recovered) => recovered,
+                // The previous owner deletes an empty ledger or a page when it removes it from the record. If the record has
+                // changed since it was read, that explains why one is missing, so the takeover is retried with the new record.
+                Err(error @ (MlError::Ledger(LedgerError::NoSuchLedger(_)) | MlError::Corrupt { .. })) => {
+                    let version = |found: &Found| found.record.as_ref().map(|value| value.version);
+                    let again = ManagedLedger::look(env, name, found.id.is_some()).await?;
+                    if version(&again) == version(&found) {
+                        return Err(error);
+                    }
+                    found = again;
+                    continue;
                 }
-                found = again;
-                continue;
-            }
-            Err(error) => return Err(error),
-        };
+                Err(error) => return Err(error),
+            };
         let draft = match found.id {
             Some(id) => draft(env, name, config, &record, id).await,
             None => None,
@@ -159,14 +157,25 @@ async fn take_over(
         record.owner = env.random.next_u64();
         // The new owner may have clients and then crash, so the stored record must not say that the topic is unused.
         let unused = record.unused.take();
-        let put = Op::Put { key: key.clone(), value: record.encode(), expect, lease: None };
+        let Encoded { record: value, pages, changes } = pages.encode(name, &record);
+        let put = Op::Put { key: key.clone(), value, expect, lease: None };
         let deletions = empty.into_iter().map(Client::deletion);
         let ops =
             [put].into_iter().chain(checks.clone()).chain(deletions).chain(draft.as_ref().map(Draft::put));
-        match env.metadata.transact(ops.collect()).await {
+        let ops = ops.collect();
+        let written = async {
+            changes.write(&env.metadata, &Op::Check { key: key.clone(), expect }).await?;
+            env.metadata.transact(ops).await
+        };
+        match written.await {
             Ok(versions) => {
+                // A page that stays is deleted by the next owner, or with the managed ledger.
+                _ = unused_pages.clean_up(&env.metadata).await;
+
                 // The first operation wrote the list, and the last one wrote the new ledger's metadata.
-                let mut info = store(env, name, record, version_of_put(versions.first())?);
+                let version = version_of_put(versions.first())?;
+                let mut info =
+                    InfoStore::new(env.metadata.clone(), env.clock.clone(), name, record, pages, version);
                 info.recovered_unused = unused;
                 let draft = match draft {
                     Some(draft) => Some((draft, version_of_put(versions.last())?)),
@@ -184,6 +193,28 @@ async fn take_over(
         }
     }
     Err(MlError::Fenced(name.to_owned()))
+}
+
+/// A record whose ledgers are all closed.
+struct Recovered {
+    record: Record,
+    pages: Pages,
+    unused_pages: PageChanges,
+    /// The empty ledgers that were removed from the record.
+    empty: Vec<LedgerId>,
+}
+
+async fn recover(env: &MlEnv, name: &str, config: &MlConfig, found: &Found) -> Result<Recovered, MlError> {
+    let (mut record, pages) = match &found.record {
+        Some(value) => Pages::read(&env.metadata, name, &value.bytes).await?,
+        None => (Record { incarnation: Some(env.random.next_u64()), ..Record::default() }, Pages::default()),
+    };
+    let mut unused_pages = PageChanges::default();
+    if pages.may_have_unused(found.record.as_ref().map_or(0, |value| value.bytes.len())) {
+        unused_pages = pages.unused(&env.metadata, name).await?;
+    }
+    let empty = recover_open_ledgers(env, config, &mut record).await?;
+    Ok(Recovered { record, pages, unused_pages, empty })
 }
 
 /// Prepares the metadata of a new ledger for appends. Returns `None` if no ledger can be created now.
@@ -228,8 +259,4 @@ async fn recover_open_ledgers(
         }
     }
     Ok(empty)
-}
-
-fn store(env: &MlEnv, name: &str, record: Record, version: Version) -> InfoStore {
-    InfoStore::new(env.metadata.clone(), env.clock.clone(), name, record, version)
 }

@@ -1,6 +1,7 @@
 //! Reads entries across the ledgers of a topic.
 
-use std::sync::Arc;
+use std::ops::Bound;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use magnetar_ledger::{Client, LedgerError, Reader};
@@ -9,7 +10,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 use super::error::MlError;
-use super::ledger_list::LedgerList;
+use super::ledger_list::{LedgerInfo, LedgerList};
+use crate::offload::{ObjectError, ObjectRef, Shape, Tier, is_complete, is_released};
 
 /// Maximum number of closed ledgers whose readers are cached. This usually covers all subscriptions of a
 /// topic that read at different positions. Each reader takes a few hundred bytes.
@@ -36,6 +38,8 @@ pub(super) struct Shared {
     /// Cached readers of closed ledgers, least recently used first.
     cache: Mutex<Vec<Reader>>,
     missing_ledgers: mpsc::Sender<LedgerId>,
+    /// The broker's object stores, if it has any, and the managed ledger's name.
+    pub(super) tier: OnceLock<(Arc<Tier>, String)>,
 }
 
 struct View {
@@ -62,6 +66,7 @@ impl Shared {
                 view: Mutex::new(view),
                 cache: Mutex::default(),
                 missing_ledgers,
+                tier: OnceLock::new(),
             }),
             receiver,
         )
@@ -70,7 +75,7 @@ impl Shared {
     /// Publishes a changed ledger list to the readers. Called when a ledger is added, closed or removed, not
     /// for each entry.
     pub(super) fn set_view(&self, list: LedgerList, open: Vec<Reader>) {
-        self.cache().retain(|reader| list.get(reader.id()).is_some());
+        self.cache().retain(|reader| list.get(reader.id()).is_some_and(|info| !is_released(info)));
         *self.view() = View { list: Arc::new(list), open };
     }
 
@@ -93,7 +98,7 @@ impl Shared {
         Some(reader)
     }
 
-    async fn reader_of(&self, id: LedgerId) -> Result<Reader, MlError> {
+    async fn reader_of(&self, id: LedgerId) -> Result<Reader, LedgerError> {
         if let Some(reader) = self.cached(id) {
             return Ok(reader);
         }
@@ -104,6 +109,40 @@ impl Shared {
         }
         cache.push(reader.clone());
         Ok(reader)
+    }
+
+    /// Reads from the bookies while they have the ledger, and otherwise from its objects. The objects also serve a read
+    /// that fails on the bookies, as one does when the ledger is released meanwhile.
+    async fn read_either<T, F: Future<Output = Result<T, ObjectError>>>(
+        &self,
+        at: Position,
+        on_bookies: impl Future<Output = Result<T, LedgerError>>,
+        in_objects: impl FnOnce(Arc<Tier>, ObjectRef, Shape) -> F,
+    ) -> Result<T, MlError> {
+        let ledger = at.ledger_id;
+        let mut list = self.view().list.clone();
+        if !is_released(list.get(ledger).ok_or(LedgerError::NoSuchLedger(ledger))?) {
+            let error = match on_bookies.await {
+                Ok(read) => return Ok(read),
+                Err(error) => error,
+            };
+            self.on_failed(ledger, &error).await;
+            list = self.view().list.clone();
+            if !list.get(ledger).is_some_and(is_complete) {
+                return Err(error.into());
+            }
+        }
+        let info = list.get(ledger).expect("the ledger was found above");
+        let unreadable = |reason: String| LedgerError::Unreadable { ledger, entry: at.entry_id, reason };
+        let no_store = || unreadable("the ledger is offloaded, and this broker has no --object-store".into());
+        let (tier, name) = self.tier.get().ok_or_else(no_store)?;
+        let streaming = || unreadable("Pulsar's streaming offload format is not supported".into());
+        let object = objects_of(ledger, info).ok_or_else(streaming)?;
+        let read = Box::pin(in_objects(Arc::clone(tier), object, Shape::of(info))).await;
+        if !matches!(read, Err(ObjectError::Unavailable(_))) {
+            tier.note_unreadable(name, ledger, read.is_err());
+        }
+        Ok(read.map_err(|error| unreadable(error.to_string()))?)
     }
 
     /// Handles a failed read: evicts the cached reader, and reports the ledger if no bookie stores it.
@@ -169,12 +208,11 @@ impl MlReader {
     /// Returns the size in bytes of a ledger up to and including the entry at `position`, which must be
     /// confirmed. Cancel-safe.
     pub async fn length_at(&self, position: Position) -> Result<u64, MlError> {
-        let reader = self.shared.reader_of(position.ledger_id).await?;
-        let length = reader.length_at(position.entry_id).await;
-        if let Err(error) = &length {
-            self.shared.on_failed(position.ledger_id, error).await;
-        }
-        Ok(length?)
+        let Position { ledger_id: id, entry_id: entry } = position;
+        let on_bookies = async { self.shared.reader_of(id).await?.length_at(entry).await };
+        let in_objects =
+            |tier: Arc<Tier>, object, shape| async move { tier.length_at(&object, shape, entry).await };
+        self.shared.read_either(position, on_bookies, in_objects).await
     }
 
     /// Returns the ledger and the inclusive range of entries to read next.
@@ -196,18 +234,31 @@ impl MlReader {
         Some((first.ledger_id, first.entry_id, EntryId(last)))
     }
 
-    async fn read_ledger(
+    /// Reads consecutive confirmed entries of one ledger, at least one.
+    pub(crate) async fn read_ledger(
         &self,
         id: LedgerId,
         first: EntryId,
         last: EntryId,
         max_bytes: usize,
     ) -> Result<Vec<(EntryId, Bytes)>, MlError> {
-        let reader = self.shared.reader_of(id).await?;
-        let read = reader.read(first, last, max_bytes).await;
-        if let Err(error) = &read {
-            self.shared.on_failed(id, error).await;
-        }
-        Ok(read?)
+        let on_bookies = async { self.shared.reader_of(id).await?.read(first, last, max_bytes).await };
+        let in_objects = |tier: Arc<Tier>, object, shape| async move {
+            let read = tier.read(&object, shape, first, last, max_bytes).await?;
+            let (list, mut ahead) = (self.shared.view().list.clone(), read.ahead);
+            for (next, info) in list.shared((Bound::Excluded(id), Bound::Unbounded)) {
+                let Some(object) = objects_of(*next, info).filter(|_| ahead.blocks > 0 && is_released(info))
+                else {
+                    break;
+                };
+                ahead = tier.read_ahead(object, Shape::of(info), ahead);
+            }
+            Ok(read.entries)
+        };
+        self.shared.read_either(Position::new(id, first), on_bookies, in_objects).await
     }
+}
+
+fn objects_of(id: LedgerId, info: &LedgerInfo) -> Option<ObjectRef> {
+    ObjectRef::of(id, info.offload.as_ref()?)
 }

@@ -18,6 +18,7 @@ use super::idle::Idle;
 use super::info_store::{InfoStore, Recorded};
 use super::ledger_list::{LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
+use super::offloading::{self, Offloader};
 use super::reader::{MlReader, Shared};
 use super::rollover::{self, LedgerUsage};
 use super::tail::{self, NextLedger, Tail, TailEvent};
@@ -81,6 +82,10 @@ pub struct ManagedLedger {
     /// deletion.
     pub(super) trim_missed: bool,
     pub(super) idle: Option<Idle>,
+    /// The state of offloading. It is `None` while the topic does not use an object store, and once it closes.
+    pub(super) offloader: Option<Box<Offloader>>,
+    /// A token that each backup in progress shares. No ledger is deleted meanwhile.
+    pub(super) captures: Arc<()>,
     /// Whether appends are rejected because the managed ledger is being closed, terminated or deleted.
     pub(super) stopping: bool,
     pub(super) failed: Option<MlError>,
@@ -97,6 +102,7 @@ pub(super) enum Step {
     Recorded(Result<Recorded, MlError>),
     Drafted(Result<Draft, LedgerError>),
     LedgerMissing(LedgerId),
+    Offloaded(offloading::Outcome),
 }
 
 impl ManagedLedger {
@@ -117,6 +123,8 @@ impl ManagedLedger {
             pending_deletion: None,
             trim_missed: false,
             idle: None,
+            offloader: None,
+            captures: Arc::default(),
             stopping: false,
             failed: None,
             create_error: None,
@@ -247,14 +255,16 @@ impl ManagedLedger {
     /// Waits for the next internal event. Cancel-safe, because every awaited future is stored in `self` or is
     /// itself cancel-safe, and the caller handles the result without awaiting.
     pub(super) async fn step(&mut self) -> Step {
+        let offloading = self.offloader.as_mut().and_then(|offloader| offloader.waiting_for.as_mut());
         tokio::select! {
             biased;
-            drafted = or_pending(&mut self.creating) => {
+            drafted = or_pending(self.creating.as_mut()) => {
                 self.creating = None;
                 Step::Drafted(drafted)
             }
             recorded = self.info.next(), if self.failed.is_none() => Step::Recorded(recorded),
             Some(ledger) = self.missing_ledgers.recv() => Step::LedgerMissing(ledger),
+            outcome = or_pending(offloading) => Step::Offloaded(outcome),
             event = self.tail.next() => Step::Tail(event),
         }
     }
@@ -269,6 +279,7 @@ impl ManagedLedger {
             Step::Recorded(Ok(recorded)) => self.on_recorded(recorded),
             Step::Recorded(Err(error)) => self.fail(error),
             Step::LedgerMissing(ledger) => self.on_ledger_missing(ledger),
+            Step::Offloaded(outcome) => self.on_offload_outcome(outcome),
         }
     }
 
@@ -277,6 +288,7 @@ impl ManagedLedger {
             return;
         }
         self.tail = Tail::Failed;
+        self.offloader = None;
         (self.creating, self.prepared, self.pending_deletion) = (None, None, None);
         self.failed = Some(error.clone());
         self.events.push_back(MlEvent::Failed(error));
@@ -361,6 +373,7 @@ impl ManagedLedger {
             let writer = self.env.ledgers.begin(*draft, version);
             self.start_using(writer);
         }
+        self.advance_offloading();
     }
 
     pub(super) fn start_using(&mut self, writer: Writer) {
@@ -468,7 +481,7 @@ impl ManagedLedger {
     }
 }
 
-async fn or_pending<T>(future: &mut Option<BoxFuture<'static, T>>) -> T {
+async fn or_pending<T>(future: Option<&mut BoxFuture<'static, T>>) -> T {
     match future {
         Some(future) => future.await,
         None => std::future::pending().await,

@@ -1,5 +1,11 @@
 //! Reads the stored record of a managed ledger without opening or changing the managed ledger.
 
+use super::pages::{self, Pages};
+use crate::offload::{OffloadPolicy, plan};
+use std::collections::BTreeMap;
+
+use magnetar_common::metadata::SharedMetadata;
+
 use super::backlog::{Extent, bytes_after};
 use super::config::Retention;
 use super::error::MlError;
@@ -16,7 +22,20 @@ pub struct StoredLedgers {
 }
 
 impl StoredLedgers {
-    /// Decodes the record of the managed ledger `name`.
+    /// Decodes the record of the managed ledger `name`, and reads the pages to which a long list of ledgers was moved.
+    #[doc(hidden)]
+    pub async fn read(metadata: &SharedMetadata, name: &str, record: &[u8]) -> Result<Self, MlError> {
+        let (Record { list, unused, .. }, _) = Pages::read(metadata, name, record).await?;
+        Ok(Self { list, unused })
+    }
+
+    /// Returns the time at which a ledger is next uploaded or released, in ms since the Unix epoch.
+    #[doc(hidden)]
+    pub fn next_offload(&self, policy: &OffloadPolicy) -> Option<u64> {
+        plan(&self.list, policy, None).due_ms()
+    }
+
+    /// Decodes the record of the managed ledger `name`. Fails if the list of ledgers has grown beyond the record.
     pub fn decode(name: &str, record: &[u8]) -> Result<Self, MlError> {
         let Record { list, unused, .. } = Record::decode(name, record)?;
         Ok(Self { list, unused })
@@ -30,7 +49,13 @@ impl StoredLedgers {
 
     /// Reads the number that distinguishes the managed ledger `name` from earlier ones of that name, if it has one.
     pub fn incarnation(name: &str, record: &[u8]) -> Result<Option<u64>, MlError> {
-        Ok(Record::decode(name, record)?.incarnation)
+        Ok(Record::from_wire(name, pages::split(name, record)?.0)?.incarnation)
+    }
+
+    /// Reads the properties of the managed ledger `name`.
+    #[doc(hidden)]
+    pub fn properties(name: &str, record: &[u8]) -> Result<BTreeMap<String, String>, MlError> {
+        Ok(Record::from_wire(name, pages::split(name, record)?.0)?.properties)
     }
 
     /// Returns the list of ledgers.

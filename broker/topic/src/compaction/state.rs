@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use magnetar_broker_log::cursor::Cursor;
+use magnetar_broker_log::managed_ledger::Capture;
 use magnetar_proto::ids::LedgerId;
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -101,6 +102,13 @@ impl Compaction {
             last: CompactionStatus::default(),
             counts: CompactionStats::default(),
         }
+    }
+
+    /// Adds the cursor and the compacted ledger to a backup. The ids of leftovers would mean other ledgers after a restore.
+    pub(crate) fn capture(&self, capture: &mut Capture) {
+        let mut snapshot = self.cursor.snapshot();
+        snapshot.properties.retain(|(key, _)| !key.starts_with(LEFTOVER));
+        capture.add_cursor(CURSOR, &snapshot, Default::default(), Some(COMPACTED));
     }
 
     pub(crate) fn is_running(&self) -> bool {

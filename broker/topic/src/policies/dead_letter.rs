@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use magnetar_broker_log::offload::OffloadPolicy;
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -58,6 +59,8 @@ pub struct DeadLetterPolicies {
     /// Kafka's cleanup rules, which are unrelated to dead letters. `TopicPolicies` is released with only
     /// public fields and cannot gain one, so `TopicPolicies::cleanup` stores its value here.
     pub(super) cleanup: Cleanup,
+    /// The offload policy, which is here for the same reason. Most topics have none.
+    pub(super) offload: Option<Box<OffloadPolicy>>,
 }
 
 impl DeadLetterPolicies {
@@ -75,6 +78,9 @@ impl DeadLetterPolicies {
                 .filter_map(|(name, value)| Some((name.clone(), parse(value)?)))
                 .collect(),
             cleanup: Cleanup::new(topic),
+            offload: Some(super::offload::read(namespace, topic))
+                .filter(|policy| *policy != OffloadPolicy::MANUAL)
+                .map(Box::new),
         }
     }
 

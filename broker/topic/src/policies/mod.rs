@@ -11,6 +11,7 @@ mod dead_letter;
 pub(crate) mod entry_filters;
 mod grants;
 mod kind;
+pub mod offload;
 mod rate;
 mod read;
 mod source;

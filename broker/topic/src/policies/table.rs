@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{Quorums, Retention};
+use magnetar_broker_log::offload::OffloadPolicy;
 use magnetar_common::topic_name::{Form, TopicName};
 use magnetar_ledger::placement::Isolation;
 use serde_json::{Map, Value};
@@ -14,6 +15,7 @@ use super::cleanup::Cleanup;
 use super::dead_letter::{DEAD_LETTER_POLICY, DeadLetterPolicies};
 use super::entry_filters::ENTRY_FILTERS;
 use super::kind::Kind;
+use super::offload::{DELETION_LAG, OFFLOAD_POLICIES, THRESHOLD_BYTES, THRESHOLD_SECONDS};
 use super::rate::Rate;
 use super::read::{self, Records};
 use super::values::{AgeQuota, Inactive, QuotaAction, ResourceGroup, StorageQuota};
@@ -162,13 +164,20 @@ policies! {
             "dispatcherPauseOnAckStatePersistent", "dispatcherPauseOnAckStatePersistent";
         "subscription_auth_mode", Text, "subscriptionAuthMode", "";
         "properties", Object, "properties", "";
+        OFFLOAD_POLICIES, Object, "offloadPolicies", "offloadPolicies";
+        THRESHOLD_BYTES.property, Object, "offloadThreshold", "";
+        THRESHOLD_SECONDS.property, Object, "offloadThresholdInSeconds", "";
+        DELETION_LAG.property, Object, "offloadDeletionLagMs", "";
     }
 }
 
 impl TopicPolicies {
     /// Returns the policies that apply to the named topic. Inactivity deletion and subscription expiry are
     /// disabled for a segment, because its consumers may still be reading its parent.
-    pub fn of(self, topic: &TopicName) -> Self {
+    pub fn of(mut self, topic: &TopicName) -> Self {
+        if crate::offloading::stays_on_bookies(topic) {
+            self.dead_letters.offload = None;
+        }
         match topic.form() {
             Form::Segment => TopicPolicies { inactive: None, subscription_expiry: None, ..self },
             Form::Regular | Form::Scalable => self,
@@ -194,6 +203,13 @@ impl TopicPolicies {
     /// Returns the retention and compaction rules that Kafka's `cleanup.policy` adds.
     pub fn cleanup(&self) -> Cleanup {
         self.dead_letters.cleanup
+    }
+
+    /// Returns the rules for moving ledgers to an object store.
+    #[doc(hidden)]
+    pub fn offload(&self) -> &OffloadPolicy {
+        static MANUAL: OffloadPolicy = OffloadPolicy::MANUAL;
+        self.dead_letters.offload.as_deref().unwrap_or(&MANUAL)
     }
 
     /// Returns whether the topic is compacted automatically.

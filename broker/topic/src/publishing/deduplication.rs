@@ -97,6 +97,10 @@ impl Deduplication {
         self.durability.delete().await
     }
 
+    pub(crate) fn cursor(&self) -> &Cursor {
+        &self.cursor
+    }
+
     pub(crate) fn durability_mut(&mut self) -> &mut Durability {
         &mut self.durability
     }

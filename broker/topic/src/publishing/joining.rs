@@ -44,7 +44,11 @@ impl Publishing {
     ) -> Result<ProducerReady, TopicError> {
         let name = match request.name.take().filter(|name| !name.is_empty()) {
             Some(given) => given,
-            None => base.env.names.next(),
+            // The names of a restored topic's producers may come from another cluster's generator. Reusing one would make
+            // new messages look like duplicates.
+            None => std::iter::repeat_with(|| base.env.names.next())
+                .find(|name| self.deduplication().is_none_or(|known| known.stored(name).is_none()))
+                .expect("the names never end"),
         };
         let producer = Producer::new(request, origin, name, base.now(), base.now_ms());
         let admission = self.producers.admit(&producer);

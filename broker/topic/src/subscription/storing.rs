@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::cursor::{Cursor, CursorStore, StoredCursor, TakenOver};
+use magnetar_broker_log::managed_ledger::Capture;
 use magnetar_broker_log::managed_ledger::{MlConfig, MlEnv};
 
 use super::Subscriptions;
@@ -41,6 +42,18 @@ impl Subscriptions {
                 durability.write_if_due(&subscription.cursor, &subscription.name, &base.events, now);
                 durability.refuse_overdue(now);
             }
+        }
+    }
+
+    /// Adds the cursors of the durable subscriptions to a backup.
+    pub(crate) fn capture(&self, capture: &mut Capture) {
+        for subscription in self.by_name.values().filter(|subscription| subscription.durability.is_some()) {
+            capture.add_cursor(
+                &subscription.name,
+                &subscription.cursor.snapshot(),
+                BTreeMap::clone(&subscription.properties),
+                None,
+            );
         }
     }
 

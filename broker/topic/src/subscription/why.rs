@@ -172,12 +172,19 @@ impl Subscription {
     }
 
     fn why_of_entries(&self, cx: &Context<'_>) -> Option<Reason> {
+        let list = cx.topic.log.ledgers();
+        let ledger = list.valid_from(self.read_position).ledger_id;
+        let place = if list.get(ledger).is_some_and(|info| info.is_released()) {
+            format!("ledger {ledger} in the object store")
+        } else {
+            "the bookies".to_owned()
+        };
         if let Some(at) = self.reads.deadline() {
             let ms = at.saturating_sub(cx.now).as_millis();
-            return Some(stalled(format!("entries could not be read from the bookies; retrying in {ms} ms")));
+            return Some(stalled(format!("entries could not be read from {place}; retrying in {ms} ms")));
         }
         if self.reads.pending() != (false, false) {
-            return Some(flowing("entries are being read from the bookies"));
+            return Some(flowing(format!("entries are being read from {place}")));
         }
         if self.preparation.as_ref().is_some_and(|preparation| preparation.is_running()) {
             return Some(flowing(

@@ -52,7 +52,7 @@ pub struct ProducerEpoch {
 }
 
 impl ProducerEpoch {
-    /// The bit that separates the ids of named producers from those of idempotent producers, which count up from 0.
+    /// The bit that separates the ids of named producers from those of idempotent producers.
     pub const ID_FLAG: i64 = 1 << 62;
 }
 

@@ -32,7 +32,7 @@ impl Handle {
 }
 
 impl Topic {
-    pub(super) fn end_transaction(
+    pub(crate) fn end_transaction(
         &mut self,
         id: TransactionId,
         outcome: Outcome,

@@ -89,6 +89,12 @@ impl Base {
         self.transactions.as_ref().is_some_and(|transactions| !transactions.table.is_empty())
     }
 
+    /// Returns the transactions that have not ended in the topic, in order, each with its outcome if that is known.
+    pub(crate) fn open_transactions(&self) -> Vec<(TransactionId, Option<Outcome>)> {
+        let open = self.transactions.iter().flat_map(|transactions| &transactions.table.open);
+        open.map(|(id, open)| (*id, open.ending.as_ref().map(|ending| ending.outcome))).collect()
+    }
+
     /// Returns the place just after the last entry that readers may see.
     pub(crate) fn stable_mark(&self) -> MarkDelete {
         let list = self.log.ledgers();

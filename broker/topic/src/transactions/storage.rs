@@ -90,6 +90,10 @@ impl Transactions {
         storage.snapshot_at.get_or_insert(now + SNAPSHOT_DELAY + size_delay);
     }
 
+    pub(crate) fn cursor(&self) -> Option<&Cursor> {
+        self.storage.as_ref().map(|storage| &storage.cursor)
+    }
+
     pub(crate) fn durability_mut(&mut self) -> Option<&mut Durability> {
         self.storage.as_mut().map(|storage| &mut storage.durability)
     }

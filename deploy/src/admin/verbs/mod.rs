@@ -7,6 +7,7 @@ mod bundles;
 mod clusters;
 mod dead_letters;
 mod namespaces;
+mod offload;
 mod permissions;
 mod policies;
 mod resource_groups;
@@ -40,6 +41,7 @@ pub(in crate::admin) const NOUNS: &[Noun] = &[
             namespaces::VERBS,
             policies::POLICIES,
             policies::OTHERS,
+            offload::NAMESPACE_VERBS,
             dead_letters::NAMESPACE_VERBS,
             permissions::NAMESPACE_VERBS,
             scalable_topics::NAMESPACE_VERBS,
@@ -48,7 +50,13 @@ pub(in crate::admin) const NOUNS: &[Noun] = &[
     (
         "topics",
         "Manage topics, their partitions and subscriptions",
-        &[topics::VERBS, subscriptions::VERBS, dead_letters::TOPIC_VERBS, permissions::TOPIC_VERBS],
+        &[
+            topics::VERBS,
+            subscriptions::VERBS,
+            dead_letters::TOPIC_VERBS,
+            offload::TOPIC_VERBS,
+            permissions::TOPIC_VERBS,
+        ],
     ),
     (
         "scalable-topics",

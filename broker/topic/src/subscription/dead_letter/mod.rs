@@ -42,6 +42,12 @@ pub trait StoreElsewhere: Send + Sync + 'static {
         None
     }
 
+    /// Returns the broker's object stores, if it has any.
+    #[doc(hidden)]
+    fn tier(&self) -> Option<std::sync::Arc<magnetar_broker_log::offload::Tier>> {
+        None
+    }
+
     /// Returns the broker's measurements, to which topics add their own.
     #[doc(hidden)]
     fn meters(&self) -> Option<std::sync::Arc<crate::meters::Meters>> {

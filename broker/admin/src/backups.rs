@@ -1,0 +1,152 @@
+//! Serves backups and definitions. A job's response is a stream of JSON lines: its progress every second, and then its
+//! result or its error. The job ends when the client disconnects.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures::future::BoxFuture;
+use futures::{FutureExt, stream};
+use magnetar_broker_core::backup::{self, BackupError, Definitions, Imported, Job, Keep, Manifest};
+use magnetar_common::clock::SharedClock;
+use magnetar_common::topic_name::NamespaceName;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::error::{AdminError, AdminResult};
+use super::extract::{Body, Params};
+use super::routes::Requirement::{Broker, Superuser};
+use super::routes::{get, post};
+use super::{Routes, Service};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route(
+            "/admin/v2/backups",
+            get(Superuser, list).query(&["store"]).post(Superuser, create).query(&["store", "namespace"]),
+        )
+        .route("/admin/v2/backups/verify", post(Superuser, verify).query(&["store", "id"]))
+        .route("/admin/v2/backups/restore", post(Superuser, restore).query(&["store", "id", "namespace"]))
+        .route(
+            "/admin/v2/backups/prune",
+            post(Superuser, prune).query(&["store", "keep", "keepSeconds", "force", "dryRun"]),
+        )
+        .route(backup::PEER_PATH, post(Broker, step))
+        .route("/admin/v2/definitions", get(Superuser, export).query(&["namespace"]).post(Superuser, import))
+}
+
+impl From<BackupError> for AdminError {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Refused(reason) => AdminError::precondition(reason),
+            BackupError::Failed(reason) => AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason),
+        }
+    }
+}
+
+fn job(service: &Service, params: &Params) -> AdminResult<Arc<Job>> {
+    Ok(Arc::new(Job::new(service, params.get("store"))?))
+}
+
+fn namespace(params: &Params) -> AdminResult<Option<NamespaceName>> {
+    Ok(params.get("namespace").map(str::parse).transpose()?)
+}
+
+fn id(params: &Params) -> AdminResult<String> {
+    params
+        .get("id")
+        .map(str::to_owned)
+        .ok_or_else(|| AdminError::bad_request("id must name a backup, or be latest"))
+}
+
+async fn list(service: Service, params: Params) -> AdminResult<Json<Vec<Manifest>>> {
+    Ok(Json(backup::list(&*job(&service, &params)?).await?))
+}
+
+async fn create(service: Service, params: Params) -> AdminResult<Response> {
+    let (job, namespace) = (job(&service, &params)?, namespace(&params)?);
+    Ok(streamed(
+        &service.clock,
+        Arc::clone(&job),
+        async move { backup::create(&job, namespace).await }.boxed(),
+    ))
+}
+
+async fn verify(service: Service, params: Params) -> AdminResult<Response> {
+    let (job, id) = (job(&service, &params)?, id(&params)?);
+    Ok(streamed(&service.clock, Arc::clone(&job), async move { backup::verify(&job, &id).await }.boxed()))
+}
+
+async fn restore(service: Service, params: Params) -> AdminResult<Response> {
+    let (job, id, namespace) = (job(&service, &params)?, id(&params)?, namespace(&params)?);
+    Ok(streamed(
+        &service.clock,
+        Arc::clone(&job),
+        async move { backup::restore(&job, &id, namespace).await }.boxed(),
+    ))
+}
+
+async fn prune(service: Service, params: Params) -> AdminResult<Response> {
+    let number = |name: &str| {
+        let invalid = |_| AdminError::bad_request(format!("{name} must be a whole number"));
+        params.get(name).map(|text| text.parse::<u32>().map_err(invalid)).transpose()
+    };
+    let (newest, seconds) = (number("keep")?, number("keepSeconds")?);
+    if newest.is_none() && seconds.is_none() {
+        return Err(AdminError::bad_request("keep or keepSeconds must say which backups to keep"));
+    }
+    let keep = Keep {
+        newest: newest.unwrap_or(1) as usize,
+        within: Duration::from_secs(seconds.unwrap_or(0).into()),
+        restored: !params.flag("force"),
+        is_dry_run: params.flag("dryRun"),
+    };
+    let job = job(&service, &params)?;
+    Ok(streamed(&service.clock, Arc::clone(&job), async move { backup::prune(&job, keep).await }.boxed()))
+}
+
+async fn step(service: Service, body: Body) -> AdminResult<Json<Value>> {
+    Ok(Json(backup::serve_peer(&service, body.json()?).await?))
+}
+
+async fn export(service: Service, params: Params) -> AdminResult<Json<Definitions>> {
+    Ok(Json(backup::export(&service, namespace(&params)?).await?))
+}
+
+async fn import(service: Service, body: Body) -> AdminResult<Json<Imported>> {
+    Ok(Json(backup::import(&service, body.json()?).await?))
+}
+
+fn streamed<T: Serialize + 'static>(
+    clock: &SharedClock,
+    job: Arc<Job>,
+    work: BoxFuture<'static, Result<T, BackupError>>,
+) -> Response {
+    let last_line = work.map(|outcome| match outcome {
+        Ok(result) => json!({ "result": result }),
+        Err(error) => {
+            tracing::warn!(%error, "a backup job has failed");
+            json!({ "error": error.to_string() })
+        }
+    });
+    // The job has its own task, so that a client that reads slowly does not hold it up. Dropping the handle cancels it.
+    let (task, handle) = last_line.remote_handle();
+    tokio::spawn(task);
+    let lines = stream::unfold(Some((handle, job, Arc::clone(clock))), |state| async move {
+        let (mut handle, job, clock) = state?;
+        let (line, state) = tokio::select! {
+            line = &mut handle => (line, None),
+            () = clock.sleep(PROGRESS_INTERVAL) => {
+                let progress = *job.progress.lock();
+                (json!({ "progress": progress }), Some((handle, job, clock)))
+            }
+        };
+        Some((Ok::<_, Infallible>(format!("{line}\n")), state))
+    });
+    ([(header::CONTENT_TYPE, "application/x-ndjson")], axum::body::Body::from_stream(lines)).into_response()
+}

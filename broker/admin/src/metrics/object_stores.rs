@@ -1,0 +1,59 @@
+//! Exports the metrics of the broker's object stores.
+
+use magnetar_broker_log::offload::Tier;
+use magnetar_common::topic_name::decode;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+type Labels = Vec<(&'static str, String)>;
+
+pub(super) fn register(registry: &mut Registry, tier: &Tier) {
+    let [failing, unreadable] = [(); 2].map(|()| Family::<Labels, Gauge>::default());
+    let [requests, failures, read, written] = [(); 4].map(|()| Family::<Labels, Counter>::default());
+    for store in tier.stores() {
+        let (labels, health) = (vec![("store", store.info.name.clone())], store.health());
+        failing.get_or_create(&labels).set(health.is_failing.into());
+        requests.get_or_create(&labels).inc_by(health.requests);
+        failures.get_or_create(&labels).inc_by(health.failures);
+        read.get_or_create(&labels).inc_by(health.bytes_read);
+        written.get_or_create(&labels).inc_by(health.bytes_written);
+    }
+    for (managed_ledger, ledger) in tier.unreadable() {
+        let topic = match managed_ledger.splitn(4, '/').collect::<Vec<_>>()[..] {
+            [tenant, namespace, scheme, local] => {
+                format!("{scheme}://{tenant}/{namespace}/{}", decode(local).unwrap_or_default())
+            }
+            _ => managed_ledger,
+        };
+        unreadable
+            .get_or_create(&vec![
+                ("topic", topic.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")),
+                ("ledger", ledger.to_string()),
+            ])
+            .set(1);
+    }
+    registry.register(
+        "magnetar_object_store_failing",
+        "1 if the latest request to the object store has failed",
+        failing,
+    );
+    registry.register("magnetar_object_store_requests", "Requests to the object store", requests);
+    registry.register(
+        "magnetar_object_store_failures",
+        "Requests to the object store that failed after their retries",
+        failures,
+    );
+    registry.register("magnetar_object_store_read_bytes", "Bytes that were read from the object store", read);
+    registry.register(
+        "magnetar_object_store_written_bytes",
+        "Bytes that were written to the object store",
+        written,
+    );
+    registry.register(
+        "magnetar_offload_unreadable_ledger",
+        "1 for a ledger whose objects a reader has found missing or damaged",
+        unreadable,
+    );
+}

@@ -1,0 +1,140 @@
+//! Names, writes and reads the objects that describe backups. Each ends with the CRC32C of its name and its content.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use magnetar_broker_log::managed_ledger::TopicImage;
+use magnetar_broker_log::offload::ObjectError;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::checksum::crc32c_parts;
+use prost::Message;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::definitions::Definitions;
+use super::job::{BackupError, CONCURRENCY, Job};
+
+pub(super) const MANIFESTS: &str = "backups/manifests/";
+pub(super) const PARTS: &str = "backups/parts/";
+pub(super) const RESTORED: &str = "backups/restored/";
+
+/// The format of the backups that this release writes. It reads no newer one.
+pub(super) const FORMAT: u32 = 1;
+
+const OBJECT_BYTES_MAX: u64 = 1 << 30;
+
+/// The summary of a complete backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Manifest {
+    pub format: u32,
+    /// The name of the backup. Names sort by the time of their creation.
+    pub id: String,
+    pub cluster: String,
+    /// The only namespace in the backup, or `None` if it has all of them.
+    pub namespace: Option<String>,
+    /// The start of the backup, in ms since the Unix epoch. It has every message that was acknowledged by then.
+    pub started_ms: u64,
+    pub topics: u64,
+    pub bytes: u64,
+    /// The size of the ledgers that no earlier backup had.
+    pub new_bytes: u64,
+    /// A ledger id above all those in the backup.
+    pub(super) ledger_ids_below: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Contents {
+    pub(super) definitions: Definitions,
+    /// The offsets of each protocol's groups, by shard.
+    pub(super) groups: BTreeMap<String, Vec<Vec<Value>>>,
+    /// The name of each topic, by the number of its image.
+    pub(super) topics: BTreeMap<usize, String>,
+}
+
+impl Contents {
+    pub(super) fn topics(&self) -> Result<Vec<(usize, TopicName)>, BackupError> {
+        let parse =
+            |(number, name): (&usize, &String)| Ok((*number, name.parse().map_err(BackupError::failed)?));
+        self.topics.iter().map(parse).collect()
+    }
+}
+
+pub(super) fn contents_name(id: &str) -> String {
+    format!("{PARTS}{id}/contents")
+}
+
+pub(super) fn image_name(id: &str, number: usize) -> String {
+    format!("{PARTS}{id}/{number}")
+}
+
+/// Returns the complete backups in the job's store, oldest first.
+pub async fn list(job: &Job) -> Result<Vec<Manifest>, BackupError> {
+    let read = |id: String| async move { job.manifest(&id).await };
+    stream::iter(job.ids(MANIFESTS).await?).map(read).buffered(CONCURRENCY).try_collect().await
+}
+
+impl Job {
+    /// Returns the sorted names of the objects in a folder.
+    pub(super) async fn ids(&self, folder: &str) -> Result<Vec<String>, BackupError> {
+        let mut ids = Vec::from_iter(
+            self.store.list(folder).await?.into_iter().map(|(name, _)| name[folder.len()..].to_owned()),
+        );
+        ids.sort();
+        Ok(ids)
+    }
+
+    /// Returns the manifest of the backup with this id, or of the newest one if the id is `latest`.
+    pub(super) async fn find(&self, id: &str) -> Result<Manifest, BackupError> {
+        let found = self.ids(MANIFESTS).await?.into_iter().rfind(|known| id == "latest" || known == id);
+        let missing =
+            || format!("store {} has no backup {id:?}; see `magnetar backup list`", self.store.info.name);
+        self.manifest(&found.ok_or_else(|| BackupError::Refused(missing()))?).await
+    }
+
+    async fn manifest(&self, id: &str) -> Result<Manifest, BackupError> {
+        let manifest: Value = self.read_json(&format!("{MANIFESTS}{id}")).await?;
+        if manifest["format"] != FORMAT {
+            return Err(BackupError::Refused(format!("backup {id} has the format of a newer release")));
+        }
+        serde_json::from_value(manifest).map_err(|error| damaged(id, error))
+    }
+
+    pub(super) async fn image(&self, id: &str, number: usize) -> Result<TopicImage, BackupError> {
+        let name = image_name(id, number);
+        TopicImage::decode(self.read(&name).await?).map_err(|error| damaged(&name, error))
+    }
+
+    pub(super) async fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, BackupError> {
+        serde_json::from_slice(&self.read(name).await?).map_err(|error| damaged(name, error))
+    }
+
+    pub(super) async fn write_json(&self, name: &str, value: &impl Serialize) -> Result<(), BackupError> {
+        self.write(name, serde_json::to_vec(value).map_err(BackupError::failed)?).await
+    }
+
+    pub(super) async fn write(&self, name: &str, content: Vec<u8>) -> Result<(), BackupError> {
+        let checksum = Bytes::copy_from_slice(&checksum(name, &content));
+        Ok(self.store.put(name, vec![content.into(), checksum], Vec::new()).await?)
+    }
+
+    async fn read(&self, name: &str) -> Result<Bytes, BackupError> {
+        let object = self.store.get(name, 0..OBJECT_BYTES_MAX).await?;
+        match object.split_last_chunk() {
+            Some((content, stored)) if *stored == checksum(name, content) => {
+                Ok(object.slice(..content.len()))
+            }
+            _ => Err(damaged(name, "it does not match its checksum")),
+        }
+    }
+}
+
+fn checksum(name: &str, content: &[u8]) -> [u8; 4] {
+    crc32c_parts(&[name.as_bytes(), content]).to_be_bytes()
+}
+
+fn damaged(name: &str, reason: impl ToString) -> BackupError {
+    ObjectError::Damaged { name: name.to_owned(), reason: reason.to_string() }.into()
+}

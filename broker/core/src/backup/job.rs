@@ -1,0 +1,165 @@
+//! Holds what all jobs have in common: the store, the progress, retries, and the cluster's lock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_log::managed_ledger::{ImageError, MlEnv};
+use magnetar_broker_log::offload::{ObjectError, Store, Tier};
+use magnetar_common::metadata::{Expect, MetadataError};
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use crate::namespace::StoreError;
+use crate::service::BrokerService;
+
+/// The ephemeral key of the running job that changes a store. Pruning must not delete what a new backup reuses.
+const LOCK: &str = "/magnetar/backup-lock";
+const LOCK_TTL: Duration = Duration::from_secs(10);
+
+/// Number of topics that a job handles concurrently.
+pub(super) const CONCURRENCY: usize = 32;
+
+/// Time for which a step is retried. It outlasts the failover of a broker.
+const RETRY_TIME: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The request cannot succeed until the operator changes something.
+    #[error("{0}")]
+    Refused(String),
+    /// A retry may succeed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl BackupError {
+    pub(super) fn failed(error: impl ToString) -> Self {
+        BackupError::Failed(error.to_string())
+    }
+
+    pub(super) fn about(self, subject: impl std::fmt::Display) -> Self {
+        match self {
+            BackupError::Refused(reason) => BackupError::Refused(format!("{subject}: {reason}")),
+            BackupError::Failed(reason) => BackupError::Failed(format!("{subject}: {reason}")),
+        }
+    }
+}
+
+impl From<ObjectError> for BackupError {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::Unavailable(reason) => BackupError::Failed(reason),
+            error => BackupError::Refused(error.to_string()),
+        }
+    }
+}
+
+impl From<ImageError> for BackupError {
+    fn from(error: ImageError) -> Self {
+        match error {
+            ImageError::Object(error) => error.into(),
+            error => BackupError::failed(error),
+        }
+    }
+}
+
+impl From<MetadataError> for BackupError {
+    fn from(error: MetadataError) -> Self {
+        BackupError::failed(error)
+    }
+}
+
+impl From<StoreError> for BackupError {
+    fn from(error: StoreError) -> Self {
+        BackupError::failed(error)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Progress {
+    pub topics: u64,
+    pub topics_done: u64,
+    /// The size of the ledgers that are done, and of those among them that had to be uploaded.
+    pub bytes: u64,
+    pub new_bytes: u64,
+}
+
+/// One job on the backups of one store.
+pub struct Job {
+    pub(super) service: Arc<BrokerService>,
+    pub(super) tier: Arc<Tier>,
+    pub(super) store: Arc<Store>,
+    pub progress: Mutex<Progress>,
+}
+
+impl Job {
+    /// Selects a store by its name. The name may be omitted if the broker has only one.
+    pub fn new(service: &Arc<BrokerService>, store: Option<&str>) -> Result<Job, BackupError> {
+        let tier = service.tier.clone().ok_or(ObjectError::NoStore)?;
+        let stores = tier.stores();
+        let found =
+            stores.iter().find(|known| store.map_or(stores.len() == 1, |name| name == known.info.name));
+        let store = found.cloned().ok_or_else(|| {
+            let names = Vec::from_iter(stores.iter().map(|store| store.info.name.as_str())).join(", ");
+            BackupError::Refused(format!("choose one of the brokers' object stores with --store: {names}"))
+        })?;
+        Ok(Job { service: Arc::clone(service), tier, store, progress: Mutex::default() })
+    }
+
+    /// Runs `work` while no other job of the cluster holds the lock, and cancels it if the lock is lost.
+    pub(super) async fn exclusively<T>(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = Result<T, BackupError>>,
+    ) -> Result<T, BackupError> {
+        let (metadata, clock) = (&self.service.metadata, &self.service.clock);
+        let lease = metadata.grant_lease(LOCK_TTL).await?;
+        // The lock of a job that was cancelled or killed ends within its time to live.
+        let give_up = clock.now() + LOCK_TTL + LOCK_TTL / 2;
+        loop {
+            match metadata.put_ephemeral(LOCK, name.into(), Expect::Missing, lease.id()).await {
+                Ok(_) => break,
+                Err(MetadataError::Conflict { .. }) if clock.now() < give_up => {
+                    clock.sleep(RETRY_DELAY).await
+                }
+                Err(MetadataError::Conflict { .. }) => {
+                    return Err(BackupError::Refused("another backup, restore or pruning is running".into()));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let outcome = tokio::select! {
+            biased;
+            () = lease.lost() => Err(BackupError::failed("the broker lost its lock in the metadata store; run the command again")),
+            outcome = work => outcome,
+        };
+        lease.revoke().await;
+        outcome
+    }
+}
+
+/// Repeats an idempotent step until it succeeds, is refused, or has failed for [`RETRY_TIME`].
+pub(super) async fn retrying<T, F: Future<Output = Result<T, BackupError>>>(
+    service: &BrokerService,
+    step: impl Fn() -> F,
+) -> Result<T, BackupError> {
+    let mut give_up = None;
+    loop {
+        let outcome = step().await;
+        let now = service.clock.now();
+        if !matches!(outcome, Err(BackupError::Failed(_))) || now >= *give_up.get_or_insert(now + RETRY_TIME)
+        {
+            return outcome;
+        }
+        service.clock.sleep(RETRY_DELAY).await;
+    }
+}
+
+pub(super) fn log_env(service: &BrokerService) -> Result<MlEnv, BackupError> {
+    let ledgers =
+        service.ledgers.clone().ok_or_else(|| BackupError::Refused("the broker has no bookies".into()))?;
+    let (metadata, clock, random) = (service.metadata.clone(), service.clock.clone(), service.random.clone());
+    Ok(MlEnv { ledgers, metadata, clock, random })
+}

@@ -1,0 +1,29 @@
+//! Creates, verifies, restores and prunes backups, and exports and imports definitions.
+//!
+//! ```text
+//! backups/manifests/<id>        written last: a backup exists once its manifest does
+//! backups/parts/<id>/contents   the definitions, the groups' offsets and the names of the topics
+//! backups/parts/<id>/<number>   the image of each topic
+//! backups/ledgers/<topic>/…     the ledgers, which all backups of the store share
+//! backups/restored/<id>         a notice that a cluster reads its ledgers from this backup
+//! ```
+//! The broker that gets an operator's request runs the job, and each topic's owner copies its topic. A job can be
+//! cancelled at any point, and is resumed by running it again.
+
+mod catalog;
+mod copies;
+mod create;
+mod definitions;
+mod job;
+mod peers;
+mod prune;
+mod restore;
+
+pub use catalog::{Manifest, list};
+pub(crate) use copies::Copies;
+pub use create::create;
+pub use definitions::{Definitions, Imported, export, import};
+pub use job::{BackupError, Job, Progress};
+pub use peers::{PEER_PATH, PeerRequest, serve_peer};
+pub use prune::{Keep, Pruned, prune, verify};
+pub use restore::restore;

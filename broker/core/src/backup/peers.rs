@@ -1,0 +1,81 @@
+//! Sends a step of a job to the broker that owns a topic or a shard of groups, and serves such steps.
+
+use std::sync::Arc;
+
+use axum::http::Method;
+use magnetar_common::topic_name::TopicName;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::copies;
+use super::job::{BackupError, Job};
+use crate::protocol::Groups;
+use crate::service::BrokerService;
+
+pub const PEER_PATH: &str = "/admin/v2/backups/step";
+
+/// The status with which a broker reports [`BackupError::Refused`].
+const REFUSED: u16 = 412;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub enum PeerRequest {
+    Copy { store: String, topic: String, image: String },
+    ExportGroups { protocol: String, shard: u32, namespace: Option<String> },
+    ImportGroups { protocol: String, shard: u32, offsets: Vec<Value> },
+}
+
+pub(super) async fn call_owner<T: DeserializeOwned>(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    request: PeerRequest,
+) -> Result<T, BackupError> {
+    let owner = service.serving(topic).await.ok_or_else(|| BackupError::failed("no broker serves it"))?;
+    if owner == service.advertised {
+        return serde_json::from_value(serve_peer(service, request).await?).map_err(BackupError::failed);
+    }
+    let answer = service.call_broker(&owner, Method::POST, PEER_PATH, json!(request).to_string()).await;
+    let answer = answer.map_err(BackupError::failed)?;
+    match answer.status {
+        404 | 405 => {
+            Err(BackupError::Refused(format!("broker {} is too old for backups; upgrade it", owner.http_url)))
+        }
+        REFUSED => answer.json().map_err(|reason| BackupError::Refused(reason).about(&owner.http_url)),
+        _ => answer.json().map_err(BackupError::Failed),
+    }
+}
+
+pub async fn serve_peer(service: &Arc<BrokerService>, request: PeerRequest) -> Result<Value, BackupError> {
+    let invalid = |error: magnetar_common::topic_name::InvalidName| BackupError::Refused(error.to_string());
+    match request {
+        PeerRequest::Copy { store, topic, image } => {
+            if !image.starts_with(super::catalog::PARTS) {
+                return Err(BackupError::Refused("the image is not part of a backup".into()));
+            }
+            Ok(json!(
+                copies::poll(Job::new(service, Some(&store))?, topic.parse().map_err(invalid)?, image)
+                    .await?
+            ))
+        }
+        PeerRequest::ExportGroups { protocol, shard, namespace } => {
+            let namespace = namespace.map(|name| name.parse()).transpose().map_err(invalid)?;
+            let offsets = groups_with(service, &protocol, shard)?.export(service, shard, namespace).await;
+            Ok(offsets.map_err(BackupError::failed)?.into())
+        }
+        PeerRequest::ImportGroups { protocol, shard, offsets } => {
+            let stored = groups_with(service, &protocol, shard)?.import(service, shard, offsets).await;
+            stored.map(|()| Value::Null).map_err(BackupError::failed)
+        }
+    }
+}
+
+pub(super) fn groups_with<'a>(
+    service: &'a BrokerService,
+    protocol: &str,
+    shard: u32,
+) -> Result<&'a dyn Groups, BackupError> {
+    let groups = service.groups_of(protocol).filter(|groups| (shard as usize) < groups.shards().len());
+    groups.ok_or_else(|| {
+        BackupError::Refused(format!("this release has no shard {shard} of {protocol} groups"))
+    })
+}

@@ -1,0 +1,112 @@
+//! Verifies backups, and deletes old ones with the objects that no other backup needs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use magnetar_broker_log::managed_ledger::BACKUP_LEDGERS;
+use magnetar_common::topic_name::TopicName;
+use serde::Serialize;
+
+use super::catalog::{Contents, MANIFESTS, Manifest, PARTS, RESTORED, contents_name, list};
+use super::job::{BackupError, CONCURRENCY, Job, retrying};
+
+/// The backups that pruning keeps. The rules apply separately to the backups of each cluster and of each namespace.
+#[derive(Clone, Copy, Debug)]
+pub struct Keep {
+    pub newest: usize,
+    pub within: Duration,
+    /// Whether to keep the backups that were restored, from which a cluster may still read.
+    pub restored: bool,
+    pub is_dry_run: bool,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Pruned {
+    pub deleted: Vec<String>,
+    /// The backups that are kept only because they were restored.
+    pub in_use: Vec<String>,
+    pub freed_bytes: u64,
+}
+
+/// Reads every object of a backup and checks its checksums.
+pub async fn verify(job: &Job, id: &str) -> Result<Manifest, BackupError> {
+    let manifest = job.find(id).await?;
+    let topics = job.read_json::<Contents>(&contents_name(&manifest.id)).await?.topics()?;
+    job.progress.lock().topics = topics.len() as u64;
+    let id = &manifest.id;
+    let check = |(number, topic): (usize, TopicName)| async move {
+        let attempt = || async {
+            let (name, progress) = (topic.managed_ledger_name(), |bytes| job.progress.lock().bytes += bytes);
+            Ok(job.image(id, number).await?.verify(&name, &job.tier, &job.store, progress).await?)
+        };
+        retrying(&job.service, attempt).await.map_err(|error| error.about(&topic))?;
+        job.progress.lock().topics_done += 1;
+        Ok::<_, BackupError>(())
+    };
+    stream::iter(topics).map(check).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    Ok(manifest)
+}
+
+/// Deletes the backups that `keep` does not cover, and everything that unfinished backups have left.
+pub async fn prune(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
+    job.exclusively("prune", Box::pin(prune_locked(job, keep))).await
+}
+
+async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
+    // The objects are listed first, so that a later upload is never taken for a leftover.
+    let mut objects = job.store.list(PARTS).await?;
+    objects.extend(job.store.list(BACKUP_LEDGERS).await?);
+    let (backups, restored) = (list(job).await?, job.ids(RESTORED).await?);
+    let since_ms = job.service.clock.unix_ms().saturating_sub(keep.within.as_millis() as u64);
+    let (mut pruned, mut needed, mut kept) = (Pruned::default(), BTreeSet::new(), BTreeSet::new());
+    for (at, backup) in backups.iter().enumerate() {
+        let is_alike =
+            |other: &&Manifest| (&other.cluster, &other.namespace) == (&backup.cluster, &backup.namespace);
+        let is_old =
+            backups[at + 1..].iter().filter(is_alike).count() >= keep.newest && backup.started_ms <= since_ms;
+        if is_old && !(keep.restored && restored.contains(&backup.id)) {
+            pruned.deleted.push(backup.id.clone());
+            continue;
+        }
+        pruned.in_use.extend(is_old.then(|| backup.id.clone()));
+        kept.insert(backup.id.as_str());
+        // Nothing is deleted unless every kept backup can be read, because its objects would be unknown.
+        add_ledgers(job, &backup.id, &mut needed).await.map_err(|error| error.about(&backup.id))?;
+    }
+    let is_kept = |name: &str| {
+        name.strip_prefix(PARTS)
+            .and_then(|rest| rest.split_once('/'))
+            .is_some_and(|(id, _)| kept.contains(id))
+    };
+    objects.retain(|(name, _)| !needed.contains(name) && !is_kept(name));
+    pruned.freed_bytes = objects.iter().map(|(_, bytes)| bytes).sum();
+    if keep.is_dry_run {
+        return Ok(pruned);
+    }
+    for id in &pruned.deleted {
+        job.store.delete(&format!("{MANIFESTS}{id}")).await?;
+        job.store.delete(&format!("{RESTORED}{id}")).await?;
+    }
+    let delete = |(name, _): (String, u64)| async move { job.store.delete(&name).await };
+    stream::iter(objects).map(delete).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    Ok(pruned)
+}
+
+/// Adds the names of the objects of a backup's ledgers.
+async fn add_ledgers(job: &Job, id: &str, names: &mut BTreeSet<String>) -> Result<(), BackupError> {
+    let topics = job.read_json::<Contents>(&contents_name(id)).await?.topics()?;
+    job.progress.lock().topics += topics.len() as u64;
+    let read = |(number, topic): (usize, TopicName)| async move {
+        Ok::<_, BackupError>(
+            job.image(id, number).await?.object_names(&topic.managed_ledger_name(), &job.store)?,
+        )
+    };
+    let mut images = stream::iter(topics).map(read).buffer_unordered(CONCURRENCY);
+    while let Some(of_topic) = images.try_next().await? {
+        names.extend(of_topic);
+        job.progress.lock().topics_done += 1;
+    }
+    Ok(())
+}

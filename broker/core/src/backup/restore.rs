@@ -1,0 +1,124 @@
+//! Restores a backup into a cluster whose namespaces of the same names have no topics.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use magnetar_broker_log::managed_ledger::Restored;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_proto::ids::LedgerId;
+use serde_json::json;
+
+use super::catalog::{Contents, Manifest, RESTORED, contents_name};
+use super::definitions::{Existing, namespace_of_key, restore_topic};
+use super::job::{BackupError, CONCURRENCY, Job, log_env, retrying};
+use super::peers::{PeerRequest, call_owner, groups_with};
+
+/// Maximum size of the offsets in one request, which stays below the limit of the admin API.
+const OFFSETS_BYTES_MAX: usize = 512 << 10;
+
+/// Restores a backup, or only one of its namespaces. Topics that an earlier attempt has restored are left as they are.
+pub async fn restore(job: &Job, id: &str, only: Option<NamespaceName>) -> Result<Manifest, BackupError> {
+    job.exclusively("restore", Box::pin(restore_locked(job, id, only.as_ref()))).await
+}
+
+async fn restore_locked(job: &Job, id: &str, only: Option<&NamespaceName>) -> Result<Manifest, BackupError> {
+    let (service, manifest) = (&job.service, job.find(id).await?);
+    let mut contents: Contents = job.read_json(&contents_name(&manifest.id)).await?;
+    let mut topics = contents.topics()?;
+    if let Some(only) = only {
+        topics.retain(|(_, topic)| topic.namespace() == only);
+        contents.definitions.keep_only(only)?;
+        contents
+            .groups
+            .values_mut()
+            .flatten()
+            .for_each(|shard| shard.retain(|offsets| offsets["namespace"] == only.as_str()));
+    }
+    job.progress.lock().topics = topics.len() as u64;
+    let is_resumed = check_target(job, &manifest.id, &contents, &topics).await?;
+    job.write_json(&format!("{RESTORED}{}", manifest.id), &json!({ "cluster": service.config.cluster }))
+        .await?;
+    let ledgers = log_env(service)?.ledgers;
+    ledgers.skip_ids_up_to(LedgerId(manifest.ledger_ids_below)).await.map_err(BackupError::failed)?;
+    // The policies come first, because a topic that is loaded without its retention deletes its messages.
+    contents
+        .definitions
+        .write(service, if is_resumed { Existing::Keep } else { Existing::ReplaceNamespaces })
+        .await?;
+    let id = &manifest.id;
+    let restore = |(number, topic): (usize, TopicName)| async move {
+        let attempt = || async {
+            restore_topic(service, &topic, &job.image(id, number).await?, Some((&job.tier, &job.store))).await
+        };
+        let restored = retrying(service, attempt).await.map_err(|error| error.about(&topic))?;
+        job.progress.lock().topics_done += 1;
+        Ok::<_, BackupError>((restored == Restored::NameTaken).then_some(topic))
+    };
+    let taken: Vec<_> = stream::iter(topics).map(restore).buffer_unordered(CONCURRENCY).try_collect().await?;
+    import_groups(job, contents).await?;
+    match &Vec::from_iter(taken.into_iter().flatten())[..] {
+        [] => Ok(manifest),
+        taken @ [first, ..] => Err(BackupError::Refused(format!(
+            "{} topics were not restored, because clients created them meanwhile, such as {first}; stop the clients, \
+             delete the namespace, and run the restore again",
+            taken.len()
+        ))),
+    }
+}
+
+/// Fails if a namespace of the backup has a topic that does not come from the backup. Returns whether an earlier attempt
+/// has restored topics.
+async fn check_target(
+    job: &Job,
+    id: &str,
+    contents: &Contents,
+    topics: &[(usize, TopicName)],
+) -> Result<bool, BackupError> {
+    let (service, mut existing) = (&job.service, BTreeSet::new());
+    for namespace in
+        BTreeSet::from_iter(contents.definitions.records.keys().filter_map(|key| namespace_of_key(key)))
+    {
+        existing.extend(service.store.stored_topics(&namespace).await?);
+    }
+    let in_use = |topic: &TopicName| {
+        BackupError::Refused(format!(
+            "{topic} exists and does not come from this backup; restore into an empty cluster, or delete namespace {} first",
+            topic.namespace()
+        ))
+    };
+    let present = Vec::from_iter(topics.iter().filter(|(_, topic)| existing.remove(topic)).cloned());
+    if let Some(topic) = existing.first() {
+        return Err(in_use(topic));
+    }
+    let check = |(number, topic): (usize, TopicName)| async move {
+        let name = topic.managed_ledger_name();
+        let is_restored = job.image(id, number).await?.is_restored(&service.metadata, &name).await?;
+        if is_restored { Ok(()) } else { Err(in_use(&topic)) }
+    };
+    let is_resumed = !present.is_empty();
+    stream::iter(present).map(check).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+    Ok(is_resumed)
+}
+
+async fn import_groups(job: &Job, contents: Contents) -> Result<(), BackupError> {
+    let service = &job.service;
+    for (protocol, shards) in contents.groups {
+        for (shard, mut left) in (0..).zip(shards).filter(|(_, offsets)| !offsets.is_empty()) {
+            let groups = groups_with(service, &protocol, shard)?;
+            retrying(service, || async { Ok(groups.create_shards(service).await?) }).await?;
+            let topic = &groups.shards()[shard as usize];
+            while !left.is_empty() {
+                let mut bytes = 0;
+                let fitting = left.iter().rev().take_while(|offsets| {
+                    bytes += offsets.to_string().len();
+                    bytes <= OFFSETS_BYTES_MAX
+                });
+                let offsets = left.split_off(left.len() - fitting.count().max(1));
+                let request = PeerRequest::ImportGroups { protocol: protocol.clone(), shard, offsets };
+                let stored = retrying(service, || call_owner::<()>(service, topic, request.clone())).await;
+                stored.map_err(|error| error.about(format_args!("the offsets of {protocol} groups")))?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,140 @@
+//! Creates a managed ledger and its cursors from an image. The log is not copied: it is read from the backup's objects.
+
+use bytes::Bytes;
+use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
+use magnetar_ledger::{Event, LedgerOptions, Writer};
+use magnetar_proto::checksum::crc32c;
+use magnetar_proto::ids::{EntryId, LedgerId};
+
+use super::config::{MlConfig, MlEnv};
+use super::image::{AttachedLedger, ImageError, TopicImage, in_store};
+use super::info::Record;
+use super::pages::{Encoded, Pages};
+use super::stored::StoredLedgers;
+use crate::cursor::{CursorStore, decode_snapshot};
+use crate::offload::{ObjectError, Store, Tier};
+
+/// The property of a restored managed ledger that identifies its image.
+const ORIGIN_PROPERTY: &str = "magnetar.restored-from";
+
+/// Maximum size of the entries that are written to a restored ledger at a time.
+const WRITE_BYTES: usize = 1 << 20;
+
+/// The effect of [`TopicImage::restore`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restored {
+    Created,
+    /// The managed ledger of the image exists already, perhaps in a later state. It was not changed.
+    Present,
+    /// Another managed ledger has the name. It was not changed.
+    NameTaken,
+}
+
+impl TopicImage {
+    /// Creates the managed ledger `name`, unless it exists. `source` has the image's objects, if it has any. `checks` are
+    /// part of the final transaction. After an error, the call can be repeated.
+    ///
+    /// The caller must first make sure that new ledgers get higher ids than those of the image.
+    pub async fn restore(
+        &self,
+        env: &MlEnv,
+        config: &MlConfig,
+        name: &str,
+        source: Option<(&Tier, &Store)>,
+        checks: Vec<Op>,
+    ) -> Result<Restored, ImageError> {
+        let mut record = Record { owner: env.random.next_u64(), ..Record::decode(name, &self.record)? };
+        let key = layout::managed_ledger(name);
+        // The cursors are listed first. If the record is still missing afterwards, an interrupted restore has left them.
+        let leftovers = CursorStore::list(env, name).await?;
+        if env.metadata.get(&key).await?.is_some() {
+            return Ok(if self.is_restored(&env.metadata, name).await? {
+                Restored::Present
+            } else {
+                Restored::NameTaken
+            });
+        }
+        record.properties.insert(ORIGIN_PROPERTY.into(), self.origin());
+        for cursor in leftovers {
+            CursorStore::remove(env, config, name, cursor).await?;
+        }
+        let source = || source.ok_or(ObjectError::NoStore);
+        for id in Vec::from_iter(record.list.iter().map(|(id, _)| id)) {
+            let (store, info) = (source()?.1, record.list.get_mut(id).expect("the ledger was just listed"));
+            let object = info.offload.as_ref().and_then(|context| in_store(id, context, store));
+            let object = object.ok_or_else(|| ObjectError::NotFound(format!("of ledger {id}")))?;
+            info.offload = Some(object.only_copy(&store.info, env.clock.unix_ms()));
+        }
+        for cursor in &self.cursors {
+            let mut snapshot = decode_snapshot(&cursor.name, &cursor.state)?;
+            if let Some(attached) = &cursor.attached {
+                let id = attached.write_anew(env, config, source()?).await?;
+                let named = snapshot.properties.iter_mut().filter(|(key, _)| *key == attached.property);
+                named.for_each(|(_, value)| *value = id.to_wire());
+            }
+            CursorStore::create_closed(env, config, name, &cursor.name, snapshot, cursor.properties.clone())
+                .await?;
+        }
+        let Encoded { record: value, changes, .. } = Pages::default().encode(name, &record);
+        changes.write(&env.metadata, &Op::Check { key: key.clone(), expect: Expect::Missing }).await?;
+        let put = Op::Put { key: key.clone(), value, expect: Expect::Missing, lease: None };
+        match env.metadata.transact([put].into_iter().chain(checks).collect()).await {
+            Ok(_) => Ok(Restored::Created),
+            Err(MetadataError::Conflict { key: failed }) if failed == key => Ok(Restored::NameTaken),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl TopicImage {
+    /// Returns whether the managed ledger `name` was created from this image.
+    pub async fn is_restored(&self, metadata: &SharedMetadata, name: &str) -> Result<bool, ImageError> {
+        let Some(found) = metadata.get(&layout::managed_ledger(name)).await? else { return Ok(false) };
+        Ok(StoredLedgers::properties(name, &found.bytes)?.get(ORIGIN_PROPERTY) == Some(&self.origin()))
+    }
+
+    fn origin(&self) -> String {
+        format!("{:08x}", crc32c(&self.record))
+    }
+}
+
+impl AttachedLedger {
+    /// Writes the ledger to the bookies, and returns its new id.
+    async fn write_anew(
+        &self,
+        env: &MlEnv,
+        config: &MlConfig,
+        source: (&Tier, &Store),
+    ) -> Result<LedgerId, ImageError> {
+        let custom =
+            self.custom.iter().map(|(key, value)| (key.clone(), Bytes::from(value.clone()))).collect();
+        let writer = env.ledgers.create(LedgerOptions { custom, ..config.ledger_options("", None) }).await?;
+        let id = writer.id();
+        let filled = self.fill(writer, source).await;
+        if filled.is_err() {
+            // The first error is the one to report.
+            _ = env.ledgers.delete(id).await;
+        }
+        filled.map(|()| id)
+    }
+
+    async fn fill(&self, mut writer: Writer, (tier, store): (&Tier, &Store)) -> Result<(), ImageError> {
+        if let Some((object, shape)) = self.objects(store) {
+            let last = EntryId(shape.entries.saturating_sub(1));
+            while writer.last_add_pushed() != Some(last) {
+                let next = writer.last_add_pushed().map_or(EntryId::ZERO, EntryId::next);
+                for (_, entry) in tier.read(&object, shape, next, last, WRITE_BYTES).await?.entries {
+                    writer.append(entry).map_err(|refused| refused.error)?;
+                }
+                while writer.last_add_confirmed() < writer.last_add_pushed() {
+                    if let Event::Failed(error) = writer.next().await {
+                        return Err(error.into());
+                    }
+                }
+            }
+        }
+        writer.close().await?;
+        Ok(())
+    }
+}

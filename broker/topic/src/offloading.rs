@@ -1,0 +1,82 @@
+//! Serves operators' requests about a topic's offloaded ledgers. The managed ledger does the offloading itself.
+
+use magnetar_broker_log::managed_ledger::{ManagedLedger, OffloadStatus};
+use magnetar_broker_log::offload::ObjectError;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+
+use crate::error::TopicError;
+use crate::handle::Handle;
+use crate::stats::TopicStats;
+
+/// Returns whether the topic is one of the brokers' own, which must work while an object store is unavailable.
+pub(crate) fn stays_on_bookies(topic: &TopicName) -> bool {
+    topic.namespace().tenant() == "pulsar" || topic.local().starts_with("__")
+}
+
+pub(crate) fn describe(ml: &ManagedLedger, stats: &mut TopicStats) {
+    let status = ml.offload_status();
+    let offloaded = ml.ledgers().iter().filter(|(_, info)| info.is_offloaded());
+    stats.offloaded_storage_size = offloaded.map(|(_, info)| info.closed_size()).sum();
+    stats.last_offload_ledger_id = status.last_ledger.map_or(0, |id| id.0);
+    stats.last_offload_success_time_stamp = status.succeeded_ms;
+    stats.last_offload_failure_time_stamp = status.failed_ms;
+}
+
+impl Handle {
+    /// Starts the upload of the closed ledgers before `before`, and returns without waiting.
+    #[doc(hidden)]
+    pub async fn offload(&self, before: LedgerId) -> Result<(), TopicError> {
+        if self.name().parse().is_ok_and(|name| stays_on_bookies(&name)) {
+            return Err(TopicError::NotAllowed("a system topic is never offloaded".into()));
+        }
+        self.run_sync(move |topic| {
+            let (tier, store) =
+                (topic.base.env.elsewhere.tier(), topic.base.policies.offload().store.as_deref());
+            let chosen =
+                tier.ok_or(ObjectError::NoStore).and_then(|tier| tier.for_offloading(store).map(drop));
+            chosen.map_err(|error| TopicError::Invalid(error.to_string()))?;
+            let ml = topic.base.log.stored_mut()?;
+            if ml.offload_status().requested.is_some() {
+                return Err(TopicError::Exists("a running offload of the topic".into()));
+            }
+            ml.request_offload(before);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns the progress of offloading, and the first entry that is not in an object store.
+    #[doc(hidden)]
+    pub async fn offload_status(&self) -> Result<(OffloadStatus, Position), TopicError> {
+        self.run_sync(|topic| {
+            let ml = topic.base.log.stored()?;
+            let first =
+                ml.ledgers().iter().find(|(_, info)| !info.is_offloaded() && info.entries() != Some(0));
+            let first = first.map_or(ml.latest().next_position(), |(id, _)| Position::new(id, EntryId::ZERO));
+            Ok((ml.offload_status(), first))
+        })
+        .await
+    }
+
+    /// Removes a ledger whose only copy is in an object store, so that subscriptions continue after it. Its messages
+    /// are lost.
+    #[doc(hidden)]
+    pub async fn give_up_ledger(&self, ledger: LedgerId) -> Result<(), TopicError> {
+        let give_up = self.run_sync(move |topic| {
+            let ml = topic.base.log.stored_mut()?;
+            if !ml.ledgers().get(ledger).is_some_and(|info| info.is_released()) {
+                let reason = format!("ledger {ledger} is not a ledger of the topic that is stored only in an object store");
+                return Err(TopicError::Invalid(reason));
+            }
+            if !ml.give_up(ledger) {
+                return Err(TopicError::NotReady("the topic is being trimmed or backed up; retry".into()));
+            }
+            tracing::warn!(topic = ml.name(), %ledger, "an operator has given this ledger up; its messages are skipped");
+            Ok(())
+        });
+        give_up.await?;
+        // The check first waits until the record is written.
+        self.run(|topic| Box::pin(topic.base.check_owner())).await
+    }
+}

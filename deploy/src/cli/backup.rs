@@ -1,0 +1,261 @@
+//! Implements `magnetar backup`. A broker does the work; this module starts it and shows its progress.
+
+use std::io::{BufRead, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use magnetar_broker_topic::timestamp::iso8601;
+use magnetar_common::text::{printable, size};
+use serde_json::{Map, Value, json};
+
+use super::admin::AdminUrl;
+use super::units;
+use crate::admin::{Output, Rest, encode};
+use crate::login::Login;
+use crate::output::{self, Status};
+
+const BACKUPS: &str = "/admin/v2/backups";
+const DEFINITIONS: &str = "/admin/v2/definitions";
+
+/// Maximum size of the definitions in one request, which stays below the limit of the admin API.
+const REQUEST_BYTES_MAX: usize = 512 << 10;
+
+/// Number of progress reports for each one that is written to a file or a pipe.
+const REPORTS_PER_LINE: usize = 10;
+
+/// Flags of `magnetar backup`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    at: AdminUrl,
+    /// Name of one of the brokers' object stores [default: the only one]
+    #[arg(long, value_name = "NAME", global = true)]
+    store: Option<String>,
+    /// Output format
+    #[arg(long, default_value = "table", global = true)]
+    output: Output,
+    #[command(subcommand)]
+    verb: Verb,
+    #[command(flatten)]
+    login: Login,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Back up messages, positions and definitions while the cluster runs; only new ledgers are uploaded
+    Create {
+        /// Back up only this namespace, written as tenant/namespace
+        #[arg(long)]
+        namespace: Option<String>,
+    },
+    /// List the complete backups in a store
+    List,
+    /// Read a whole backup and check its checksums
+    Verify {
+        /// Name of the backup, or "latest"
+        id: String,
+    },
+    /// Restore a backup into namespaces that have no topics; the messages are then read from the backup
+    Restore {
+        /// Name of the backup, or "latest"
+        id: String,
+        /// Restore only this namespace, written as tenant/namespace
+        #[arg(long)]
+        namespace: Option<String>,
+    },
+    /// Delete old backups, and the ledgers that no other backup needs
+    Prune {
+        /// Number of the newest backups to keep, of the whole cluster and of each namespace [default: 1 with --keep-within]
+        #[arg(long, value_name = "COUNT", required_unless_present = "keep_within")]
+        keep: Option<u32>,
+        /// Also keep all backups that are younger than this (s, m, h, d)
+        #[arg(long, value_parser = age, value_name = "TIME")]
+        keep_within: Option<Duration>,
+        /// Also delete backups that were restored; topics that still read from them lose those messages
+        #[arg(long)]
+        force: bool,
+        /// Show what would be deleted, without deleting it
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Print tenants, namespaces, topics, subscriptions, schemas, policies and grants as JSON, without messages
+    Export {
+        /// Export only this namespace, written as tenant/namespace
+        #[arg(long)]
+        namespace: Option<String>,
+    },
+    /// Create the definitions of an exported file that do not exist yet
+    Import {
+        /// File that `magnetar backup export` has printed
+        file: PathBuf,
+    },
+}
+
+fn age(text: &str) -> Result<Duration, String> {
+    units::any_duration(text).ok_or_else(|| "expected a time such as 12h or 30d".into())
+}
+
+pub(crate) async fn run(args: Args) -> Result<()> {
+    let rest = args.at.rest(&args.login)?;
+    let text = tokio::task::spawn_blocking(move || perform(&rest, args)).await??;
+    output::print(&text)
+}
+
+fn perform(rest: &Rest, args: Args) -> Result<String> {
+    let path = |base: &str, options: &[(&str, Option<String>)]| {
+        let options = options.iter().map(|(name, value)| (*name, value)).chain([("store", &args.store)]);
+        let query = options.filter_map(|(name, value)| Some(format!("{name}={}", encode(value.as_ref()?))));
+        format!("{base}?{}", Vec::from_iter(query).join("&"))
+    };
+    let job = |verb: &str, options: &[(&str, Option<String>)]| {
+        follow(rest, path(&format!("{BACKUPS}{verb}"), options))
+    };
+    let (result, describe): (Value, fn(&Value) -> String) = match args.verb {
+        Verb::Create { namespace } => (job("", &[("namespace", namespace)])?, |backup| {
+            format!("created {}, of which {} are new", summary(backup), size(number(backup, "newBytes")))
+        }),
+        Verb::List => (rest.get(&path(BACKUPS, &[]))?, table),
+        Verb::Verify { id } => {
+            (job("/verify", &[("id", Some(id))])?, |backup| format!("verified {}", summary(backup)))
+        }
+        Verb::Restore { id, namespace } => {
+            (job("/restore", &[("id", Some(id)), ("namespace", namespace)])?, |backup| {
+                format!(
+                    "restored backup {}; keep it, because the topics read their restored messages from it",
+                    text(backup, "id")
+                )
+            })
+        }
+        Verb::Prune { keep, keep_within, force, dry_run } => {
+            let options = [
+                ("keep", keep.map(|count| count.to_string())),
+                ("keepSeconds", keep_within.map(|time| time.as_secs().to_string())),
+                ("force", Some(force.to_string())),
+                ("dryRun", Some(dry_run.to_string())),
+            ];
+            (
+                job("/prune", &options)?,
+                if dry_run {
+                    |result| pruned(result, "would delete")
+                } else {
+                    |result| pruned(result, "deleted")
+                },
+            )
+        }
+        Verb::Export { namespace } => {
+            (rest.get(&path(DEFINITIONS, &[("namespace", namespace)]))?, |all| format!("{all:#}"))
+        }
+        Verb::Import { file } => (import(rest, &file)?, |counts| {
+            format!("created {} definitions, and kept {} that existed", counts["created"], counts["existing"])
+        }),
+    };
+    Ok(if matches!(args.output, Output::Json) { format!("{result:#}") } else { describe(&result) })
+}
+
+/// Starts a job, shows its progress on standard error, and returns its result.
+fn follow(rest: &Rest, path: String) -> Result<Value> {
+    let interrupted =
+        "the connection to the broker ended before the job did; run the command again to resume it";
+    let mut status = Status::default();
+    for (count, line) in rest.post_and_stream(path)?.lines().enumerate() {
+        let mut line: Value = serde_json::from_str(&line.context(interrupted)?).context(interrupted)?;
+        if let Some(error) = line["error"].as_str() {
+            bail!("{error}");
+        }
+        let Some(progress) = line.get("progress") else { return Ok(line["result"].take()) };
+        let report = format!(
+            "{} of {} topics, {}",
+            progress["topicsDone"],
+            progress["topics"],
+            size(number(progress, "bytes"))
+        );
+        status.show(&report);
+        if !std::io::stderr().is_terminal() && count % REPORTS_PER_LINE == REPORTS_PER_LINE - 1 {
+            output::note(&report);
+        }
+    }
+    bail!(interrupted)
+}
+
+fn number(object: &Value, name: &str) -> u64 {
+    object[name].as_u64().unwrap_or(0)
+}
+
+fn text(object: &Value, name: &str) -> String {
+    printable(object[name].as_str().unwrap_or("(all)"))
+}
+
+fn summary(backup: &Value) -> String {
+    format!("backup {}: {} topics, {}", text(backup, "id"), backup["topics"], size(number(backup, "bytes")))
+}
+
+fn table(backups: &Value) -> String {
+    let row = |backup: &Value| {
+        let sizes = ["bytes", "newBytes"].map(|name| size(number(backup, name)));
+        let start = [
+            text(backup, "id"),
+            iso8601(number(backup, "startedMs")),
+            text(backup, "cluster"),
+            text(backup, "namespace"),
+        ];
+        Vec::from_iter(start.into_iter().chain([backup["topics"].to_string()]).chain(sizes))
+    };
+    let head =
+        ["BACKUP", "STARTED", "CLUSTER", "NAMESPACE", "TOPICS", "SIZE", "NEW"].map(String::from).to_vec();
+    let rows = Vec::from_iter([head].into_iter().chain(backups.as_array().into_iter().flatten().map(row)));
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let line = |row: &Vec<String>| {
+        let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:0$}", width(column)));
+        Vec::from_iter(cells).join("  ").trim_end().to_owned()
+    };
+    Vec::from_iter(rows.iter().map(line)).join("\n")
+}
+
+fn pruned(result: &Value, verb: &str) -> String {
+    let ids = |name: &str| {
+        Vec::from_iter(result[name].as_array().into_iter().flatten().filter_map(Value::as_str).map(printable))
+    };
+    let mut lines = Vec::from_iter(ids("deleted").into_iter().map(|id| format!("{verb} backup {id}")));
+    lines.extend(
+        ids("inUse")
+            .into_iter()
+            .map(|id| format!("kept backup {id}, because it was restored and may be in use; see --force")),
+    );
+    lines.push(format!("{verb} {} of objects", size(number(result, "freedBytes"))));
+    lines.join("\n")
+}
+
+/// Imports a file in several requests, with every record after those that it belongs to.
+fn import(rest: &Rest, file: &Path) -> Result<Value> {
+    let read = || anyhow::Ok(serde_json::from_str::<Map<String, Value>>(&crate::text_file::read(file)?)?);
+    let mut head = read().with_context(|| format!("cannot read the definitions in {}", file.display()))?;
+    let mut items = Vec::new();
+    for part in ["records", "topics"] {
+        match head.remove(part) {
+            Some(Value::Object(named)) => {
+                items.extend(named.into_iter().map(|(name, value)| (part, name, value)))
+            }
+            Some(_) => bail!("\"{part}\" in {} must be a JSON object", file.display()),
+            None => {}
+        }
+    }
+    let creates_topic = |key: &str| {
+        key.starts_with("/admin/partitioned-topics/") || key.starts_with("/magnetar/scalable-topics/")
+    };
+    items.sort_by_cached_key(|(part, name, _)| (*part, creates_topic(name), name.clone()));
+    let (mut items, mut created, mut existing) = (items.into_iter().peekable(), 0, 0);
+    loop {
+        let (mut request, mut bytes) = (Value::Object(head.clone()), 0);
+        while let Some((part, name, value)) = items.next_if(|_| bytes < REQUEST_BYTES_MAX) {
+            bytes += name.len() + value.to_string().len();
+            request[part][name] = value;
+        }
+        let counts = rest.post(DEFINITIONS.into(), request)?;
+        created += number(&counts, "created");
+        existing += number(&counts, "existing");
+        if items.peek().is_none() {
+            return Ok(json!({ "created": created, "existing": existing }));
+        }
+    }
+}

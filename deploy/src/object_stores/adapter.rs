@@ -1,0 +1,234 @@
+//! Implements the broker's interface to an object store with a client of the `object_store` crate.
+//!
+//! Requests run on a runtime of their own with a low priority, so that TLS and copying do not delay publishing.
+
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt, TryStreamExt};
+use magnetar_broker_log::offload::{Attributes, ObjectError, ObjectStore, Upload};
+use magnetar_common::text::printable;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{Attribute, Error, MultipartUpload, ObjectMeta, ObjectStoreExt, PutPayload};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+/// The niceness of the threads that run the requests.
+const NICENESS: i32 = 10;
+const THREADS_MAX: usize = 4;
+
+/// Maximum length of an error, which includes the body of the store's response.
+const ERROR_BYTES_MAX: usize = 400;
+
+/// Number of temporary files that are looked for when an object is deleted from a directory.
+const UNFINISHED_FILES_MAX: usize = 16;
+
+type Request<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
+
+/// The credentials of a store, which some servers repeat in their errors.
+#[derive(Default)]
+pub(super) struct Secrets(Vec<String>);
+
+impl Secrets {
+    pub(super) fn add(&mut self, secret: &str) {
+        self.0.extend(Some(secret.to_owned()).filter(|secret| !secret.is_empty()));
+    }
+
+    /// Hides the secrets in a text. The details of an XML error are dropped, because they may quote a platform's token.
+    pub(super) fn hidden(&self, text: &str) -> String {
+        let text = text.split("</Message>").next().unwrap_or(text).to_owned();
+        let text = printable(&self.0.iter().fold(text, |text, secret| text.replace(secret, "(hidden)")));
+        text[..text.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Adapter {
+    client: Arc<dyn object_store::ObjectStore>,
+    /// The folder of all objects, with a final slash unless it is empty.
+    prefix: Arc<str>,
+    /// The path of a store that is a directory.
+    directory: Option<Arc<std::path::Path>>,
+    secrets: Arc<Secrets>,
+    runtime: Handle,
+}
+
+fn runtime() -> io::Result<Handle> {
+    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
+    if let Some(runtime) = RUNTIME.get() {
+        return Ok(runtime.handle().clone());
+    }
+    let threads =
+        std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2).min(THREADS_MAX));
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(threads).thread_name("object-store").enable_all();
+    // On Linux the priority applies to the calling thread only. A refusal is harmless.
+    builder.on_thread_start(|| {
+        _ = cfg!(target_os = "linux").then(|| rustix::process::setpriority_process(None, NICENESS))
+    });
+    let runtime = builder.build()?;
+    Ok(RUNTIME.get_or_init(|| runtime).handle().clone())
+}
+
+impl Adapter {
+    pub(super) fn of_bucket(
+        client: Arc<dyn object_store::ObjectStore>,
+        prefix: &str,
+        secrets: Secrets,
+    ) -> io::Result<Self> {
+        let prefix = if prefix.is_empty() { String::new() } else { format!("{}/", Path::from(prefix)) };
+        Ok(Adapter {
+            client,
+            prefix: prefix.into(),
+            directory: None,
+            secrets: Arc::new(secrets),
+            runtime: runtime()?,
+        })
+    }
+
+    pub(super) fn of_directory(files: LocalFileSystem, path: PathBuf) -> io::Result<Self> {
+        Ok(Adapter {
+            directory: Some(path.into()),
+            ..Adapter::of_bucket(Arc::new(files), "", Secrets::default())?
+        })
+    }
+
+    fn path(&self, name: &str) -> Path {
+        Path::from(format!("{}{name}", self.prefix))
+    }
+
+    fn attributes(&self, attributes: Attributes) -> object_store::Attributes {
+        let kept = attributes.into_iter().filter(|_| self.directory.is_none());
+        kept.map(|(key, value)| {
+            (Attribute::Metadata(key.into()), utf8_percent_encode(&value, CONTROLS).to_string())
+        })
+        .collect()
+    }
+
+    /// Runs a request on the stores' runtime. Dropping the result cancels it.
+    fn run<T: Send + 'static>(
+        &self,
+        request: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Request<'static, T> {
+        let (task, outcome) = request.remote_handle();
+        self.runtime.spawn(task);
+        let secrets = Arc::clone(&self.secrets);
+        outcome
+            .map(move |outcome| {
+                outcome.map_err(|error| ObjectError::Unavailable(secrets.hidden(&error.to_string())))
+            })
+            .boxed()
+    }
+}
+
+/// Turns the error for a missing object into `None`. A missing bucket stays an error where the store says so.
+fn if_found<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error> {
+    match outcome {
+        Err(error @ Error::NotFound { .. }) if !error.to_string().contains("NoSuchBucket") => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+impl ObjectStore for Adapter {
+    fn put<'a>(&'a self, name: &'a str, content: Vec<Bytes>, attributes: Attributes) -> Request<'a, ()> {
+        let (client, path, options) =
+            (Arc::clone(&self.client), self.path(name), self.attributes(attributes).into());
+        self.run(
+            async move { client.put_opts(&path, PutPayload::from_iter(content), options).await.map(drop) },
+        )
+    }
+
+    fn begin<'a>(&'a self, name: &'a str, attributes: Attributes) -> Request<'a, Box<dyn Upload>> {
+        let (store, path, options) = (self.clone(), self.path(name), self.attributes(attributes).into());
+        self.run(async move {
+            let upload = store.client.put_multipart_opts(&path, options).await?;
+            Ok(Box::new(Parts { store, upload: Some(upload) }) as Box<dyn Upload>)
+        })
+    }
+
+    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Request<'a, Bytes> {
+        let (client, path) = (Arc::clone(&self.client), self.path(name));
+        let read = self.run(async move {
+            match if_found(client.get_range(&path, range.clone()).await) {
+                // A range that begins beyond the end of a truncated object is an error that no retry can fix.
+                Err(error) if error.to_string().to_lowercase().contains("range") => {
+                    if client.head(&path).await?.size <= range.start {
+                        Ok(Some(Bytes::new()))
+                    } else {
+                        Err(error)
+                    }
+                }
+                read => read,
+            }
+        });
+        read.map(|read| read?.ok_or_else(|| ObjectError::NotFound(name.to_owned()))).boxed()
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Request<'a, ()> {
+        let (client, path) = (Arc::clone(&self.client), self.path(name));
+        let file = self.directory.as_ref().map(|directory| directory.join(path.as_ref()));
+        self.run(async move {
+            // A write that was killed leaves a numbered file beside its object. Most objects have none.
+            for (file, number) in file.iter().cycle().zip(1..=UNFINISHED_FILES_MAX) {
+                _ = std::fs::remove_file(format!("{}#{number}", file.display()));
+            }
+            if_found(client.delete(&path).await).map(drop)
+        })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<(String, u64)>> {
+        let (store, start) = (self.clone(), format!("{}{prefix}", self.prefix));
+        self.run(async move {
+            let (folder, rest) = start.rsplit_once('/').unwrap_or(("", &start));
+            let folder = Some(Path::from(folder)).filter(|_| !folder.is_empty());
+            let objects = match rest {
+                "" => store.client.list(folder.as_ref()),
+                _ => store.client.list_with_offset(folder.as_ref(), &Path::from(&*start)),
+            };
+            // A bucket lists its objects in order, and a directory does not.
+            let is_match = |object: &ObjectMeta| object.location.as_ref().starts_with(&start);
+            let objects =
+                objects.try_take_while(|object| ready(Ok(store.directory.is_some() || is_match(object))));
+            let named =
+                |object: ObjectMeta| (object.location.as_ref()[store.prefix.len()..].to_owned(), object.size);
+            objects.try_filter(|object| ready(is_match(object))).map_ok(named).try_collect().await
+        })
+    }
+}
+
+struct Parts {
+    store: Adapter,
+    /// The upload, until it is finished.
+    upload: Option<Box<dyn MultipartUpload>>,
+}
+
+impl Upload for Parts {
+    fn add(&mut self, part: Vec<Bytes>) -> Request<'_, ()> {
+        let upload = self.upload.as_mut().expect("an upload is used only until it is finished");
+        // The client of a directory starts its work in this call.
+        let _runtime = self.store.runtime.enter();
+        self.store.run(upload.put_part(PutPayload::from_iter(part)))
+    }
+
+    fn finish(mut self: Box<Self>) -> Request<'static, ()> {
+        self.store.clone().run(async move {
+            self.upload.as_mut().expect("an upload is finished only once").complete().await?;
+            self.upload = None;
+            Ok(())
+        })
+    }
+}
+
+impl Drop for Parts {
+    /// Frees the parts of an abandoned upload. If that fails, only a lifecycle rule of the bucket removes them.
+    fn drop(&mut self) {
+        if let Some(mut upload) = self.upload.take() {
+            self.store.runtime.spawn(async move { upload.abort().await });
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Connects a broker to the object stores that its operator names, through the `object_store` crate.
+//!
+//! The source of credentials is always explicit, and a secret must never appear in an error.
+
+mod adapter;
+mod connect;
+mod location;
+
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use magnetar_broker_log::offload::{Store, Tier, TierSettings};
+use magnetar_common::clock::SharedClock;
+
+use self::location::Location;
+
+#[derive(Clone)]
+pub(crate) struct Settings {
+    /// The values of `--object-store`.
+    pub(crate) stores: Vec<String>,
+    pub(crate) tier: TierSettings,
+}
+
+/// A value may hold a misplaced secret, so none is shown.
+impl std::fmt::Debug for Settings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} object stores", self.stores.len())
+    }
+}
+
+impl Settings {
+    /// Returns the broker's stores, or `None` if it has none. No request is sent, so a broker starts while a store is down.
+    pub(crate) fn connect(&self, clock: &SharedClock) -> anyhow::Result<Option<Arc<Tier>>> {
+        let mut stores: Vec<Store> = Vec::new();
+        for (number, text) in (1..).zip(&self.stores) {
+            let location = Location::parse(text)
+                .with_context(|| format!("value {number} of --object-store is invalid"))?;
+            let name = location.name.clone();
+            let store =
+                connect::connect(location).with_context(|| format!("cannot use object store {name}"))?;
+            ensure!(
+                stores.iter().all(|other| other.info.name != name && other.info.bucket != store.info.bucket),
+                "object store {name} has the name or the bucket of another one; write each as NAME=LOCATION"
+            );
+            stores.push(store);
+        }
+        Ok((!stores.is_empty()).then(|| Tier::new(stores, self.tier, Arc::clone(clock))))
+    }
+}
