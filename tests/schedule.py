@@ -42,6 +42,7 @@ LONG = (
     "chaos::ledger::",
     "journeys::added_bookies",
     "journeys::every_action",
+    "journeys::offloaded",
     "journeys::prometheus",
     "kafka::",
     "limits::etcd_limits::",

@@ -92,3 +92,16 @@ groups:
         annotations:
           summary: "{{ $labels.topic }} has a backlog that is over an hour old"
           description: "Find the cause with: magnetar admin topics why TOPIC SUBSCRIPTION"
+      - alert: MagnetarObjectStoreDown
+        expr: magnetar_object_store_failing > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Requests of broker {{ $labels.instance }} to object store {{ $labels.store }} are failing"
+          description: "Publishing continues, but the bookies fill up and reads of offloaded ledgers wait. The broker's log has the store's error."
+      - alert: MagnetarOffloadedLedgerUnreadable
+        expr: magnetar_offload_unreadable_ledger > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The objects of ledger {{ $labels.ledger }} of {{ $labels.topic }} are missing or damaged"
+          description: "Its readers wait. Put the objects back, or skip its messages with: magnetar admin topics give-up-ledger TOPIC --ledger ID"

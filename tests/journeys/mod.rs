@@ -76,6 +76,16 @@ fn added_bookies_and_brokers_get_their_share() -> Result<()> {
 }
 
 #[test]
+fn offloaded_ledgers_are_read_and_deleted_like_all_others() -> Result<()> {
+    run("offload", etcd::program().and(variable("MAGNETAR_SEAWEEDFS")).map(drop))
+}
+
+#[test]
+fn a_backup_restores_messages_positions_and_definitions() -> Result<()> {
+    run("backup", etcd::program().and(variable("MAGNETAR_SEAWEEDFS")).map(drop))
+}
+
+#[test]
 fn files_and_settings_are_read_as_people_write_them() -> Result<()> {
     run("files", etcd::program().map(drop))
 }

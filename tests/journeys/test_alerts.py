@@ -36,7 +36,7 @@ class Alerts(unittest.TestCase):
         self.on = on = self.enterContext(Stage())
         self.etcd, self.fired = on.etcd(), set()
         self.bookies = [on.bookie(self.etcd, f"b{number}", QUICK) for number in range(3)]
-        on.broker(f"broker {self.etcd} --kafka-port 0 --lease 20")
+        on.broker(f"broker {self.etcd} --kafka-port 0 --lease 20 --object-store store")
         rules = re.sub(r"(age_seconds) > \d+", r"\1 > 2", re.sub(r" +for: .*\n", "", RULES))
         (on.folder / "alerts.yaml").write_text(rules)
         self.write_targets()
@@ -109,6 +109,23 @@ class Alerts(unittest.TestCase):
         on.spawn("client consume damaged -s s")
         self.expect("DamagedEntries")
 
+    def stage_object_store(self):
+        on, store = self.on, self.on.folder / "store"
+        on.admin("topics create-subscription cold -s s")
+        on.admin("topics set-offload-policies cold --size 0 --lag 0")
+        on.send("cold", ["x"])
+        on.admin("topics unload cold")
+        wait_for(lambda: on.admin("topics stats-internal cold")["ledgers"][0].get("bookkeeperDeleted"))
+        next(store.glob("*-index")).unlink()
+        on.spawn("client consume cold -s s")
+        self.expect("OffloadedLedgerUnreadable")
+        store.rename(on.folder / "away")
+        store.write_text("This file makes every request fail.")
+        on.send("cold", ["x"])
+        on.admin("topics unload cold")
+        self.expect("ObjectStoreDown")
+        on.send("cold", ["x"])
+
     def stage_filling_disk(self):
         """Needs the permission to mount a small file system."""
         on = self.on
@@ -130,6 +147,7 @@ class Alerts(unittest.TestCase):
         self.assertLessEqual(self.firing(), {"DiskFilling", "SlowJournal"}, "only this machine's disk may raise an alert")
         self.stage_causes_of_topics()
         self.stage_slowness()
+        self.stage_object_store()
         self.stage_damage()
         self.stage_filling_disk()
         pid = self.bookies[1].pid

@@ -265,15 +265,14 @@ async fn permissions_are_granted_read_and_revoked() {
 async fn unsupported_policies_read_as_unset_and_cannot_be_set() {
     let admin = Admin::start().await;
     for of in ["/admin/v2/namespaces/public/default", "/admin/v2/persistent/public/default/t"] {
-        for policy in ["offloadPolicies", "replicatorDispatchRate"] {
+        for (policy, status, reason) in [
+            ("offloadPolicies", 412, "--object-store"),
+            ("replicatorDispatchRate", 501, "is not part of Magnetar"),
+        ] {
             let path = format!("{of}/{policy}");
             let refused = admin.call("POST", &path, "{}").await;
-            assert_eq!(refused.status, 501, "{path}");
-            assert!(
-                refused.json()["reason"].to_string().contains("is not part of Magnetar"),
-                "{}",
-                refused.body
-            );
+            assert_eq!(refused.status, status, "{path}");
+            assert!(refused.json()["reason"].to_string().contains(reason), "{}", refused.body);
             assert_eq!(admin.get(&path).await.status, 204, "{path}");
             assert_eq!(admin.status("DELETE", &path, Value::Null).await, 204, "{path}");
         }
@@ -477,7 +476,6 @@ async fn unsupported_features_return_a_reason_for_any_body_size() {
         ("POST", "/admin/v3/functions/a/b/c", long.as_str(), "Pulsar Functions are not part of Magnetar"),
         ("GET", "/admin/v3/transactions/coordinatorInternalStats/0", "", "not part of Magnetar"),
         ("GET", "/proxy-stats/connections", "", "not part of Magnetar"),
-        ("POST", "/admin/v2/namespaces/public/default/offloadThreshold", "5", "not part of Magnetar"),
         ("POST", "/admin/v2/clusters/standalone/migrate?migrated=true", "{}", "not part of Magnetar"),
     ] {
         let answer = admin.call(method, path, body).await;

@@ -226,13 +226,15 @@ async fn stats(service: Service, Topic(topic): Topic, params: Params) -> AdminRe
 /// Returns a topic's ledgers and cursors. With `metadata=true`, also returns the bookies that store each
 /// ledger.
 async fn internal_stats(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<Json<Value>> {
-    let stats = targets::load(&service, &topic).await?.internal_stats().await?;
-    let mut stats = serde_json::to_value(stats).map_err(AdminError::internal)?;
-    if params.flag("metadata") {
-        for ledger in stats["ledgers"].as_array_mut().into_iter().flatten() {
-            // The id of a restored ledger may belong to another topic's ledger on the bookies.
-            let id = ledger["ledgerId"].as_i64().and_then(LedgerId::from_wire);
-            let Some(id) = id.filter(|_| ledger["offloaded"] != true) else { continue };
+    let handle = targets::load(&service, &topic).await?;
+    let mut stats = serde_json::to_value(handle.internal_stats().await?).map_err(AdminError::internal)?;
+    let released = handle.released_ledgers().await?;
+    for ledger in stats["ledgers"].as_array_mut().into_iter().flatten() {
+        let Some(id) = ledger["ledgerId"].as_i64().and_then(LedgerId::from_wire) else { continue };
+        if released.contains(&id) {
+            // The id of a restored ledger may belong to another topic's ledger on the bookies, so it has no metadata.
+            ledger["bookkeeperDeleted"] = true.into();
+        } else if params.flag("metadata") {
             // The metadata is `null` for a ledger that was deleted in the meantime.
             let record = service.metadata.get(&ledger_path(id)).await.map_err(StoreError::from)?;
             let record = record.and_then(|record| LedgerMetadata::decode(&record.bytes).ok());

@@ -1,5 +1,7 @@
 //! Serves operators' requests about a topic's offloaded ledgers. The managed ledger does the offloading itself.
 
+use std::collections::BTreeSet;
+
 use magnetar_broker_log::managed_ledger::{ManagedLedger, OffloadStatus};
 use magnetar_broker_log::offload::ObjectError;
 use magnetar_common::topic_name::TopicName;
@@ -42,6 +44,16 @@ impl Handle {
             }
             ml.request_offload(before);
             Ok(())
+        })
+        .await
+    }
+
+    /// Returns the ledgers that are stored only in an object store.
+    #[doc(hidden)]
+    pub async fn released_ledgers(&self) -> Result<BTreeSet<LedgerId>, TopicError> {
+        self.run_sync(|topic| {
+            let ledgers = topic.base.log.stored().into_iter().flat_map(|ml| ml.ledgers().iter());
+            Ok(ledgers.filter(|(_, info)| info.is_released()).map(|(id, _)| id).collect())
         })
         .await
     }

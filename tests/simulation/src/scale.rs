@@ -39,6 +39,7 @@ pub(crate) fn plan(brokers: usize) -> Plan {
         idle_topics: None,
         lost_bookie_delay: Duration::from_secs(10),
         gc_interval: bookie.gc_interval,
+        store: None,
     };
     Plan { cluster, topics: Vec::new(), duration: Duration::ZERO, steps: Vec::new() }
 }

@@ -5,7 +5,6 @@
 
 mod cache;
 mod format;
-#[cfg(any(test, feature = "testing"))]
 mod memory;
 mod object;
 mod plan;
@@ -15,7 +14,6 @@ mod tier;
 mod tombstones;
 mod upload;
 
-#[cfg(any(test, feature = "testing"))]
 pub use memory::MemoryObjects;
 pub(crate) use object::{ObjectRef, Shape, is_borrowed, is_complete, is_released, topic_hash};
 pub use plan::OffloadPolicy;

@@ -76,6 +76,11 @@ impl Cluster {
                 sleep(duration).await;
                 disk.set_free(DISK_BYTES);
             }
+            Fault::StoreOutage { applies_writes, duration } => {
+                *self.objects.failing.lock() = Some(applies_writes);
+                sleep(duration).await;
+                *self.objects.failing.lock() = None;
+            }
             Fault::FailSync { bookie } => {
                 let mut state = self.bookies[bookie].state.lock();
                 state.disk.fail_nth_sync(1);

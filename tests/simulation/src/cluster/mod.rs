@@ -1,6 +1,7 @@
 //! Real brokers and bookies on simulated hosts, with a supervisor that restarts them.
 
 mod faults;
+mod objects;
 mod roles;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -8,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use magnetar_broker::broker::BrokerService;
+use magnetar_broker_log::offload::MemoryObjects;
 use magnetar_common::metadata::MetadataStore;
 use magnetar_common::storage::{MemoryStorage, Unsynced};
 use magnetar_proto::bookkeeper::paths;
@@ -27,6 +29,7 @@ pub(crate) struct Cluster {
     pub(crate) metadata: Arc<MetadataServer>,
     pub(crate) clients: Arc<Host>,
     plan: Arc<Plan>,
+    objects: MemoryObjects,
     brokers: Vec<Arc<Server>>,
     bookies: Vec<Arc<Server>>,
 }
@@ -63,6 +66,7 @@ impl Cluster {
             metadata: MetadataServer::new(world, Host::new("metadata".into(), Ipv4Addr::new(10, 0, 3, 0))),
             clients: Arc::clone(clients),
             plan: Arc::clone(plan),
+            objects: MemoryObjects::default(),
             brokers: (0..plan.cluster.brokers).map(|n| server(Node::Broker(n), "broker", 1, n)).collect(),
             bookies: (0..plan.cluster.bookies).map(|n| server(Node::Bookie(n), "bookie", 2, n)).collect(),
         });
@@ -85,6 +89,11 @@ impl Cluster {
             topics.map(|topic| topic.name().to_string()).collect()
         };
         self.brokers.iter().map(names).collect()
+    }
+
+    /// Returns the names of the objects that belong to no backup.
+    pub(crate) fn offloaded_objects(&self) -> Vec<String> {
+        self.objects.objects.lock().keys().filter(|name| !name.starts_with("backups/")).cloned().collect()
     }
 
     /// Returns the number of tasks in each broker.
@@ -127,7 +136,13 @@ impl Cluster {
         loop {
             let disk = server.state.lock().disk.clone();
             let (environment, metadata) = self.world.environment(&server.host, disk, &self.metadata);
-            let main = roles::run(Arc::clone(&server), Arc::clone(&self.plan), environment, metadata);
+            let main = roles::run(
+                Arc::clone(&server),
+                Arc::clone(&self.plan),
+                environment,
+                metadata,
+                self.objects.clone(),
+            );
             let (process, exit) = self.world.spawn(&server.host, main);
             server.state.lock().process = Some(process);
             if let Ok(Err(error)) = exit.await {

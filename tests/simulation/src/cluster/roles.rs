@@ -8,6 +8,7 @@ use std::time::Duration;
 use magnetar_bookie::simulated::ThreadlessBookie;
 use magnetar_broker::config::{BrokerConfig, KafkaConfig, KafkaPort, Membership};
 use magnetar_broker::service::Broker;
+use magnetar_broker_log::offload::MemoryObjects;
 use magnetar_common::Environment;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_ledger::replication::{AutoRecovery, Settings};
@@ -27,12 +28,14 @@ pub(super) async fn run(
     plan: Arc<Plan>,
     environment: Environment,
     metadata: SharedMetadata,
+    objects: MemoryObjects,
 ) -> Exit {
     magnetar_common::cluster::initialize(&metadata, &*environment.random).await?;
     let ledgers = Client::new(Arc::clone(&metadata), environment.clone(), ClientConfig::default()).await?;
     if let Node::Broker(_) = server.node {
         let config = broker_config(&server, &plan.cluster)?;
-        let broker = Broker::start(config, metadata, ledgers, environment).await?;
+        let tier = plan.cluster.store.map(|store| super::objects::tier(&objects, store, &environment));
+        let broker = Broker::start_with(config, metadata, ledgers, environment, tier).await?;
         server.state.lock().service = Arc::downgrade(broker.service());
         server.terminate.notified().await;
         broker.shutdown().await;

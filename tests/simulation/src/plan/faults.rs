@@ -68,6 +68,11 @@ pub(crate) enum Fault {
         node: Node,
         skew_ms: i64,
     },
+    /// Every request to the object store fails. A write may still take effect.
+    StoreOutage {
+        applies_writes: bool,
+        duration: Duration,
+    },
     /// An operator's rebalance moves ledgers between bookies. Its process is paused once, and is killed after `duration`.
     Rebalance {
         pause_at: Duration,

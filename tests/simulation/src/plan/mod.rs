@@ -52,6 +52,15 @@ pub(crate) struct ClusterPlan {
     pub(crate) idle_topics: Option<Duration>,
     pub(crate) lost_bookie_delay: Duration,
     pub(crate) gc_interval: Duration,
+    pub(crate) store: Option<StorePlan>,
+}
+
+/// The brokers' object store.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StorePlan {
+    pub(crate) latency: Duration,
+    pub(crate) cache_bytes: usize,
+    pub(crate) upload_bytes_per_second: u64,
 }
 
 /// The part of a run in which a step starts.
@@ -108,6 +117,10 @@ pub(crate) enum Action {
     Idle(Duration),
     /// All clocks jump ahead, as if every machine had been suspended. This passes days at no cost.
     Suspend(Duration),
+    /// The namespace of a topic is backed up, deleted and restored.
+    Restore {
+        topic: TopicId,
+    },
     /// All tenants are deleted while their consumers are connected, and are then created again.
     DeleteTenants,
 }

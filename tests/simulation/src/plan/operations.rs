@@ -1,5 +1,7 @@
 //! The operations that administrators and their tools perform.
 
+use std::time::Duration;
+
 use super::StepId;
 
 #[derive(Clone, Debug)]
@@ -9,6 +11,11 @@ pub(crate) enum Operation {
     SplitBundle,
     Trim,
     Compact,
+    /// Lets the namespace offload every closed ledger.
+    Offload {
+        deletion_lag: Duration,
+    },
+    BackUp,
     AddPartition,
     /// Splits, merges or replaces segments of a scalable topic, several times.
     Reshape,

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use magnetar_test_history::Event;
 use tokio::task::JoinSet;
 
+use super::phase;
 use crate::clients::kafka::consumer::Fetcher;
 use crate::clients::{Context, http_producer, kafka, pulsar};
 use crate::dice::Dice;
@@ -38,7 +39,9 @@ impl Tasks {
         for (index, step) in context.plan.steps.iter().enumerate().filter(|(_, step)| wanted(step)) {
             let group = match step.action {
                 Action::Inject(_) | Action::Idle(_) | Action::Suspend(_) => &mut self.faults,
-                Action::Operate { .. } | Action::DeleteTenants => &mut self.operations,
+                Action::Operate { .. } | Action::Restore { .. } | Action::DeleteTenants => {
+                    &mut self.operations
+                }
                 Action::Produce(_) | Action::Transact(_) => &mut self.producers,
                 Action::Read { .. } | Action::Group { .. } => &mut self.readers,
                 Action::Subscribe(_) => &mut self.consumers,
@@ -129,6 +132,7 @@ pub(super) async fn perform(context: &Context, step: &Step) {
             advance_to(now() + time);
             sleep(WAKE_UP_TIME).await;
         }
+        Action::Restore { topic } => _ = phase(context, "a restore", context.restore(dice, topic)).await,
         Action::DeleteTenants => context.delete_tenants().await,
     }
 }

@@ -53,6 +53,7 @@ async fn wait_until_nothing_is_left(context: &Context) -> Option<()> {
     let deadline = now() + PHASE_TIMEOUT;
     loop {
         let mut left = records_of_tenants(context).await;
+        left.extend(context.cluster.offloaded_objects());
         let loaded = context.cluster.loaded_topics().into_iter().flatten();
         left.extend(
             loaded.filter(|topic| topic.contains("tenant-")).map(|topic| format!("{topic} in memory")),

@@ -1,5 +1,6 @@
 //! A client of the admin REST API.
 
+mod backups;
 mod inspection;
 mod lifecycle;
 mod operations;

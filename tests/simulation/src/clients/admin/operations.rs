@@ -29,6 +29,14 @@ impl Context {
             }
             Operation::Trim => ("POST", format!("{partition_path}/trim"), Value::Null),
             Operation::Compact => ("PUT", format!("{partition_path}/compaction"), Value::Null),
+            Operation::Offload { deletion_lag } => {
+                let policies = json!({
+                    "managedLedgerOffloadThresholdInBytes": 0,
+                    "managedLedgerOffloadDeletionLagInMillis": deletion_lag.as_millis() as u64,
+                });
+                ("POST", format!("{namespace}/offloadPolicies"), policies)
+            }
+            Operation::BackUp => return self.back_up(dice, topic).await,
             Operation::AddPartition => {
                 ("POST", format!("{}/partitions", self.topic_path(topic)), json!(plan.partitions + 1))
             }

@@ -5,6 +5,7 @@
 
 mod clients;
 mod faults;
+mod objects;
 mod operations;
 mod transactions;
 
@@ -76,6 +77,7 @@ impl Plan {
         }
         generator.add_faults(deletes_tenants);
         generator.add_rebalance();
+        generator.add_object_store();
         generator.plan
     }
 }
@@ -98,6 +100,7 @@ fn cluster(dice: &Dice) -> ClusterPlan {
         idle_topics: dice.pick(&[None, Some(Duration::from_secs(2))]),
         lost_bookie_delay: Duration::from_secs(dice.pick(&[1, 300])),
         gc_interval: Duration::from_secs(20),
+        store: None,
     }
 }
 

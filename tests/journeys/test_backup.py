@@ -1,0 +1,192 @@
+"""Backups of running systems, restores into empty ones, and copies of a data directory."""
+
+import json
+import os
+import shutil
+import threading
+import unittest
+
+import confluent_kafka as rdkafka
+import pulsar
+import records
+from s3 import S3
+from stage import SOON, Stage, receive, wait_for
+
+KEEP_ALL = "--time -1 --size -1"
+VALUES = [f"value {number}" for number in range(20)]
+
+
+def backup(on, line):
+    return json.loads(on.run(f"backup {line} --output json"))
+
+
+class Writers:
+    """Publishes with Pulsar's client, and commits and aborts Kafka transactions in turn."""
+
+    def __init__(self, on):
+        self.on, self.ids, self.committed, self.stopping = on, [], [], threading.Event()
+        self.threads = [threading.Thread(target=work, daemon=True) for work in (self.publish, self.transact)]
+        for thread in self.threads:
+            thread.start()
+
+    def publish(self):
+        producer = self.on.client.create_producer("shop/eu/orders")
+        while not self.stopping.is_set():
+            self.ids.append(str(producer.send(b"%d" % len(self.ids))))
+
+    def transact(self):
+        producer = rdkafka.Producer(records.settings(self.on) | {"transactional.id": "t"})
+        producer.init_transactions(SOON)
+        while not self.stopping.is_set():
+            for value in (b"aborted", b"%d" % len(self.committed)):
+                producer.begin_transaction()
+                producer.produce("payments", value)
+                producer.flush(SOON)
+                (producer.abort_transaction if value == b"aborted" else producer.commit_transaction)(SOON)
+            self.committed.append(value)
+
+    def go_on(self):
+        """Waits for more of both, and returns how much has been acknowledged."""
+        sent, committed = len(self.ids), len(self.committed)
+        wait_for(lambda: len(self.ids) > sent + 30 and len(self.committed) > committed + 5)
+        return len(self.ids), len(self.committed)
+
+    def stop(self):
+        self.stopping.set()
+        wait_for(lambda: not any(thread.is_alive() for thread in self.threads))
+
+
+class Backups(unittest.TestCase):
+    maxDiff = None
+
+    def standalone(self, store):
+        on = self.enterContext(Stage()).broker(f"standalone --kafka-port 0 {store}")
+        on.admin(f"namespaces set-retention public/default {KEEP_ALL}")
+        return on
+
+    def shop(self, on):
+        on.admin("tenants create shop --allowed-clusters standalone --admin-roles owner")
+        on.admin("namespaces create shop/eu")
+        on.admin(f"namespaces set-retention shop/eu {KEEP_ALL}")
+        on.admin("namespaces grant-permission shop/eu --role clerk --actions consume")
+        on.admin("topics create-subscription shop/eu/orders -s billing")
+        on.admin("topics set-max-producers shop/eu/orders --max-producers 7")
+        on.admin("topics create-partitioned-topic shop/eu/parts --partitions 3")
+        producer = on.client.create_producer("shop/eu/typed", schema=pulsar.schema.StringSchema())
+        producer.send("text")
+        producer.close()
+
+    def definitions(self, on):
+        lines = ["namespaces permissions shop/eu", "namespaces get-retention shop/eu", "topics get-max-producers shop/eu/orders"]
+        lines += ["topics subscriptions shop/eu/orders", "topics get-partitioned-topic-metadata shop/eu/parts"]
+        return [on.admin(line) for line in lines], on.admin("schemas get shop/eu/typed"), on.admin("tenants get shop")["adminRoles"]
+
+    def test_a_standalones_backup_under_load_restores_into_a_cluster(self):
+        store = S3(self.enterContext(Stage())).flag("backups")
+        old = self.standalone(store)
+        self.shop(old)
+        records.create(old, "payments")
+        writers = Writers(old)
+        writers.go_on()
+        billing = old.client.subscribe("shop/eu/orders", "billing")
+        for number, message in enumerate(receive(billing, 20)):
+            if number != 5:
+                billing.acknowledge(message)
+        billing.close()
+        group = records.consumer(old, "g")
+        group.commit(offsets=[rdkafka.TopicPartition("payments", 0, 4)], asynchronous=False)
+        group.close()
+        sent, committed = writers.go_on()
+        backup(old, "create")
+        writers.go_on()
+        writers.stop()
+
+        new = self.enterContext(Stage())
+        etcd = new.etcd()
+        new.bookie(etcd, "b")
+        line = f"broker {etcd} --cluster big --ensemble 1 --write-quorum 1 --ack-quorum 1 --kafka-port 0 {store}"
+        new.broker(line).serve(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        backup(new, "verify latest")
+        backup(new, "restore latest")
+        self.assertEqual(self.definitions(new), self.definitions(old))
+        payments = records.read(new, "payments")
+        self.assertGreaterEqual(len(payments), committed)
+        self.assertEqual(payments, records.read(old, "payments")[: len(payments)])
+        self.assertEqual([value for _, _, value in payments], writers.committed[: len(payments)])
+        group = records.consumer(new, "g")
+        self.assertEqual(group.committed([rdkafka.TopicPartition("payments", 0)], SOON)[0].offset, 4)
+        group.close()
+        new.send("shop/eu/orders", ["new"])
+        billing, found = new.client.subscribe("shop/eu/orders", "billing"), []
+        while (message := billing.receive(SOON * 1000)).data() != b"new":
+            found.append((int(message.data()), str(message.message_id())))
+        self.assertGreaterEqual(found[-1][0], sent - 1)
+        self.assertEqual(found, [(number, writers.ids[number]) for number in [5, *range(20, found[-1][0] + 1)]])
+
+    def test_backups_are_incremental_and_pruning_keeps_what_the_others_need(self):
+        folder = self.enterContext(Stage()).folder
+        on = self.standalone(f"--object-store {folder}")
+        for topic in ("kept", "deleted"):
+            on.send(topic, VALUES)
+            on.admin(f"topics unload {topic}")
+        first = backup(on, "create")
+        on.admin("topics delete deleted")
+        on.send("kept", ["more"])
+        second = backup(on, "create")
+        self.assertEqual(second["bytes"] - second["newBytes"], first["bytes"] // 2)
+        self.assertEqual([listed["id"] for listed in backup(on, "list")], [first["id"], second["id"]])
+        self.assertEqual(backup(on, "prune --keep 1 --dry-run")["deleted"], [first["id"]])
+        self.assertGreater(backup(on, "prune --keep 1")["freedBytes"], first["bytes"] // 2)
+        self.assertIn("restore into an empty cluster", on.attempt("backup restore latest").stderr)
+        other = self.standalone(f"--object-store {folder}")
+        backup(other, "restore latest")
+        self.assertEqual(other.browse("kept"), on.browse("kept"))
+        backup(on, "create")
+        self.assertEqual(backup(on, "prune --keep 1")["inUse"], [second["id"]])
+        other.admin("topics delete kept")
+        for path in (path for path in folder.rglob("*") if path.is_file() and "restored" not in path.parts):
+            intact = path.read_bytes()
+            path.write_bytes(intact[:-1] + bytes([intact[-1] ^ 1]))
+            outcomes = [on.attempt(f"backup verify {name}") for name in (second["id"], "latest")]
+            self.assertTrue(any("damaged" in outcome.stderr for outcome in outcomes), (path, outcomes))
+            path.write_bytes(intact)
+
+    def test_one_namespace_is_restored_beside_others(self):
+        on = self.standalone("--object-store store")
+        self.shop(on)
+        on.send("shop/eu/orders", VALUES, lambda number: {"partition_key": str(number % 2)})
+        on.admin("topics compact shop/eu/orders")
+        wait_for(lambda: on.admin("topics compaction-status shop/eu/orders")["status"] == "SUCCESS")
+        before = self.definitions(on), on.browse("shop/eu/orders")
+        backup(on, "create --namespace shop/eu")
+        on.admin("namespaces delete shop/eu --force")
+        on.send("other", VALUES)
+        backup(on, "restore latest")
+        self.assertEqual(((self.definitions(on), on.browse("shop/eu/orders")), on.payloads("other")), (before, VALUES))
+        reader = on.client.create_reader("shop/eu/orders", pulsar.MessageId.earliest, is_read_compacted=True)
+        self.assertEqual(reader.read_next(SOON * 1000).value().decode(), VALUES[-2])
+
+    def test_definitions_move_as_a_file_without_a_store(self):
+        old, new = self.standalone(""), self.standalone("")
+        self.shop(old)
+        self.assertIn("--object-store", old.attempt("backup create").stderr)
+        (new.folder / "all.json").write_text("\ufeff" + old.run("backup export"), newline="\r\n")
+        self.assertGreater(backup(new, "import all.json")["created"], 0)
+        self.assertEqual(backup(new, "import all.json")["created"], 0)
+        self.assertEqual((self.definitions(new), new.payloads("shop/eu/typed")), (self.definitions(old), []))
+
+    def test_an_inconsistent_copy_of_a_data_directory_is_refused_with_the_cause(self):
+        on = self.standalone("")
+        data, torn = on.folder / "data", on.folder / "torn"
+        shutil.copytree(data, torn)
+        on.send("t", VALUES)
+        on.admin("topics unload t")
+        for name in os.listdir(data):
+            if name.startswith("metadata"):
+                (shutil.copytree(data / name, torn / name, dirs_exist_ok=True) if (data / name).is_dir() else shutil.copy(data / name, torn))
+        self.assertIn("inconsistent copy", on.attempt("standalone --data-dir torn --broker-port 0 --http-port 0").stderr)
+        shutil.copytree(data, on.folder / "idle")
+        on.process.kill()
+        on.process.wait()
+        for folder in ("data", "idle"):
+            self.assertEqual(on.broker(f"standalone --data-dir {folder}").payloads("t"), VALUES)

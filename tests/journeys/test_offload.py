@@ -1,0 +1,282 @@
+"""Tiered storage with a real S3 server, official clients and Apache Pulsar's offloader."""
+
+import os
+import random
+import time
+import unittest
+import uuid
+
+import confluent_kafka as rdkafka
+import pulsar
+import records
+from load import Load
+from s3 import KEY, S3, SECRET
+from stage import SOON, TOPICS, Stage, metric, receive, scrape, wait_for
+
+KILLS = 200 if os.environ.get("MAGNETAR_TEST_FULL") else 6
+ONE_COPY = "--ensemble 1 --write-quorum 1 --ack-quorum 1"
+VALUES = [f"value {number}" for number in range(35)]
+
+
+class Offloading(unittest.TestCase):
+    maxDiff = None
+
+    @classmethod
+    def setUpClass(cls):
+        cls.s3 = S3(cls.enterClassContext(Stage()))
+
+    def setUp(self):
+        self.on, self.folder = self.enterContext(Stage()), uuid.uuid4().hex
+        self.stores = self.s3.flag(self.folder)
+
+    def start(self, flags="--ledger-entries-max 10", grace="1s", is_cluster=True):
+        on = self.on
+        if is_cluster:
+            self.etcd = on.etcd()
+            self.bookie = on.bookie(self.etcd, "b")
+        self.role = f"broker {self.etcd} {ONE_COPY} --lease 3 {flags}" if is_cluster else "standalone"
+        self.role += f" --kafka-port {on.closed_port()} --offload-grace {grace}"
+        self.ports = f"--broker-port {on.closed_port()} --http-port {on.closed_port()}"
+        on.connect(self.serve())
+        on.admin("namespaces set-retention public/default --time -1 --size -1")
+        on.admin("namespaces set-offload-policies public/default --size 0 --lag 0")
+        return on
+
+    def serve(self):
+        return self.on.serve(f"{self.role} {self.stores} --bind 127.0.0.1 {self.ports}")
+
+    def restart(self, meanwhile=lambda: None):
+        self.on.process.terminate()
+        self.on.process.wait()
+        meanwhile()
+        self.on.connect(self.serve())
+
+    def ledgers(self, topic):
+        return [ledger for ledger in self.on.admin(f"topics stats-internal {topic}")["ledgers"] if ledger["entries"]]
+
+    def release(self, topic):
+        """Closes the topic's last ledger, and waits until the bookies have none of its messages."""
+        self.on.admin(f"topics unload {topic}")
+        wait_for(lambda: all(ledger.get("bookkeeperDeleted") for ledger in self.ledgers(topic)), lambda: self.ledgers(topic))
+
+    def stored_ledgers(self, folder=None):
+        """Returns the ledger id in the name of each object."""
+        return sorted(int(name.split("-")[6]) for name in self.s3.objects(folder or self.folder))
+
+    def is_failing(self):
+        return metric(scrape(self.on.process), "magnetar_object_store_failing")
+
+    def test_every_reader_gets_the_same_from_both_tiers(self):
+        on = self.start()
+        on.admin("namespaces remove-offload-policies public/default")
+        on.admin("topics create-subscription t -s s")
+        on.send("t", VALUES)
+
+        def views():
+            reader = on.client.create_reader("t", pulsar.MessageId.earliest)
+            messages = receive_from(reader, len(VALUES))
+            reader.seek(messages[17].publish_timestamp())
+            by_time = reader.read_next(SOON * 1000).data()
+            reader.seek(messages[23].message_id())
+            by_id = reader.read_next(SOON * 1000).data()
+            reader.close()
+            ids = [(str(message.message_id()), message.data()) for message in messages]
+            return ids, by_time, by_id, on.browse("t"), records.read(on, "t"), records.watermarks(on, "t")
+
+        before = views()
+        self.assertEqual(self.s3.objects(self.folder), set())
+        on.admin("topics set-offload-policies t --lag 0")
+        on.admin("topics offload t")
+        wait_for(lambda: on.admin("topics offload-status t")["status"] == "SUCCESS")
+        self.assertEqual([ledger["offloaded"] for ledger in self.ledgers("t")][:3], [True] * 3)
+        self.assertEqual(views(), before)
+        on.admin("topics set-offload-policies t --size 0 --lag 0")
+        self.release("t")
+        self.restart()
+        self.assertEqual(views(), before)
+        self.assertEqual([message.value().decode() for message in receive(on.client.subscribe("t", "s"), 35)], VALUES)
+
+    def test_publishing_and_loading_go_on_while_the_store_fails_and_reads_wait(self):
+        on = self.start()
+        for failure in ("down", 403, 404):
+            topic = f"t{failure}"
+            on.admin(f"topics create-subscription {topic} -s s")
+            on.send(topic, VALUES)
+            self.release(topic)
+            with self.s3.failing(failure):
+                on.admin(f"topics unload {topic}")
+                consumer = on.client.subscribe(topic, "s")
+                on.send(topic, VALUES)
+                wait_for(lambda: self.is_failing() or metric(scrape(on.process), "magnetar_offload_unreadable_ledger"))
+                self.assertRaises(pulsar.Timeout, consumer.receive, 200)
+                on.admin("brokers healthcheck")
+            self.assertEqual([message.value().decode() for message in receive(consumer, 70)], VALUES * 2)
+            wait_for(lambda: not self.is_failing())
+        self.assertNotIn(SECRET, (on.folder / "log").read_text())
+
+    def test_objects_of_deleted_topics_go_although_the_store_was_down_and_the_broker_restarted(self):
+        on = self.start()
+        on.admin("namespaces create public/other")
+        on.admin("namespaces set-retention public/other --time -1 --size -1")
+        on.admin("namespaces set-offload-policies public/other --size 0 --lag 0")
+        for topic in ("t", "public/other/t"):
+            on.send(topic, VALUES)
+            self.release(topic)
+        with self.s3.failing():
+            on.admin("topics delete t")
+            on.admin("namespaces delete public/other --force")
+            self.restart()
+            self.assertEqual(len(self.stored_ledgers()), 16)
+        wait_for(lambda: not self.stored_ledgers(), self.stored_ledgers)
+
+    def test_old_ledgers_are_read_and_deleted_in_the_store_that_they_went_to(self):
+        self.stores += " " + self.s3.flag(f"{self.folder}-new", "new")
+        on = self.start()
+        on.send("t", VALUES)
+        self.release("t")
+        on.admin("topics set-offload-policies t --bucket new")
+        on.send("t", VALUES)
+        self.release("t")
+        self.stores = " ".join([self.s3.flag(f"{self.folder}-new", "new"), self.s3.flag(self.folder, "renamed")])
+        self.restart()
+        both = lambda: (len(self.stored_ledgers()), len(self.stored_ledgers(f"{self.folder}-new")))  # noqa: E731
+        self.assertEqual((both(), on.payloads("t")), ((8, 8), VALUES * 2))
+        on.admin("topics delete t")
+        wait_for(lambda: both() == (0, 0), both)
+
+    def test_a_lost_object_is_named_and_its_ledger_can_be_given_up(self):
+        on = self.start()
+        on.admin("topics create-subscription t -s s")
+        on.send("t", VALUES)
+        self.release("t")
+        lost = self.ledgers("t")[1]["ledgerId"]
+        name = next(name for name in self.s3.objects(self.folder) if name.endswith(f"-ledger-{lost}"))
+        self.s3.ask("DELETE", f"bucket/{self.folder}/{name}")
+        consumer = on.client.subscribe("t", "s")
+        alert = f'magnetar_offload_unreadable_ledger{{topic="persistent://public/default/t",ledger="{lost}"'
+        wait_for(lambda: alert in scrape(on.process))
+        on.admin(f"topics give-up-ledger t --ledger {lost}")
+        self.assertEqual([message.value().decode() for message in receive(consumer, 25)], VALUES[:10] + VALUES[20:])
+        self.assertNotIn(alert, scrape(on.process))
+
+    def test_kafkas_settings_offload_and_one_fetch_serves_cold_and_hot_partitions(self):
+        on = self.start()
+        on.admin("namespaces remove-offload-policies public/default")
+        records.create(on, "k", 51, {"remote.storage.enable": "true", "local.retention.ms": "1", "retention.ms": "-1"})
+        records.produce(on, "k", VALUES[:11], range(50))
+        wait_for(lambda: len(self.stored_ledgers()) == 100, lambda: len(self.stored_ledgers()))
+        wait_for(lambda: self.ledgers("k-partition-49")[0].get("bookkeeperDeleted"))
+        self.restart()
+        records.produce(on, "k", VALUES[:11], [50])
+        expected = [(partition, offset, VALUES[offset].encode()) for partition in range(51) for offset in range(11)]
+        self.assertEqual((records.read(on, "k", range(51)), records.watermarks(on, "k")), (expected, (0, 11)))
+
+    def test_retention_by_size_counts_a_ledger_in_both_tiers_once(self):
+        on = self.start()
+        on.admin("namespaces remove-offload-policies public/default")
+        records.create(on, "k", 1, {"remote.storage.enable": "true", "retention.bytes": "50000"})
+        records.produce(on, "k", ["x" * 1000] * 35)
+        wait_for(lambda: len(self.stored_ledgers()) == 6)
+        self.restart()
+        on.admin("topics trim-topic k-partition-0")
+        self.assertEqual(records.watermarks(on, "k"), (0, 35))
+        records.produce(on, "k", ["x" * 1000] * 65)
+        on.admin("topics trim-topic k-partition-0")
+        wait_for(lambda: records.watermarks(on, "k")[0] >= 40)
+        self.assertGreaterEqual(len(records.read(on, "k")), 45)
+        oldest = self.ledgers("k-partition-0")[0]["ledgerId"]
+        wait_for(lambda: min(self.stored_ledgers()) >= oldest)
+
+    def test_a_topic_with_offloaded_ledgers_is_compacted_and_system_topics_stay_on_bookies(self):
+        on = self.start()
+        offsets = records.consumer(on, "g")
+        on.send("t", VALUES, lambda number: {"partition_key": str(number % 3)})
+        for offset in range(25):
+            offsets.commit(offsets=[rdkafka.TopicPartition("t", 0, offset)], asynchronous=False)
+        offsets.close()
+        self.release("t")
+        on.admin("topics compact t")
+        wait_for(lambda: on.admin("topics compaction-status t")["status"] == "SUCCESS")
+        on.send("t", ["last"])
+        self.release("t")
+        self.restart()
+        reader = on.client.create_reader("t", pulsar.MessageId.earliest, is_read_compacted=True)
+        self.assertEqual([message.value().decode() for message in receive_from(reader, 4)], [*VALUES[-3:], "last"])
+        self.assertEqual(set(self.stored_ledgers()), {ledger["ledgerId"] for ledger in self.ledgers("t")})
+
+    def test_a_topic_that_is_not_in_memory_is_offloaded_when_it_is_due(self):
+        on = self.start("--idle-topics 1s")
+        on.admin("namespaces remove-offload-policies public/default")
+        on.send("t", VALUES)
+        on.admin("topics unload t")
+        on.admin("namespaces set-offload-policies public/default --time 2s --lag 2s")
+        wait_for(lambda: len(self.stored_ledgers()) == 2, seconds=3 * SOON)
+        self.assertEqual(on.payloads("t"), VALUES)
+
+    def test_a_policy_only_chooses_among_the_stores(self):
+        on = self.start(is_cluster=False)
+        on.admin("topics create t")
+        for field, value in [
+            ("managedLedgerOffloadBucket", "elsewhere"),
+            ("s3ManagedLedgerOffloadServiceEndpoint", f"http://127.0.0.1:{on.closed_port()}"),
+            ("s3ManagedLedgerOffloadCredentialSecret", SECRET),
+        ]:
+            for path in ("/admin/v2/namespaces/public/default", f"{TOPICS}/t"):
+                answer = on.open(f"{path}/offloadPolicies", {field: value})
+                self.assertEqual((answer.status, SECRET in answer.read().decode()), (412, False), field)
+        shown = on.text("/admin/v2/brokers/configuration/runtime") + on.text("/admin/v2/namespaces/public/default")
+        self.assertNotIn(SECRET, shown + (on.folder / "log").read_text())
+
+    @unittest.skipUnless(os.environ.get("MAGNETAR_OFFLOADER") and os.environ.get("MAGNETAR_JAVA"), "tests/run sets it up")
+    def test_apaches_offloader_reads_our_objects_and_we_read_its(self):
+        on = self.start(is_cluster=False)
+        values = [random.randbytes(random.choice([1, 100, 200_000])) for _ in range(300)]
+        on.send("t", values)
+        self.release("t")
+        self.assertGreater(self.ledgers("t")[0]["size"], 8 << 20, "the upload must have several parts")
+        ours = min(self.s3.objects(self.folder))
+        theirs = f"{uuid.uuid4()}{ours[36:]}"
+
+        def let_apache_rewrite_the_objects():
+            for suffix in ("", "-index"):
+                self.s3.move(f"{self.folder}/{ours}{suffix}", ours + suffix)
+            java = os.environ["MAGNETAR_JAVA"]
+            arguments = f"{os.environ['MAGNETAR_OFFLOADER']} {self.s3.endpoint} bucket {ours.split('-')[6]} {ours[:36]} {theirs[:36]}"
+            line = f"-cp {java}/classes:{java}/lib/* magnetar.Offloader {arguments}"
+            self.assertIn("copied 300 entries", on.run(line, program="java", ACCESS_KEY_ID=KEY, ACCESS_KEY_SECRET=SECRET))
+            for suffix in ("", "-index"):
+                self.s3.move(theirs + suffix, f"{self.folder}/{ours}{suffix}")
+
+        self.restart(let_apache_rewrite_the_objects)
+        self.assertTrue([value for _, _, value in records.read(on, "t")] == values)
+
+    def test_kills_lose_no_message_and_leave_no_orphaned_object(self):
+        on = self.start(grace="5s")
+        topics = ["a", "b", "c"]
+        load = Load(on, topics, padding=2_000)
+        for kill in range(KILLS):
+            # Each kill comes at another step of an upload.
+            count, end = len(self.stored_ledgers()), time.monotonic() + SOON
+            wait_for(lambda: len(self.stored_ledgers()) > count or time.monotonic() > end)  # noqa: B023
+            load.flows(random.randrange(20))
+            if kill % 4 == 3:
+                self.bookie.kill()
+                self.bookie.wait()
+                self.bookie = on.bookie(self.etcd, "b")
+            else:
+                on.process.kill()
+                on.process.wait()
+                on.process = self.serve()
+        load.finish()
+        for topic in topics:
+            self.release(topic)
+        self.restart()
+        read = {int(value) for topic in topics for _, _, value in records.read(on, topic)}
+        self.assertEqual(read, set(range(load.sent)))
+        listed = sorted(2 * [ledger["ledgerId"] for topic in topics for ledger in self.ledgers(topic)])
+        wait_for(lambda: self.stored_ledgers() == listed, lambda: set(self.stored_ledgers()) ^ set(listed))
+        print(f"{KILLS} kills, {load.sent} messages, {len(listed)} objects")
+
+
+def receive_from(reader, count):
+    return [reader.read_next(SOON * 1000) for _ in range(count)]

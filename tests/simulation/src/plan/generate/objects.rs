@@ -1,0 +1,42 @@
+//! Draws a cluster's object store, with the offloading, the backups and the outages that involve it.
+
+use std::time::Duration;
+
+use super::Generator;
+use crate::plan::{Action, Fault, Operation, Stage, StorePlan};
+
+impl Generator {
+    pub(super) fn add_object_store(&mut self) {
+        if !self.dice.percent(40) {
+            return;
+        }
+        self.plan.cluster.store = Some(StorePlan {
+            latency: self.dice.pick(&[1, 20, 100].map(Duration::from_millis)),
+            cache_bytes: self.dice.pick(&[64 << 10, 16 << 20]),
+            upload_bytes_per_second: self.dice.pick(&[0, 0, 1 << 20]),
+        });
+        for topic in 0..self.plan.topics.len() {
+            if self.dice.percent(80) {
+                let operation =
+                    Operation::Offload { deletion_lag: self.dice.millis(0..=self.dice.pick(&[0, 10_000])) };
+                self.add(Stage::Turbulence, self.any_time() / 4, Action::Operate { topic, operation });
+            }
+            for _ in 0..self.dice.pick(&[0, 0, 1, 2]) {
+                self.add(
+                    Stage::Turbulence,
+                    self.any_time(),
+                    Action::Operate { topic, operation: Operation::BackUp },
+                );
+            }
+        }
+        for _ in 0..self.dice.pick(&[0, 1, 3]) {
+            let duration = self.dice.millis(0..=self.dice.pick(&[500, 25_000]));
+            let fault = Fault::StoreOutage { applies_writes: self.dice.percent(50), duration };
+            self.add(Stage::Turbulence, self.any_time(), Action::Inject(fault));
+        }
+        if self.dice.percent(40) && self.plan.topics.iter().all(|topic| !topic.expires_subscriptions) {
+            let topic = self.dice.index(self.plan.topics.len());
+            self.add(Stage::Idleness, Duration::ZERO, Action::Restore { topic });
+        }
+    }
+}
