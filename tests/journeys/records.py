@@ -16,11 +16,11 @@ def create(on, topic, partitions=1, config=None):
 
 def produce(on, topic, values, partitions=(0,)):
     """Sends each value to each partition, in a batch of its own."""
-    producer, errors = rdkafka.Producer(settings(on) | {"enable.idempotence": True, "batch.num.messages": 1}), []
+    producer, errors = rdkafka.Producer(settings(on) | {"enable.idempotence": True, "linger.ms": 0}), []
     for value in values:
         for partition in partitions:
             producer.produce(topic, value, partition=partition, on_delivery=lambda error, _: errors.append(error))
-    assert producer.flush(SOON) == 0 and not any(errors), errors
+        assert producer.flush(SOON) == 0 and not any(errors), errors
 
 
 def consumer(on, group="unused"):

@@ -12,6 +12,7 @@ import records
 from s3 import S3
 from stage import SOON, Stage, receive, wait_for
 
+ORDERS = "/admin/v2/persistent/shop/eu/orders"
 KEEP_ALL = "--time -1 --size -1"
 VALUES = [f"value {number}" for number in range(20)]
 
@@ -70,16 +71,16 @@ class Backups(unittest.TestCase):
         on.admin(f"namespaces set-retention shop/eu {KEEP_ALL}")
         on.admin("namespaces grant-permission shop/eu --role clerk --actions consume")
         on.admin("topics create-subscription shop/eu/orders -s billing")
-        on.admin("topics set-max-producers shop/eu/orders --max-producers 7")
+        on.text(f"{ORDERS}/maxProducers", 7)
         on.admin("topics create-partitioned-topic shop/eu/parts --partitions 3")
         producer = on.client.create_producer("shop/eu/typed", schema=pulsar.schema.StringSchema())
         producer.send("text")
         producer.close()
 
     def definitions(self, on):
-        lines = ["namespaces permissions shop/eu", "namespaces get-retention shop/eu", "topics get-max-producers shop/eu/orders"]
+        lines = ["namespaces permissions shop/eu", "namespaces get-retention shop/eu", "schemas get shop/eu/typed"]
         lines += ["topics subscriptions shop/eu/orders", "topics get-partitioned-topic-metadata shop/eu/parts"]
-        return [on.admin(line) for line in lines], on.admin("schemas get shop/eu/typed"), on.admin("tenants get shop")["adminRoles"]
+        return [on.admin(line) for line in lines], on.text(f"{ORDERS}/maxProducers"), on.admin("tenants get shop")["adminRoles"]
 
     def test_a_standalones_backup_under_load_restores_into_a_cluster(self):
         store = S3(self.enterContext(Stage())).flag("backups")

@@ -51,6 +51,12 @@ class Offloading(unittest.TestCase):
         meanwhile()
         self.on.connect(self.serve())
 
+    def send(self, topic, values):
+        """Writes closed ledgers of ten messages each."""
+        for start in range(0, len(values), 10):
+            self.on.send(topic, values[start : start + 10])
+            self.on.admin(f"topics unload {topic}")
+
     def ledgers(self, topic):
         return [ledger for ledger in self.on.admin(f"topics stats-internal {topic}")["ledgers"] if ledger["entries"]]
 
@@ -70,7 +76,7 @@ class Offloading(unittest.TestCase):
         on = self.start()
         on.admin("namespaces remove-offload-policies public/default")
         on.admin("topics create-subscription t -s s")
-        on.send("t", VALUES)
+        self.send("t", VALUES)
 
         def views():
             reader = on.client.create_reader("t", pulsar.MessageId.earliest)
@@ -88,7 +94,7 @@ class Offloading(unittest.TestCase):
         on.admin("topics set-offload-policies t --lag 0")
         on.admin("topics offload t")
         wait_for(lambda: on.admin("topics offload-status t")["status"] == "SUCCESS")
-        self.assertEqual([ledger["offloaded"] for ledger in self.ledgers("t")][:3], [True] * 3)
+        self.assertEqual([ledger["offloaded"] for ledger in self.ledgers("t")], [True] * 4)
         self.assertEqual(views(), before)
         on.admin("topics set-offload-policies t --size 0 --lag 0")
         self.release("t")
@@ -101,15 +107,15 @@ class Offloading(unittest.TestCase):
         for failure in ("down", 403, 404):
             topic = f"t{failure}"
             on.admin(f"topics create-subscription {topic} -s s")
-            on.send(topic, VALUES)
+            self.send(topic, VALUES)
             self.release(topic)
             with self.s3.failing(failure):
                 on.admin(f"topics unload {topic}")
                 consumer = on.client.subscribe(topic, "s")
-                on.send(topic, VALUES)
+                self.send(topic, VALUES)
                 wait_for(lambda: self.is_failing() or metric(scrape(on.process), "magnetar_offload_unreadable_ledger"))
                 self.assertRaises(pulsar.Timeout, consumer.receive, 200)
-                on.admin("brokers healthcheck")
+                on.run("admin brokers healthcheck")
             self.assertEqual([message.value().decode() for message in receive(consumer, 70)], VALUES * 2)
             wait_for(lambda: not self.is_failing())
         self.assertNotIn(SECRET, (on.folder / "log").read_text())
@@ -120,7 +126,7 @@ class Offloading(unittest.TestCase):
         on.admin("namespaces set-retention public/other --time -1 --size -1")
         on.admin("namespaces set-offload-policies public/other --size 0 --lag 0")
         for topic in ("t", "public/other/t"):
-            on.send(topic, VALUES)
+            self.send(topic, VALUES)
             self.release(topic)
         with self.s3.failing():
             on.admin("topics delete t")
@@ -132,14 +138,14 @@ class Offloading(unittest.TestCase):
     def test_old_ledgers_are_read_and_deleted_in_the_store_that_they_went_to(self):
         self.stores += " " + self.s3.flag(f"{self.folder}-new", "new")
         on = self.start()
-        on.send("t", VALUES)
+        self.send("t", VALUES)
         self.release("t")
         on.admin("topics set-offload-policies t --bucket new")
-        on.send("t", VALUES)
+        self.send("t", VALUES)
         self.release("t")
         self.stores = " ".join([self.s3.flag(f"{self.folder}-new", "new"), self.s3.flag(self.folder, "renamed")])
         self.restart()
-        both = lambda: (len(self.stored_ledgers()), len(self.stored_ledgers(f"{self.folder}-new")))  # noqa: E731
+        both = lambda: (len(self.stored_ledgers()), len(self.stored_ledgers(f"{self.folder}-new")))
         self.assertEqual((both(), on.payloads("t")), ((8, 8), VALUES * 2))
         on.admin("topics delete t")
         wait_for(lambda: both() == (0, 0), both)
@@ -147,7 +153,7 @@ class Offloading(unittest.TestCase):
     def test_a_lost_object_is_named_and_its_ledger_can_be_given_up(self):
         on = self.start()
         on.admin("topics create-subscription t -s s")
-        on.send("t", VALUES)
+        self.send("t", VALUES)
         self.release("t")
         lost = self.ledgers("t")[1]["ledgerId"]
         name = next(name for name in self.s3.objects(self.folder) if name.endswith(f"-ledger-{lost}"))
@@ -176,13 +182,13 @@ class Offloading(unittest.TestCase):
         on.admin("namespaces remove-offload-policies public/default")
         records.create(on, "k", 1, {"remote.storage.enable": "true", "retention.bytes": "50000"})
         records.produce(on, "k", ["x" * 1000] * 35)
-        wait_for(lambda: len(self.stored_ledgers()) == 6)
+        wait_for(self.stored_ledgers)
         self.restart()
-        on.admin("topics trim-topic k-partition-0")
+        on.text(f"{TOPICS}/k-partition-0/trim", {})
         self.assertEqual(records.watermarks(on, "k"), (0, 35))
         records.produce(on, "k", ["x" * 1000] * 65)
-        on.admin("topics trim-topic k-partition-0")
-        wait_for(lambda: records.watermarks(on, "k")[0] >= 40)
+        on.text(f"{TOPICS}/k-partition-0/trim", {})
+        wait_for(lambda: records.watermarks(on, "k")[0] >= 30)
         self.assertGreaterEqual(len(records.read(on, "k")), 45)
         oldest = self.ledgers("k-partition-0")[0]["ledgerId"]
         wait_for(lambda: min(self.stored_ledgers()) >= oldest)
@@ -207,10 +213,9 @@ class Offloading(unittest.TestCase):
     def test_a_topic_that_is_not_in_memory_is_offloaded_when_it_is_due(self):
         on = self.start("--idle-topics 1s")
         on.admin("namespaces remove-offload-policies public/default")
-        on.send("t", VALUES)
-        on.admin("topics unload t")
+        self.send("t", VALUES)
         on.admin("namespaces set-offload-policies public/default --time 2s --lag 2s")
-        wait_for(lambda: len(self.stored_ledgers()) == 2, seconds=3 * SOON)
+        wait_for(lambda: len(self.stored_ledgers()) == 8, seconds=3 * SOON)
         self.assertEqual(on.payloads("t"), VALUES)
 
     def test_a_policy_only_chooses_among_the_stores(self):

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::BoxFuture;
+use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Value};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
@@ -24,6 +26,28 @@ const UPLOAD_ONLY: OffloadPolicy =
     OffloadPolicy { threshold_bytes: Some(0), deletion_lag: None, ..OffloadPolicy::MANUAL };
 
 type Entries = Vec<(Position, Bytes)>;
+
+/// A clock that does not wait before the retry of a metadata write.
+#[derive(Default)]
+struct Impatient(SystemClock);
+
+impl Clock for Impatient {
+    fn now(&self) -> Duration {
+        self.0.now()
+    }
+
+    fn unix_ms(&self) -> u64 {
+        self.0.unix_ms()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        if duration == checked_put::RETRY_DELAY {
+            tokio::task::yield_now().boxed()
+        } else {
+            self.0.sleep(duration)
+        }
+    }
+}
 
 struct Fixture {
     cluster: Cluster,
@@ -52,6 +76,10 @@ impl Fixture {
 
     async fn open(&self, policy: &OffloadPolicy) -> ManagedLedger {
         with_tier(self.cluster.open(small_ledgers()).await, self.tier(), policy)
+    }
+
+    fn failing_after(&self, left: usize, applies: bool) -> MlEnv {
+        MlEnv { clock: Arc::new(Impatient::default()), ..self.cluster.env_failing_after(left, applies) }
     }
 
     /// Writes closed ledgers of five entries each.
@@ -144,6 +172,8 @@ async fn released_ledgers_leave_the_bookies_and_are_read_from_their_objects() {
     assert_eq!((on.objects().len(), on.cluster.ledgers().await.len()), (6, 0));
     on.check(&entries).await;
     let reader = on.open(&AT_ONCE).await.reader();
+    let first_read = reader.read(entries[0].0, 100, 1 << 20, entries[14].0).await.unwrap();
+    assert_eq!(first_read, entries[..5], "a read must not wait for further objects");
     assert_eq!(reader.length_at(entries[2].0).await.unwrap(), 3 * payload(0).len() as u64);
     on.delete_topic().await;
     on.cluster.stop().await;
@@ -154,13 +184,14 @@ async fn released_ledgers_leave_the_bookies_and_are_read_from_their_objects() {
 async fn a_failed_or_unanswered_write_at_any_step_loses_no_entry_and_leaves_no_object() {
     let on = Fixture::start().await;
     for applies in [false, true] {
-        for left in 0.. {
+        // Opening takes a write, and each ledger takes a claim, a completion and a release.
+        for left in 0..=8 {
             let entries = on.write(2).await;
-            let env = on.cluster.env_failing_after(left, applies);
-            let is_finished = match ManagedLedger::open(env, NAME, small_ledgers()).await {
-                Ok(ml) => run_until(&mut with_tier(ml, on.tier(), &AT_ONCE), is_all_released).await,
-                Err(_) => false,
-            };
+            if let Ok(ml) = ManagedLedger::open(on.failing_after(left, applies), NAME, small_ledgers()).await
+            {
+                let is_finished = run_until(&mut with_tier(ml, on.tier(), &AT_ONCE), is_all_released).await;
+                assert!(applies || left > 5 || !is_finished, "a ledger was released without its record");
+            }
             assert_eq!(
                 read_all(&on.open(&OffloadPolicy::MANUAL).await).await,
                 entries,
@@ -169,10 +200,6 @@ async fn a_failed_or_unanswered_write_at_any_step_loses_no_entry_and_leaves_no_o
             on.release_all().await;
             on.check(&entries).await;
             on.delete_topic().await;
-            if is_finished {
-                assert!(left >= 6, "each ledger takes a claim, a completion and a release");
-                break;
-            }
         }
     }
     on.cluster.stop().await;
@@ -399,6 +426,7 @@ async fn the_record_of_100_000_ledgers_stays_small_and_lists_all_of_them() {
     let appended = append(&mut ml, 0..3).await;
     ml.close().await.unwrap();
     let largest = on.keys("/").await.iter().map(|(_, value)| value.bytes.len()).max().unwrap();
+    println!("The largest value has {largest} bytes.");
     assert!(largest < 256 << 10, "a value has {largest} bytes");
     let mut ml = on.open(&OffloadPolicy::MANUAL).await;
     assert_eq!((ml.ledgers().len(), ml.stats().entries), (100_001, 500_003));
@@ -428,7 +456,7 @@ async fn a_failed_write_while_pages_change_loses_no_ledger_and_leaves_no_page() 
                 LedgerList::new((first..=last.0).map(|id| (LedgerId(id), closed.clone())).collect());
             metadata.put(&key, record.encode(), Expect::Any).await.unwrap();
             on.cluster.env.ledgers.skip_ids_up_to(last).await.unwrap();
-            let env = on.cluster.env_failing_after(left, applies);
+            let env = on.failing_after(left, applies);
             if let Ok(mut ml) = ManagedLedger::open(env, NAME, small_ledgers()).await {
                 _ = ml.set_property("changed", "yes").await;
             }

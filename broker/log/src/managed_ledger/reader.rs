@@ -171,8 +171,8 @@ impl MlReader {
     /// Reads consecutive entries, from the first one at or after `from` up to and including `up_to`.
     ///
     /// `from` may be in a deleted ledger or past a ledger's end. `up_to` must be confirmed. Reading stops
-    /// after `max_entries`, or once `max_bytes` is exceeded, but returns at least one entry if there is one.
-    /// Cancel-safe.
+    /// after `max_entries`, once `max_bytes` is exceeded, or before an offloaded ledger, but returns at least one
+    /// entry if there is one. Cancel-safe.
     ///
     /// # Errors
     ///
@@ -189,6 +189,11 @@ impl MlReader {
             let Some((ledger, first, last)) = self.range_at(next, max_entries - entries.len(), up_to) else {
                 break;
             };
+            // Each offloaded ledger may take a slow request, which must not delay the entries before it.
+            let is_offloaded = || self.shared.view().list.get(ledger).is_some_and(is_released);
+            if !entries.is_empty() && first == EntryId::ZERO && is_offloaded() {
+                break;
+            }
             match self.read_ledger(ledger, first, last, max_bytes.saturating_sub(bytes).max(1)).await {
                 Ok(batch) => {
                     let Some((end, _)) = batch.last() else { break };

@@ -2,12 +2,14 @@ package magnetar;
 
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.Properties;
 import java.util.UUID;
 import org.apache.bookkeeper.client.api.ReadHandle;
 import org.apache.bookkeeper.common.util.OrderedScheduler;
 import org.apache.bookkeeper.mledger.LedgerOffloader;
+import org.apache.bookkeeper.mledger.LedgerOffloaderFactory;
 import org.apache.bookkeeper.mledger.LedgerOffloaderStats;
 import org.apache.bookkeeper.mledger.offload.OffloaderUtils;
 import org.apache.pulsar.common.policies.data.OffloadPoliciesImpl;
@@ -37,14 +39,20 @@ public final class Offloader {
         settings.put("managedLedgerOffloadServiceEndpoint", endpoint);
         // This is the smallest size, so that the copy has several blocks with padding.
         settings.put("managedLedgerOffloadMaxBlockSizeInBytes", String.valueOf(5 << 20));
-        OrderedScheduler scheduler = OrderedScheduler.newSchedulerBuilder().numThreads(2).build();
-        LedgerOffloader offloader = OffloaderUtils.searchForOffloaders(nars, Files.createTempDirectory(Path.of("."), "nar").toString())
-                .getOffloaderFactory("S3")
-                .create(OffloadPoliciesImpl.create(settings), Map.of(), scheduler, LedgerOffloaderStats.create(false, false, null, 0));
-        Map<String, String> place = new java.util.HashMap<>(offloader.getOffloadDriverMetadata());
+        String unpacked = Files.createTempDirectory(Path.of("."), "nar").toString();
+        LedgerOffloaderFactory<?> factory = OffloaderUtils.searchForOffloaders(nars, unpacked).getOffloaderFactory("S3");
+        // The writer blocks its thread while it reads, so the reader needs another one.
+        LedgerOffloader reader = create(factory, settings);
+        Map<String, String> place = new HashMap<>(reader.getOffloadDriverMetadata());
         place.put("ManagedLedgerName", "public/default/persistent/t");
-        ReadHandle source = offloader.readOffloaded(ledger, from, place).get();
-        offloader.offload(source, to, place).get();
+        ReadHandle source = reader.readOffloaded(ledger, from, place).get();
+        create(factory, settings).offload(source, to, place).get();
         System.out.println("copied " + (source.getLastAddConfirmed() + 1) + " entries");
+    }
+
+    private static LedgerOffloader create(LedgerOffloaderFactory<?> factory, Properties settings) throws Exception {
+        OrderedScheduler scheduler = OrderedScheduler.newSchedulerBuilder().numThreads(1).build();
+        LedgerOffloaderStats stats = LedgerOffloaderStats.create(false, false, null, 0);
+        return factory.create(OffloadPoliciesImpl.create(settings), Map.of(), scheduler, stats);
     }
 }

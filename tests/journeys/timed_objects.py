@@ -1,0 +1,87 @@
+"""Measures tiered storage and restores: the table of docs/benchmarks.md#tiered-storage-and-backups.
+
+usage: timed_objects.py [read] [latency] [restore]    MAGNETAR_BIN names the binary.
+"""
+
+import json
+import statistics
+import sys
+import tempfile
+import time
+
+from s3 import S3
+from stage import Stage, wait_for
+
+TOPICS = 1_000
+TURNS, TURN_SECONDS = 5, 4
+
+
+def standalone(stage, store):
+    on = stage.enter_context(Stage()).broker(f"standalone {store}")
+    on.admin("namespaces set-retention public/default --time -1 --size -1")
+    return on
+
+
+def fill(on, topic, messages):
+    on.run(f"perf produce {topic} --messages {messages} --size 1024")
+    on.admin(f"topics unload {topic}")
+
+
+def offload(on, topic):
+    """Starts to offload, and returns a function that waits until the bookies have deleted the ledgers."""
+    on.admin(f"topics set-offload-policies {topic} --size 0 --lag 0")
+    on.admin(f"topics stats {topic}")
+    path = f"/admin/v2/persistent/public/default/{topic}/internalStats"
+    return lambda: wait_for(lambda: all("bookkeeperDeleted" in ledger for ledger in json.loads(on.text(path))["ledgers"]), seconds=300)
+
+
+def read(stage, s3):
+    messages, on = 1_500_000, standalone(stage, f"{s3.flag('read')} --offload-rate 0")
+    fill(on, "cold", messages)
+    offload(on, "cold")()
+    for delay in (0.05, 0, 0.05, 0, 0.05):
+        on.process.terminate()
+        on.process.wait()
+        on.broker(f"standalone {s3.flag('read')}")
+        s3.delay, began = delay, time.monotonic()
+        on.run(f"perf consume cold -s s{began} --position earliest --messages {messages}")
+        print(f"| cold read, {delay * 1000:.0f} ms added | {messages * 1024 / 1e6 / (time.monotonic() - began):.0f} MB/s |", flush=True)
+    s3.delay = 0
+
+
+def latency(stage, s3):
+    """A directory in memory stands for a store that does not share the disk and the cores."""
+    memory = stage.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))
+    for name, store in (("SeaweedFS", s3.flag("latency")), ("a directory in memory", f"--object-store {memory}")):
+        on, found = standalone(stage, store), {False: [], True: []}
+        for turn in range(TURNS):
+            fill(on, f"old{turn}", 66_000 * (TURN_SECONDS + 1))
+        for turn in range(TURNS):
+            for is_offloading in (False, True):
+                finish = offload(on, f"old{turn}") if is_offloading else lambda: None
+                report = on.run(f"perf produce live --rate 1000 --no-batching --duration {TURN_SECONDS} --json")
+                found[is_offloading].append(json.loads(report.splitlines()[-1])["latency_ms"]["p99"])
+                finish()
+        ratio = statistics.median(found[True]) / statistics.median(found[False])
+        print(f"| p99 while offloading to {name} | {ratio:.2f} times: {found[True]} against {found[False]} ms |", flush=True)
+        on.close()
+
+
+def restore(stage, s3):
+    old, new = standalone(stage, s3.flag("restore")), standalone(stage, s3.flag("restore"))
+    old.run(f"perf produce t --topics {TOPICS} --messages {100 * TOPICS} --no-batching")
+    began = time.monotonic()
+    old.run("backup create")
+    print(f"| backup of {TOPICS} topics | {time.monotonic() - began:.1f} s |")
+    old.close()
+    began = time.monotonic()
+    new.run("backup restore latest")
+    print(f"| restore | {time.monotonic() - began:.1f} s |")
+    new.run(f"perf consume t --topics {TOPICS} --position earliest --messages {100 * TOPICS}")
+    print(f"| restore, and a read of all messages | {time.monotonic() - began:.1f} s |")
+
+
+for part in (read, latency, restore):
+    if part.__name__ in sys.argv or len(sys.argv) == 1:
+        with Stage() as shared:
+            part(shared, S3(shared))
