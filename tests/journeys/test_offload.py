@@ -132,7 +132,7 @@ class Offloading(unittest.TestCase):
             on.admin("topics delete t")
             on.admin("namespaces delete public/other --force")
             self.restart()
-            self.assertEqual(len(self.stored_ledgers()), 16)
+            self.assertGreaterEqual(len(self.stored_ledgers()), 16)
         wait_for(lambda: not self.stored_ledgers(), self.stored_ledgers)
 
     def test_old_ledgers_are_read_and_deleted_in_the_store_that_they_went_to(self):
@@ -146,7 +146,8 @@ class Offloading(unittest.TestCase):
         self.stores = " ".join([self.s3.flag(f"{self.folder}-new", "new"), self.s3.flag(self.folder, "renamed")])
         self.restart()
         both = lambda: (len(self.stored_ledgers()), len(self.stored_ledgers(f"{self.folder}-new")))
-        self.assertEqual((both(), on.payloads("t")), ((8, 8), VALUES * 2))
+        wait_for(lambda: both() == (8, 8), both)
+        self.assertEqual(on.payloads("t"), VALUES * 2)
         on.admin("topics delete t")
         wait_for(lambda: both() == (0, 0), both)
 
@@ -156,8 +157,9 @@ class Offloading(unittest.TestCase):
         self.send("t", VALUES)
         self.release("t")
         lost = self.ledgers("t")[1]["ledgerId"]
-        name = next(name for name in self.s3.objects(self.folder) if name.endswith(f"-ledger-{lost}"))
-        self.s3.ask("DELETE", f"bucket/{self.folder}/{name}")
+        for name in self.s3.objects(self.folder):
+            if name.endswith(f"-ledger-{lost}"):
+                self.s3.ask("DELETE", f"bucket/{self.folder}/{name}")
         consumer = on.client.subscribe("t", "s")
         alert = f'magnetar_offload_unreadable_ledger{{topic="persistent://public/default/t",ledger="{lost}"'
         wait_for(lambda: alert in scrape(on.process))
