@@ -66,6 +66,8 @@ pub(crate) struct EntryCopier<'a> {
     pub(crate) metrics: &'a Metrics,
     pub(crate) limiter: &'a Mutex<RateLimiter>,
     pub(crate) source: Source,
+    /// Maximum number of bytes that are copied concurrently. At least one entry is.
+    pub(crate) window_bytes: u64,
     ledger: LedgerId,
     quorum: Quorum,
     digest: Digest,
@@ -89,7 +91,18 @@ impl<'a> EntryCopier<'a> {
         };
         let (digest, key) = (Digest::new(record.digest, &record.password), master_key(&record.password));
         let source = Source::Others;
-        Self { client, metrics, limiter, source, ledger, quorum, digest, key, average_bytes }
+        Self {
+            client,
+            metrics,
+            limiter,
+            source,
+            window_bytes: WINDOW_BYTES,
+            ledger,
+            quorum,
+            digest,
+            key,
+            average_bytes,
+        }
     }
 
     /// Copies `entries` durably to the bookie `to`, and returns how many were copied. All entries must belong
@@ -102,7 +115,7 @@ impl<'a> EntryCopier<'a> {
         last_resort: &[BookieId],
         to: &BookieId,
     ) -> Result<u64, CopyError> {
-        let fitting = WINDOW_BYTES / self.average_bytes.max(1);
+        let fitting = self.window_bytes.min(WINDOW_BYTES) / self.average_bytes.max(1);
         let window = usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, WINDOW_ENTRIES_MAX);
         let (mut entries, mut copied) = (entries.peekable(), 0);
         while entries.peek().is_some() {

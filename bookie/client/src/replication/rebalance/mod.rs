@@ -10,9 +10,9 @@ mod usage;
 pub use self::usage::Usage;
 
 use self::mover::{Move, MoveError, Mover};
+use super::drain;
 use super::session::Session;
 use super::walk::LedgerScan;
-use super::{COPY_BURST, drain};
 use crate::client::Client;
 use futures::{StreamExt, stream};
 use magnetar_common::metadata::MetadataError;
@@ -24,6 +24,9 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// The entries that are copied at once, as time at the configured rate. A publish that arrives behind them at a bookie
+/// has to wait for them, so the burst is short.
+const BURST: Duration = Duration::from_millis(1);
 /// Time to live of the lease for the ledger locks. A repair waits this long for the lock of a killed rebalance.
 const LEASE_TTL: Duration = Duration::from_secs(10);
 
@@ -70,9 +73,15 @@ pub async fn run(
     settings: Settings,
     report: impl FnMut(&Progress),
 ) -> Result<Progress, MetadataError> {
-    let limiter = RateLimiter::new(settings.bytes_per_second, Duration::from_secs(1), COPY_BURST);
+    let limiter = RateLimiter::new(settings.bytes_per_second, Duration::from_secs(1), BURST);
+    let window_bytes = limiter.left(Duration::ZERO);
     let mut rebalance = Rebalance {
-        mover: Mover { client: client.clone(), limiter: Mutex::new(limiter), slow_to_drop: BTreeSet::new() },
+        mover: Mover {
+            client: client.clone(),
+            limiter: Mutex::new(limiter),
+            window_bytes,
+            slow_to_drop: BTreeSet::new(),
+        },
         session: Session::new(client.metadata_store().clone(), client.env().clock.clone(), LEASE_TTL),
         client,
         settings,

@@ -59,6 +59,7 @@ impl From<MetadataError> for MoveError {
 pub(super) struct Mover {
     pub(super) client: Client,
     pub(super) limiter: Mutex<RateLimiter>,
+    pub(super) window_bytes: u64,
     /// The bookies that have ignored a notice, as those of earlier releases do. The mover no longer waits for them.
     pub(super) slow_to_drop: BTreeSet<BookieId>,
 }
@@ -147,7 +148,8 @@ impl Mover {
     async fn copy(&self, planned: &Move<'_>) -> Result<(), MoveError> {
         let Move { ledger, record, from, to } = *planned;
         let (quorum, metrics) = (quorum_of(ledger, record)?, Metrics::default());
-        let copier = EntryCopier::new(&self.client, &metrics, &self.limiter, ledger, quorum, record);
+        let mut copier = EntryCopier::new(&self.client, &metrics, &self.limiter, ledger, quorum, record);
+        copier.window_bytes = self.window_bytes;
         let parts =
             plan(record, |bookie| if bookie == from { BookieStatus::Leaving } else { BookieStatus::Sound });
         assert!(!parts.abandoned, "only a closed ledger may be moved");
