@@ -10,7 +10,7 @@ import confluent_kafka as rdkafka
 import pulsar
 import records
 from s3 import S3
-from stage import SOON, Stage, receive, wait_for
+from stage import SOON, TOPICS, Stage, receive, wait_for
 
 ORDERS = "/admin/v2/persistent/shop/eu/orders"
 KEEP_ALL = "--time -1 --size -1"
@@ -145,7 +145,7 @@ class Backups(unittest.TestCase):
         backup(on, "create")
         self.assertEqual(backup(on, "prune --keep 1")["inUse"], [second["id"]])
         other.admin("topics delete kept")
-        for path in (path for path in folder.rglob("*") if path.is_file() and "restored" not in path.parts):
+        for path in [path for path in folder.rglob("*") if path.is_file() and "restored" not in path.parts]:
             intact = path.read_bytes()
             path.write_bytes(intact[:-1] + bytes([intact[-1] ^ 1]))
             outcomes = [on.attempt(f"backup verify {name}") for name in (second["id"], "latest")]
@@ -175,6 +175,61 @@ class Backups(unittest.TestCase):
         self.assertGreater(backup(new, "import all.json")["created"], 0)
         self.assertEqual(backup(new, "import all.json")["created"], 0)
         self.assertEqual((self.definitions(new), new.payloads("shop/eu/typed")), (self.definitions(old), []))
+
+    def test_the_next_backup_repairs_the_damage_that_verify_has_found(self):
+        on = self.standalone("--object-store store")
+        on.send("t", VALUES)
+        on.admin("topics unload t")
+        first = backup(on, "create")["id"]
+        path = min((on.folder / "store/backups/ledgers").glob("*/*"))
+        path.write_bytes(path.read_bytes().replace(b"value", b"VALUE"))
+        (on.folder / "store/backups/manifests/Thumbs.db").touch()
+        self.assertIn("create a new backup", on.attempt("backup verify latest").stderr)
+        backup(on, "prune --keep 1")
+        self.assertEqual([backup(on, "create")["newBytes"] > 0 for _ in range(2)], [True, False])
+        backup(on, f"verify {first}")
+
+    def test_a_new_system_neither_prunes_nor_misses_the_backup_of_the_old_one(self):
+        store = f"--object-store {self.enterContext(Stage()).folder}"
+        old = self.standalone(store)
+        old.admin("namespaces remove-retention public/default")
+        old.admin("tenants update public --allowed-clusters standalone --admin-roles ops")
+        self.shop(old)
+        for setting in ("defaultRetentionTimeInMinutes", "defaultRetentionSizeInMB"):
+            old.text(f"/admin/v2/brokers/configuration/{setting}/-1", {})
+        old.send("t", VALUES)
+        backup(old, "create")
+        backup(old, "create --namespace shop/eu")
+        for flags in ("", "--namespace public/default"):
+            new = self.enterContext(Stage()).broker(f"standalone {store}")
+            new.text("/admin/v2/brokers/configuration/maxProducersPerTopic/9", {})
+            backup(new, "create")
+            self.assertIn("--force", new.attempt("backup prune --keep 0").stderr)
+            self.assertEqual(backup(new, "prune --keep 1")["deleted"], [])
+            new.admin("topics create-partitioned-topic t --partitions 2")
+            self.assertIn("does not come from this backup", new.attempt(f"backup restore latest {flags}").stderr)
+            new.admin("topics delete-partitioned-topic t")
+            backup(new, f"restore {backup(old, 'list')[0]['id'] if flags else 'latest'} {flags}")
+            self.assertEqual(new.admin("namespaces get-retention public/default")["retentionTimeInMinutes"], -1)
+            self.assertEqual((new.payloads("t"), new.admin("tenants get public")["adminRoles"]), (VALUES, ["ops"]))
+
+    def test_an_import_leaves_existing_topics_alone_and_checks_its_values(self):
+        old, new = self.standalone(""), self.standalone("")
+        old.admin("topics create-partitioned-topic t --partitions 2")
+        old.admin("topics create-subscription t -s s")
+        old.text(f"{TOPICS}/t/maxProducers", 7)
+        new.send("t", VALUES)
+        exported = old.run("backup export")
+        for text, error in [
+            (exported, ""),
+            (exported.replace('"partitions": 2', '"partitions": 0'), "number of partitions"),
+            (exported.replace('topic": 7', 'topic": "many"'), "max_producers_per_topic must be"),
+        ]:
+            (new.folder / "all.json").write_text(text)
+            done = new.attempt("backup import all.json")
+            self.assertTrue(error in done.stderr and bool(done.returncode) == bool(error), done)
+        self.assertEqual((json.loads(new.text(TOPICS)), new.text(f"{TOPICS}/t/maxProducers")), (["persistent://public/default/t"], ""))
+        self.assertEqual(new.payloads("t"), VALUES)
 
     def test_an_inconsistent_copy_of_a_data_directory_is_refused_with_the_cause(self):
         on = self.standalone("")

@@ -157,6 +157,7 @@ class Offloading(unittest.TestCase):
         self.send("t", VALUES)
         self.release("t")
         lost = self.ledgers("t")[1]["ledgerId"]
+        self.assertIn("--force", on.attempt(f"admin topics give-up-ledger t --ledger {lost}").stderr)
         for name in self.s3.objects(self.folder):
             if name.endswith(f"-ledger-{lost}"):
                 self.s3.ask("DELETE", f"bucket/{self.folder}/{name}")

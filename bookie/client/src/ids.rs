@@ -79,8 +79,8 @@ impl LedgerIdAllocator {
         let first = LedgerId(high << 32);
         tracing::warn!(
             %id, %first,
-            "ledger ids may have been used before, for example because the metadata store was restored \
-             from a backup; skipping to a new id range"
+            "ledger ids may have been used before, for example because topics or the metadata store were \
+             restored from a backup; skipping to a new id range"
         );
         // Pulsar's clients check only this key to decide whether ranges above 0 exist.
         self.metadata.put(layout::LEDGER_IDS_LONG, bytes::Bytes::new(), Expect::Any).await?;

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
 use magnetar_broker_core::backup::{self, BackupError, Definitions, Imported, Job, Keep, Manifest};
+use magnetar_broker_topic::policies::{Kind, POLICIES};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::topic_name::NamespaceName;
 use serde::Serialize;
@@ -20,7 +21,7 @@ use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Params};
 use super::routes::Requirement::{Broker, Superuser};
 use super::routes::{get, post};
-use super::{Routes, Service};
+use super::{Routes, Service, offload};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -100,6 +101,11 @@ async fn prune(service: Service, params: Params) -> AdminResult<Response> {
     if newest.is_none() && seconds.is_none() {
         return Err(AdminError::bad_request("keep or keepSeconds must say which backups to keep"));
     }
+    if newest == Some(0) && !params.flag("force") {
+        return Err(AdminError::bad_request(
+            "keeping no backup deletes the newest one too; confirm that with --force",
+        ));
+    }
     let keep = Keep {
         newest: newest.unwrap_or(1) as usize,
         within: Duration::from_secs(seconds.unwrap_or(0).into()),
@@ -119,7 +125,22 @@ async fn export(service: Service, params: Params) -> AdminResult<Json<Definition
 }
 
 async fn import(service: Service, body: Body) -> AdminResult<Json<Imported>> {
-    Ok(Json(backup::import(&service, body.json()?).await?))
+    let definitions: Definitions = body.json()?;
+    for (key, property, value) in definitions.policies().filter(|(.., value)| !value.is_null()) {
+        let kind = POLICIES.iter().find(|policy| policy.property == property).map(|policy| policy.kind);
+        if offload::is_policy(property) {
+            offload::check(&service, property, value)?;
+        // Other kinds are stored in another form than that of their requests.
+        } else if let Some(kind @ (Kind::Count | Kind::Flag | Kind::Switch | Kind::Text | Kind::List)) = kind
+            && !kind.fits(value)
+        {
+            return Err(AdminError::precondition(format!(
+                "record {key:?}: {property} must be {}",
+                kind.description()
+            )));
+        }
+    }
+    Ok(Json(backup::import(&service, definitions).await?))
 }
 
 fn streamed<T: Serialize + 'static>(
@@ -140,12 +161,13 @@ fn streamed<T: Serialize + 'static>(
     let lines = stream::unfold(Some((handle, job, Arc::clone(clock))), |state| async move {
         let (mut handle, job, clock) = state?;
         let (line, state) = tokio::select! {
-            line = &mut handle => (line, None),
-            () = clock.sleep(PROGRESS_INTERVAL) => {
-                let progress = *job.progress.lock();
-                (json!({ "progress": progress }), Some((handle, job, clock)))
-            }
-        };
+                    line = &mut handle => (line, None),
+                    () = clock.sleep(PROGRESS_INTERVAL) => {
+                        let progress = *job.progress.lock();
+                        let retried = job.retried_error.lock().take();
+        (json!({ "progress": progress, "retrying": retried }), Some((handle, job, clock)))
+                    }
+                };
         Some((Ok::<_, Infallible>(format!("{line}\n")), state))
     });
     ([(header::CONTENT_TYPE, "application/x-ndjson")], axum::body::Body::from_stream(lines)).into_response()

@@ -20,8 +20,10 @@ use super::{Routes, Service, targets};
 const LIMITS: [Limit; 3] = [THRESHOLD_BYTES, THRESHOLD_SECONDS, DELETION_LAG];
 
 pub(super) fn topic_routes() -> Routes {
-    let methods =
-        get(TenantAdmin, status).put(TenantAdmin, start).delete(TenantAdmin, give_up).query(&["ledger"]);
+    let methods = get(TenantAdmin, status)
+        .put(TenantAdmin, start)
+        .delete(TenantAdmin, give_up)
+        .query(&["ledger", "force"]);
     Routes::new().route("/{tenant}/{namespace}/{topic}/offload", methods)
 }
 
@@ -74,7 +76,7 @@ async fn give_up(service: Service, Topic(topic): Topic, params: Params) -> Admin
     let ledger = params.get("ledger").and_then(|id| id.parse().ok());
     let ledger =
         ledger.ok_or_else(|| AdminError::bad_request("ledger must be the id of an offloaded ledger"))?;
-    targets::load(&service, &topic).await?.give_up_ledger(LedgerId(ledger)).await?;
+    targets::load(&service, &topic).await?.give_up_ledger(LedgerId(ledger), params.flag("force")).await?;
     Ok(NoContent)
 }
 

@@ -122,8 +122,8 @@ fn perform(rest: &Rest, args: Args) -> Result<String> {
         Verb::Restore { id, namespace } => {
             (job("/restore", &[("id", Some(id)), ("namespace", namespace)])?, |backup| {
                 format!(
-                    "restored backup {}; keep it, because the topics read their restored messages from it",
-                    text(backup, "id")
+                    "restored {}; keep the backup, because the topics read their restored messages from it",
+                    scope(backup)
                 )
             })
         }
@@ -157,7 +157,7 @@ fn perform(rest: &Rest, args: Args) -> Result<String> {
 fn follow(rest: &Rest, path: String) -> Result<Value> {
     let interrupted =
         "the connection to the broker ended before the job did; run the command again to resume it";
-    let mut status = Status::default();
+    let (mut status, mut retried_at) = (Status::default(), None);
     for (count, line) in rest.post_and_stream(path)?.lines().enumerate() {
         let mut line: Value = serde_json::from_str(&line.context(interrupted)?).context(interrupted)?;
         if let Some(error) = line["error"].as_str() {
@@ -170,6 +170,13 @@ fn follow(rest: &Rest, path: String) -> Result<Value> {
             progress["topics"],
             size(number(progress, "bytes"))
         );
+        if let Some(error) =
+            line["retrying"].as_str().filter(|_| retried_at.is_none_or(|at| count >= at + REPORTS_PER_LINE))
+        {
+            retried_at = Some(count);
+            status = Status::default();
+            output::note(&format!("retrying after an error: {}", printable(error)));
+        }
         status.show(&report);
         if !std::io::stderr().is_terminal() && count % REPORTS_PER_LINE == REPORTS_PER_LINE - 1 {
             output::note(&report);
@@ -187,7 +194,12 @@ fn text(object: &Value, name: &str) -> String {
 }
 
 fn summary(backup: &Value) -> String {
-    format!("backup {}: {} topics, {}", text(backup, "id"), backup["topics"], size(number(backup, "bytes")))
+    format!("{}, {}", scope(backup), size(number(backup, "bytes")))
+}
+
+fn scope(backup: &Value) -> String {
+    let namespaces = backup["namespace"].as_str().map_or("all namespaces".into(), printable);
+    format!("backup {}: {} topics of {namespaces}", text(backup, "id"), backup["topics"])
 }
 
 fn table(backups: &Value) -> String {

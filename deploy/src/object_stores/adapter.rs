@@ -41,7 +41,11 @@ impl Secrets {
 
     /// Hides the secrets in a text. The details of an XML error are dropped, because they may quote a platform's token.
     pub(super) fn hidden(&self, text: &str) -> String {
-        let text = text.split("</Message>").next().unwrap_or(text).to_owned();
+        let element =
+            |name: &str| text.split_once(&format!("<{name}>"))?.1.split_once('<').map(|(content, _)| content);
+        let start = text.split('<').next().unwrap_or(text).trim_end();
+        let text = Vec::from_iter([Some(start), element("Code"), element("Message")].into_iter().flatten())
+            .join(" ");
         let text = printable(&self.0.iter().fold(text, |text, secret| text.replace(secret, "(hidden)")));
         text[..text.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()
     }

@@ -23,6 +23,8 @@ pub(super) const RESTORED: &str = "backups/restored/";
 /// The format of the backups that this release writes. It reads no newer one.
 pub(super) const FORMAT: u32 = 1;
 
+const ID_LENGTH: usize = "20261231-235959-999abcd".len();
+
 const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
 /// The summary of a complete backup.
@@ -33,6 +35,8 @@ pub struct Manifest {
     /// The name of the backup. Names sort by the time of their creation.
     pub id: String,
     pub cluster: String,
+    /// The instance id of the cluster, which may have the same name as others.
+    pub(super) instance: String,
     /// The only namespace in the backup, or `None` if it has all of them.
     pub namespace: Option<String>,
     /// The start of the backup, in ms since the Unix epoch. It has every message that was acknowledged by then.
@@ -77,25 +81,45 @@ pub async fn list(job: &Job) -> Result<Vec<Manifest>, BackupError> {
 }
 
 impl Job {
-    /// Returns the sorted names of the objects in a folder.
+    /// Returns the sorted ids that name objects in a folder. Other objects, such as a file manager's, are ignored.
     pub(super) async fn ids(&self, folder: &str) -> Result<Vec<String>, BackupError> {
         let mut ids = Vec::from_iter(
             self.store.list(folder).await?.into_iter().map(|(name, _)| name[folder.len()..].to_owned()),
         );
+        ids.retain(|id| id.len() == ID_LENGTH && id.chars().all(|c| c.is_ascii_hexdigit() || c == '-'));
         ids.sort();
         Ok(ids)
     }
 
-    /// Returns the manifest of the backup with this id, or of the newest one if the id is `latest`.
-    pub(super) async fn find(&self, id: &str) -> Result<Manifest, BackupError> {
-        let found = self.ids(MANIFESTS).await?.into_iter().rfind(|known| id == "latest" || known == id);
+    /// Returns the manifest of the backup with this id. `latest` selects the newest one that is `preferred`, or else the newest one.
+    pub(super) async fn find(
+        &self,
+        id: &str,
+        preferred: impl Fn(&Manifest) -> bool,
+    ) -> Result<Manifest, BackupError> {
+        let mut newest = None;
+        for known in
+            self.ids(MANIFESTS).await?.into_iter().rev().filter(|known| id == "latest" || known == id)
+        {
+            let manifest = self.manifest(&known).await?;
+            if preferred(&manifest) {
+                return Ok(manifest);
+            }
+            newest.get_or_insert(manifest);
+        }
         let missing =
             || format!("store {} has no backup {id:?}; see `magnetar backup list`", self.store.info.name);
-        self.manifest(&found.ok_or_else(|| BackupError::Refused(missing()))?).await
+        newest.ok_or_else(|| BackupError::Refused(missing()))
     }
 
     async fn manifest(&self, id: &str) -> Result<Manifest, BackupError> {
-        let manifest: Value = self.read_json(&format!("{MANIFESTS}{id}")).await?;
+        let manifest: Value =
+            self.read_json(&format!("{MANIFESTS}{id}")).await.map_err(|error| match error {
+                BackupError::Refused(reason) => BackupError::Refused(format!(
+                    "{reason}; repair the object, or delete it to give that backup up"
+                )),
+                error => error,
+            })?;
         if manifest["format"] != FORMAT {
             return Err(BackupError::Refused(format!("backup {id} has the format of a newer release")));
         }

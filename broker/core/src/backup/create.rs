@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::catalog::{Contents, FORMAT, MANIFESTS, Manifest, contents_name, image_name};
 use super::copies::{CopyState, Stage};
 use super::definitions::{Definitions, namespaces};
-use super::job::{BackupError, CONCURRENCY, Job, log_env, retrying};
+use super::job::{BackupError, CONCURRENCY, Job, log_env};
 use super::peers::{PeerRequest, call_owner};
 
 /// Backs up one namespace, or all of them.
@@ -31,15 +31,15 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
     // A scalable topic may have got new segments meanwhile, which would be empty after a restore.
     topics.copy_new(job, &id, only).await?;
     // The definitions are read last, so that they have the schema of every message.
-    let definitions = retrying(service, || Definitions::read(service, only)).await?;
+    let definitions = job.retrying(|| Definitions::read(service, only)).await?;
     let ledgers = log_env(service)?.ledgers;
-    let next_id =
-        retrying(service, || async { ledgers.reserve_id().await.map_err(BackupError::failed) }).await?;
+    let next_id = job.retrying(|| async { ledgers.reserve_id().await.map_err(BackupError::failed) }).await?;
     let progress = *job.progress.lock();
     let manifest = Manifest {
         format: FORMAT,
         id: id.clone(),
         cluster: service.config.cluster.clone(),
+        instance: job.retrying(|| job.instance()).await?,
         namespace: only.map(ToString::to_string),
         started_ms,
         topics: topics.copied.len() as u64,
@@ -49,8 +49,8 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
     };
     let contents = Contents { definitions, groups, topics: topics.copied };
     let names = (contents_name(&id), format!("{MANIFESTS}{id}"));
-    retrying(service, || job.write_json(&names.0, &contents)).await?;
-    retrying(service, || job.write_json(&names.1, &manifest)).await?;
+    job.retrying(|| job.write_json(&names.0, &contents)).await?;
+    job.retrying(|| job.write_json(&names.1, &manifest)).await?;
     Ok(manifest)
 }
 
@@ -76,9 +76,9 @@ impl Topics {
         only: Option<&NamespaceName>,
     ) -> Result<(), BackupError> {
         let (service, first, mut new) = (&job.service, self.listed.len(), Vec::new());
-        for namespace in retrying(service, || namespaces(service, only)).await? {
+        for namespace in job.retrying(|| namespaces(service, only)).await? {
             let stored =
-                retrying(service, || async { Ok(service.store.stored_topics(&namespace).await?) }).await?;
+                job.retrying(|| async { Ok(service.store.stored_topics(&namespace).await?) }).await?;
             new.extend(stored.into_iter().filter(|topic| self.listed.insert(topic.clone())));
         }
         job.progress.lock().topics = self.listed.len() as u64;
@@ -118,7 +118,7 @@ async fn copy_topic(job: &Job, topic: &TopicName, image: &str) -> Result<bool, B
             }
         }
     };
-    let exists = retrying(&job.service, attempt).await?;
+    let exists = job.retrying(attempt).await?;
     job.progress.lock().topics_done += 1;
     Ok(exists)
 }
@@ -136,7 +136,7 @@ async fn export_groups(
                 let is_used = service.store.topic_exists(&topic).await?;
                 if is_used { call_owner(service, &topic, request.clone()).await } else { Ok(Vec::new()) }
             };
-            let offsets = retrying(service, export).await.map_err(|error| error.about(&topic))?;
+            let offsets = job.retrying(export).await.map_err(|error| error.about(&topic))?;
             exported.entry(protocol.name().to_owned()).or_default().push(offsets);
         }
     }

@@ -10,15 +10,16 @@ use magnetar_broker_log::offload::{Store, Tier};
 use magnetar_broker_topic::{check_subscription_name, is_internal_cursor, is_reserved_property};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op};
-use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
+use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName, decode};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::job::{BackupError, CONCURRENCY, log_env};
+use crate::config::BrokerConfig;
 use crate::namespace::{
-    BY_CLUSTER, PartitionedTopicMetadata, Policies, SCHEMAS, SYSTEM_TENANT, SchemaRecord, TOPIC_POLICIES,
-    Target, TenantInfo,
+    BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, SCHEMAS, SYSTEM_TENANT, SchemaRecord,
+    TOPIC_POLICIES, Target, TenantInfo,
 };
 use crate::service::BrokerService;
 
@@ -28,6 +29,8 @@ const FORMAT: u32 = 1;
 /// appears only after its policies and schemas.
 const OF_NAMESPACES: [&str; 4] =
     [TOPIC_POLICIES, SCHEMAS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS];
+
+const RETENTION: &str = "retention_policies";
 
 const PAGE_SIZE: usize = 200;
 
@@ -39,6 +42,9 @@ pub struct Definitions {
     format: u32,
     /// The name of the cluster that the records refer to.
     cluster: String,
+    /// The cluster's retention for namespaces that have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    default_retention: Option<Value>,
     /// The metadata records by their keys. A schema is a Base64 string, and all others are JSON objects.
     #[serde(default)]
     pub(super) records: BTreeMap<String, Value>,
@@ -170,7 +176,28 @@ fn insert(key: String, bytes: &[u8], records: &mut BTreeMap<String, Value>) -> R
     Ok(())
 }
 
+async fn default_retention(service: &BrokerService) -> Result<Option<Value>, BackupError> {
+    let mut policies = Policies::default();
+    service.store.broker_settings().await?.complete(&mut policies, &service.config.cluster);
+    Ok(policies.others.remove(RETENTION))
+}
+
 impl Definitions {
+    /// Returns each property of the records of namespaces and of topics' policies, with its record's key.
+    pub fn policies(&self) -> impl Iterator<Item = (&str, &str, &Value)> {
+        let has_policies = |key: &str| {
+            matches!(classify(key), Some((Kind::Namespace, _))) || below(key, TOPIC_POLICIES).is_some()
+        };
+        let records = self.records.iter().filter(move |(key, _)| has_policies(key));
+        records.flat_map(|(key, record)| {
+            record
+                .as_object()
+                .into_iter()
+                .flatten()
+                .map(move |(property, value)| (&**key, &**property, value))
+        })
+    }
+
     /// Reads the records of one namespace with its tenant, or of the whole cluster.
     pub(super) async fn read(
         service: &BrokerService,
@@ -198,6 +225,7 @@ impl Definitions {
         Ok(Definitions {
             format: FORMAT,
             cluster: service.config.cluster.clone(),
+            default_retention: default_retention(service).await?,
             records,
             topics: BTreeMap::new(),
         })
@@ -226,21 +254,40 @@ impl Definitions {
                 self.format
             )));
         }
-        let mut by_kind = BTreeMap::<Kind, Vec<_>>::new();
+        let own_retention = default_retention(service).await?;
+        let (mut by_kind, mut imported) = (BTreeMap::<Kind, Vec<_>>::new(), Imported::default());
         for (key, value) in &self.records {
             let invalid = |reason: String| BackupError::Refused(reason).about(format_args!("record {key:?}"));
             let (kind, namespace) = classify(key).ok_or_else(|| invalid("it is not a definition".into()))?;
-            let bytes = self.encode(key, value.clone(), kind, &service.config.cluster).map_err(invalid)?;
+            let mut value = value.clone();
+            // A namespace keeps its retention although this cluster has another default.
+            if let (Kind::Namespace, Value::Object(record), Some(retention)) =
+                (kind, &mut value, &self.default_retention)
+                && own_retention != self.default_retention
+            {
+                record.entry(RETENTION).or_insert_with(|| retention.clone());
+            }
+            let bytes = self.encode(key, value, kind, &service.config).map_err(invalid)?;
             let parent = match (kind, namespace) {
                 (Kind::Namespace, Some(namespace)) => Some(Target::Tenant(namespace.tenant().into())),
                 (_, namespace) => namespace.map(Target::Namespace),
             };
-            by_kind.entry(kind).or_default().push((key.clone(), bytes, parent));
+            let replaces = match (kind, existing) {
+                (Kind::OfNamespace(_), Existing::Keep) if has_topic_of(service, key).await? => {
+                    imported.count(false);
+                    continue;
+                }
+                (Kind::Cluster, _) | (_, Existing::Keep) => false,
+                (Kind::Tenant, _) => is_initial_tenant(service, key).await?,
+                _ => true,
+            };
+            if key != layout::DYNAMIC_CONFIGURATION {
+                by_kind.entry(kind).or_default().push((key.clone(), bytes, parent, replaces));
+            }
         }
-        let mut imported = Imported::default();
-        for (kind, records) in by_kind {
-            let replaces = existing == Existing::ReplaceNamespaces && kind >= Kind::Namespace;
-            let write = |(key, bytes, parent)| put(service, key, bytes, parent, replaces);
+        self.add_broker_settings(service, &mut imported).await?;
+        for records in by_kind.into_values() {
+            let write = |(key, bytes, parent, replaces)| put(service, key, bytes, parent, replaces);
             let created: Vec<bool> =
                 stream::iter(records).map(write).buffered(CONCURRENCY).try_collect().await?;
             created.into_iter().for_each(|is_created| imported.count(is_created));
@@ -248,8 +295,34 @@ impl Definitions {
         Ok(imported)
     }
 
-    /// Checks a record and encodes it for the cluster `cluster`.
-    fn encode(&self, key: &str, mut value: Value, kind: Kind, cluster: &str) -> Result<Vec<u8>, String> {
+    /// Sets the dynamic settings that this cluster has not set.
+    async fn add_broker_settings(
+        &self,
+        service: &BrokerService,
+        imported: &mut Imported,
+    ) -> Result<(), BackupError> {
+        let Some(Value::Object(settings)) = self.records.get(layout::DYNAMIC_CONFIGURATION) else {
+            return Ok(());
+        };
+        let own = service.store.set_broker_settings().await?;
+        for name in BrokerSettings::names() {
+            let Some(text) = settings.get(name).and_then(Value::as_str) else { continue };
+            if !own.contains_key(name) {
+                service.store.set_broker_setting(name, Some(text)).await?;
+            }
+            imported.count(!own.contains_key(name));
+        }
+        Ok(())
+    }
+
+    /// Checks a record and encodes it for this cluster.
+    fn encode(
+        &self,
+        key: &str,
+        mut value: Value,
+        kind: Kind,
+        config: &BrokerConfig,
+    ) -> Result<Vec<u8>, String> {
         if below(key, SCHEMAS).is_some() {
             let bytes = BASE64_STANDARD
                 .decode(value.as_str().unwrap_or("?"))
@@ -258,11 +331,24 @@ impl Definitions {
                 .map(|_| bytes.clone())
                 .map_err(|error| error.to_string());
         }
-        rename_cluster(value.as_object_mut().ok_or("it must be a JSON object")?, &self.cluster, cluster);
+        rename_cluster(
+            value.as_object_mut().ok_or("it must be a JSON object")?,
+            &self.cluster,
+            &config.cluster,
+        );
         let checked = match kind {
             Kind::Tenant => TenantInfo::deserialize(&value).map(drop),
             Kind::Namespace => Policies::deserialize(&value).map(drop),
             _ if below(key, layout::PARTITIONED_TOPICS).is_some() => {
+                if !value["partitions"]
+                    .as_u64()
+                    .is_some_and(|count| (1..=config.max_partitions.into()).contains(&count))
+                {
+                    return Err(format!(
+                        "the number of partitions must be between 1 and {}",
+                        config.max_partitions
+                    ));
+                }
                 PartitionedTopicMetadata::deserialize(&value).map(drop)
             }
             _ if below(key, layout::SCALABLE_TOPICS).is_some() => {
@@ -295,6 +381,47 @@ fn rename_cluster(record: &mut Map<String, Value>, from: &str, to: &str) {
             _ => {}
         }
     }
+}
+
+/// Returns whether a topic exists under the name to which a policy, a schema or a topic's record belongs.
+async fn has_topic_of(service: &BrokerService, key: &str) -> Result<bool, BackupError> {
+    let name = || {
+        let (namespace, rest) =
+            (namespace_of_key(key)?, OF_NAMESPACES.iter().find_map(|parent| below(key, parent))?);
+        let has_scheme = below(key, TOPIC_POLICIES).or(below(key, layout::PARTITIONED_TOPICS)).is_some();
+        let mut parts = rest.split('/').skip(2);
+        let scheme = if has_scheme { parts.next()? } else { Domain::Persistent.as_str() };
+        TopicName::of_scheme(scheme, namespace, &decode(parts.next()?)?).ok()
+    };
+    let topic =
+        name().ok_or_else(|| BackupError::Refused(format!("record {key:?} does not name a topic")))?;
+    Ok(match topic.domain() {
+        Domain::Persistent => service.store.has_persistent_topic(&topic).await?,
+        _ => service.store.partitions(&topic).await?.is_some(),
+    })
+}
+
+/// Returns whether a key is that of the tenant with which every cluster starts, and the tenant has no administrators yet.
+async fn is_initial_tenant(service: &BrokerService, key: &str) -> Result<bool, BackupError> {
+    if key != layout::tenant(NamespaceName::default_namespace().tenant()) {
+        return Ok(false);
+    }
+    let found = service.metadata.get(key).await?;
+    let tenant = found.and_then(|found| serde_json::from_slice::<TenantInfo>(&found.bytes).ok());
+    Ok(tenant.is_some_and(|tenant| tenant.admin_roles.is_empty()))
+}
+
+/// Returns whether an imported topic would conflict with another kind of topic of the same name.
+async fn is_name_taken(service: &BrokerService, topic: &TopicName) -> Result<bool, BackupError> {
+    let store = &service.store;
+    Ok(match topic.partition() {
+        _ if topic.form() != Form::Regular => store.scalable(&topic.scalable()).await?.is_none(),
+        Some(index) => match store.partitions(&topic.whole()).await? {
+            Some(record) => index >= record.partitions,
+            None => store.topic_exists(&topic.whole()).await?,
+        },
+        None => store.has_persistent_topic(topic).await?,
+    })
 }
 
 /// Returns the checks that a tenant or a namespace exists and is not being deleted.
@@ -388,10 +515,7 @@ pub async fn import(service: &BrokerService, definitions: Definitions) -> Result
     }
     let mut imported = definitions.write(service, Existing::Keep).await?;
     let create = |(topic, image): (TopicName, TopicImage)| async move {
-        // A partitioned or scalable topic may have the name already.
-        let is_taken = topic.form() == Form::Regular
-            && topic.partition().is_none()
-            && service.store.has_persistent_topic(&topic).await?;
+        let is_taken = is_name_taken(service, &topic).await?;
         Ok::<_, BackupError>(
             !is_taken && restore_topic(service, &topic, &image, None).await? == Restored::Created,
         )

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{ImageError, MlEnv};
 use magnetar_broker_log::offload::{ObjectError, Store, Tier};
+use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -92,6 +93,8 @@ pub struct Job {
     pub(super) tier: Arc<Tier>,
     pub(super) store: Arc<Store>,
     pub progress: Mutex<Progress>,
+    /// The latest error that is being retried. The reporter of the progress takes it.
+    pub retried_error: Mutex<Option<String>>,
 }
 
 impl Job {
@@ -105,7 +108,19 @@ impl Job {
             let names = Vec::from_iter(stores.iter().map(|store| store.info.name.as_str())).join(", ");
             BackupError::Refused(format!("choose one of the brokers' object stores with --store: {names}"))
         })?;
-        Ok(Job { service: Arc::clone(service), tier, store, progress: Mutex::default() })
+        Ok(Job {
+            service: Arc::clone(service),
+            tier,
+            store,
+            progress: Mutex::default(),
+            retried_error: Mutex::default(),
+        })
+    }
+
+    /// Returns the id that distinguishes this cluster from others of the same name.
+    pub(super) async fn instance(&self) -> Result<String, BackupError> {
+        let found = self.service.metadata.get(layout::INSTANCE_ID).await?;
+        Ok(found.map(|id| String::from_utf8_lossy(&id.bytes).into_owned()).unwrap_or_default())
     }
 
     /// Runs `work` while no other job of the cluster holds the lock, and cancels it if the lock is lost.
@@ -138,22 +153,23 @@ impl Job {
         lease.revoke().await;
         outcome
     }
-}
 
-/// Repeats an idempotent step until it succeeds, is refused, or has failed for [`RETRY_TIME`].
-pub(super) async fn retrying<T, F: Future<Output = Result<T, BackupError>>>(
-    service: &BrokerService,
-    step: impl Fn() -> F,
-) -> Result<T, BackupError> {
-    let mut give_up = None;
-    loop {
-        let outcome = step().await;
-        let now = service.clock.now();
-        if !matches!(outcome, Err(BackupError::Failed(_))) || now >= *give_up.get_or_insert(now + RETRY_TIME)
-        {
-            return outcome;
+    /// Repeats an idempotent step until it succeeds, is refused, or has failed for [`RETRY_TIME`].
+    pub(super) async fn retrying<T, F: Future<Output = Result<T, BackupError>>>(
+        &self,
+        step: impl Fn() -> F,
+    ) -> Result<T, BackupError> {
+        let (clock, mut give_up) = (&self.service.clock, None);
+        loop {
+            let (outcome, now) = (step().await, clock.now());
+            match outcome {
+                Err(BackupError::Failed(reason)) if now < *give_up.get_or_insert(now + RETRY_TIME) => {
+                    *self.retried_error.lock() = Some(reason)
+                }
+                outcome => return outcome,
+            }
+            clock.sleep(RETRY_DELAY).await;
         }
-        service.clock.sleep(RETRY_DELAY).await;
     }
 }
 

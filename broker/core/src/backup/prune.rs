@@ -9,7 +9,7 @@ use magnetar_common::topic_name::TopicName;
 use serde::Serialize;
 
 use super::catalog::{Contents, MANIFESTS, Manifest, PARTS, RESTORED, contents_name, list};
-use super::job::{BackupError, CONCURRENCY, Job, retrying};
+use super::job::{BackupError, CONCURRENCY, Job};
 
 /// The backups that pruning keeps. The rules apply separately to the backups of each cluster and of each namespace.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ pub struct Pruned {
 
 /// Reads every object of a backup and checks its checksums.
 pub async fn verify(job: &Job, id: &str) -> Result<Manifest, BackupError> {
-    let manifest = job.find(id).await?;
+    let manifest = job.find(id, |_| true).await?;
     let topics = job.read_json::<Contents>(&contents_name(&manifest.id)).await?.topics()?;
     job.progress.lock().topics = topics.len() as u64;
     let id = &manifest.id;
@@ -41,12 +41,21 @@ pub async fn verify(job: &Job, id: &str) -> Result<Manifest, BackupError> {
             let (name, progress) = (topic.managed_ledger_name(), |bytes| job.progress.lock().bytes += bytes);
             Ok(job.image(id, number).await?.verify(&name, &job.tier, &job.store, progress).await?)
         };
-        retrying(&job.service, attempt).await.map_err(|error| error.about(&topic))?;
+        let outcome = job.retrying(attempt).await.map_err(|error| error.about(&topic));
         job.progress.lock().topics_done += 1;
-        Ok::<_, BackupError>(())
+        match outcome {
+            Err(BackupError::Refused(damage)) => Ok(Some(damage)),
+            outcome => outcome.map(|()| None),
+        }
     };
-    stream::iter(topics).map(check).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
-    Ok(manifest)
+    let found: Vec<_> = stream::iter(topics).map(check).buffer_unordered(CONCURRENCY).try_collect().await?;
+    match &Vec::from_iter(found.into_iter().flatten())[..] {
+        [] => Ok(manifest),
+        all @ [first, ..] => Err(BackupError::Refused(format!(
+            "{first} (damaged topics: {}); create a new backup, which uploads the damaged ledgers again if the topics still have them",
+            all.len()
+        ))),
+    }
 }
 
 /// Deletes the backups that `keep` does not cover, and everything that unfinished backups have left.
@@ -63,7 +72,7 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
     let (mut pruned, mut needed, mut kept) = (Pruned::default(), BTreeSet::new(), BTreeSet::new());
     for (at, backup) in backups.iter().enumerate() {
         let is_alike =
-            |other: &&Manifest| (&other.cluster, &other.namespace) == (&backup.cluster, &backup.namespace);
+            |other: &&Manifest| (&other.instance, &other.namespace) == (&backup.instance, &backup.namespace);
         let is_old =
             backups[at + 1..].iter().filter(is_alike).count() >= keep.newest && backup.started_ms <= since_ms;
         if is_old && !(keep.restored && restored.contains(&backup.id)) {

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::managed_ledger::Restored;
-use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_common::layout;
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto::ids::LedgerId;
 use serde_json::json;
 
 use super::catalog::{Contents, Manifest, RESTORED, contents_name};
 use super::definitions::{Existing, namespace_of_key, restore_topic};
-use super::job::{BackupError, CONCURRENCY, Job, log_env, retrying};
+use super::job::{BackupError, CONCURRENCY, Job, log_env};
 use super::peers::{PeerRequest, call_owner, groups_with};
 
 /// Maximum size of the offsets in one request, which stays below the limit of the admin API.
@@ -22,7 +23,13 @@ pub async fn restore(job: &Job, id: &str, only: Option<NamespaceName>) -> Result
 }
 
 async fn restore_locked(job: &Job, id: &str, only: Option<&NamespaceName>) -> Result<Manifest, BackupError> {
-    let (service, manifest) = (&job.service, job.find(id).await?);
+    let (service, instance, name) = (&job.service, job.instance().await?, only.map(NamespaceName::as_str));
+    // A scheduled job may have backed this cluster up while it was still empty.
+    let covers_request = |backup: &Manifest| {
+        backup.namespace.as_deref().is_none_or(|namespace| Some(namespace) == name)
+            && (backup.topics > 0 || backup.instance != instance)
+    };
+    let mut manifest = job.find(id, covers_request).await?;
     let mut contents: Contents = job.read_json(&contents_name(&manifest.id)).await?;
     let mut topics = contents.topics()?;
     if let Some(only) = only {
@@ -35,6 +42,9 @@ async fn restore_locked(job: &Job, id: &str, only: Option<&NamespaceName>) -> Re
             .for_each(|shard| shard.retain(|offsets| offsets["namespace"] == only.as_str()));
     }
     job.progress.lock().topics = topics.len() as u64;
+    if only.is_some() && manifest.namespace.is_none() {
+        (manifest.namespace, manifest.topics) = (name.map(str::to_owned), topics.len() as u64);
+    }
     let is_resumed = check_target(job, &manifest.id, &contents, &topics).await?;
     job.write_json(&format!("{RESTORED}{}", manifest.id), &json!({ "cluster": service.config.cluster }))
         .await?;
@@ -50,7 +60,7 @@ async fn restore_locked(job: &Job, id: &str, only: Option<&NamespaceName>) -> Re
         let attempt = || async {
             restore_topic(service, &topic, &job.image(id, number).await?, Some((&job.tier, &job.store))).await
         };
-        let restored = retrying(service, attempt).await.map_err(|error| error.about(&topic))?;
+        let restored = job.retrying(attempt).await.map_err(|error| error.about(&topic))?;
         job.progress.lock().topics_done += 1;
         Ok::<_, BackupError>((restored == Restored::NameTaken).then_some(topic))
     };
@@ -74,11 +84,27 @@ async fn check_target(
     contents: &Contents,
     topics: &[(usize, TopicName)],
 ) -> Result<bool, BackupError> {
-    let (service, mut existing) = (&job.service, BTreeSet::new());
+    let (service, mut existing, mut partitioned) = (&job.service, BTreeSet::new(), Vec::new());
     for namespace in
         BTreeSet::from_iter(contents.definitions.records.keys().filter_map(|key| namespace_of_key(key)))
     {
         existing.extend(service.store.stored_topics(&namespace).await?);
+        partitioned.extend(
+            service
+                .store
+                .partitioned_topics(Domain::Persistent, &namespace)
+                .await?
+                .into_iter()
+                .map(|topic| (layout::partitioned_topic(&topic), topic)),
+        );
+        partitioned.extend(
+            service
+                .store
+                .scalable_topics(&namespace)
+                .await?
+                .into_iter()
+                .map(|topic| (layout::scalable_topic(&topic), topic)),
+        );
     }
     let in_use = |topic: &TopicName| {
         BackupError::Refused(format!(
@@ -87,7 +113,9 @@ async fn check_target(
         ))
     };
     let present = Vec::from_iter(topics.iter().filter(|(_, topic)| existing.remove(topic)).cloned());
-    if let Some(topic) = existing.first() {
+    // Such a topic may have no stored partition or segment yet. It would hide a restored topic of the same name.
+    let foreign = partitioned.iter().find(|(key, _)| !contents.definitions.records.contains_key(key));
+    if let Some(topic) = existing.first().or(foreign.map(|(_, topic)| topic)) {
         return Err(in_use(topic));
     }
     let check = |(number, topic): (usize, TopicName)| async move {
@@ -105,7 +133,7 @@ async fn import_groups(job: &Job, contents: Contents) -> Result<(), BackupError>
     for (protocol, shards) in contents.groups {
         for (shard, mut left) in (0..).zip(shards).filter(|(_, offsets)| !offsets.is_empty()) {
             let groups = groups_with(service, &protocol, shard)?;
-            retrying(service, || async { Ok(groups.create_shards(service).await?) }).await?;
+            job.retrying(|| async { Ok(groups.create_shards(service).await?) }).await?;
             let topic = &groups.shards()[shard as usize];
             while !left.is_empty() {
                 let mut bytes = 0;
@@ -115,7 +143,7 @@ async fn import_groups(job: &Job, contents: Contents) -> Result<(), BackupError>
                 });
                 let offsets = left.split_off(left.len() - fitting.count().max(1));
                 let request = PeerRequest::ImportGroups { protocol: protocol.clone(), shard, offsets };
-                let stored = retrying(service, || call_owner::<()>(service, topic, request.clone())).await;
+                let stored = job.retrying(|| call_owner::<()>(service, topic, request.clone())).await;
                 stored.map_err(|error| error.about(format_args!("the offsets of {protocol} groups")))?;
             }
         }

@@ -144,7 +144,12 @@ impl NamespaceStore {
         self.check_no_surplus_partition(topic, metadata.partitions).await?;
         self.check_topic_limit_for(topic, metadata.partitions).await?;
         let mut record = metadata.clone();
-        let incarnation = self.records.metadata.next_sequence(INCARNATIONS).await? + 1;
+        // A restored topic has a number from another cluster's counter, so each cluster has a range of its own. The number
+        // has at most 52 bits, which JSON tools keep exact.
+        let instance = self.records.metadata.get(layout::INSTANCE_ID).await?;
+        let range =
+            instance.map_or(0, |id| u64::from(magnetar_proto::checksum::crc32c(&id.bytes) >> 12) << 32);
+        let incarnation = range + self.records.metadata.next_sequence(INCARNATIONS).await? + 1;
         record.others.insert(INCARNATION.into(), incarnation.into());
         let mut ops = vec![Target::Topic(topic.clone()).is_unmarked()];
         if topic.domain() == Domain::Persistent {

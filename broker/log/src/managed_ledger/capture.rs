@@ -168,13 +168,18 @@ impl Copier<'_> {
     }
 
     fn has(&self, object: &ObjectRef) -> bool {
-        self.existing.contains(&object.data()) && self.existing.contains(&object.index())
+        self.existing.contains(&object.data())
+            && self.existing.contains(&object.index())
+            && !self.existing.contains(&object.damage_notice())
     }
 
     async fn ensure(&self, object: &ObjectRef, shape: Shape, source: Source) -> Result<(), ImageError> {
         let is_new = !self.has(object);
         if is_new {
             self.tier.upload(self.name, &source, object, shape, None).await?;
+            if self.existing.contains(&object.damage_notice()) {
+                self.store.delete(&object.damage_notice()).await?;
+            }
         }
         (self.progress)(shape.bytes, is_new);
         Ok(())

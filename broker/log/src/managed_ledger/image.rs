@@ -103,11 +103,11 @@ impl TopicImage {
         Ok(self
             .objects(name, store)?
             .iter()
-            .flat_map(|(object, _)| [object.data(), object.index()])
+            .flat_map(|(object, _)| [object.data(), object.index(), object.damage_notice()])
             .collect())
     }
 
-    /// Reads all ledgers and checks them. Calls `progress` with the size of each.
+    /// Reads and checks all ledgers, and leaves a notice beside each damaged one. Calls `progress` with the size of each.
     pub async fn verify(
         &self,
         name: &str,
@@ -115,11 +115,19 @@ impl TopicImage {
         store: &Store,
         progress: impl Fn(u64),
     ) -> Result<(), ImageError> {
+        let mut outcome = Ok(());
         for (object, shape) in self.objects(name, store)? {
-            tier.verify(&object, shape).await?;
-            progress(shape.bytes);
+            match tier.verify(&object, shape).await {
+                Ok(()) => progress(shape.bytes),
+                Err(error @ ObjectError::Unavailable(_)) => return Err(error.into()),
+                Err(damage) => {
+                    // The store may be read-only, and the damage is the error to report.
+                    _ = store.put(&object.damage_notice(), Vec::new(), Vec::new()).await;
+                    outcome = outcome.and(Err(damage.into()));
+                }
+            }
         }
-        Ok(())
+        outcome
     }
 
     fn objects(&self, name: &str, store: &Store) -> Result<Vec<(ObjectRef, Shape)>, MlError> {

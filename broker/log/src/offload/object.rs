@@ -96,6 +96,11 @@ impl ObjectRef {
         )
     }
 
+    /// Returns the name of an empty object that asks the next backup to upload the ledger again.
+    pub(crate) fn damage_notice(&self) -> String {
+        format!("{}-damaged", self.data())
+    }
+
     pub(crate) fn index(&self) -> String {
         format!("{}-index", self.data())
     }

@@ -93,6 +93,9 @@ impl Tier {
             Some(choice) if !names.is_empty() => ObjectError::Unavailable(format!(
                 "{choice:?} is not an object store of the brokers; choose one of: {names}"
             )),
+            _ if !self.stores.is_empty() => ObjectError::Unavailable(
+                "every --object-store of the brokers has offload=false, and holds only backups".into(),
+            ),
             _ => ObjectError::NoStore,
         })
     }

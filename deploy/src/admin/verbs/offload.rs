@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{NAMESPACE, TOPIC};
 use crate::admin::convert::{bytes, seconds};
-use crate::admin::verb::{Arg, Values, Verb, delete, get, option, post, put};
+use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post, put};
 
 const STORE: Arg = option(
     "bucket",
@@ -60,10 +60,10 @@ pub(super) const TOPIC_VERBS: &[Verb] = &[
     delete(
         "give-up-ledger",
         "/{topic}/offload",
-        &[TOPIC, option("ledger", None, "Id of the ledger").required()],
+        &[TOPIC, option("ledger", None, "Id of the ledger").required(), flag("force", None, "Remove the ledger even if no reader has found it missing or damaged")],
         "Remove an offloaded ledger whose objects are lost, so that subscriptions continue; its messages are gone",
     )
-    .query(&[("ledger", "ledger")]),
+    .query(&[("ledger", "ledger"), ("force", "force")]),
 ];
 
 fn policies(values: &Values) -> Result<Option<Value>> {
