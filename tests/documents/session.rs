@@ -144,7 +144,7 @@ impl Session {
         let environment = self.environment();
         let variables: Vec<_> =
             ["-C", &folder].into_iter().chain(environment.iter().map(String::as_str)).collect();
-        let words: Vec<_> = line.split_whitespace().skip(1).collect();
+        let words: Vec<_> = line.split_whitespace().skip(1).map(|word| word.trim_matches('"')).collect();
         let role = Role::start_at(&Site::local_with(&variables), &words)?;
         let fields = ["id", "broker", "bookie", "http"]
             .iter()

@@ -88,6 +88,8 @@ class Cluster(unittest.TestCase):
         for path in ("/metrics/", "/metrics/summary"):
             def missing():
                 scraped = self.on.text(path) + of_bookie
-                return [name for name in named_metrics() if not re.search(f"^{name}[{{ ]", scraped, re.M)]
+                # Only a broker with an object store has the others, and the tests of the alerts cover them.
+                expected = named_metrics() - {"magnetar_object_store_failing", "magnetar_offload_unreadable_ledger"}
+                return [name for name in expected if not re.search(f"^{name}[{{ ]", scraped, re.M)]
 
             wait_for(lambda: not missing(), missing)

@@ -27,12 +27,13 @@ def fill(on, topic, messages):
     on.admin(f"topics unload {topic}")
 
 
-def offload(on, topic):
-    """Starts to offload, and returns a function that waits until the bookies have deleted the ledgers."""
-    on.admin(f"topics set-offload-policies {topic} --size 0 --lag 0")
+def offload(on, topic, keep_on_bookies=False):
+    """Starts to offload, and returns a function that waits until that is done."""
+    on.admin(f"topics set-offload-policies {topic} --size 0 --lag {'1d' if keep_on_bookies else 0}")
     on.admin(f"topics stats {topic}")
     path = f"/admin/v2/persistent/public/default/{topic}/internalStats"
-    return lambda: wait_for(lambda: all("bookkeeperDeleted" in ledger for ledger in json.loads(on.text(path))["ledgers"]), seconds=300)
+    done = "offloaded" if keep_on_bookies else "bookkeeperDeleted"
+    return lambda: wait_for(lambda: all(ledger.get(done) or not ledger["entries"] for ledger in json.loads(on.text(path))["ledgers"]), seconds=300)
 
 
 def read(stage, s3):
@@ -58,7 +59,7 @@ def latency(stage, s3):
             fill(on, f"old{turn}", 66_000 * (TURN_SECONDS + 1))
         for turn in range(TURNS):
             for is_offloading in (False, True):
-                finish = offload(on, f"old{turn}") if is_offloading else lambda: None
+                finish = offload(on, f"old{turn}", keep_on_bookies=True) if is_offloading else lambda: None
                 report = on.run(f"perf produce live --rate 1000 --no-batching --duration {TURN_SECONDS} --json")
                 found[is_offloading].append(json.loads(report.splitlines()[-1])["latency_ms"]["p99"])
                 finish()

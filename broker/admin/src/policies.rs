@@ -150,6 +150,7 @@ impl Level {
             Level::Namespace(name) => change(service, name, edit).await,
             Level::Topic(topic) => {
                 service.store.update_topic_policies(topic, edit).await?;
+                service.apply_policies_now(topic.namespace(), Some(topic)).await;
                 Ok(NoContent)
             }
         }
@@ -415,6 +416,7 @@ pub(super) async fn change(
         Ok(())
     };
     service.store.update_namespace(name, apply).await?;
+    service.apply_policies_now(name, None).await;
     Ok(NoContent)
 }
 

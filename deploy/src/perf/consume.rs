@@ -2,6 +2,7 @@
 //!
 //! The only thing shared with the producer side is the timestamp in each payload.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::{Environment, telemetry};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::pace::unix_nanos;
@@ -33,10 +35,18 @@ pub(crate) struct ConsumeConfig {
     pub(crate) queue: u32,
 }
 
+/// The state that the workers of a run share.
+#[derive(Default)]
+struct Progress {
+    received: AtomicU64,
+    /// Wakes the workers whose topics have no more messages, once the wanted number has been received.
+    finished: Notify,
+}
+
 /// Consumes until a limit is reached or a stop signal arrives, then prints the summary.
 pub(crate) async fn consume(client: &Client, config: ConsumeConfig) -> anyhow::Result<()> {
     let clock = Environment::system().clock;
-    let received = Arc::new(AtomicU64::new(0));
+    let progress = Arc::new(Progress::default());
     let recorders = Shared::pool();
     let mut workers = JoinSet::new();
     let subscribe = |topic| {
@@ -50,7 +60,7 @@ pub(crate) async fn consume(client: &Client, config: ConsumeConfig) -> anyhow::R
     };
     for consumer in config.target.open(client, config.consumers, subscribe).await? {
         let recorder = recorders[workers.len() % recorders.len()].clone();
-        workers.spawn(work(consumer, clock.clone(), recorder, received.clone(), config.limits.messages));
+        workers.spawn(work(consumer, clock.clone(), recorder, progress.clone(), config.limits.messages));
     }
     telemetry::say("receiving");
     let figures = report::run(workers, &recorders, &clock, &config.target, config.limits).await?;
@@ -62,13 +72,14 @@ async fn work(
     mut consumer: Consumer,
     clock: SharedClock,
     recorder: Shared,
-    received: Arc<AtomicU64>,
+    progress: Arc<Progress>,
     wanted: Option<u64>,
 ) -> anyhow::Result<()> {
     // The acknowledgement timer runs only after a message arrives, because there may be thousands of idle
     // consumers.
     let mut acks_due = None;
-    while wanted.is_none_or(|wanted| received.load(Ordering::Relaxed) < wanted) {
+    let mut finished = pin!(progress.finished.notified());
+    while wanted.is_none_or(|wanted| progress.received.load(Ordering::Relaxed) < wanted) {
         tokio::select! {
             entry = consumer.receive() => {
                 let entry = entry?;
@@ -81,14 +92,16 @@ async fn work(
                 });
                 consumer.ack(&entry);
                 acks_due.get_or_insert_with(|| clock.sleep(ACK_DELAY));
-                received.fetch_add(messages.len() as u64, Ordering::Relaxed);
+                                progress.received.fetch_add(messages.len() as u64, Ordering::Relaxed);
             }
             Some(()) = OptionFuture::from(acks_due.as_mut()) => {
                 consumer.flush_acks();
                 acks_due = None;
             }
+            () = &mut finished => break,
         }
     }
+    progress.finished.notify_waiters();
     consumer.close().await?;
     Ok(())
 }

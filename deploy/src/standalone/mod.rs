@@ -100,7 +100,12 @@ impl Standalone {
         };
         let (store, metadata, count, bookies, ledgers) =
             storage.await.map_err(|error| marker.explain(error))?;
-        marker.write();
+                marker.write();
+        // Backups and the ids of topics tell systems apart by their instance id.
+        magnetar_common::cluster::initialize(&metadata, &*env.random)
+            .await
+            .context("cannot initialize the cluster in the metadata store")?;
+
 
         // No other process shares this metadata, so the cluster name stored at the first start takes
         // precedence.

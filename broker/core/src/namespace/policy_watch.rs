@@ -17,6 +17,7 @@ use super::marks::MARKS;
 use super::records::PolicyChanges;
 use super::registry::TopicRegistry;
 use super::topic_policies::{TOPIC_POLICIES, topic_policies_key};
+use crate::service::BrokerService;
 
 /// Delay before a failed read of policies is retried. Topics keep their current policies in the meantime.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -27,6 +28,9 @@ const QUEUED_CHANGES_MAX: usize = 64;
 
 /// Maximum number of namespaces whose changes are remembered by name.
 const CHANGED_NAMESPACES_MAX: usize = 4096;
+
+/// Maximum number of topics that get a changed policy before the request that changed it is answered.
+const APPLIED_AT_ONCE_MAX: usize = 64;
 
 /// The topics that a policy change affects.
 enum AffectedTopics {
@@ -196,6 +200,20 @@ async fn update_topics(
         let Ok(name) = handle.name().parse::<TopicName>() else { continue };
         if affected.includes(&name) {
             refresh_policies(&handle, &name, source, clock).await;
+        }
+    }
+}
+
+impl BrokerService {
+    /// Sends the current policies to this broker's loaded topics in a namespace, or to one topic and its partitions, so
+    /// that the caller's next request finds them in force. [`follow_policies`] updates all other topics shortly afterwards.
+    pub async fn apply_policies_now(&self, namespace: &NamespaceName, only: Option<&TopicName>) {
+        let is_affected = |topic: &TopicName| only.is_none_or(|only| *only == topic.without_partition());
+        for topic in self.topics.loaded_of(namespace).into_iter().filter(is_affected).take(APPLIED_AT_ONCE_MAX) {
+            let Some(handle) = self.topics.get(&topic) else { continue };
+            // The watch reports a failure and retries.
+            let Ok(policies) = self.policies.of(&topic).await else { return };
+            handle.set_policies(policies);
         }
     }
 }
