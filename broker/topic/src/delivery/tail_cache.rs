@@ -239,6 +239,10 @@ impl TailCache {
         self.entries.range(if is_there { first } else { self.entries.len() }..)
     }
 
+    pub(crate) fn first_position(&self) -> Option<Position> {
+        self.entries.front().map(|entry| entry.position)
+    }
+
     pub(crate) fn get(&self, position: Position) -> Option<&Entry> {
         self.at_or_after(position).filter(|entry| entry.position == position)
     }

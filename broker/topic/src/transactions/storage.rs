@@ -271,10 +271,11 @@ impl Topic {
         let storage = self.base.transactions.as_ref().and_then(|transactions| transactions.storage.as_ref());
         let Some(is_due) = storage.map(|storage| storage.is_snapshot_due(now)) else { return };
         if is_due {
-            // A reader without a durable cursor may still find entries of deleted ledgers in a cache.
+            // Readers may still find entries of deleted ledgers in the tail cache, or in what they have read ahead.
             let stored =
                 self.base.log.ledgers().next_after(MarkDelete::before(magnetar_proto::ids::LedgerId(0)));
-            let needed = self.subscriptions.lowest_read_position().map_or(stored, |read| read.min(stored));
+            let in_memory = [self.subscriptions.lowest_read_position(), self.base.cache.first_position()];
+            let needed = in_memory.into_iter().flatten().fold(stored, Position::min);
             self.base.transactions().table.drop_aborted_before(needed.ledger_id);
             self.base.snapshot_transactions();
         }

@@ -92,6 +92,34 @@ async fn compaction_lets_no_aborted_or_open_value_or_tombstone_replace_a_committ
 }
 
 #[tokio::test]
+async fn an_aborted_entry_stays_hidden_while_a_cache_outlives_its_ledger() {
+    let mut stage = Stage::start().await;
+    let mut reader = stage.topic.index_reader().await.unwrap();
+    let aborted = stage.write(1, "aborted").await;
+    stage.end(1, Aborted).await;
+    for number in 2..8 {
+        stage.write(number, "committed").await;
+        stage.end(number, Committed).await;
+    }
+    stage.topic.compact().await.unwrap();
+    stage.topic.delete_subscription("s", true).await.unwrap();
+    until("the first ledger is deleted", async || {
+        stage.world.clock.advance(Duration::from_secs(1));
+        stage.topic.trim().await.unwrap();
+        stage.topic.read(aborted).await.unwrap().is_none()
+    })
+    .await;
+    // The next snapshot forgets the aborted entries that no reader can reach.
+    stage.write_plain("plain").await;
+    stage.world.clock.advance(Duration::from_secs(6));
+    stage.write_plain("plain").await;
+    let Read::Entries(entries) = reader.read(0, 1 << 20, Isolation::Committed).await.unwrap() else {
+        panic!("the compacted topic has entries")
+    };
+    assert!(entries.iter().all(|entry| !entry.bytes.ends_with(b"aborted")));
+}
+
+#[tokio::test]
 async fn a_delayed_message_waits_for_its_time_and_for_its_commit() {
     let mut stage = Stage::start().await;
     let mut consumer = Peer::consuming(&stage.topic, SubscriptionType::Shared).await;
