@@ -14,6 +14,7 @@ from stage import Stage, wait_for
 
 TOPICS = 1_000
 TURNS, TURN_SECONDS = 5, 4
+CALM_P99_MS = 3
 
 
 def standalone(stage, store):
@@ -55,14 +56,19 @@ def latency(stage, s3):
     memory = stage.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))
     for name, store in (("SeaweedFS", s3.flag("latency")), ("a directory in memory", f"--object-store {memory}")):
         on, found = standalone(stage, store), {False: [], True: []}
+
+        def p99():
+            report = on.run(f"perf produce live --rate 1000 --no-batching --duration {TURN_SECONDS} --json")
+            return json.loads(report.splitlines()[-1])["latency_ms"]["p99"]
+
         for turn in range(TURNS):
             fill(on, f"old{turn}", 66_000 * (TURN_SECONDS + 1))
-        for turn in range(TURNS):
-            for is_offloading in (False, True):
-                finish = offload(on, f"old{turn}", keep_on_bookies=True) if is_offloading else lambda: None
-                report = on.run(f"perf produce live --rate 1000 --no-batching --duration {TURN_SECONDS} --json")
-                found[is_offloading].append(json.loads(report.splitlines()[-1])["latency_ms"]["p99"])
-                finish()
+            # The disk and the bookie need a while to recover from the fill.
+            wait_for(lambda: p99() < CALM_P99_MS, seconds=120)
+            found[False].append(p99())
+            finish = offload(on, f"old{turn}", keep_on_bookies=True)
+            found[True].append(p99())
+            finish()
         ratio = statistics.median(found[True]) / statistics.median(found[False])
         print(f"| p99 while offloading to {name} | {ratio:.2f} times: {found[True]} against {found[False]} ms |", flush=True)
         on.close()

@@ -4,6 +4,7 @@ Usage: copier.py SETTINGS INPUT PARTITIONS OUTPUT, where SETTINGS is a JSON obje
 and when it has received nothing for a while, so that the test starts it again with new clients.
 """
 
+import faulthandler
 import json
 import os
 import random
@@ -21,6 +22,8 @@ def copy(consumer: Consumer, partitions: list[TopicPartition], producer: Produce
     consumer.assign(partitions)
     last_input = time.monotonic()
     while time.monotonic() < last_input + IDLE_SECONDS_MAX:
+        # Some calls of librdkafka have no timeout. If one blocks, the program ends and prints which one it was.
+        faulthandler.dump_traceback_later(IDLE_SECONDS_MAX, exit=True)
         messages = consumer.consume(1_000, 0.1)
         # librdkafka stops reading a partition after some errors, such as a failed request for its committed offset.
         for error in filter(None, (message.error() for message in messages)):

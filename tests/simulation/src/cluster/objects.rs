@@ -19,6 +19,9 @@ use crate::world::sleep;
 /// The time for which the objects of deleted ledgers are kept. It outlasts a paused broker's late upload.
 const DELETION_GRACE: Duration = Duration::from_secs(90);
 
+/// The longest delay of a request or a response. A reader that waits for several of them must not look drained.
+const LATENCY_MAX: Duration = Duration::from_secs(1);
+
 type Request<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
 
 struct SlowObjects {
@@ -52,9 +55,9 @@ impl SlowObjects {
         send: impl FnOnce() -> Request<'a, T> + Send + 'a,
     ) -> Request<'a, T> {
         let request = async move {
-            sleep(self.dice.latency(self.latency)).await;
+            sleep(self.dice.latency(self.latency).min(LATENCY_MAX)).await;
             let outcome = send().await;
-            sleep(self.dice.latency(self.latency)).await;
+            sleep(self.dice.latency(self.latency).min(LATENCY_MAX)).await;
             outcome
         };
         request.boxed()
