@@ -1,5 +1,6 @@
 //! The test executable for interoperability with the clients, tools and servers of other projects.
 
+mod amqp;
 mod bookkeeper;
 mod etcd;
 mod go;

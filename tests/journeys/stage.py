@@ -111,11 +111,11 @@ class Stage(contextlib.ExitStack):
         self.callback(self.client.shutdown)
         return self
 
-    def secured(self):
+    def secured(self, flags=""):
         """A standalone with tokens. `root` is a superuser, and `shop` administers the tenant of that name."""
         self.run("token keys . --algorithm HS256")
         self.token, self.variables["MAGNETAR_TOKEN_FILE"] = self.token_of("root"), "root.jwt"
-        self.broker("standalone --auth-token-secret secret.key --superusers root")
+        self.broker(f"standalone --auth-token-secret secret.key --superusers root {flags}")
         self.run("admin tenants create shop --allowed-clusters standalone --admin-roles shop")
         self.run("admin namespaces create shop/eu")
         return self

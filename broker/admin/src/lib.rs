@@ -50,6 +50,7 @@ mod overview;
 mod partitions;
 mod permissions;
 mod policies;
+mod protocols;
 mod publishing;
 mod redirect;
 mod replay;
@@ -178,6 +179,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(lookup::routes())
         .merge(publishing::routes())
         .merge(websocket::routes())
+        .merge(protocols::routes())
         .route("/metrics", get(Metrics, || async { Redirect::temporary("/metrics/") }))
         .route("/metrics/", get(Metrics, metrics::scrape))
         .route("/metrics/summary", get(Metrics, metrics::scrape_summary))
@@ -185,10 +187,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .route("/status.html", get(Public, || async { "OK" }))
         .wrapped(|router| {
             router
-                .fallback(|| async {
-                    AdminError::not_found("this admin API path")
-                        .with_hint("admin API paths begin with /admin/v2/, and the console is at /console/")
-                })
+                .fallback(protocols::fallback)
                 .method_not_allowed_fallback(|| async {
                     AdminError::new(
                         StatusCode::METHOD_NOT_ALLOWED,

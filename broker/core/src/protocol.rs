@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::Request;
+use axum::response::Response;
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_broker_topic::ConsumerUsage;
@@ -17,6 +20,7 @@ use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
+use crate::access::Caller;
 use crate::config::BrokerConfig;
 use crate::namespace::{Owner, StoreError};
 use crate::service::BrokerService;
@@ -59,6 +63,28 @@ pub trait Protocol: Send + Sync {
     fn groups(&self) -> Option<&dyn Groups> {
         None
     }
+
+    /// Returns the protocol's services on the broker's HTTP ports, if it has any and is turned on.
+    fn http(&self) -> Option<&dyn HttpServices> {
+        None
+    }
+}
+
+/// The services that a protocol offers on the broker's HTTP ports.
+pub trait HttpServices: Send + Sync {
+    /// Serves a stream from [`BrokerService::open_tunnel`] until it ends. The other side is a superuser.
+    fn serve_tunnel(&self, service: &Arc<BrokerService>, stream: Stream) -> BoxFuture<'static, ()>;
+
+    /// Returns the prefix of the paths of the protocol's own HTTP API, such as `/api/`.
+    fn api_prefix(&self) -> &'static str;
+
+    /// Serves a request below [`Self::api_prefix`]. The caller has logged in, and the protocol checks its permissions.
+    fn serve_api(
+        &self,
+        service: &Arc<BrokerService>,
+        caller: Caller,
+        request: Request<Bytes>,
+    ) -> BoxFuture<'static, Response>;
 }
 
 /// A port that a protocol listens on.

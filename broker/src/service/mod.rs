@@ -18,7 +18,9 @@ mod supervisor_tests;
 mod tests;
 mod wrong_port;
 
-pub use start::{Broker, StartError};
+#[doc(hidden)]
+pub use magnetar_broker_amqp::AmqpPorts;
+pub use start::{Additions, Broker, StartError};
 
 #[expect(deprecated, reason = "re-exports deprecated items at their released paths")]
 pub use crate::compat::{BrokerService, Connections, peer};

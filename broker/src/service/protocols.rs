@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_amqp::{AmqpPorts, AmqpProtocol};
 use magnetar_broker_core::protocol::Protocol;
 use magnetar_broker_kafka::KafkaProtocol;
 use magnetar_broker_pulsar::PulsarProtocol;
 
 /// Returns a new instance of every protocol.
-pub(super) fn all() -> Vec<Arc<dyn Protocol>> {
-    vec![Arc::new(PulsarProtocol), Arc::new(KafkaProtocol::default())]
+pub(super) fn all(amqp: AmqpPorts) -> Vec<Arc<dyn Protocol>> {
+    vec![Arc::new(PulsarProtocol), Arc::new(KafkaProtocol::default()), Arc::new(AmqpProtocol::new(amqp))]
 }

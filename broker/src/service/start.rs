@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_amqp::{AmqpPorts, AmqpProtocol};
 use magnetar_broker_core::balance::{BrokerRecord, Listener};
 use magnetar_broker_core::config::{BrokerConfig, Membership};
 use magnetar_broker_core::deletion::{delete_unused, resume_deletions};
@@ -89,6 +90,15 @@ pub enum StartError {
     Join { cluster: String, source: StoreError },
 }
 
+/// The settings that were added after [`BrokerConfig`] was released.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct Additions {
+    /// The object stores for offloading and backups.
+    pub tier: Option<Arc<Tier>>,
+    pub amqp: AmqpPorts,
+}
+
 /// A running broker. Dropping it leaves its tasks running; call [`Broker::shutdown`] to stop them.
 pub struct Broker {
     service: Arc<BrokerService>,
@@ -113,10 +123,10 @@ impl Broker {
         ledgers: Client,
         environment: Environment,
     ) -> Result<Broker, StartError> {
-        Self::start_with(config, metadata, ledgers, environment, None).await
+        Self::start_with(config, metadata, ledgers, environment, Additions::default()).await
     }
 
-    /// Starts a broker like [`Self::start`], with object stores for offloading and backups.
+    /// Starts a broker like [`Self::start`], with the features for which [`BrokerConfig`] has no fields.
     #[doc(hidden)]
     #[magnetar_common::boxed]
     pub async fn start_with(
@@ -124,15 +134,16 @@ impl Broker {
         metadata: SharedMetadata,
         ledgers: Client,
         environment: Environment,
-        tier: Option<Arc<Tier>>,
+        additions: Additions,
     ) -> Result<Broker, StartError> {
+        let Additions { tier, amqp } = additions;
         let authenticator = config
             .auth
             .clone()
             .map(|auth| Authenticator::load(auth, Arc::clone(&environment.clock)))
             .transpose()?;
         let peer_tls = config.peer_tls.clone().map(TlsClient::load).transpose()?;
-        let protocols = protocols::all();
+        let protocols = protocols::all(amqp);
         let ports = Ports::bind(&config, &protocols, &*environment.network).await?;
         let broker_addr = ports.of_pulsar()[0].listener.local_addr();
         let http_addr = ports.http[0].listener.local_addr();
@@ -259,7 +270,17 @@ impl Broker {
 
     /// Returns the `host:port` that is advertised to Kafka clients, without TLS and with TLS.
     pub fn kafka_addresses(&self) -> [Option<String>; 2] {
-        let registration = self.registrations.get(KafkaProtocol::NAME).cloned().unwrap_or_default();
+        self.addresses_of(KafkaProtocol::NAME)
+    }
+
+    /// Returns the `host:port` for AMQP clients, without TLS and with TLS.
+    #[doc(hidden)]
+    pub fn amqp_addresses(&self) -> [Option<String>; 2] {
+        self.addresses_of(AmqpProtocol::NAME)
+    }
+
+    fn addresses_of(&self, protocol: &str) -> [Option<String>; 2] {
+        let registration = self.registrations.get(protocol).cloned().unwrap_or_default();
         [registration.address, registration.tls_address]
     }
 

@@ -17,7 +17,7 @@ use super::handle::Handle;
 use super::request::Name;
 use super::request::{Acked, ConsumerKey, LastMessageId, PeekedEntry, SeekTarget, StartPosition};
 use super::stats::{ConsumerStats, InternalStats, TopicStats};
-use super::subscription::check_subscription_name;
+use super::subscription::{Depth, check_subscription_name};
 use super::upkeep::{AtRest, measure};
 use super::why::Why;
 
@@ -279,6 +279,11 @@ impl Handle {
     /// `force` is false.
     pub async fn unsubscribe(&self, key: ConsumerKey, force: bool) -> Result<(), TopicError> {
         self.run(move |topic| topic.subscriptions.unsubscribe(key, force, &mut topic.base).boxed()).await
+    }
+
+    /// Returns the size of the backlog, after all acknowledgements that were sent before. It reads no entry.
+    pub async fn depth(&self, subscription: &'static str) -> Result<Depth, TopicError> {
+        self.run_sync(move |topic| topic.subscriptions.depth(subscription, &topic.base)).await
     }
 
     /// Acknowledges the whole backlog.

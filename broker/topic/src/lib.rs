@@ -83,7 +83,7 @@ pub use stats::{
     PublisherStats, SubscriptionStats, TopicStats,
 };
 pub use subscription::{
-    AckWaiter, ConsumerUsage, DeadLetterError, Returned, StoreElsewhere, check_subscription_name,
+    AckWaiter, ConsumerUsage, DeadLetterError, Depth, Returned, StoreElsewhere, check_subscription_name,
     dead_letter_notes, returned, returned_within,
 };
 pub use timeline::Timeline;

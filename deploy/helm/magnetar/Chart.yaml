@@ -1,8 +1,8 @@
 apiVersion: v2
 name: magnetar
-description: A messaging system for Apache Pulsar and Apache Kafka clients, as a cluster or as a standalone
+description: A messaging system for the clients of Apache Pulsar, Apache Kafka and RabbitMQ, as a cluster or as a standalone
 type: application
 version: 0.1.0
 appVersion: 0.1.0
 kubeVersion: ">=1.27.0-0"
-keywords: [messaging, pulsar, kafka]
+keywords: [messaging, pulsar, kafka, amqp]

@@ -32,6 +32,8 @@ listeners:
   quic: false
   # Serves the Kafka protocol on port 9092, and with TLS on port 9093.
   kafka: false
+  # Serves AMQP 0-9-1 on port 5672, and with TLS on port 5671.
+  amqp: false
 
 tls:
   enabled: false

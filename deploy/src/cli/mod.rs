@@ -4,6 +4,7 @@
 //! standalone) and awaits that role; it does not depend on the role's internals.
 
 mod admin;
+mod amqp;
 mod backup;
 mod bookie;
 mod broker;

@@ -56,6 +56,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     kafka: super::kafka::Args,
     #[command(flatten)]
+    amqp: super::amqp::Args,
+    #[command(flatten)]
     object_stores: super::object_stores::Args,
 }
 
@@ -79,6 +81,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         otlp_endpoint: args.traces.otlp_endpoint,
         object_stores: args.object_stores.into(),
         kafka: args.kafka.checked(tls.is_some())?,
+        amqp: args.amqp.checked(tls.is_some())?,
         tls,
         auth: security.auth,
         data_dir: args.data_dir,

@@ -18,7 +18,7 @@ use anyhow::Context;
 use magnetar_bookie::{Bookie, FatalError};
 use magnetar_broker::config::{BrokerConfig, KafkaConfig, TlsPorts};
 use magnetar_broker::namespace::cluster_name;
-use magnetar_broker::service::Broker;
+use magnetar_broker::service::{Additions, AmqpPorts, Broker};
 use magnetar_common::Environment;
 use magnetar_common::identity::AuthConfig;
 use magnetar_common::metadata::{EmbeddedStore, SharedMetadata};
@@ -51,6 +51,7 @@ pub(crate) struct Config {
     pub(crate) cluster: String,
     pub(crate) tls: Option<TlsPorts>,
     pub(crate) kafka: Option<KafkaConfig>,
+    pub(crate) amqp: AmqpPorts,
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) auth: Option<AuthConfig>,
@@ -100,12 +101,11 @@ impl Standalone {
         };
         let (store, metadata, count, bookies, ledgers) =
             storage.await.map_err(|error| marker.explain(error))?;
-                marker.write();
+        marker.write();
         // Backups and the ids of topics tell systems apart by their instance id.
         magnetar_common::cluster::initialize(&metadata, &*env.random)
             .await
             .context("cannot initialize the cluster in the metadata store")?;
-
 
         // No other process shares this metadata, so the cluster name stored at the first start takes
         // precedence.
@@ -127,9 +127,15 @@ impl Standalone {
             ..BrokerConfig::default()
         };
         let copying = tokio::spawn(bookies::restore_replicas(ledgers.clone()));
-        let broker = Broker::start_with(broker_config, metadata.clone(), ledgers, env, tier)
-            .await
-            .context("cannot start the broker")?;
+        let broker = Broker::start_with(
+            broker_config,
+            metadata.clone(),
+            ledgers,
+            env,
+            Additions { tier, amqp: config.amqp },
+        )
+        .await
+        .context("cannot start the broker")?;
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }

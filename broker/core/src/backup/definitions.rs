@@ -18,8 +18,8 @@ use serde_json::{Map, Value};
 use super::job::{BackupError, CONCURRENCY, log_env};
 use crate::config::BrokerConfig;
 use crate::namespace::{
-    BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, SCHEMAS, SYSTEM_TENANT, SchemaRecord,
-    TOPIC_POLICIES, Target, TenantInfo,
+    BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, ROUTING, SCHEMAS, SYSTEM_TENANT,
+    SchemaRecord, TOPIC_POLICIES, Target, TenantInfo,
 };
 use crate::service::BrokerService;
 
@@ -27,8 +27,8 @@ const FORMAT: u32 = 1;
 
 /// The keys under which records are stored as `<tenant>/<namespace>/…`, in the order in which they are written. A topic
 /// appears only after its policies and schemas.
-const OF_NAMESPACES: [&str; 4] =
-    [TOPIC_POLICIES, SCHEMAS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS];
+const OF_NAMESPACES: [&str; 5] =
+    [TOPIC_POLICIES, SCHEMAS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS, ROUTING];
 
 const RETENTION: &str = "retention_policies";
 
@@ -156,7 +156,9 @@ async fn add_records(
         let page = service.metadata.scan(&prefix, last.as_deref(), PAGE_SIZE).await?;
         let Some((key, _)) = page.last() else { return Ok(()) };
         last = Some(key.clone());
-        page.into_iter().try_for_each(|(key, value)| insert(key, &value.bytes, records))?;
+        // A record on a lease ends with its broker.
+        let mut lasting = page.into_iter().filter(|(_, value)| value.lease.is_none());
+        lasting.try_for_each(|(key, value)| insert(key, &value.bytes, records))?;
     }
 }
 
@@ -273,7 +275,9 @@ impl Definitions {
                 (_, namespace) => namespace.map(Target::Namespace),
             };
             let replaces = match (kind, existing) {
-                (Kind::OfNamespace(_), Existing::Keep) if has_topic_of(service, key).await? => {
+                (Kind::OfNamespace(_), Existing::Keep)
+                    if below(key, ROUTING).is_none() && has_topic_of(service, key).await? =>
+                {
                     imported.count(false);
                     continue;
                 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_topic::transactions::{Claim, TransactionError};
 use magnetar_broker_topic::{
-    AckError, AckWaiter, Acks, ConsumerKey, Delivery, InProcess, InitialPosition, KeySharedPolicy,
+    AckError, AckWaiter, Acks, ConsumerKey, Delivery, Handle, InProcess, InitialPosition, KeySharedPolicy,
     StartPosition, Subscribe, SubscriptionType, TopicError, TopicEvent, Welcome,
 };
 use magnetar_common::topic_name::TopicName;
@@ -56,6 +57,8 @@ struct Target {
     service: Arc<BrokerService>,
     topic: TopicName,
     options: ConsumerOptions,
+    /// Whether the consumer subscribes again after it was detached.
+    follows: bool,
 }
 
 enum State {
@@ -78,16 +81,35 @@ impl Consumer {
         topic: &TopicName,
         options: ConsumerOptions,
     ) -> Result<Consumer, ClientError> {
-        let target = Arc::new(Target { service: Arc::clone(service), topic: topic.clone(), options });
+        let follows = options.is_durable;
+        let target = Target { service: Arc::clone(service), topic: topic.clone(), options, follows };
         let source = with_retries(&service.clock, ClientError::is_retriable, || target.subscribe()).await?;
-        Ok(Consumer {
-            target,
+        Ok(Consumer::new(target, source))
+    }
+
+    /// Subscribes to a loaded topic of this broker. The consumer fails with [`ClientError::Detached`] when the topic is
+    /// unloaded or the subscription is reset.
+    #[magnetar_common::boxed]
+    pub async fn attach(
+        service: &Arc<BrokerService>,
+        name: &TopicName,
+        topic: Handle,
+        options: ConsumerOptions,
+    ) -> Result<Consumer, ClientError> {
+        let target = Target { service: Arc::clone(service), topic: name.clone(), options, follows: false };
+        let source = target.subscribe_to(topic).await?;
+        Ok(Consumer::new(target, source))
+    }
+
+    fn new(target: Target, source: Source) -> Consumer {
+        Consumer {
+            target: Arc::new(target),
             state: State::Subscribed(source),
             permits: Permits::new(),
             buffered: VecDeque::new(),
             next_request_id: 0,
             has_reached_end: false,
-        })
+        }
     }
 
     /// Grants permits for this many more messages. One permit is enough to receive a batch, which then uses
@@ -159,6 +181,20 @@ impl Consumer {
         }
     }
 
+    /// Acknowledges entries as part of a transaction. The request is queued at once, and the future resolves when the
+    /// pending acknowledgement is durable. The consumer must come from [`Self::attach`].
+    pub fn acknowledge_in(
+        &self,
+        acks: Acks,
+        claim: Claim,
+    ) -> BoxFuture<'static, Result<(), TransactionError>> {
+        match &self.state {
+            State::Subscribed(Source::Local(client, key)) => client.topic().ack_in(*key, acks, claim).boxed(),
+            _ => std::future::ready(Err(TransactionError::Unavailable(ClientError::Detached.to_string())))
+                .boxed(),
+        }
+    }
+
     /// Asks for an entry again. An Exclusive or Failover subscription redelivers all unacknowledged entries.
     pub fn redeliver(&self, position: Position) {
         match &self.state {
@@ -213,7 +249,7 @@ impl Consumer {
         // The topic redelivers the buffered entries.
         self.buffered.clear();
         self.permits.on_detached();
-        self.state = if self.target.options.is_durable {
+        self.state = if self.target.follows {
             State::Subscribing(Arc::clone(&self.target).subscribe_again().boxed())
         } else {
             State::Failed(ClientError::Detached)
@@ -233,15 +269,16 @@ impl Target {
     }
 
     async fn subscribe(&self) -> Result<Source, ClientError> {
-        let Target { service, topic, options } = self;
-        let Some(owner) = service.relay_target(topic).await? else { return self.subscribe_here().await };
+        let Target { service, topic, options, .. } = self;
+        let Some(owner) = service.relay_target(topic).await? else {
+            return self.subscribe_to(service.topics.get_or_load(topic, true).await?).await;
+        };
         let remote = RemoteConsumer::subscribe(service, &owner, topic, options).await;
         remote.map(Source::Remote).inspect_err(|_| service.relay.forget_owner(topic))
     }
 
-    async fn subscribe_here(&self) -> Result<Source, ClientError> {
-        let Target { service, topic, options } = self;
-        let handle = service.topics.get_or_load(topic, true).await?;
+    async fn subscribe_to(&self, handle: Handle) -> Result<Source, ClientError> {
+        let Target { service, topic, options, .. } = self;
         let create_missing = !options.is_durable || service.may_create_subscription(topic).await?;
         let key = ConsumerKey { connection: service.new_client_id(), consumer_id: 0 };
         let client = InProcess::new(handle.clone(), key.connection);

@@ -39,7 +39,7 @@ pub enum ClientError {
 
 impl ClientError {
     /// Returns whether the same request may succeed soon, after a new lookup.
-    pub(super) fn is_retriable(&self) -> bool {
+    pub fn is_retriable(&self) -> bool {
         matches!(
             self,
             ClientError::Load(LoadError::NotServed(_) | LoadError::ShuttingDown)

@@ -11,7 +11,10 @@ use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
-use crate::namespace::{Mode, SCHEMAS, StoreError, TOPIC_POLICIES, Target, schemas_key, topic_policies_key};
+use crate::namespace::{
+    Mode, ROUTING, SCHEMAS, StoreError, TOPIC_POLICIES, Target, schemas_key, topic_policies_key,
+    topic_routing_key,
+};
 use crate::protocol::Deleted;
 use crate::service::BrokerService;
 
@@ -24,6 +27,8 @@ pub(super) enum Belonging {
     Schemas,
     /// Topic-level policies, which include Kafka's topic settings and topic id.
     TopicPolicies,
+    /// The records with which a protocol routes messages, such as AMQP's exchanges, queues and bindings.
+    Routing,
     /// The records that hold partition counts.
     PartitionedTopics,
     /// The load that operators expect of a namespace's bundles.
@@ -33,11 +38,12 @@ pub(super) enum Belonging {
 }
 
 impl Belonging {
-    pub(super) const ALL: [Belonging; 7] = [
+    pub(super) const ALL: [Belonging; 8] = [
         Belonging::Groups,
         Belonging::Grants,
         Belonging::Schemas,
         Belonging::TopicPolicies,
+        Belonging::Routing,
         Belonging::PartitionedTopics,
         Belonging::ResourceQuotas,
         Belonging::TenantLimits,
@@ -49,6 +55,7 @@ impl Belonging {
         match self {
             Belonging::Schemas => Some(SCHEMAS),
             Belonging::TopicPolicies => Some(TOPIC_POLICIES),
+            Belonging::Routing => Some(ROUTING),
             Belonging::PartitionedTopics => Some(layout::PARTITIONED_TOPICS),
             Belonging::ResourceQuotas => Some(layout::RESOURCE_QUOTAS),
             Belonging::Groups | Belonging::Grants | Belonging::TenantLimits => None,
@@ -109,6 +116,12 @@ impl BrokerService {
             Belonging::Schemas if topic.domain() == Domain::NonPersistent => Ok(()),
             Belonging::Schemas => self.store.remove_below(&schemas_key(topic), fence).await,
             Belonging::TopicPolicies => self.store.remove(&topic_policies_key(topic), fence).await,
+            Belonging::Routing if topic.domain() == Domain::NonPersistent => Ok(()),
+            Belonging::Routing => {
+                let key = topic_routing_key(topic);
+                let is_stored = self.metadata.get(&key).await?.is_some_and(|found| found.lease.is_none());
+                if is_stored { self.store.remove(&key, fence).await } else { Ok(()) }
+            }
             // The partitioned topic's record is removed together with the mark.
             Belonging::PartitionedTopics => Ok(()),
             Belonging::ResourceQuotas | Belonging::TenantLimits => Ok(()),
@@ -128,6 +141,7 @@ impl BrokerService {
             }
             Belonging::Schemas
             | Belonging::TopicPolicies
+            | Belonging::Routing
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, namespace.as_str(), fence).await,
             // Grants are part of the namespace's record.
@@ -149,6 +163,7 @@ impl BrokerService {
             }
             Belonging::Schemas
             | Belonging::TopicPolicies
+            | Belonging::Routing
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, tenant, fence).await,
             Belonging::Groups | Belonging::Grants => Ok(()),

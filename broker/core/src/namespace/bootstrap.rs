@@ -11,7 +11,7 @@ use super::policies::{ClusterData, Policies, TenantInfo};
 use super::records::put;
 
 /// The tenant of the brokers' internal topics.
-pub(crate) const SYSTEM_TENANT: &str = "pulsar";
+pub const SYSTEM_TENANT: &str = "pulsar";
 
 /// The tenants of a new cluster: the default tenant and the system tenant.
 const TENANTS: [&str; 2] = ["public", SYSTEM_TENANT];

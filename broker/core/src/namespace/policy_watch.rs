@@ -209,7 +209,9 @@ impl BrokerService {
     /// that the caller's next request finds them in force. [`follow_policies`] updates all other topics shortly afterwards.
     pub async fn apply_policies_now(&self, namespace: &NamespaceName, only: Option<&TopicName>) {
         let is_affected = |topic: &TopicName| only.is_none_or(|only| *only == topic.without_partition());
-        for topic in self.topics.loaded_of(namespace).into_iter().filter(is_affected).take(APPLIED_AT_ONCE_MAX) {
+        for topic in
+            self.topics.loaded_of(namespace).into_iter().filter(is_affected).take(APPLIED_AT_ONCE_MAX)
+        {
             let Some(handle) = self.topics.get(&topic) else { continue };
             // The watch reports a failure and retries.
             let Ok(policies) = self.policies.of(&topic).await else { return };

@@ -24,6 +24,7 @@ pub mod partitions;
 pub mod peers;
 mod quotas;
 mod searches;
+pub mod tunnels;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

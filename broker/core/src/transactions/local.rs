@@ -235,6 +235,10 @@ impl Local {
                 })
                 .await
             }
+            Request::Begin { role, timeout_ms } => self.begin(role, timeout_ms).await.map(Response::Begun),
+            Request::End { number, role, outcome } => {
+                self.end(number, role, outcome).await.map(|()| Response::Done)
+            }
             Request::Overview => Ok(Response::Overview(self.overview().await?.1)),
             Request::Abort(number) => {
                 self.wait(

@@ -8,7 +8,8 @@ use axum::http::Method;
 use futures::future::try_join_all;
 use magnetar_broker_topic::Purpose;
 use magnetar_broker_topic::transactions::{
-    Claim, Decision, Participant, Status, TransactionError, TransactionId, TransactionInfo, TransactionStats,
+    Claim, Decision, Outcome, Participant, Status, TransactionError, TransactionId, TransactionInfo,
+    TransactionStats,
 };
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
@@ -31,8 +32,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// A request to a coordinator that does not come from the transaction's client. Every request is idempotent. A number
-/// names a transaction.
+/// A request to a coordinator of any broker. Every request can be repeated. A number names a transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Replies with [`Response::Joined`].
@@ -45,10 +45,22 @@ pub enum Request {
     Overview,
     Abort(u64),
     ForgetNamespace(String),
+    /// Begins a transaction for a client whose protocol knows no coordinators. Replies with [`Response::Begun`]. If the
+    /// request is repeated, the earlier transaction stays empty and times out.
+    Begin {
+        role: Option<String>,
+        timeout_ms: u64,
+    },
+    End {
+        number: u64,
+        role: Option<String>,
+        outcome: Outcome,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Response {
+    Begun(TransactionId),
     Joined(TransactionInfo),
     Status(Status),
     Described(Description),

@@ -3,6 +3,7 @@
 //! A new protocol implements [`driver::Driver`] and adds a line to the list below. The cases use only that
 //! trait, a whole broker on an in-memory network, and a manual clock.
 
+mod amqp;
 mod driver;
 mod http;
 mod kafka;
@@ -63,12 +64,14 @@ macro_rules! cases {
 suite! {
     pulsar: pulsar::Pulsar,
     kafka: kafka::Kafka,
+    amqp: amqp::Amqp,
     http: http::Http,
 }
 
 #[test]
 fn every_registered_protocol_is_in_the_suite() {
-    let registered = protocols::all().into_iter().map(|protocol| protocol.name()).chain(["http"]);
+    let registered =
+        protocols::all(Default::default()).into_iter().map(|protocol| protocol.name()).chain(["http"]);
     assert_eq!(
         BTreeSet::from_iter(registered),
         BTreeSet::from_iter(COVERED.iter().copied()),

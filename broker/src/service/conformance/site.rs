@@ -20,7 +20,7 @@ use super::driver::{Driver, Outcome, Wire};
 use super::http::Http;
 use super::unreliable_store::UnreliableStore;
 use crate::config::{BrokerConfig, KafkaConfig, KafkaPort};
-use crate::service::Broker;
+use crate::service::{Additions, AmqpPorts, Broker};
 
 /// The topic on which the role `acme` may produce and consume.
 pub(super) const ACME: &str = "acme/shop/orders";
@@ -90,7 +90,10 @@ impl TestBroker {
         let network = Arc::new(PrivateNetwork::default());
         let environment =
             Environment { clock: clock.clone(), network: network.clone(), ..Environment::system() };
-        let broker = Broker::start(config, store.clone(), ledgers, environment).await.expect("a broker");
+        let additions = Additions { amqp: AmqpPorts { plain: Some(0), tls: None }, ..Additions::default() };
+        let broker = Broker::start_with(config, store.clone(), ledgers, environment, additions)
+            .await
+            .expect("a broker");
         let site = Self { broker, store, clock, network, keys, bookies };
         for tenant in ["acme", "beta"] {
             site.create_tenant(tenant).await;

@@ -39,6 +39,7 @@ pub use name::check_subscription_name;
 pub(super) use pending_acks::AckReply;
 use state::Subscription;
 pub(super) use stats::BacklogStart;
+pub use stats::Depth;
 pub(super) use storing::{take_over_cursors, take_up_cursor};
 pub use usage::ConsumerUsage;
 

@@ -33,7 +33,26 @@ pub(crate) struct BacklogStart {
     pub(crate) around: (u64, Option<Position>),
 }
 
+/// The size of a subscription's backlog at one moment. Entries behind an open transaction are not counted.
+#[derive(Clone, Copy, Debug)]
+pub struct Depth {
+    /// Number of readable entries that are neither acknowledged nor known to be delayed.
+    pub entries: u64,
+    /// The position of the last readable entry.
+    pub last: Option<Position>,
+}
+
 impl Subscriptions {
+    pub(crate) fn depth(&self, name: &str, base: &Base) -> Result<Depth, TopicError> {
+        let subscription =
+            self.by_name.get(name).ok_or_else(|| TopicError::SubscriptionNotFound(name.into()))?;
+        let list = base.log.ledgers();
+        let last = base.readable_up_to();
+        let unreadable = last.map_or(u64::MAX, |last| list.count_after(last.into()));
+        let entries = subscription.backlog(list).saturating_sub(unreadable);
+        Ok(Depth { entries: entries.saturating_sub(subscription.delayed.len() as u64), last })
+    }
+
     pub(crate) fn describe(&mut self, stats: &mut TopicStats, base: &Base) {
         let (list, now) = (base.log.ledgers(), base.now());
         for subscription in self.by_name.values_mut() {

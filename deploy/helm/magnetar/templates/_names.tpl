@@ -79,6 +79,12 @@ A port is "offered" if clients can use it. With tls.required, the plaintext HTTP
 {{- if and .Values.listeners.kafka $tls -}}
   {{- $ports = append $ports (dict "name" "kafka-tls" "port" 9093 "flag" "kafka-tls-port" "offered" true) -}}
 {{- end -}}
+{{- if and .Values.listeners.amqp $plain -}}
+  {{- $ports = append $ports (dict "name" "amqp" "port" 5672 "flag" "amqp-port" "offered" true) -}}
+{{- end -}}
+{{- if and .Values.listeners.amqp $tls -}}
+  {{- $ports = append $ports (dict "name" "amqp-tls" "port" 5671 "flag" "amqp-tls-port" "offered" true) -}}
+{{- end -}}
 {{- toJson $ports -}}
 {{- end -}}
 

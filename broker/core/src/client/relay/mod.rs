@@ -128,7 +128,7 @@ impl BrokerService {
     }
 
     /// Returns the broker that serves the topic, or `None` if it is this one. A bundle without an owner is assigned first.
-    pub(super) async fn relay_target(&self, topic: &TopicName) -> Result<Option<Owner>, ClientError> {
+    pub async fn relay_target(&self, topic: &TopicName) -> Result<Option<Owner>, ClientError> {
         if self.ownership.is_owned(topic) {
             return Ok(None);
         }

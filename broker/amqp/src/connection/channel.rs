@@ -1,0 +1,210 @@
+//! Opens and closes channels, and passes each of their methods to its handler.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use magnetar_proto_amqp::frame::{Frame, MethodId};
+use magnetar_proto_amqp::{Method, basic, channel, confirm};
+
+use super::confirms::Confirms;
+use super::consuming::Unacknowledged;
+use super::publishing::Incoming;
+use super::transactions::Transaction;
+use super::{Connection, Failure, Handled};
+use crate::exception::{Code, Exception};
+use crate::queue::{Request, Settlement};
+use crate::replies::Address;
+use crate::topology::Queue;
+
+#[derive(Default)]
+pub(super) struct Channel {
+    /// Distinguishes the channel from earlier ones with the same number.
+    pub(super) id: u64,
+    /// Whether the broker has closed the channel, and waits for the client's answer.
+    pub(super) is_closing: bool,
+    pub(super) incoming: Option<Incoming>,
+    pub(super) confirms: Option<Confirms>,
+    pub(super) transaction: Option<Box<Transaction>>,
+    pub(super) last_delivery_tag: u64,
+    pub(super) unacknowledged: BTreeMap<u64, Unacknowledged>,
+    /// Number of unsettled messages that went to consumers.
+    pub(super) prefetched: u64,
+    /// The ids of the consumers by their tags.
+    pub(super) consumers: BTreeMap<String, u64>,
+    /// The prefetch limit of each later consumer, and that of the whole channel. 0 means none.
+    pub(super) consumer_prefetch: u16,
+    pub(super) channel_prefetch: u16,
+    /// The queue that an empty name stands for.
+    pub(super) last_queue: Option<String>,
+    /// The tag and the address of the consumer of direct replies.
+    pub(super) requester: Option<(String, Address)>,
+}
+
+impl Channel {
+    /// Returns the ids of the queues that wait for a settlement.
+    pub(super) fn queues_with_deliveries(&self) -> impl Iterator<Item = u64> {
+        let in_transaction = self.transaction.iter().flat_map(|transaction| transaction.deliveries());
+        self.unacknowledged.values().chain(in_transaction).map(|held| held.link.queue)
+    }
+}
+
+impl Connection {
+    /// Returns the channel whose frame is being handled. The broker may have closed it meanwhile.
+    pub(super) fn channel(&mut self, number: u16) -> &mut Channel {
+        self.channels.get_mut(&number).expect("only a frame of the client removes a channel")
+    }
+
+    /// Sends the answer to a method, unless the client wants none or the channel has been closed meanwhile.
+    pub(super) fn answer(&mut self, number: u16, nowait: bool, method: Method) {
+        if !nowait && !self.channel(number).is_closing {
+            self.output.method(number, method);
+        }
+    }
+
+    pub(super) async fn on_channel_frame(&mut self, number: u16, frame: Frame) -> Handled {
+        let Some(channel) = self.channels.get_mut(&number) else { return self.open_channel(number, &frame) };
+        match frame {
+            Frame::Method(_, Method::Channel(channel::AMQPMethod::CloseOk(_))) if channel.is_closing => {
+                self.channels.remove(&number);
+            }
+            Frame::Method(_, Method::Channel(channel::AMQPMethod::Close(_))) => {
+                // If both sides close at once, the channel stays until the client has answered too.
+                if !channel.is_closing {
+                    self.send_confirms();
+                    let channel = self.channels.remove(&number).unwrap_or_default();
+                    let auto_deleted = self.release(channel);
+                    Box::pin(self.await_auto_deletion(auto_deleted)).await?;
+                }
+                self.output.method(number, Method::Channel(channel::AMQPMethod::CloseOk(Default::default())));
+            }
+            _ if channel.is_closing => {}
+            Frame::Header { body_bytes, properties } => {
+                self.on_header(number, body_bytes, &properties).await?
+            }
+            Frame::Body(body) => self.on_body(number, body).await?,
+            Frame::Method(..) if channel.incoming.is_some() => {
+                return Err(Code::UnexpectedFrame
+                    .because("expected content, got a method frame instead")
+                    .into());
+            }
+            Frame::Method(_, Method::Basic(basic::AMQPMethod::Publish(publish))) => {
+                self.on_publish(number, publish)?
+            }
+            Frame::Method(_, Method::Basic(basic::AMQPMethod::Ack(ack))) => {
+                self.settle(number, ack.delivery_tag, ack.multiple, Settlement::Acknowledge)?;
+            }
+            Frame::Method(_, method) => Box::pin(self.on_method(number, method)).await?,
+            Frame::Heartbeat => {
+                return Err(Code::FrameError.because("a heartbeat must be on channel 0").into());
+            }
+        }
+        Ok(())
+    }
+
+    fn open_channel(&mut self, number: u16, frame: &Frame) -> Handled {
+        match frame {
+            Frame::Method(_, Method::Channel(channel::AMQPMethod::Open(_)))
+                if number > self.opened.channels_max =>
+            {
+                let limit = self.opened.channels_max;
+                return Err(Code::NotAllowed
+                    .because(format_args!("channel {number} is above the negotiated channel_max ({limit})"))
+                    .into());
+            }
+            Frame::Method(_, Method::Channel(channel::AMQPMethod::Open(_))) => {
+                self.counter += 1;
+                self.channels.insert(number, Channel { id: self.counter, ..Channel::default() });
+                self.output.method(number, Method::Channel(channel::AMQPMethod::OpenOk(Default::default())));
+            }
+            Frame::Method(_, Method::Channel(channel::AMQPMethod::CloseOk(_))) => {}
+            _ => return Err(Code::ChannelError.because("expected 'channel.open'").into()),
+        }
+        Ok(())
+    }
+
+    async fn on_method(&mut self, number: u16, method: Method) -> Handled {
+        match method {
+            Method::Basic(method) => self.on_basic(number, method).await,
+            Method::Exchange(method) => self.on_exchange(number, method).await,
+            Method::Queue(method) => self.on_queue(number, method).await,
+            Method::Tx(method) => self.on_tx(number, &method).await,
+            Method::Confirm(confirm::AMQPMethod::Select(select)) => {
+                let channel = self.channel(number);
+                if channel.transaction.is_some() {
+                    return Err(Code::PreconditionFailed
+                        .because("cannot switch from tx to confirm mode")
+                        .into());
+                }
+                channel.confirms.get_or_insert_default();
+                self.answer(
+                    number,
+                    select.nowait,
+                    Method::Confirm(confirm::AMQPMethod::SelectOk(Default::default())),
+                );
+                Ok(())
+            }
+            Method::Channel(channel::AMQPMethod::Flow(channel::Flow { active: true })) => {
+                self.answer(
+                    number,
+                    false,
+                    Method::Channel(channel::AMQPMethod::FlowOk(channel::FlowOk { active: true })),
+                );
+                Ok(())
+            }
+            Method::Channel(channel::AMQPMethod::Flow(_)) => {
+                Err(Code::NotImplemented.because("active=false").into())
+            }
+            Method::Channel(channel::AMQPMethod::Open(_)) => {
+                Err(Code::ChannelError.because("second 'channel.open' seen").into())
+            }
+            _ => Err(unexpected_method()),
+        }
+    }
+
+    /// Closes a channel because of an error.
+    pub(super) fn fail_channel(&mut self, number: u16, exception: &Exception) {
+        self.fail_channel_in(number, exception, self.method);
+    }
+
+    pub(super) fn fail_channel_in(&mut self, number: u16, exception: &Exception, cause: MethodId) {
+        self.send_confirms();
+        let Some(channel) = self.channels.get_mut(&number).filter(|channel| !channel.is_closing) else {
+            return;
+        };
+        let channel = std::mem::replace(channel, Channel { is_closing: true, ..Channel::default() });
+        self.host.amqp.service.meters.count_error("amqp", exception.code);
+        tracing::debug!(peer = self.host.peer, reason = exception.to_string(), "closing an AMQP channel");
+        self.release(channel);
+        self.output.close(number, exception, cause);
+    }
+
+    /// Cancels the consumers of a channel that has ended, and returns its messages. Returns the auto-delete queues
+    /// that have lost a consumer.
+    pub(super) fn release(&mut self, mut channel: Channel) -> Vec<Arc<Queue>> {
+        self.publishing.forget(channel.incoming.take());
+        let queues = Vec::from_iter(channel.consumers.values().filter_map(|id| self.remove_consumer(*id)));
+        let in_transaction =
+            channel.transaction.take().map(|transaction| self.discard(*transaction)).unwrap_or_default();
+        for held in channel.unacknowledged.values().chain(in_transaction.values()) {
+            held.settle(&mut self.links, Settlement::Requeue);
+        }
+        self.links.flush();
+        queues.into_iter().filter(|queue| queue.record.auto_delete).collect()
+    }
+
+    /// Waits until each queue has deleted itself or has other consumers, so that the client's next declaration finds it so.
+    pub(super) async fn await_auto_deletion(&mut self, queues: Vec<Arc<Queue>>) -> Handled {
+        for queue in queues {
+            if let Err(Failure::Disconnected(error)) =
+                self.ask(&queue, Request::Count { is_use: false }).await
+            {
+                return Err(error.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn unexpected_method() -> Failure {
+    Code::CommandInvalid.because("a client may not send this method here").into()
+}

@@ -1,0 +1,439 @@
+//! Manages a connection's consumers: gives their queues credit, writes their deliveries, and passes on settlements.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
+use magnetar_broker_core::session::Permit;
+use magnetar_proto_amqp::basic::{self, AMQPMethod};
+use magnetar_proto_amqp::frame::{self, Deliver};
+use magnetar_proto_amqp::{Method, Table, Value, table};
+
+use super::channel::unexpected_method;
+use super::output::short;
+use super::{Connection, Handled};
+use crate::exception::{Code, Exception};
+use crate::host::may_consume;
+use crate::links::Links;
+use crate::message::Message;
+use crate::names;
+use crate::queue::{Command, ConsumerSpec, Delivery, LinkId, Reply, Request, Settlement, StreamOffset};
+use crate::replies::{DirectReply, PSEUDO_QUEUE};
+use crate::topology::{Queue, QueueKind, interval_seconds};
+
+/// A consumer's credit is at most this many messages, and about this many bytes.
+const CREDIT_MAX: u64 = 512;
+const CREDIT_BYTES: usize = 1 << 20;
+/// The assumed size of a message before a consumer has received one.
+const INITIAL_MESSAGE_BYTES: usize = 16 << 10;
+/// Maximum number of consumers of one connection.
+const CONSUMERS_MAX: usize = 20_000;
+/// Maximum number of unacknowledged messages of a consumer without a prefetch limit.
+const UNACKNOWLEDGED_MAX: u64 = 1_000_000;
+
+pub(super) struct Consumer {
+    channel: u16,
+    tag: String,
+    queue: Arc<Queue>,
+    spec: ConsumerSpec,
+    acknowledges: bool,
+    prefetch: u64,
+    unacknowledged: u64,
+    /// Number of deliveries over the current link, and the total that the queue has been allowed.
+    received: u64,
+    allowed: u64,
+    /// Deliveries of an earlier epoch are given back, so that none overtakes one that was given back before.
+    epoch: u32,
+    /// An estimate of the recent message size. It rises at once and decays slowly.
+    message_bytes: usize,
+    _permit: Permit,
+}
+
+pub(super) struct Unacknowledged {
+    pub(super) link: LinkId,
+    /// The message's id at its queue. A stream needs no settlement.
+    pub(super) message: Option<u64>,
+    consumer: Option<u64>,
+}
+
+impl Unacknowledged {
+    pub(super) fn settle<T>(&self, links: &mut Links<T>, how: Settlement) {
+        self.message.into_iter().for_each(|message| links.settle(self.link, message, how));
+    }
+}
+
+fn stream_offset(arguments: &Table, now_ms: u64) -> Result<Option<StreamOffset>, Exception> {
+    let Some(value) = arguments.inner().get("x-stream-offset") else { return Ok(None) };
+    let offset = match (value, table::as_text(value)) {
+        (Value::Timestamp(seconds), _) => Some(StreamOffset::Since(seconds.saturating_mul(1_000))),
+        (_, Some("first")) => Some(StreamOffset::First),
+        (_, Some("last")) => Some(StreamOffset::Last),
+        (_, Some("next")) => Some(StreamOffset::Next),
+        (_, Some(age)) => interval_seconds(age)
+            .map(|seconds| StreamOffset::Since(now_ms.saturating_sub(seconds.saturating_mul(1_000)))),
+        (_, None) => table::value_to_json(value).as_u64().map(StreamOffset::At),
+    };
+    let rule = "x-stream-offset must be first, last, next, an offset, a timestamp or an age such as 1h";
+    offset.map(Some).ok_or_else(|| Code::PreconditionFailed.because(rule))
+}
+
+impl Connection {
+    pub(super) async fn on_basic(&mut self, number: u16, method: AMQPMethod) -> Handled {
+        let returned = |requeue| if requeue { Settlement::Requeue } else { Settlement::Reject };
+        match method {
+            AMQPMethod::Qos(qos) => {
+                let channel = self.channel(number);
+                *(if qos.global { &mut channel.channel_prefetch } else { &mut channel.consumer_prefetch }) =
+                    qos.prefetch_count;
+                self.due_consumers.extend(self.channels[&number].consumers.values());
+                self.answer(number, false, Method::Basic(AMQPMethod::QosOk(Default::default())));
+            }
+            AMQPMethod::Consume(consume) => self.consume(number, consume).await?,
+            AMQPMethod::Cancel(basic::Cancel { consumer_tag, nowait }) => {
+                let channel = self.channel(number);
+                channel.requester.take_if(|(tag, _)| tag == consumer_tag.as_str());
+                let queue =
+                    channel.consumers.remove(consumer_tag.as_str()).and_then(|id| self.remove_consumer(id));
+                self.await_auto_deletion(Vec::from_iter(queue.filter(|queue| queue.record.auto_delete)))
+                    .await?;
+                let cancelled = basic::CancelOk { consumer_tag: short(consumer_tag.as_str()) };
+                self.answer(number, nowait, Method::Basic(AMQPMethod::CancelOk(cancelled)));
+            }
+            AMQPMethod::Get(get) => self.get(number, get).await?,
+            AMQPMethod::Ack(ack) => {
+                self.settle(number, ack.delivery_tag, ack.multiple, Settlement::Acknowledge)?
+            }
+            AMQPMethod::Nack(nack) => {
+                self.settle(number, nack.delivery_tag, nack.multiple, returned(nack.requeue))?
+            }
+            AMQPMethod::Reject(reject) => {
+                self.settle(number, reject.delivery_tag, false, returned(reject.requeue))?
+            }
+            AMQPMethod::Recover(basic::Recover { requeue: false })
+            | AMQPMethod::RecoverAsync(basic::RecoverAsync { requeue: false }) => {
+                return Err(Code::NotImplemented.because("requeue=false").into());
+            }
+            AMQPMethod::Recover(_) | AMQPMethod::RecoverAsync(_) => {
+                for held in std::mem::take(&mut self.channel(number).unacknowledged).into_values() {
+                    self.finish_delivery(number, &held, Some(Settlement::Requeue));
+                }
+                let nowait = matches!(method, AMQPMethod::RecoverAsync(_));
+                self.answer(number, nowait, Method::Basic(AMQPMethod::RecoverOk(Default::default())));
+            }
+            // Some clients answer the broker's cancel.
+            AMQPMethod::CancelOk(_) => {}
+            _ => return Err(unexpected_method()),
+        }
+        Ok(())
+    }
+
+    async fn consume(&mut self, number: u16, consume: basic::Consume) -> Handled {
+        let host = Arc::clone(&self.host);
+        let tag = if consume.consumer_tag.is_empty() {
+            host.amqp.new_name("amq.ctag-")
+        } else {
+            consume.consumer_tag.to_string()
+        };
+        names::check_short("a consumer tag", &tag)?;
+        let channel = &self.channels[&number];
+        if channel.consumers.contains_key(&tag)
+            || channel.requester.as_ref().is_some_and(|(used, _)| *used == tag)
+        {
+            return Err(Code::NotAllowed
+                .because(format_args!("attempt to reuse consumer tag '{tag}'"))
+                .into());
+        }
+        let refuse = |reason: &str| Err(Code::PreconditionFailed.because(reason).into());
+        let accepted = Method::Basic(AMQPMethod::ConsumeOk(basic::ConsumeOk { consumer_tag: short(&tag) }));
+        if consume.queue.as_str() == PSEUDO_QUEUE {
+            if !consume.no_ack || channel.requester.is_some() {
+                return refuse(if consume.no_ack {
+                    "reply consumer already set"
+                } else {
+                    "reply consumer cannot acknowledge"
+                });
+            }
+            self.channel(number).requester =
+                Some((tag, host.amqp.new_reply_address(&host.namespace, number, &self.mailbox)));
+            self.answer(number, consume.nowait, accepted);
+            return Ok(());
+        }
+        let prefetch = u64::from(channel.consumer_prefetch);
+        let queue = self.named_queue(number, consume.queue.as_str()).await?;
+        let mut offset = stream_offset(&consume.arguments, host.amqp.service.clock.unix_ms())?;
+        if queue.settings.kind == QueueKind::Stream {
+            offset.get_or_insert(StreamOffset::Next);
+        }
+        let priority = consume
+            .arguments
+            .inner()
+            .get("x-priority")
+            .map_or(Some(0), |value| table::value_to_json(value).as_i64());
+        let Some(priority) = priority else { return refuse("x-priority must be a whole number") };
+        if self.consumers.len() >= CONSUMERS_MAX {
+            return refuse(&format!("a connection may have at most {CONSUMERS_MAX} consumers"));
+        }
+        if offset.is_some() && (consume.no_ack || prefetch == 0) {
+            return refuse("the consumer of a stream must acknowledge, and needs a prefetch count");
+        }
+        let permission = match offset {
+            Some(_) => Permission::Consume(Scope::Topic(queue.topic.clone()), Subscriptions::None),
+            None => may_consume(&queue),
+        };
+        let permit = self.session.permit(vec![permission]).await.map_err(Exception::from)?;
+        self.counter += 1;
+        let mut spec = ConsumerSpec { id: self.counter, priority, is_exclusive: consume.exclusive, offset };
+        let link = loop {
+            let (link, reply) = self.ask(&queue, Request::Consume(spec.clone())).await?;
+            if let Reply::Consuming { offset: Some(first) } = reply {
+                spec.offset = Some(StreamOffset::At(first));
+            }
+            // The queue may have moved right after its reply.
+            if self.links.queue_of(link).is_some() {
+                break link;
+            }
+        };
+        let id = spec.id;
+        let consumer = Consumer {
+            channel: number,
+            tag: tag.clone(),
+            queue,
+            spec,
+            acknowledges: !consume.no_ack,
+            prefetch: if prefetch == 0 { UNACKNOWLEDGED_MAX } else { prefetch },
+            unacknowledged: 0,
+            received: 0,
+            allowed: 0,
+            epoch: 0,
+            message_bytes: INITIAL_MESSAGE_BYTES,
+            _permit: permit,
+        };
+        self.consumers.insert(id, consumer);
+        self.links.count_consumer(link.queue, 1);
+        if self.channel(number).is_closing {
+            self.remove_consumer(id);
+            return Ok(());
+        }
+        self.channel(number).consumers.insert(tag, id);
+        self.answer(number, consume.nowait, accepted);
+        self.due_consumers.insert(id);
+        self.send_credit();
+        Ok(())
+    }
+
+    async fn get(&mut self, number: u16, get: basic::Get) -> Handled {
+        let queue = self.named_queue(number, get.queue.as_str()).await?;
+        self.session.check(&may_consume(&queue)).await.map_err(Exception::from)?;
+        let (link, Reply::Message { delivery: Some(delivery), left }) =
+            self.ask(&queue, Request::Get).await?
+        else {
+            self.answer(number, false, Method::Basic(AMQPMethod::GetEmpty(Default::default())));
+            return Ok(());
+        };
+        let channel = self.channel(number);
+        if channel.is_closing {
+            self.links.settle(link, delivery.id, Settlement::Release);
+            return Ok(());
+        }
+        channel.last_delivery_tag += 1;
+        let got = basic::GetOk {
+            delivery_tag: channel.last_delivery_tag,
+            redelivered: delivery.is_redelivered,
+            exchange: short(&delivery.message.exchange),
+            routing_key: short(&delivery.message.routing_key),
+            message_count: left.try_into().unwrap_or(u32::MAX),
+        };
+        if get.no_ack {
+            self.links.settle(link, delivery.id, Settlement::Acknowledge);
+        } else {
+            channel.unacknowledged.insert(
+                got.delivery_tag,
+                Unacknowledged { link, message: Some(delivery.id), consumer: None },
+            );
+        }
+        self.output.method(number, Method::Basic(AMQPMethod::GetOk(got)));
+        self.output.content(number, &delivery.message);
+        self.output.count_reply(delivery.message.cost());
+        Ok(())
+    }
+
+    pub(super) fn settle(&mut self, number: u16, tag: u64, is_multiple: bool, how: Settlement) -> Handled {
+        let channel = self.channel(number);
+        let means_all = is_multiple && tag == 0;
+        if !means_all && !channel.unacknowledged.contains_key(&tag) {
+            return Err(Code::PreconditionFailed.because(format_args!("unknown delivery tag {tag}")).into());
+        }
+        let tags = if means_all {
+            0..=u64::MAX
+        } else if is_multiple {
+            0..=tag
+        } else {
+            tag..=tag
+        };
+        let settled = Vec::from_iter(channel.unacknowledged.extract_if(tags, |_, _| true));
+        match &mut channel.transaction {
+            Some(transaction) => transaction.add_settlements(settled, how),
+            None => settled.iter().for_each(|(_, held)| self.finish_delivery(number, held, Some(how))),
+        }
+        Ok(())
+    }
+
+    /// Frees a message's place in the prefetch limits, and tells its queue unless a transaction has done so.
+    pub(super) fn finish_delivery(&mut self, number: u16, held: &Unacknowledged, how: Option<Settlement>) {
+        how.into_iter().for_each(|how| held.settle(&mut self.links, how));
+        let Some(id) = held.consumer else { return };
+        if let Some(consumer) = self.consumers.get_mut(&id) {
+            consumer.unacknowledged -= 1;
+            self.due_consumers.insert(id);
+        }
+        let Some(channel) = self.channels.get_mut(&number).filter(|channel| !channel.is_closing) else {
+            return;
+        };
+        channel.prefetched -= 1;
+        if channel.channel_prefetch > 0 {
+            self.due_consumers.extend(channel.consumers.values());
+        }
+    }
+
+    /// Tells the queues how many more messages their consumers can take.
+    pub(super) fn send_credit(&mut self) {
+        while !self.output.is_congested()
+            && let Some(id) = self.due_consumers.pop_first()
+        {
+            let Some(consumer) = self.consumers.get_mut(&id) else { continue };
+            let mut room = ((CREDIT_BYTES / consumer.message_bytes) as u64).clamp(1, CREDIT_MAX);
+            if consumer.acknowledges {
+                room = room.min(consumer.prefetch.saturating_sub(consumer.unacknowledged));
+                // Each consumer is offered all the room of its channel, and gives back what no longer fits.
+                if let Some(channel) =
+                    self.channels.get(&consumer.channel).filter(|channel| channel.channel_prefetch > 0)
+                {
+                    room = room.min(u64::from(channel.channel_prefetch).saturating_sub(channel.prefetched));
+                }
+            }
+            if room > 0 && consumer.allowed.saturating_sub(consumer.received) <= room / 2 {
+                consumer.allowed = consumer.received + room;
+                self.links.send(
+                    consumer.queue.id(),
+                    Command::Credit { consumer: id, total: consumer.allowed, epoch: consumer.epoch },
+                );
+            }
+        }
+    }
+
+    pub(super) fn on_delivered(&mut self, link: LinkId, id: u64, epoch: u32, delivery: Delivery) {
+        let is_of_stream = delivery.is_of_stream;
+        let held =
+            Unacknowledged { link, message: (!is_of_stream).then_some(delivery.id), consumer: Some(id) };
+        let found = self
+            .consumers
+            .get_mut(&id)
+            .and_then(|consumer| Some((self.channels.get_mut(&consumer.channel)?, consumer)));
+        let Some((channel, consumer)) = found else {
+            return held.settle(&mut self.links, Settlement::Release);
+        };
+        consumer.received += 1;
+        self.due_consumers.insert(id);
+        let is_full = consumer.acknowledges
+            && channel.channel_prefetch > 0
+            && channel.prefetched >= channel.channel_prefetch.into();
+        if !is_of_stream && (is_full || epoch != consumer.epoch) {
+            if epoch == consumer.epoch {
+                (consumer.epoch, consumer.allowed) = (epoch.wrapping_add(1), consumer.received);
+                self.links.send(
+                    link.queue,
+                    Command::Credit { consumer: id, total: consumer.allowed, epoch: consumer.epoch },
+                );
+            }
+            return held.settle(&mut self.links, Settlement::Release);
+        }
+        consumer.message_bytes = delivery.message.cost().max(consumer.message_bytes * 7 / 8);
+        if is_of_stream {
+            consumer.spec.offset = Some(StreamOffset::At(delivery.id + 1));
+        }
+        channel.last_delivery_tag += 1;
+        if consumer.acknowledges {
+            consumer.unacknowledged += 1;
+            channel.prefetched += 1;
+            channel.unacknowledged.insert(channel.last_delivery_tag, held);
+        } else {
+            held.settle(&mut self.links, Settlement::Acknowledge);
+        }
+        let deliver =
+            deliver(&consumer.tag, channel.last_delivery_tag, delivery.is_redelivered, &delivery.message);
+        frame::put_deliver(&mut self.output.socket.tail, consumer.channel, &deliver);
+        self.output.content(consumer.channel, &delivery.message);
+    }
+
+    pub(super) fn on_direct_reply(&mut self, reply: &DirectReply) {
+        let Some(channel) = self.channels.get_mut(&reply.channel) else { return };
+        let Some((tag, _)) =
+            channel.requester.as_ref().filter(|(_, address)| address.text == reply.message.routing_key)
+        else {
+            return;
+        };
+        channel.last_delivery_tag += 1;
+        frame::put_deliver(
+            &mut self.output.socket.tail,
+            reply.channel,
+            &deliver(tag, channel.last_delivery_tag, false, &reply.message),
+        );
+        self.output.content(reply.channel, &reply.message);
+    }
+
+    pub(super) fn consumers_of(&self, queue: u64) -> Vec<u64> {
+        self.consumers
+            .iter()
+            .filter(|(_, consumer)| consumer.queue.id() == queue)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    pub(super) fn resume_consumers(&mut self, queue: u64) {
+        for (id, consumer) in self.consumers.iter_mut().filter(|(_, consumer)| consumer.queue.id() == queue) {
+            (consumer.received, consumer.allowed) = (0, 0);
+            self.links.send(queue, Command::Resume(consumer.spec.clone()));
+            self.due_consumers.insert(*id);
+        }
+    }
+
+    /// Removes a consumer here and at its queue, and returns that queue. Its channel keeps the unacknowledged messages.
+    pub(super) fn remove_consumer(&mut self, id: u64) -> Option<Arc<Queue>> {
+        let consumer = self.consumers.remove(&id)?;
+        self.links.send(consumer.queue.id(), Command::Cancel { consumer: id });
+        self.links.count_consumer(consumer.queue.id(), -1);
+        Some(consumer.queue)
+    }
+
+    pub(super) fn cancel_by_server(&mut self, id: u64) {
+        let Some((number, tag)) =
+            self.consumers.get(&id).map(|consumer| (consumer.channel, consumer.tag.clone()))
+        else {
+            return;
+        };
+        self.remove_consumer(id);
+        let tags: Option<&mut BTreeMap<_, _>> =
+            self.channels.get_mut(&number).map(|channel| &mut channel.consumers);
+        if tags.and_then(|tags| tags.remove(&tag)).is_some() && self.opened.accepts_cancel {
+            self.output.method(
+                number,
+                Method::Basic(AMQPMethod::Cancel(basic::Cancel { consumer_tag: short(&tag), nowait: true })),
+            );
+        }
+    }
+}
+
+fn deliver<'a>(
+    consumer_tag: &'a str,
+    delivery_tag: u64,
+    is_redelivered: bool,
+    message: &'a Message,
+) -> Deliver<'a> {
+    Deliver {
+        consumer_tag,
+        delivery_tag,
+        is_redelivered,
+        exchange: &message.exchange,
+        routing_key: &message.routing_key,
+    }
+}

@@ -1,0 +1,433 @@
+//! Serves one client connection.
+//!
+//! One task does everything. It handles frames in order, and a method that needs a queue or the metadata store delays
+//! the following frames. While it waits, [`Connection::while_serving`] keeps deliveries, confirms and heartbeats going.
+
+mod channel;
+mod confirms;
+mod consuming;
+mod declaring;
+mod handshake;
+mod output;
+mod publishing;
+mod transactions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use magnetar_broker_core::service;
+use magnetar_broker_core::session::{Renewal, Session};
+use magnetar_common::clock::SharedClock;
+use magnetar_common::net::{Link, Stream};
+use magnetar_common::shutdown::Signal;
+use magnetar_proto_amqp::frame::{self, Frame, MethodId};
+use magnetar_proto_amqp::{Method, connection};
+use tokio::sync::mpsc;
+
+use self::channel::Channel;
+use self::consuming::Consumer;
+use self::handshake::Opened;
+use self::output::Output;
+use self::publishing::{Publishing, Sent};
+use crate::Amqp;
+use crate::exception::{Code, Exception};
+use crate::host::Host;
+use crate::links::{self, LinkEvent, Links, REQUEST_TIMEOUT};
+use crate::queue::{LinkId, Reply, Request};
+use crate::replies::{DirectReply, Mailbox};
+use crate::socket::Socket;
+use crate::topology::Queue;
+
+/// Interval of the connection's timer if the client has turned heartbeats off.
+const IDLE_TICK: Duration = Duration::from_secs(30);
+/// Number of half heartbeat intervals without a byte after which the client counts as gone.
+const SILENT_TICKS_MAX: u32 = 4;
+/// Maximum number of events from queues that are handled before the socket gets a turn.
+const EVENTS_PER_TURN: usize = 1_024;
+/// Time for which a connection that has ended still sends its messages to their queues.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time that a client has to read the last frames.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before the deletion of an exclusive queue is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The reason why a frame was not handled.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Exception(#[from] Exception),
+    #[error(transparent)]
+    Disconnected(#[from] io::Error),
+    #[error("the client has closed the connection")]
+    Closed,
+}
+
+type Handled<T = ()> = Result<T, Failure>;
+
+/// The handle through which the rest of the broker closes a connection.
+#[derive(Clone, Default)]
+struct Closer {
+    closed: Signal,
+    aborted: Signal,
+}
+
+impl service::Connection for Closer {
+    fn close(&self) {
+        self.closed.give();
+    }
+
+    fn abort(&self) {
+        self.aborted.give();
+    }
+
+    /// Returns whether the connection is closed. A client does not answer heartbeats, so it cannot be probed.
+    fn is_gone<'a>(&'a self, _: &'a SharedClock, _: Duration) -> BoxFuture<'a, bool> {
+        Box::pin(std::future::ready(self.closed.is_given() || self.aborted.is_given()))
+    }
+}
+
+struct Connection {
+    host: Arc<Host>,
+    session: Session,
+    opened: Opened,
+    output: Output,
+    closer: Closer,
+    links: Links<Sent>,
+    /// The reply to the open request to a queue, once it has arrived.
+    reply: Option<(LinkId, Result<Reply, Exception>)>,
+    channels: BTreeMap<u16, Channel>,
+    consumers: BTreeMap<u64, Consumer>,
+    /// The consumers whose credit may have to change.
+    due_consumers: BTreeSet<u64>,
+    publishing: Publishing,
+    mailbox: Mailbox,
+    replies: mpsc::UnboundedReceiver<DirectReply>,
+    exclusive_queues: BTreeMap<u64, Arc<Queue>>,
+    /// The method that is being handled, which an exception names.
+    method: MethodId,
+    /// The source of the ids of channels and consumers.
+    counter: u64,
+    tick: BoxFuture<'static, ()>,
+    silent_ticks: u32,
+    /// Whether the socket has failed. The connection then only finishes its work with the queues.
+    is_disconnected: bool,
+}
+
+/// Serves a connection until it ends. The client must log in by `login_deadline`, on the broker's clock.
+pub(crate) async fn serve(amqp: Amqp, stream: Stream, link: Link, login_deadline: Duration) {
+    let closer = Closer::default();
+    let _counted = amqp.state.connections.enter();
+    let _registered = amqp.service.connections.register(amqp.service.connections.next_id(), closer.clone());
+    let mut output = Output::new(Socket::new(stream));
+    let opening = tokio::select! {
+        biased;
+        () = closer.aborted.given() => return,
+        () = closer.closed.given() => return,
+        opening = Box::pin(handshake::open(&amqp, &mut output, &link, login_deadline)) => opening,
+    };
+    let output = match opening {
+        Ok((session, host, opened)) => {
+            let mut connection = Connection::new(session, host, opened, output, closer.clone());
+            let failure = connection.run_while_permitted().await;
+            log_end(&amqp, &link, &failure);
+            Box::pin(connection.finish(failure)).await
+        }
+        Err(failure) => {
+            log_end(&amqp, &link, &failure);
+            if let Failure::Exception(exception) = &failure {
+                output.close(0, exception, MethodId::default());
+            }
+            output
+        }
+    };
+    tokio::select! {
+        biased;
+        () = closer.aborted.given() => {}
+        _ = amqp.within(LINGER_TIMEOUT, output.socket.close()) => {}
+    }
+}
+
+fn log_end(amqp: &Amqp, link: &Link, failure: &Failure) {
+    match failure {
+        Failure::Exception(exception) => {
+            amqp.service.meters.count_error("amqp", exception.code);
+            tracing::info!(peer = link.peer, reason = exception.to_string(), "closing an AMQP connection");
+        }
+        reason => tracing::debug!(peer = link.peer, %reason, "an AMQP connection ended"),
+    }
+}
+
+impl Connection {
+    fn new(session: Session, host: Host, opened: Opened, output: Output, closer: Closer) -> Box<Self> {
+        let (mailbox, replies) = Mailbox::new();
+        Box::new(Connection {
+            links: Links::new(&host.amqp),
+            publishing: Publishing::new(&host),
+            tick: host.amqp.service.clock.sleep(opened.heartbeat.map_or(IDLE_TICK, |interval| interval / 2)),
+            host: Arc::new(host),
+            session,
+            opened,
+            output,
+            closer,
+            reply: None,
+            channels: BTreeMap::new(),
+            consumers: BTreeMap::new(),
+            due_consumers: BTreeSet::new(),
+            mailbox,
+            replies,
+            exclusive_queues: BTreeMap::new(),
+            method: MethodId::default(),
+            counter: 0,
+            silent_ticks: 0,
+            is_disconnected: false,
+        })
+    }
+
+    async fn run_while_permitted(&mut self) -> Failure {
+        let (session, Closer { closed, aborted }) = (self.session.clone(), self.closer.clone());
+        // The session is watched here, so a client that is throttled or does not read cannot delay its end.
+        let ended = async {
+            tokio::select! {
+                biased;
+                () = aborted.given() => Code::ConnectionForced.because("the broker needs the connection's memory, or is shutting down"),
+                () = closed.given() => Code::ConnectionForced.because("the broker is shutting down"),
+                ended = session.ended(Renewal::ByClient) => Code::ConnectionForced.because(ended),
+            }
+        };
+        // The future is polled only when it was woken, and not for each message.
+        let mut ended = futures::stream::FuturesUnordered::from_iter([ended]);
+        tokio::select! {
+            biased;
+            Some(exception) = futures::StreamExt::next(&mut ended) => exception.into(),
+            Err(failure) = self.run() => failure,
+        }
+    }
+
+    async fn run(&mut self) -> Handled<Infallible> {
+        loop {
+            while self.may_read()
+                && let Some((number, frame)) =
+                    frame::split(&mut self.output.socket.input, self.opened.frame_bytes_max)
+                        .map_err(Exception::from)?
+            {
+                match self.on_frame(number, frame).await {
+                    Err(Failure::Exception(exception))
+                        if number != 0 && !exception.code.closes_connection() =>
+                    {
+                        self.fail_channel(number, &exception);
+                    }
+                    handled => handled?,
+                }
+            }
+            let is_reading = self.may_read();
+            self.turn(is_reading, std::future::pending::<()>()).await?;
+        }
+    }
+
+    fn may_read(&self) -> bool {
+        !self.publishing.is_window_full() && !self.output.has_too_many_replies()
+    }
+
+    async fn on_frame(&mut self, number: u16, frame: Frame) -> Handled {
+        if let Frame::Method(id, _) = &frame {
+            self.method = *id;
+        }
+        match (number, frame) {
+            (0, Frame::Heartbeat) => Ok(()),
+            (0, Frame::Method(_, Method::Connection(connection::AMQPMethod::Close(_)))) => {
+                Err(Failure::Closed)
+            }
+            (0, Frame::Method(_, Method::Connection(connection::AMQPMethod::UpdateSecret(update)))) => {
+                let login = handshake::login_with(&self.opened.user, update.new_secret.as_bytes());
+                Box::pin(self.session.renew(login))
+                    .await
+                    .map_err(|rejected| Code::NotAllowed.because(rejected))?;
+                self.output.method(
+                    0,
+                    Method::Connection(connection::AMQPMethod::UpdateSecretOk(Default::default())),
+                );
+                Ok(())
+            }
+            (0, _) => Err(Code::CommandInvalid.because("unexpected frame on channel 0").into()),
+            (_, frame) => self.on_channel_frame(number, frame).await,
+        }
+    }
+
+    /// Sends what is due, and waits for one event. Returns the result of `work` if that was the event. Cancel-safe.
+    async fn turn<T>(&mut self, is_reading: bool, work: impl Future<Output = T>) -> Handled<Option<T>> {
+        self.send_confirms();
+        self.links.flush();
+        self.send_credit();
+        self.publishing.note_memory(self.output.socket.unsent_bytes());
+        if self.is_disconnected {
+            self.output.socket.discard_output();
+        }
+        let takes_replies = !self.output.is_congested();
+        let mut done = None;
+        tokio::select! {
+            biased;
+            result = work => done = Some(result),
+            () = &mut self.tick => self.on_tick(is_reading)?,
+            exchanged = self.output.socket.exchange(is_reading), if !self.is_disconnected => {
+                self.is_disconnected = exchanged.is_err();
+                exchanged?;
+            }
+            event = self.links.next() => self.on_link_event(event),
+            Some(reply) = self.replies.recv(), if takes_replies => self.on_direct_reply(&reply),
+        }
+        for _ in 0..EVENTS_PER_TURN {
+            let Some(event) = self.links.next().now_or_never() else { break };
+            self.on_link_event(event);
+        }
+        Ok(done)
+    }
+
+    /// Waits for `work` without reading frames.
+    async fn while_serving<T>(&mut self, work: impl Future<Output = T>) -> Handled<T> {
+        let mut work = pin!(work);
+        if let Some(done) = work.as_mut().now_or_never() {
+            return Ok(done);
+        }
+        loop {
+            if let Some(done) = self.turn(false, work.as_mut()).await? {
+                return Ok(done);
+            }
+        }
+    }
+
+    /// Waits until a condition holds, without reading frames. Returns false after `timeout`.
+    async fn serve_until(&mut self, timeout: Duration, is_done: impl Fn(&Self) -> bool) -> Handled<bool> {
+        let mut expired = self.host.amqp.service.clock.sleep(timeout);
+        while !is_done(self) {
+            if self.turn(false, &mut expired).await?.is_some() {
+                return Ok(is_done(self));
+            }
+        }
+        Ok(true)
+    }
+
+    /// Sends a request to a queue, and waits for its reply.
+    async fn ask(&mut self, queue: &Arc<Queue>, request: Request) -> Handled<(LinkId, Reply)> {
+        self.reply = None;
+        self.links.request(queue, request);
+        self.serve_until(REQUEST_TIMEOUT, |connection| connection.reply.is_some()).await?;
+        let (link, reply) = self.reply.take().ok_or_else(|| links::timed_out(queue))?;
+        if reply.as_ref().is_err_and(|error| error.code == Code::NotFound) {
+            // This broker may have learnt of the deletion from the queue before it did from the metadata store.
+            let host = Arc::clone(&self.host);
+            self.while_serving(host.amqp.state.topology.refresh(queue.key())).await??;
+        }
+        Ok((link, reply?))
+    }
+
+    fn on_link_event(&mut self, event: LinkEvent<Sent>) {
+        match event {
+            LinkEvent::Published(sent, outcome) => self.on_published(sent, outcome),
+            LinkEvent::Delivered { link, consumer, epoch, delivery } => {
+                self.on_delivered(link, consumer, epoch, delivery)
+            }
+            LinkEvent::Cancelled { consumer } => self.cancel_by_server(consumer),
+            LinkEvent::Reply(link, reply) => self.reply = Some((link, reply)),
+            LinkEvent::Reopened(queue) => self.resume_consumers(queue),
+            LinkEvent::Ended(queue) => {
+                self.exclusive_queues.remove(&queue);
+                self.consumers_of(queue).into_iter().for_each(|consumer| self.cancel_by_server(consumer));
+            }
+        }
+    }
+
+    fn on_tick(&mut self, is_reading: bool) -> Handled {
+        let heartbeat = self.opened.heartbeat;
+        self.tick = self.host.amqp.service.clock.sleep(heartbeat.map_or(IDLE_TICK, |interval| interval / 2));
+        let channels = &self.channels;
+        let held = std::cell::LazyCell::new(|| {
+            BTreeSet::from_iter(channels.values().flat_map(Channel::queues_with_deliveries))
+        });
+        self.links.close_unused(|queue| held.contains(&queue));
+        self.publishing.keep_permits(|queue| self.links.has(queue));
+        if heartbeat.is_none() || self.is_disconnected {
+            return Ok(());
+        }
+        let socket = &mut self.output.socket;
+        if !std::mem::take(&mut socket.has_written) && socket.unsent_bytes() == 0 {
+            socket.tail.extend_from_slice(&frame::HEARTBEAT);
+        }
+        self.silent_ticks =
+            if std::mem::take(&mut socket.has_read) || !is_reading { 0 } else { self.silent_ticks + 1 };
+        if self.silent_ticks > SILENT_TICKS_MAX {
+            return Err(
+                io::Error::new(io::ErrorKind::TimedOut, "the client has missed its heartbeats").into()
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the client's unacknowledged messages, stores those that it has published, and deletes its exclusive queues.
+    async fn finish(mut self: Box<Self>, failure: Failure) -> Output {
+        match &failure {
+            Failure::Exception(exception) => self.output.close(0, exception, self.method),
+            Failure::Disconnected(_) => self.is_disconnected = true,
+            Failure::Closed => {}
+        }
+        let aborted = self.closer.aborted.clone();
+        let amqp = self.host.amqp.clone();
+        let exclusive = Vec::from_iter(self.exclusive_queues.values().cloned());
+        let drain = async {
+            let auto_deleted = Vec::from_iter(
+                std::mem::take(&mut self.channels).into_values().flat_map(|channel| self.release(channel)),
+            );
+            // A failure of the socket does not end the wait.
+            while self.serve_until(DRAIN_TIMEOUT, |connection| connection.publishing.is_idle()).await.is_err()
+            {
+            }
+            let _ = self.await_auto_deletion(auto_deleted).await;
+        };
+        tokio::select! {
+            biased;
+            () = aborted.given() => {}
+            () = drain => {}
+        }
+        if !self.publishing.is_idle() {
+            tracing::warn!(
+                peer = self.host.peer,
+                "an AMQP connection has ended, and some of its unconfirmed messages may not be stored"
+            );
+        }
+        let Connection { mut output, links, .. } = *self;
+        drop(links);
+        // The deletions are retried in a task of their own, so that the client need not wait for the metadata store.
+        let (done, deleted) = tokio::sync::oneshot::channel::<()>();
+        amqp.spawn(delete_exclusive_queues(amqp.clone(), exclusive, done));
+        tokio::select! {
+            biased;
+            () = aborted.given() => {}
+            _ = deleted => {}
+        }
+        if matches!(failure, Failure::Closed) {
+            output.method(0, Method::Connection(connection::AMQPMethod::CloseOk(Default::default())));
+        }
+        output
+    }
+}
+
+/// Deletes queues. `first_attempt` is dropped when all are deleted, or at the first failure.
+async fn delete_exclusive_queues(
+    amqp: Amqp,
+    queues: Vec<Arc<Queue>>,
+    first_attempt: tokio::sync::oneshot::Sender<()>,
+) {
+    let mut first_attempt = Some(first_attempt);
+    for queue in queues {
+        while amqp.delete_queue_record(&queue).await.is_err() && amqp.state.topology.current(&queue).is_some()
+        {
+            first_attempt.take();
+            amqp.service.clock.sleep(RETRY_DELAY).await;
+        }
+    }
+}

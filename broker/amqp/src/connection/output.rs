@@ -1,0 +1,89 @@
+//! Writes a connection's frames, and tells when its client reads too slowly.
+
+use bytes::BufMut;
+use magnetar_proto_amqp::frame::{self, MethodId};
+use magnetar_proto_amqp::{Method, ShortString, channel, connection};
+
+use crate::exception::Exception;
+use crate::message::Message;
+use crate::socket::Socket;
+
+/// Size of the output from which consumers get no more credit.
+const CONGESTED_BYTES: usize = 512 << 10;
+/// Size of the replies to a congested client from which its frames are no longer read.
+const REPLY_BYTES_MAX: usize = 1 << 20;
+
+pub(super) struct Output {
+    pub(super) socket: Socket,
+    /// Maximum payload of a body frame.
+    pub(super) body_bytes_max: usize,
+    /// The bytes of replies and returned messages since the output became congested.
+    reply_bytes: usize,
+    /// Whether the connection's `close` has been written, after which no other frame may follow.
+    is_closed: bool,
+}
+
+impl Output {
+    pub(super) fn new(socket: Socket) -> Self {
+        Output { socket, body_bytes_max: usize::MAX, reply_bytes: 0, is_closed: false }
+    }
+
+    pub(super) fn is_congested(&self) -> bool {
+        self.socket.unsent_bytes() >= CONGESTED_BYTES
+    }
+
+    pub(super) fn has_too_many_replies(&self) -> bool {
+        self.is_congested() && self.reply_bytes > REPLY_BYTES_MAX
+    }
+
+    pub(super) fn count_reply(&mut self, bytes: usize) {
+        self.reply_bytes = if self.is_congested() { self.reply_bytes + bytes } else { 0 };
+    }
+
+    /// Writes a method, whose strings have been checked for zero bytes.
+    pub(super) fn method(&mut self, channel: u16, method: Method) {
+        let before = self.socket.tail.len();
+        if !self.is_closed && frame::put_method(&mut self.socket.tail, channel, &method).is_err() {
+            tracing::error!(?method, "could not encode an AMQP method; the client gets no reply");
+        }
+        self.count_reply(self.socket.tail.len() - before);
+    }
+
+    /// Writes the frames that follow a method with content.
+    pub(super) fn content(&mut self, channel: u16, message: &Message) {
+        frame::put_header(&mut self.socket.tail, channel, message.body.len(), &message.properties);
+        for part in message.body.chunks(self.body_bytes_max) {
+            frame::put_body_head(&mut self.socket.tail, channel, part.len());
+            self.socket.put_payload(message.body.slice_ref(part));
+            self.socket.tail.put_u8(frame::END);
+        }
+    }
+
+    /// Writes the `close` of a channel, or of the connection if `number` is 0.
+    pub(super) fn close(&mut self, number: u16, exception: &Exception, cause: MethodId) {
+        let (reply_code, reply_text) = (exception.code as u16, short(&exception.to_string()));
+        let MethodId { class: class_id, method: method_id } = cause;
+        let close = if number == 0 {
+            Method::Connection(connection::AMQPMethod::Close(connection::Close {
+                reply_code,
+                reply_text,
+                class_id,
+                method_id,
+            }))
+        } else {
+            Method::Channel(channel::AMQPMethod::Close(channel::Close {
+                reply_code,
+                reply_text,
+                class_id,
+                method_id,
+            }))
+        };
+        self.method(number, close);
+        self.is_closed |= number == 0;
+    }
+}
+
+/// Returns text that the general codec can write: at most 255 bytes, without a zero byte.
+pub(super) fn short(text: &str) -> ShortString {
+    ShortString::truncated(text.replace('\0', " "))
+}

@@ -1,0 +1,335 @@
+//! Assembles a client's messages from their frames, sends them to their queues, and confirms them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use magnetar_broker_core::session::{Charge, Payer, Permit, UNCHARGED_BYTES};
+use magnetar_broker_topic::transactions::Claim;
+use magnetar_proto_amqp::frame::{self, MethodId};
+use magnetar_proto_amqp::properties::Properties;
+use magnetar_proto_amqp::{Method, basic};
+
+use super::output::short;
+use super::{Connection, Handled};
+use crate::exception::{Code, Exception};
+use crate::host::{Host, may_produce};
+use crate::memory::Account;
+use crate::message::{MESSAGE_COST_BYTES, Message};
+use crate::publication::Publication;
+use crate::queue::Outcome;
+use crate::topology::Queue;
+
+/// Size of a connection's messages without an outcome from which its frames are no longer read.
+const WINDOW_BYTES: usize = 4 << 20;
+
+const NO_ROUTE: u16 = 312;
+
+/// A message whose frames are still arriving.
+pub(super) struct Incoming {
+    method: basic::Publish,
+    /// The announced size of the body and the properties, once the header frame has arrived.
+    header: Option<(usize, Bytes)>,
+    body: BytesMut,
+}
+
+impl Incoming {
+    fn bytes(&self) -> usize {
+        self.header.as_ref().map_or(0, |(_, properties)| properties.len()) + self.body.len()
+    }
+}
+
+/// The recipient of the outcome of a copy.
+#[derive(Clone, Copy)]
+pub(super) enum Awaiting {
+    /// The channel with this number and id, and the message's number if the channel has confirms.
+    Channel(u16, u64, Option<u64>),
+    Commit,
+}
+
+/// The note about one copy of a message that is on its way to a queue.
+pub(super) struct Sent {
+    awaiting: Awaiting,
+    cost: usize,
+    _charge: Option<Arc<Charge>>,
+}
+
+pub(super) struct Publishing {
+    /// The permissions to produce, by the id of the queue.
+    permits: BTreeMap<u64, Permit>,
+    /// The cost of the copies that have no outcome.
+    window_bytes: usize,
+    /// The bytes of incomplete messages on all channels, and their charge once they are large.
+    incoming_bytes: usize,
+    charge: Option<Arc<Charge>>,
+    /// The cost of the messages of open transactions.
+    pub(super) uncommitted_bytes: usize,
+    /// The copies of the current commit that have no outcome, and its first failure.
+    pub(super) commit: (usize, Option<Exception>),
+    /// The channels that may have confirms to send.
+    due_channels: BTreeSet<u16>,
+    pub(super) account: Account,
+}
+
+impl Publishing {
+    pub(super) fn new(host: &Host) -> Self {
+        Publishing {
+            permits: BTreeMap::new(),
+            window_bytes: 0,
+            incoming_bytes: 0,
+            charge: None,
+            uncommitted_bytes: 0,
+            commit: (0, None),
+            due_channels: BTreeSet::new(),
+            account: host.amqp.state.memory.account(host.namespace.tenant()),
+        }
+    }
+
+    pub(super) fn is_window_full(&self) -> bool {
+        self.window_bytes >= WINDOW_BYTES
+            || (self.window_bytes > UNCHARGED_BYTES && self.account.is_exhausted())
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.window_bytes == 0
+    }
+
+    pub(super) fn note_memory(&mut self, output_bytes: usize) {
+        // A client without any permission must not use up the tenant's memory.
+        let output_bytes = if self.permits.is_empty() { 0 } else { output_bytes };
+        self.account.set(self.window_bytes + self.uncommitted_bytes + output_bytes);
+    }
+
+    pub(super) fn keep_permits(&mut self, is_needed: impl Fn(u64) -> bool) {
+        self.permits.retain(|queue, _| self.uncommitted_bytes > 0 || is_needed(*queue));
+    }
+
+    /// Stops counting a message that is complete or was abandoned.
+    pub(super) fn forget(&mut self, incoming: Option<Incoming>) {
+        self.incoming_bytes -= incoming.as_ref().map_or(0, Incoming::bytes);
+        if self.incoming_bytes <= UNCHARGED_BYTES {
+            self.charge = None;
+        }
+    }
+}
+
+impl Connection {
+    pub(super) fn on_publish(&mut self, number: u16, method: basic::Publish) -> Handled {
+        if method.immediate {
+            return Err(Code::NotImplemented.because("immediate=true").into());
+        }
+        self.channel(number).incoming = Some(Incoming { method, header: None, body: BytesMut::new() });
+        Ok(())
+    }
+
+    pub(super) async fn on_header(&mut self, number: u16, body_bytes: u64, properties: &[u8]) -> Handled {
+        let size = self.host.check_body_size(body_bytes);
+        let incoming = self.channel(number).incoming.as_mut().filter(|incoming| incoming.header.is_none());
+        let incoming =
+            incoming.ok_or_else(|| Code::UnexpectedFrame.because("unexpected content header frame"))?;
+        size?;
+        // A slice would keep the whole read buffer for as long as the client delays the body.
+        incoming.header = Some((body_bytes as usize, Bytes::copy_from_slice(properties)));
+        self.publishing.incoming_bytes += properties.len();
+        self.on_body(number, Bytes::new()).await
+    }
+
+    pub(super) async fn on_body(&mut self, number: u16, part: Bytes) -> Handled {
+        let Some(Incoming { header: Some((body_bytes, _)), body, .. }) = &mut self.channel(number).incoming
+        else {
+            return Err(Code::UnexpectedFrame.because("unexpected content body frame").into());
+        };
+        let (missing, is_first) = (*body_bytes - body.len(), body.is_empty());
+        if part.len() > missing {
+            return Err(Code::FrameError.because("the body is longer than its header has announced").into());
+        }
+        let is_complete = part.len() == missing;
+        let whole = (is_complete && is_first).then(|| part.clone());
+        if whole.is_none() {
+            body.extend_from_slice(&part);
+            self.publishing.incoming_bytes += part.len();
+        }
+        let arrived = self.publishing.incoming_bytes + whole.as_ref().map_or(0, Bytes::len);
+        if arrived > UNCHARGED_BYTES {
+            Box::pin(self.charge(number, arrived)).await?;
+        }
+        let Some(mut incoming) = self.channel(number).incoming.take_if(|_| is_complete) else {
+            return Ok(());
+        };
+        let charge = self.publishing.charge.take().inspect(|charge| charge.complete(arrived));
+        self.publishing.incoming_bytes -= incoming.bytes();
+        let (_, properties) = incoming.header.take().expect("the header precedes the body");
+        let basic::Publish { exchange, routing_key, mandatory, .. } = incoming.method;
+        let body = whole.unwrap_or_else(|| incoming.body.freeze());
+        self.publish(
+            number,
+            Message { exchange: exchange.into(), routing_key: routing_key.into(), properties, body },
+            mandatory,
+            charge,
+        )
+        .await
+    }
+
+    /// Charges the incomplete messages to the broker's request memory, and waits until more may be read.
+    async fn charge(&mut self, number: u16, arrived: usize) -> Handled {
+        if self.publishing.charge.is_none() {
+            let payer = self.payer(number).await;
+            let aborted = self.closer.aborted.clone();
+            let charge =
+                self.host.amqp.service.request_memory.charge(payer, Arc::new(move || aborted.give()));
+            self.publishing.charge = Some(Arc::new(charge));
+        }
+        let charge = self.publishing.charge.clone().expect("the charge was created above");
+        Ok(self
+            .while_serving(charge.grow(arrived))
+            .await?
+            .map_err(|evicted| Code::ConnectionForced.because(evicted))?)
+    }
+
+    /// Returns the tenant if the client may publish the channel's message, and otherwise the client's role.
+    async fn payer(&mut self, number: u16) -> Payer {
+        let host = Arc::clone(&self.host);
+        let first_queue = self.channel(number).incoming.as_ref().and_then(|incoming| {
+            let headers = Properties::decode(incoming.header.as_ref()?.1.clone()).ok()?.headers().ok()?;
+            host.route(incoming.method.exchange.as_str(), incoming.method.routing_key.as_str(), &headers)
+                .ok()?
+                .queues
+                .pop()
+        });
+        match first_queue {
+            Some(queue) if self.permit(&queue).await.is_ok() => {
+                host.amqp.service.payer_of_message(&queue.topic).await
+            }
+            _ => Payer::new(None, &host.caller),
+        }
+    }
+
+    async fn permit(&mut self, queue: &Queue) -> Result<(), Exception> {
+        if !self.publishing.permits.contains_key(&queue.id()) {
+            let permit = Box::pin(self.session.permit(vec![may_produce(queue)])).await?;
+            self.publishing.permits.insert(queue.id(), permit);
+        }
+        Ok(())
+    }
+
+    async fn publish(
+        &mut self,
+        number: u16,
+        message: Message,
+        is_mandatory: bool,
+        charge: Option<Arc<Charge>>,
+    ) -> Handled {
+        self.method = MethodId::PUBLISH;
+        let address = self.channels[&number].requester.as_ref().map(|(_, address)| &*address.text);
+        let publication = self.host.prepare(message, &self.opened.user, address)?;
+        for queue in &publication.queues {
+            self.permit(queue).await?;
+        }
+        let channel = self.channel(number);
+        if channel.transaction.is_some() {
+            return self.add_to_transaction(number, publication, is_mandatory);
+        }
+        let confirm = channel.confirms.as_mut().map(|confirms| confirms.add(publication.queues.len()));
+        let awaiting = Awaiting::Channel(number, channel.id, confirm);
+        if confirm.is_some() && publication.queues.is_empty() {
+            self.publishing.due_channels.insert(number);
+        }
+        for queue in &publication.queues {
+            self.send_copy(&publication, queue, awaiting, None, charge.clone());
+        }
+        self.finish_publish(number, publication, is_mandatory);
+        Ok(())
+    }
+
+    pub(super) fn send_copy(
+        &mut self,
+        publication: &Publication,
+        queue: &Arc<Queue>,
+        awaiting: Awaiting,
+        claim: Option<&Claim>,
+        charge: Option<Arc<Charge>>,
+    ) {
+        let cost = MESSAGE_COST_BYTES + publication.entry.len() / publication.queues.len();
+        self.publishing.window_bytes += cost;
+        self.publishing.commit.0 += usize::from(matches!(awaiting, Awaiting::Commit));
+        let claim = claim.cloned().map(Box::new);
+        self.links.publish(queue, publication.entry.clone(), claim, Sent { awaiting, cost, _charge: charge });
+    }
+
+    /// Passes a direct reply on, or returns a mandatory message that has no route. That precedes the message's confirm.
+    pub(super) fn finish_publish(&mut self, number: u16, publication: Publication, is_mandatory: bool) {
+        if publication.is_reply {
+            // The body may be a slice of the read buffer, which a waiting reply must not keep.
+            let body = Bytes::copy_from_slice(&publication.message.body);
+            self.host
+                .amqp
+                .send_reply(&self.host.namespace, Arc::new(Message { body, ..publication.message }));
+        } else if is_mandatory && !publication.is_routed() && !self.channel(number).is_closing {
+            let message = &publication.message;
+            let (exchange, routing_key) = (short(&message.exchange), short(&message.routing_key));
+            let returned =
+                basic::Return { reply_code: NO_ROUTE, reply_text: "NO_ROUTE".into(), exchange, routing_key };
+            self.output.method(number, Method::Basic(basic::AMQPMethod::Return(returned)));
+            self.output.content(number, message);
+            self.output.count_reply(message.cost());
+        }
+    }
+
+    pub(super) fn on_published(&mut self, sent: Sent, outcome: Outcome) {
+        self.publishing.window_bytes -= sent.cost;
+        let Awaiting::Channel(number, id, confirm) = sent.awaiting else {
+            let (open, failure) = &mut self.publishing.commit;
+            *open = open.saturating_sub(1);
+            match outcome {
+                Outcome::Stored => {}
+                Outcome::Dropped => {
+                    _ = failure
+                        .get_or_insert(Code::PreconditionFailed.because("a queue has refused a message"))
+                }
+                Outcome::Failed(error) => _ = failure.get_or_insert(error),
+            }
+            return;
+        };
+        let channel = self.channels.get_mut(&number).filter(|channel| channel.id == id);
+        match (channel.map(|channel| channel.confirms.as_mut().zip(confirm)), outcome) {
+            (Some(Some((confirms, confirm))), outcome) => {
+                confirms.on_outcome(confirm, outcome == Outcome::Stored);
+                self.publishing.due_channels.insert(number);
+                if let Outcome::Failed(error) = outcome {
+                    self.host.amqp.service.meters.count_error("amqp", error.code);
+                    tracing::debug!(
+                        peer = self.host.peer,
+                        reason = error.reason,
+                        "could not store an AMQP message; sending a nack"
+                    );
+                }
+            }
+            // Without confirms, closing the channel is the only way to tell the client of a loss.
+            (Some(None), Outcome::Failed(error)) => {
+                self.fail_channel_in(
+                    number,
+                    &Code::PreconditionFailed.because(error.reason),
+                    MethodId::PUBLISH,
+                );
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn send_confirms(&mut self) {
+        while let Some(number) = self.publishing.due_channels.pop_first() {
+            while let Some(confirm) =
+                self.channels.get_mut(&number).and_then(|channel| channel.confirms.as_mut()?.poll())
+            {
+                frame::put_confirm(
+                    &mut self.output.socket.tail,
+                    number,
+                    confirm.number,
+                    confirm.is_multiple,
+                    confirm.is_stored,
+                );
+                self.output.count_reply(frame::OVERHEAD_BYTES);
+            }
+        }
+    }
+}

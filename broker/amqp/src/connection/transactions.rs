@@ -1,0 +1,261 @@
+//! Implements the class `tx`. A channel keeps its publishes and settlements until the commit, which runs them as one
+//! transaction of the broker. That transaction is open only during the commit, so it never holds up readers for long.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use magnetar_broker_core::transactions::{self, COORDINATORS, Response};
+use magnetar_broker_topic::transactions::{Claim, Outcome, TransactionError, TransactionId};
+use magnetar_proto_amqp::Method;
+use magnetar_proto_amqp::tx::AMQPMethod;
+
+use super::channel::unexpected_method;
+use super::consuming::Unacknowledged;
+use super::publishing::Awaiting;
+use super::{Connection, Failure, Handled};
+use crate::exception::{Code, Exception};
+use crate::links::REQUEST_TIMEOUT;
+use crate::message::{MESSAGE_COST_BYTES, Message};
+use crate::publication::Publication;
+use crate::queue::{LinkId, Request, Settlement};
+use crate::topology::Queue;
+
+/// Maximum size of the uncommitted messages of one connection, and that size if its tenant's memory is exhausted.
+const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
+const UNCOMMITTED_BYTES_MIN: usize = 256 << 10;
+const TIMEOUT_MS: u64 = 30_000;
+
+#[derive(Default)]
+pub(super) struct Transaction {
+    /// The messages, each with its `mandatory` flag.
+    publications: Vec<(Publication, bool)>,
+    settlements: Vec<(u64, Unacknowledged, Settlement)>,
+    bytes: usize,
+}
+
+impl Transaction {
+    pub(super) fn add_settlements(&mut self, settled: Vec<(u64, Unacknowledged)>, how: Settlement) {
+        self.settlements.extend(settled.into_iter().map(|(tag, held)| (tag, held, how)));
+    }
+
+    pub(super) fn deliveries(&self) -> impl Iterator<Item = &Unacknowledged> {
+        self.settlements.iter().map(|(_, held, _)| held)
+    }
+}
+
+/// The acknowledgements of a commit at one durable queue.
+struct Acknowledgements {
+    queue: Arc<Queue>,
+    messages: Vec<u64>,
+}
+
+impl Connection {
+    pub(super) async fn on_tx(&mut self, number: u16, method: &AMQPMethod) -> Handled {
+        let channel = self.channel(number);
+        let answer = match (method, channel.transaction.as_deref_mut()) {
+            (AMQPMethod::Select(_), _) if channel.confirms.is_some() => {
+                return Err(Code::PreconditionFailed.because("cannot switch from confirm to tx mode").into());
+            }
+            (AMQPMethod::Select(_), _) => {
+                channel.transaction.get_or_insert_default();
+                AMQPMethod::SelectOk(Default::default())
+            }
+            (AMQPMethod::Commit(_) | AMQPMethod::Rollback(_), None) => {
+                return Err(Code::PreconditionFailed.because("channel is not transactional").into());
+            }
+            (AMQPMethod::Rollback(_), Some(transaction)) => {
+                let transaction = std::mem::take(transaction);
+                let mut unsettled = self.discard(transaction);
+                self.channel(number).unacknowledged.append(&mut unsettled);
+                AMQPMethod::RollbackOk(Default::default())
+            }
+            (AMQPMethod::Commit(_), Some(_)) => {
+                self.commit(number).await?;
+                AMQPMethod::CommitOk(Default::default())
+            }
+            _ => return Err(unexpected_method()),
+        };
+        self.answer(number, false, Method::Tx(answer));
+        Ok(())
+    }
+
+    pub(super) fn add_to_transaction(
+        &mut self,
+        number: u16,
+        mut publication: Publication,
+        is_mandatory: bool,
+    ) -> Handled {
+        if publication.queues.is_empty() {
+            // The body may be a slice of the read buffer.
+            publication.message.body = publication.message.body.to_vec().into();
+        } else if !publication.is_reply {
+            publication.message = Message::default();
+        }
+        let bytes = publication.message.cost()
+            + publication.entry.len()
+            + MESSAGE_COST_BYTES * publication.queues.len();
+        let bytes_max = if self.publishing.account.is_exhausted() {
+            UNCOMMITTED_BYTES_MIN
+        } else {
+            UNCOMMITTED_BYTES_MAX
+        };
+        if self.publishing.uncommitted_bytes > bytes_max {
+            return Err(Code::PreconditionFailed
+                .because(format_args!("the uncommitted messages exceed {bytes_max} bytes; commit more often"))
+                .into());
+        }
+        self.publishing.uncommitted_bytes += bytes;
+        let transaction = self.channel(number).transaction.get_or_insert_default();
+        transaction.bytes += bytes;
+        transaction.publications.push((publication, is_mandatory));
+        Ok(())
+    }
+
+    /// Drops a transaction's messages, and returns its deliveries by their tags.
+    pub(super) fn discard(&mut self, transaction: Transaction) -> BTreeMap<u64, Unacknowledged> {
+        self.publishing.uncommitted_bytes -= transaction.bytes;
+        transaction.settlements.into_iter().map(|(tag, held, _)| (tag, held)).collect()
+    }
+
+    /// Commits a channel's transaction. The settlements stay in the channel until the end, so that a failure requeues them.
+    async fn commit(&mut self, number: u16) -> Handled {
+        let transaction =
+            self.channels.get_mut(&number).and_then(|channel| channel.transaction.as_deref_mut());
+        let transaction = transaction.expect("the caller has found the transaction");
+        let publications = std::mem::take(&mut transaction.publications);
+        self.publishing.uncommitted_bytes -= std::mem::take(&mut transaction.bytes);
+        let mut acknowledgements = BTreeMap::<LinkId, Acknowledgements>::new();
+        for (_, held, _) in
+            transaction.settlements.iter().filter(|(_, _, how)| *how == Settlement::Acknowledge)
+        {
+            let Some(message) = held.message else { continue };
+            // The message is delivered again, so the transaction's results would be published twice.
+            let queue = self
+                .links
+                .queue_of(held.link)
+                .ok_or_else(|| failed("the queue of an acknowledged message has moved or was deleted"))?;
+            if queue.is_stored() {
+                let new = || Acknowledgements { queue: Arc::clone(queue), messages: Vec::new() };
+                acknowledgements.entry(held.link).or_insert_with(new).messages.push(message);
+            }
+        }
+        let stored_copies = publications
+            .iter()
+            .flat_map(|(publication, _)| &publication.queues)
+            .filter(|queue| queue.is_stored())
+            .count();
+        let handed_over = Vec::from_iter(acknowledgements.keys().copied());
+        if stored_copies > 1 || !acknowledgements.is_empty() {
+            self.commit_durable_part(&publications, acknowledgements).await?;
+        } else {
+            // A single append is atomic by itself.
+            self.publish_copies(&publications, true, None).await?;
+        }
+        self.publish_copies(&publications, false, None).await?;
+        publications
+            .into_iter()
+            .for_each(|(publication, is_mandatory)| self.finish_publish(number, publication, is_mandatory));
+        let settlements = self
+            .channel(number)
+            .transaction
+            .as_deref_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
+            .settlements;
+        for (_, held, how) in settlements {
+            let is_done = how == Settlement::Acknowledge && handed_over.contains(&held.link);
+            self.finish_delivery(number, &held, (!is_done).then_some(how));
+        }
+        Ok(())
+    }
+
+    async fn commit_durable_part(
+        &mut self,
+        publications: &[(Publication, bool)],
+        acknowledgements: BTreeMap<LinkId, Acknowledgements>,
+    ) -> Handled {
+        let role = self.host.caller.principal().map(str::to_owned);
+        let coordinator = self.host.connection.unwrap_or(0) / 2 % u64::from(COORDINATORS);
+        let begin = transactions::Request::Begin { role: role.clone(), timeout_ms: TIMEOUT_MS };
+        let Response::Begun(id) = self.call_coordinator(coordinator, begin).await?.map_err(failed)? else {
+            return Err(failed("the coordinator has sent an unexpected response").into());
+        };
+        let claim = Claim::Id { id, role: role.clone() };
+        let mut written = self.publish_copies(publications, true, Some(&claim)).await;
+        for (link, Acknowledgements { queue, messages }) in acknowledgements {
+            written = match written {
+                // The ids of messages mean something else on a new link.
+                Ok(()) if self.links.queue_of(link).is_none() => {
+                    Err(failed("the queue of an acknowledged message has moved").into())
+                }
+                Ok(()) => self
+                    .ask(&queue, Request::AcknowledgeIn { messages, claim: Box::new(claim.clone()) })
+                    .await
+                    .map(drop),
+                failure => failure,
+            };
+        }
+        let outcome = if written.is_ok() { Outcome::Committed } else { Outcome::Aborted };
+        let ended = self.end(id, role, outcome).await?;
+        written.map_err(|failure| match failure {
+            Failure::Exception(error) => failed(error.reason).into(),
+            other => other,
+        })?;
+        ended.map(drop).map_err(|error| match error {
+            _ if error.is_transient() => Code::InternalError
+                .because(format_args!("the outcome of the commit is unknown: {error}"))
+                .into(),
+            _ => failed(error).into(),
+        })
+    }
+
+    async fn end(
+        &mut self,
+        id: TransactionId,
+        role: Option<String>,
+        outcome: Outcome,
+    ) -> Handled<Result<Response, TransactionError>> {
+        self.call_coordinator(id.coordinator, transactions::Request::End { number: id.number, role, outcome })
+            .await
+    }
+
+    /// Calls a coordinator. The call is finished even if the client disconnects, so that no transaction stays open.
+    async fn call_coordinator(
+        &mut self,
+        coordinator: u64,
+        request: transactions::Request,
+    ) -> Handled<Result<Response, TransactionError>> {
+        let service = Arc::clone(&self.host.amqp.service);
+        let call = tokio::spawn(async move { transactions::call(&service, coordinator, request).await });
+        Ok(self
+            .while_serving(call)
+            .await?
+            .unwrap_or_else(|error| Err(TransactionError::Unavailable(error.to_string()))))
+    }
+
+    /// Sends the copies for the durable queues, or those for the queues in memory, and waits for their outcomes.
+    async fn publish_copies(
+        &mut self,
+        publications: &[(Publication, bool)],
+        are_stored: bool,
+        claim: Option<&Claim>,
+    ) -> Handled {
+        for (publication, _) in publications {
+            for queue in publication.queues.iter().filter(|queue| queue.is_stored() == are_stored) {
+                self.send_copy(publication, queue, Awaiting::Commit, claim, None);
+            }
+        }
+        if !self.serve_until(REQUEST_TIMEOUT, |connection| connection.publishing.commit.0 == 0).await? {
+            // The outcomes would be taken for those of the next commit, so the whole connection ends.
+            self.closer.closed.give();
+            return Err(Code::InternalError
+                .because("the queues did not confirm the messages of a commit in time")
+                .into());
+        }
+        self.publishing.commit.1.take().map_or(Ok(()), |error| Err(error.into()))
+    }
+}
+
+fn failed(reason: impl std::fmt::Display) -> Exception {
+    Code::PreconditionFailed.because(format_args!("the transaction was rolled back: {reason}"))
+}

@@ -1,0 +1,154 @@
+//! Declares, binds and deletes the exchanges and queues of one virtual host, with a caller's permissions.
+//!
+//! Connections and the management API both call [`Host`]. Every change is in force on all reachable brokers when the
+//! call returns. This module must never depend on frames or HTTP.
+
+mod bindings;
+mod exchanges;
+mod queues;
+mod store;
+
+use std::sync::Arc;
+
+use magnetar_broker_core::access::{Caller, Permission, Scope, Subscriptions, audit};
+use magnetar_broker_core::namespace::SYSTEM_TENANT;
+use magnetar_common::topic_name::NamespaceName;
+use serde_json::Value;
+
+pub(crate) use self::queues::{may_consume, may_produce};
+pub(crate) use self::store::MemoryLease;
+use crate::Amqp;
+use crate::exception::{Code, Exception};
+use crate::names;
+use crate::topology::{Exchange, Queue, exchange_key, queue_key};
+
+/// A caller's access to one virtual host.
+#[derive(Clone)]
+pub(crate) struct Host {
+    pub(crate) amqp: Amqp,
+    pub(crate) namespace: NamespaceName,
+    pub(crate) caller: Caller,
+    /// The caller's address, for the audit log.
+    pub(crate) peer: String,
+    /// The id by which exclusive queues know their connection. The management API has none.
+    pub(crate) connection: Option<u64>,
+}
+
+impl Host {
+    pub(crate) async fn check(&self, permission: Permission) -> Result<(), Exception> {
+        Ok(self.amqp.service.access.check(&self.caller, &permission).await?)
+    }
+
+    /// Checks that the caller may produce or consume in the whole namespace.
+    pub(crate) async fn check_member(&self) -> Result<(), Exception> {
+        self.check(Permission::Lookup(Scope::Namespace(self.namespace.clone()))).await
+    }
+
+    /// Checks that the caller may send messages to any queue.
+    async fn check_writer(&self) -> Result<(), Exception> {
+        self.check(Permission::Produce(Scope::Namespace(self.namespace.clone()))).await
+    }
+
+    /// Checks that the caller may see any message.
+    async fn check_reader(&self) -> Result<(), Exception> {
+        self.check(Permission::Consume(Scope::Namespace(self.namespace.clone()), Subscriptions::None)).await
+    }
+
+    /// Returns an exchange. The metadata store has the last word on one that this broker does not know.
+    pub(crate) async fn exchange(&self, name: &str) -> Result<Arc<Exchange>, Exception> {
+        let topology = &self.amqp.state.topology;
+        if topology.exchange(&self.namespace, name).is_none() {
+            topology.refresh(exchange_key(&self.namespace, name)).await?;
+        }
+        topology
+            .exchange(&self.namespace, name)
+            .ok_or_else(|| names::not_found("exchange", name, &self.namespace))
+    }
+
+    /// Returns a queue like [`Self::exchange`], unless it is exclusive to another connection.
+    pub(crate) async fn queue(&self, name: &str) -> Result<Arc<Queue>, Exception> {
+        let topology = &self.amqp.state.topology;
+        if topology.queue(&self.namespace, name).is_none()
+            && let Some(key) = queue_key(&self.namespace, name)
+        {
+            topology.refresh(key).await?;
+        }
+        let queue = topology
+            .queue(&self.namespace, name)
+            .ok_or_else(|| names::not_found("queue", name, &self.namespace))?;
+        if queue.record.exclusive_to.is_some_and(|owner| Some(owner) != self.connection) {
+            return Err(locked(&queue));
+        }
+        Ok(queue)
+    }
+
+    /// Logs a change that outlives the brokers.
+    pub(crate) fn audit(&self, action: &str, kind: &str, name: &str) {
+        let call = format!("AMQP {action} {}", names::describe(kind, name, &self.namespace));
+        audit::log(&self.caller, &self.peer, &call, "done", &[]);
+    }
+}
+
+impl Amqp {
+    /// Checks that a namespace exists and is not the brokers' own, and waits until this broker knows its exchanges.
+    pub(crate) async fn check_virtual_host(&self, namespace: &NamespaceName) -> Result<(), Exception> {
+        if namespace.tenant() == SYSTEM_TENANT || self.service.store.namespace(namespace).await?.is_none() {
+            return Err(
+                Code::NotFound.because(format_args!("no vhost '{}'", names::virtual_host_of(namespace)))
+            );
+        }
+        self.state.topology.loaded.given().await;
+        Ok(())
+    }
+}
+
+/// Turns the error for something that does not exist into `None`.
+pub(crate) fn if_found<T>(result: Result<T, Exception>) -> Result<Option<T>, Exception> {
+    match result {
+        Err(Exception { code: Code::NotFound, .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn locked(queue: &Queue) -> Exception {
+    Code::ResourceLocked.because(format_args!(
+        "cannot obtain exclusive access to locked {}. It could be originally declared on another connection or the \
+         exclusive property value does not match that of the original declaration.",
+        queue.describe()
+    ))
+}
+
+/// Fails for the first property whose received value differs from its current one.
+fn check_equivalent(
+    described: &str,
+    properties: impl IntoIterator<Item = (&'static str, Value, Value)>,
+) -> Result<(), Exception> {
+    let Some((name, received, current)) =
+        properties.into_iter().find(|(_, received, current)| received != current)
+    else {
+        return Ok(());
+    };
+    let [received, current] = [received, current].map(|value| match value {
+        Value::Null => "none".to_owned(),
+        Value::String(text) => format!("'{text}'"),
+        other => format!("'{other}'"),
+    });
+    let reason =
+        format!("inequivalent arg '{name}' for {described}: received {received} but current is {current}");
+    Err(Code::PreconditionFailed.because(reason))
+}
+
+fn check_not_reserved(kind: &str, name: &str) -> Result<(), Exception> {
+    if name.starts_with(names::RESERVED_PREFIX) {
+        return Err(Code::AccessRefused
+            .because(format_args!("{kind} name '{name}' contains reserved prefix 'amq.*'")));
+    }
+    Ok(())
+}
+
+fn check_not_default(exchange: &str) -> Result<(), Exception> {
+    if exchange.is_empty() {
+        return Err(Code::AccessRefused.because("operation not permitted on the default exchange"));
+    }
+    Ok(())
+}

@@ -1,0 +1,93 @@
+//! Serves AMQP 0-9-1 as RabbitMQ's clients speak it, and RabbitMQ's management API.
+//!
+//! The broker registers [`AmqpProtocol`]. A message takes this path:
+//!
+//! ```text
+//! connection ─▶ topology ─▶ links ─(tunnel)─▶ queue ─▶ topic ─▶ queue ─(tunnel)─▶ links ─▶ connection
+//! ```
+//!
+//! Every broker has all exchanges and bindings in memory (`topology`), so the publisher's broker routes the message.
+//! Each queue is one task (`queue`) on the broker that owns its topic. That task is the topic's producer and consumer
+//! for all AMQP clients, which gives a queue one order, one length and one list of consumers. This crate must never
+//! store a message itself: durability, quotas, rates and transactions are the topic's.
+//!
+//! This crate is internal: its interface may change in any release.
+
+mod connection;
+mod dead_letter;
+mod exception;
+mod host;
+mod links;
+mod management;
+mod memory;
+mod message;
+mod names;
+mod publication;
+mod queue;
+mod registration;
+mod replies;
+mod socket;
+mod topology;
+mod tunnel;
+
+use std::sync::Arc;
+
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::shutdown::{Gate, Signal};
+
+pub use self::registration::{AmqpPorts, AmqpProtocol};
+
+/// The version of RabbitMQ that the broker claims to be. Clients choose features by it, and this is the last line
+/// with transient queues and a prefetch limit for a whole channel.
+const RABBITMQ_VERSION: &str = "3.13.7";
+
+/// A broker together with its AMQP state. Clones share both.
+#[derive(Clone)]
+struct Amqp {
+    service: Arc<BrokerService>,
+    state: Arc<State>,
+}
+
+/// The AMQP state of one broker. The broker's service owns it, so it must not refer to the service.
+#[derive(Default)]
+struct State {
+    topology: topology::Topology,
+    queues: queue::Registry,
+    tunnels: tunnel::Tunnels,
+    replies: replies::Replies,
+    memory: memory::Memory,
+    lease: host::MemoryLease,
+    /// Counts the open client connections.
+    connections: Gate,
+    /// Ends all tasks of this crate when the broker shuts down.
+    stopped: Signal,
+}
+
+impl Amqp {
+    /// Runs `work` in a task of its own, until it ends or the broker shuts down.
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let stopped = self.state.stopped.clone();
+        let work = Box::pin(work);
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = work => {}
+                () = stopped.given() => {}
+            }
+        });
+    }
+
+    /// Returns a random id that JSON tools keep exact. It is never 0.
+    fn new_id(&self) -> u64 {
+        self.service.random.next_u64() >> 11 | 1
+    }
+
+    /// Returns the result of `work`, or `None` if it takes longer than `timeout`.
+    async fn within<T>(&self, timeout: std::time::Duration, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = self.service.clock.sleep(timeout) => None,
+        }
+    }
+}

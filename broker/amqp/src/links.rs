@@ -1,0 +1,370 @@
+//! Connects one client to its queues, on whichever brokers they run, and follows them when they move.
+//!
+//! A link keeps each publish until its outcome is known, and resends the open ones in order after a move. A planned move
+//! stores each message once. After a crash or a broken tunnel, a message can be stored twice.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use magnetar_broker_topic::transactions::Claim;
+use tokio::sync::mpsc;
+
+use crate::Amqp;
+use crate::exception::{Code, Exception};
+use crate::queue::{
+    Closed, Command, Delivery, Event, LinkId, LocalLink, Outcome, Publish, Reply, Request, Settlement, Sink,
+};
+use crate::topology::{Home, Queue};
+use crate::tunnel::RemoteLink;
+
+/// Time after which publishes and requests fail if their queue stays unavailable. Consumers wait without a limit.
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of a request to a queue that is available. It covers a purge that reads a long backlog.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// The delay before a queue is looked up again. It doubles after each failure.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
+/// A link that has failed less than this long ago is still in the same outage.
+const RECOVERY_TIME: Duration = Duration::from_secs(15);
+/// Time for which a link is kept after its last use.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) enum LinkEvent<T> {
+    /// The outcome of a publish, with the value that was passed for it.
+    Published(T, Outcome),
+    Delivered {
+        link: LinkId,
+        consumer: u64,
+        epoch: u32,
+        delivery: Delivery,
+    },
+    Cancelled {
+        consumer: u64,
+    },
+    Reply(LinkId, Result<Reply, Exception>),
+    /// The queue with this id has been reached again, and knows none of the client's consumers.
+    Reopened(u64),
+    /// The queue with this id no longer exists.
+    Ended(u64),
+}
+
+enum Attachment {
+    Local(LocalLink),
+    Remote(RemoteLink),
+}
+
+struct Link<T> {
+    queue: Arc<Queue>,
+    id: LinkId,
+    /// `None` while the queue is being looked up.
+    attachment: Option<Attachment>,
+    publishes: BTreeMap<u64, (Publish, T)>,
+    request: Option<Request>,
+    /// The settlements that have not been sent. They go out before the next command, or at a flush.
+    unsent: Option<(Settlement, Vec<u64>)>,
+    consumers: usize,
+    outage: Option<Outage>,
+    is_used: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Outage {
+    since: Duration,
+    failed_at: Duration,
+    delay: Duration,
+}
+
+impl<T> Link<T> {
+    fn send(&mut self, command: Option<Command>) {
+        let settle = self.unsent.take().map(|(how, messages)| Command::Settle { messages, how });
+        for command in settle.into_iter().chain(command) {
+            match &self.attachment {
+                Some(Attachment::Local(link)) => link.send(command),
+                Some(Attachment::Remote(link)) => link.send(command),
+                None => {}
+            }
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        !self.publishes.is_empty() || self.request.is_some() || self.consumers > 0
+    }
+}
+
+/// The links of one client. `T` is the client's own note about a publish.
+pub(crate) struct Links<T> {
+    amqp: Amqp,
+    by_queue: BTreeMap<u64, Link<T>>,
+    opening: FuturesUnordered<BoxFuture<'static, (LinkId, Result<Attachment, Closed>)>>,
+    sender: mpsc::UnboundedSender<(LinkId, Event)>,
+    events: mpsc::UnboundedReceiver<(LinkId, Event)>,
+    ready: VecDeque<LinkEvent<T>>,
+    /// The queues with unsent settlements.
+    unflushed: Vec<u64>,
+    /// The source of serials and of the numbers of publishes.
+    counter: u64,
+    swept_at: Duration,
+}
+
+impl<T> Links<T> {
+    pub(crate) fn new(amqp: &Amqp) -> Self {
+        let (sender, events) = mpsc::unbounded_channel();
+        Links {
+            amqp: amqp.clone(),
+            by_queue: BTreeMap::new(),
+            opening: FuturesUnordered::new(),
+            sender,
+            events,
+            ready: VecDeque::new(),
+            unflushed: Vec::new(),
+            counter: 0,
+            swept_at: amqp.service.clock.now(),
+        }
+    }
+
+    fn link(&mut self, queue: &Arc<Queue>) -> &mut Link<T> {
+        if !self.by_queue.contains_key(&queue.id()) {
+            let link = Link {
+                id: self.open(queue, Duration::ZERO),
+                queue: Arc::clone(queue),
+                attachment: None,
+                publishes: BTreeMap::new(),
+                request: None,
+                unsent: None,
+                consumers: 0,
+                outage: None,
+                is_used: true,
+            };
+            self.by_queue.insert(queue.id(), link);
+        }
+        let link = self.by_queue.get_mut(&queue.id()).expect("the link was inserted above");
+        link.is_used = true;
+        link
+    }
+
+    fn open(&mut self, queue: &Arc<Queue>, delay: Duration) -> LinkId {
+        self.counter += 1;
+        let link = LinkId { queue: queue.id(), serial: self.counter };
+        let sink = Sink { link, events: self.sender.clone() };
+        self.opening.push(
+            attach(self.amqp.clone(), Arc::clone(queue), sink, delay)
+                .map(move |result| (link, result))
+                .boxed(),
+        );
+        link
+    }
+
+    /// Publishes an entry. Exactly one [`LinkEvent::Published`] with `note` follows.
+    pub(crate) fn publish(&mut self, queue: &Arc<Queue>, entry: Bytes, claim: Option<Box<Claim>>, note: T) {
+        self.counter += 1;
+        let publish = Publish { number: self.counter, entry, claim };
+        let link = self.link(queue);
+        link.send(Some(Command::Publish(publish.clone())));
+        link.publishes.insert(publish.number, (publish, note));
+    }
+
+    /// Sends a request. Exactly one [`LinkEvent::Reply`] follows, and no other request may be sent before it.
+    pub(crate) fn request(&mut self, queue: &Arc<Queue>, request: Request) {
+        let link = self.link(queue);
+        link.send(Some(Command::Request(request.clone())));
+        link.request = Some(request);
+    }
+
+    /// Sends a command that concerns a consumer. It is dropped while the queue is being looked up.
+    pub(crate) fn send(&mut self, queue: u64, command: Command) {
+        if let Some(link) = self.by_queue.get_mut(&queue) {
+            link.send(Some(command));
+        }
+    }
+
+    /// Notes that the client has one consumer more or fewer. A link with consumers is reopened after a move.
+    pub(crate) fn count_consumer(&mut self, queue: u64, change: isize) {
+        if let Some(link) = self.by_queue.get_mut(&queue) {
+            link.consumers = link.consumers.saturating_add_signed(change);
+        }
+    }
+
+    /// Returns the queue of a link, unless the link has ended.
+    pub(crate) fn queue_of(&self, id: LinkId) -> Option<&Arc<Queue>> {
+        self.by_queue.get(&id.queue).filter(|link| link.id == id).map(|link| &link.queue)
+    }
+
+    pub(crate) fn has(&self, queue: u64) -> bool {
+        self.by_queue.contains_key(&queue)
+    }
+
+    /// Settles a message. If its link has ended, the queue has taken the message back already.
+    pub(crate) fn settle(&mut self, id: LinkId, message: u64, how: Settlement) {
+        let Some(link) = self.by_queue.get_mut(&id.queue).filter(|link| link.id == id) else { return };
+        match &mut link.unsent {
+            Some((same, messages)) if *same == how => messages.push(message),
+            _ => {
+                link.send(None);
+                link.unsent = Some((how, vec![message]));
+                self.unflushed.push(id.queue);
+            }
+        }
+    }
+
+    pub(crate) fn flush(&mut self) {
+        for queue in self.unflushed.drain(..) {
+            self.by_queue.get_mut(&queue).into_iter().for_each(|link| link.send(None));
+        }
+    }
+
+    /// Closes the links that have not been used for a while, unless `is_needed` is true for their queue's id.
+    pub(crate) fn close_unused(&mut self, is_needed: impl Fn(u64) -> bool) {
+        let now = self.amqp.service.clock.now();
+        if now >= self.swept_at + IDLE_TIMEOUT {
+            self.swept_at = now;
+            self.by_queue.retain(|queue, link| {
+                std::mem::take(&mut link.is_used) || link.has_work() || is_needed(*queue)
+            });
+        }
+    }
+
+    /// Returns the next event. The links make progress only during this call. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> LinkEvent<T> {
+        loop {
+            if let Some(event) = self.ready.pop_front() {
+                return event;
+            }
+            tokio::select! {
+                biased;
+                Some((id, result)) = self.opening.next() => match result {
+                    Ok(attachment) => self.on_opened(id, attachment),
+                    Err(closed) => self.on_event(id, Event::Closed(closed)),
+                },
+                Some((id, event)) = self.events.recv() => self.on_event(id, event),
+            }
+        }
+    }
+
+    fn on_opened(&mut self, id: LinkId, attachment: Attachment) {
+        let Some(link) = self.by_queue.get_mut(&id.queue).filter(|link| link.id == id) else { return };
+        link.attachment = Some(attachment);
+        let publishes =
+            Vec::from_iter(link.publishes.values().map(|(publish, _)| Command::Publish(publish.clone())));
+        for command in publishes.into_iter().chain(link.request.clone().map(Command::Request)) {
+            link.send(Some(command));
+        }
+        if link.consumers > 0 {
+            self.ready.push_back(LinkEvent::Reopened(id.queue));
+        }
+    }
+
+    fn on_event(&mut self, id: LinkId, event: Event) {
+        let Some(link) = self.by_queue.get_mut(&id.queue).filter(|link| link.id == id) else { return };
+        let event = match event {
+            Event::Closed(closed) => return self.on_closed(id.queue, closed),
+            Event::Published { number, outcome } => {
+                link.publishes.remove(&number).map(|(_, note)| LinkEvent::Published(note, outcome))
+            }
+            Event::Delivered { consumer, epoch, delivery } => {
+                Some(LinkEvent::Delivered { link: id, consumer, epoch, delivery })
+            }
+            Event::Cancelled { consumer } => Some(LinkEvent::Cancelled { consumer }),
+            Event::Reply(reply) => link.request.take().map(|_| LinkEvent::Reply(id, reply)),
+        };
+        link.outage = None;
+        self.ready.extend(event);
+    }
+
+    fn on_closed(&mut self, queue: u64, closed: Closed) {
+        let mut link = self.by_queue.remove(&queue).expect("the caller has found the link");
+        (link.attachment, link.unsent) = (None, None);
+        let now = self.amqp.service.clock.now();
+        let outage = match link.outage.filter(|outage| now < outage.failed_at + RECOVERY_TIME) {
+            Some(outage) => Outage { failed_at: now, delay: RETRY_DELAY_MAX.min(2 * outage.delay), ..outage },
+            None => Outage { since: now, failed_at: now, delay: RETRY_DELAY_MIN },
+        };
+        let unavailable =
+            |code: Code| code.because(format_args!("{} is unavailable: {closed}", link.queue.describe()));
+        let (outcome, error) = match closed {
+            // As in RabbitMQ, a message counts as stored if its queue is deleted on purpose.
+            Closed::Deleted => (Outcome::Stored, link.queue.not_found()),
+            Closed::Missing => (Outcome::Dropped, link.queue.not_found()),
+            Closed::Refused(_) => (
+                Outcome::Failed(unavailable(Code::PreconditionFailed)),
+                unavailable(Code::PreconditionFailed),
+            ),
+            Closed::Retry(_) => {
+                (Outcome::Failed(unavailable(Code::InternalError)), unavailable(Code::InternalError))
+            }
+        };
+        let is_final = !matches!(closed, Closed::Retry(_));
+        let gives_up = is_final || now >= outage.since + UNAVAILABLE_TIMEOUT;
+        // The parts of a transaction are never repeated, because they may have taken effect.
+        for (_, (_, note)) in
+            link.publishes.extract_if(.., |_, (publish, _)| gives_up || publish.claim.is_some())
+        {
+            self.ready.push_back(LinkEvent::Published(note, outcome.clone()));
+        }
+        if link
+            .request
+            .take_if(|request| gives_up || matches!(request, Request::AcknowledgeIn { .. }))
+            .is_some()
+        {
+            self.ready.push_back(LinkEvent::Reply(link.id, Err(error)));
+        }
+        if is_final {
+            self.ready.push_back(LinkEvent::Ended(queue));
+        } else if link.has_work() {
+            (link.id, link.outage) = (self.open(&link.queue, outage.delay), Some(outage));
+            self.by_queue.insert(queue, link);
+        }
+    }
+}
+
+impl Links<()> {
+    /// Sends a request and waits for its reply. Other events are dropped.
+    pub(crate) async fn ask(
+        &mut self,
+        queue: &Arc<Queue>,
+        request: Request,
+    ) -> Result<(LinkId, Reply), Exception> {
+        self.request(queue, request);
+        let amqp = self.amqp.clone();
+        let reply = async {
+            loop {
+                if let LinkEvent::Reply(link, reply) = self.next().await {
+                    return reply.map(|reply| (link, reply));
+                }
+            }
+        };
+        amqp.within(REQUEST_TIMEOUT, reply).await.unwrap_or_else(|| Err(timed_out(queue)))
+    }
+}
+
+pub(crate) fn timed_out(queue: &Queue) -> Exception {
+    Code::InternalError.because(format_args!("{} did not answer in time", queue.describe()))
+}
+
+/// Sends one request over a link of its own.
+pub(crate) async fn ask(amqp: &Amqp, queue: &Arc<Queue>, request: Request) -> Result<Reply, Exception> {
+    Links::new(amqp).ask(queue, request).await.map(|(_, reply)| reply)
+}
+
+/// Makes one attempt to reach a queue.
+async fn attach(amqp: Amqp, queue: Arc<Queue>, sink: Sink, delay: Duration) -> Result<Attachment, Closed> {
+    if !delay.is_zero() {
+        amqp.service.clock.sleep(delay).await;
+    }
+    amqp.state.topology.current(&queue).ok_or(Closed::Missing)?;
+    let broker = match &queue.record.home {
+        Home::Memory(url) if *url == amqp.service.advertised.http_url => None,
+        Home::Memory(url) => {
+            Some(amqp.broker_at(url).ok_or_else(|| Closed::Retry(format!("its broker {url} is down")))?)
+        }
+        Home::Topic | Home::AdoptedTopic => amqp.service.relay_target(&queue.topic).await?,
+    };
+    Ok(match broker {
+        None => Attachment::Local(amqp.attach_here(&queue, sink)),
+        Some(broker) => Attachment::Remote(amqp.tunnel_to(&broker).attach(&queue, sink)),
+    })
+}

@@ -1,0 +1,124 @@
+//! Exports and imports definitions in RabbitMQ's format, which is how people bring their topology along.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::objects::{self, Described};
+use super::{Answer, Answered, Call, views};
+use crate::exception::Code;
+use crate::topology::{Destination, Exchange, Queue};
+use crate::{RABBITMQ_VERSION, names};
+
+/// The prefixes of the keys of a policy that only tune RabbitMQ's storage or replication.
+const TUNING_PREFIXES: [&str; 4] = ["ha-", "queue-", "max-in-memory-", "target-group-size"];
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Definitions {
+    vhosts: Vec<Described>,
+    exchanges: Vec<Described>,
+    queues: Vec<Described>,
+    bindings: Vec<Described>,
+    policies: Vec<Value>,
+    users: Vec<Value>,
+    permissions: Vec<Value>,
+    parameters: Vec<Value>,
+}
+
+impl Call {
+    pub(super) async fn export(&self, host: Option<&str>) -> Answered {
+        let hosts = self.members(host).await?;
+        let is_declared = |name: &Value| {
+            name.as_str().is_some_and(|name| !name.is_empty() && !name.starts_with(names::RESERVED_PREFIX))
+        };
+        let all_queues = Vec::from_iter(hosts.iter().flat_map(views::queues));
+        let (lasting, temporary): (Vec<_>, Vec<_>) = all_queues
+            .iter()
+            .partition(|queue| queue.record.exclusive_to.is_none() && is_declared(&queue.name().into()));
+        let temporary = std::collections::BTreeSet::from_iter(
+            temporary.iter().map(|queue| (names::virtual_host_of(queue.namespace()), queue.name())),
+        );
+        let is_lasting = |binding: &Value| {
+            let [host, kind, name] = ["vhost", "destination_type", "destination"]
+                .map(|field| binding[field].as_str().unwrap_or_default());
+            binding["source"] != "" && !(kind == "queue" && temporary.contains(&(host, name)))
+        };
+        Ok(Answer::Json(json!({
+            "rabbit_version": RABBITMQ_VERSION,
+            "vhosts": Vec::from_iter(hosts.iter().map(views::virtual_host)),
+            "exchanges": Vec::from_iter(hosts.iter().flat_map(views::exchanges).filter(|exchange| is_declared(&exchange["name"]))),
+            "queues": Vec::from_iter(lasting.into_iter().map(|queue| views::queue(queue))),
+            "bindings": Vec::from_iter(hosts.iter().flat_map(views::bindings).filter(is_lasting)),
+        })))
+    }
+
+    /// Checks a whole file, and then declares what it lists. An import that fails halfway can be repeated.
+    pub(super) async fn import(&self, only_host: Option<&str>) -> Answered {
+        let definitions: Definitions = self.json()?;
+        let has_effect = |policy: &&Value| {
+            let keys = policy["definition"].as_object().into_iter().flat_map(|definition| definition.keys());
+            keys.into_iter().any(|key| !TUNING_PREFIXES.iter().any(|prefix| key.starts_with(prefix)))
+        };
+        if let Some(policy) =
+            definitions.policies.iter().find(has_effect).filter(|_| !self.flag("skip-policies"))
+        {
+            let reason = "changes how queues or exchanges behave, and Magnetar has no such policies. Turn it into their arguments, or add ?skip-policies=true";
+            return Err(Code::PreconditionFailed.because(format_args!("policy {} {reason}", policy["name"])));
+        }
+        let host_name =
+            |described: &Described| only_host.or(described.vhost.as_deref()).unwrap_or("/").to_owned();
+        let listed = definitions.vhosts.iter().filter(|_| only_host.is_none()).map(|host| host.name.clone());
+        let used = definitions
+            .exchanges
+            .iter()
+            .chain(&definitions.queues)
+            .chain(&definitions.bindings)
+            .map(host_name);
+        let mut hosts = BTreeMap::new();
+        for name in listed.chain(used) {
+            let namespace = names::namespace_of(&name);
+            let namespace = namespace.ok_or_else(|| {
+                Code::PreconditionFailed
+                    .because(format_args!("vhost '{name}' is not a valid name of a namespace"))
+            })?;
+            hosts.entry(name).or_insert_with(|| self.host_of(namespace));
+        }
+        let is_own = |described: &&Described| {
+            !described.name.is_empty() && !described.name.starts_with(names::RESERVED_PREFIX)
+        };
+        for exchange in definitions.exchanges.iter().filter(is_own) {
+            Exchange::new(exchange.exchange(&exchange.name))?;
+        }
+        for queue in &definitions.queues {
+            Queue::new(&hosts[&host_name(queue)].namespace, queue.queue(&queue.name))?;
+        }
+        for name in hosts.keys() {
+            self.create_virtual_host(name).await?;
+            self.host(name).await?;
+        }
+        for exchange in definitions.exchanges.iter().filter(is_own) {
+            objects::declare_exchange(&hosts[&host_name(exchange)], &exchange.name, exchange.clone()).await?;
+        }
+        for queue in definitions.queues.iter().filter(is_own) {
+            objects::declare_queue(&hosts[&host_name(queue)], &queue.name, queue.clone()).await?;
+        }
+        for binding in definitions.bindings.iter().filter(|binding| !binding.source.is_empty()) {
+            let name = binding.destination.clone();
+            let destination = if binding.destination_type == "exchange" {
+                Destination::Exchange(name)
+            } else {
+                Destination::Queue(name)
+            };
+            if !matches!(&destination, Destination::Queue(name) if name.starts_with(names::RESERVED_PREFIX)) {
+                objects::bind(&hosts[&host_name(binding)], &binding.source, &destination, binding.clone())
+                    .await?;
+            }
+        }
+        let Definitions { policies, users, permissions, parameters, .. } = &definitions;
+        Ok(Answer::Json(json!({
+            "skipped": { "policies": policies.len(), "users": users.len(), "permissions": permissions.len(), "parameters": parameters.len() },
+        })))
+    }
+}

@@ -1,0 +1,176 @@
+//! Publishes and gets single messages over HTTP.
+
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use magnetar_proto_amqp::properties::{Kind, NAMED, Properties, Property};
+use magnetar_proto_amqp::table;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::{Answer, Answered, Call};
+use crate::exception::{Code, Exception};
+use crate::host::{may_consume, may_produce};
+use crate::links::{LinkEvent, Links, REQUEST_TIMEOUT};
+use crate::message::Message;
+use crate::queue::{Delivery, Outcome, Reply, Request, Settlement};
+
+/// The size after which a get takes no further message.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+
+#[derive(Deserialize)]
+struct Publish {
+    #[serde(default)]
+    properties: Value,
+    routing_key: String,
+    payload: String,
+    #[serde(default)]
+    payload_encoding: String,
+}
+
+#[derive(Deserialize)]
+struct Get {
+    /// RabbitMQ's command-line tool sends a string.
+    count: Value,
+    ackmode: String,
+    #[serde(default)]
+    encoding: String,
+}
+
+fn invalid(reason: impl std::fmt::Display) -> Exception {
+    Code::PreconditionFailed.because(reason)
+}
+
+fn whole_number(value: &Value) -> Option<u64> {
+    value.as_u64().or_else(|| value.as_str()?.parse().ok())
+}
+
+fn properties_from_json(given: &Value) -> Result<Properties, Exception> {
+    let mut properties = Properties::default();
+    for (property, name) in NAMED {
+        let Some(value) = given.get(name) else { continue };
+        let wrong = || invalid(format_args!("property {name} has the wrong type"));
+        match property.kind() {
+            Kind::ShortString => {
+                properties.set_string(property, value.as_str().ok_or_else(wrong)?).map_err(invalid)?
+            }
+            Kind::Number(_) => properties.set_number(property, whole_number(value).ok_or_else(wrong)?),
+            Kind::Table => properties
+                .set_headers(&table::from_json(value.as_object().ok_or_else(wrong)?))
+                .map_err(invalid)?,
+        }
+    }
+    Ok(properties)
+}
+
+fn properties_to_json(properties: &Properties) -> Map<String, Value> {
+    let value = |property: Property| match property.kind() {
+        Kind::ShortString => properties.string(property).map(|text| String::from_utf8_lossy(text).into()),
+        Kind::Number(_) => properties.number(property).map(Value::from),
+        Kind::Table => properties
+            .headers()
+            .ok()
+            .map(|headers| table::to_json(&headers))
+            .filter(|headers| !headers.is_empty())
+            .map(Value::from),
+    };
+    NAMED.into_iter().filter_map(|(property, name)| Some((name.to_owned(), value(property)?))).collect()
+}
+
+fn describe(delivery: &Delivery, left: u64, wants_text: bool) -> Value {
+    let message = &delivery.message;
+    let (payload, encoding) = match std::str::from_utf8(&message.body) {
+        Ok(text) if wants_text => (text.to_owned(), "string"),
+        _ => (BASE64_STANDARD.encode(&message.body), "base64"),
+    };
+    json!({
+        "payload_bytes": message.body.len(), "redelivered": delivery.is_redelivered, "exchange": message.exchange,
+        "routing_key": message.routing_key, "message_count": left, "properties": properties_to_json(&message.decoded_properties()),
+        "payload": payload, "payload_encoding": encoding,
+    })
+}
+
+impl Call {
+    pub(super) async fn publish(&self, host: &str, exchange: &str) -> Answered {
+        let host = self.host(host).await?;
+        let Publish { properties, routing_key, payload, payload_encoding } = self.json()?;
+        let body = if payload_encoding == "base64" {
+            BASE64_STANDARD.decode(payload).map_err(invalid)?
+        } else {
+            payload.into()
+        };
+        host.check_body_size(body.len() as u64)?;
+        let properties = properties_from_json(&properties)?.encode();
+        let publication = host.prepare(
+            Message { exchange: exchange.into(), routing_key, properties, body: body.into() },
+            "guest",
+            None,
+        )?;
+        for queue in &publication.queues {
+            host.check(may_produce(queue)).await?;
+        }
+        let mut links = Links::new(&self.amqp);
+        publication.queues.iter().for_each(|queue| links.publish(queue, publication.entry.clone(), None, ()));
+        let stored = async {
+            for _ in &publication.queues {
+                match next_outcome(&mut links).await {
+                    Outcome::Stored => {}
+                    Outcome::Dropped => {
+                        return Err(invalid("a queue has refused the message; check its length limit"));
+                    }
+                    Outcome::Failed(error) => return Err(error),
+                }
+            }
+            Ok(())
+        };
+        let timed_out = || {
+            Code::InternalError.because("a queue did not confirm the message in time, and may still store it")
+        };
+        self.amqp.within(REQUEST_TIMEOUT, stored).await.ok_or_else(timed_out)??;
+        let is_routed = publication.is_routed();
+        if publication.is_reply {
+            self.amqp.send_reply(&host.namespace, Arc::new(publication.message));
+        }
+        Ok(Answer::Json(json!({ "routed": is_routed })))
+    }
+
+    pub(super) async fn get_messages(&self, host: &str, name: &str) -> Answered {
+        let host = self.host(host).await?;
+        let queue = host.queue(name).await?;
+        host.check(may_consume(&queue)).await?;
+        let get: Get = self.json()?;
+        let how = match &*get.ackmode {
+            "ack_requeue_true" | "reject_requeue_true" => Settlement::Requeue,
+            "ack_requeue_false" => Settlement::Acknowledge,
+            "reject_requeue_false" => Settlement::Reject,
+            _ => {
+                return Err(invalid(
+                    "ackmode must be ack_requeue_true, ack_requeue_false, reject_requeue_true or reject_requeue_false",
+                ));
+            }
+        };
+        let count = whole_number(&get.count).ok_or_else(|| invalid("count must be a whole number"))?;
+        let mut links = Links::new(&self.amqp);
+        let (mut taken, mut described, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while (taken.len() as u64) < count
+            && bytes < RESPONSE_BYTES_MAX
+            && let (link, Reply::Message { delivery: Some(delivery), left }) =
+                links.ask(&queue, Request::Get).await?
+        {
+            bytes += delivery.message.cost();
+            described.push(describe(&delivery, left, get.encoding != "base64"));
+            taken.push((link, delivery.id));
+        }
+        taken.into_iter().for_each(|(link, id)| links.settle(link, id, how));
+        links.flush();
+        Ok(Answer::Json(described.into()))
+    }
+}
+
+async fn next_outcome(links: &mut Links<()>) -> Outcome {
+    loop {
+        if let LinkEvent::Published((), outcome) = links.next().await {
+            return outcome;
+        }
+    }
+}

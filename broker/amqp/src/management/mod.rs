@@ -1,0 +1,182 @@
+//! Serves the part of RabbitMQ's management API that its command-line tool, autoscalers and migrations need.
+//!
+//! The broker's HTTP port authenticates each request and passes it here. Changes go through [`Host`], so they follow the
+//! same rules and permissions as those of an AMQP client.
+
+mod definitions;
+mod messages;
+mod objects;
+mod views;
+
+use axum::Json;
+use axum::http::{Request, StatusCode};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use magnetar_broker_core::access::Caller;
+use magnetar_common::net::Link;
+use magnetar_common::topic_name::{NamespaceName, decode};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::exception::{Code, Exception};
+use crate::host::Host;
+use crate::topology::Destination;
+use crate::{Amqp, names};
+
+pub(crate) const PREFIX: &str = "/api/";
+
+/// The result of a request that has succeeded.
+enum Answer {
+    Json(Value),
+    /// The request has created something, or has found it as it should be.
+    Done {
+        is_created: bool,
+    },
+}
+
+type Answered = Result<Answer, Exception>;
+
+struct Call {
+    amqp: Amqp,
+    caller: Caller,
+    peer: String,
+    query: Vec<(String, String)>,
+    body: Bytes,
+}
+
+pub(crate) async fn serve(amqp: Amqp, caller: Caller, request: Request<Bytes>) -> Response {
+    let (head, body) = request.into_parts();
+    let pairs = head.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+    let query = pairs.filter_map(|(name, value)| decode(name).zip(decode(value))).collect();
+    let peer = head.extensions.get::<Link>().map(|link| link.peer.clone()).unwrap_or_default();
+    // In a path, unlike in a query, a plus sign stands for itself.
+    let parts = head.uri.path()[PREFIX.len()..].trim_end_matches('/').split('/');
+    let parts = Vec::from_iter(parts.map(|part| decode(&part.replace('+', "%2B")).unwrap_or_default()));
+    let call = Call { amqp, caller, peer, query, body };
+    match call.route(head.method.as_str(), &Vec::from_iter(parts.iter().map(String::as_str))).await {
+        Ok(Answer::Json(value)) => Json(value).into_response(),
+        Ok(Answer::Done { is_created: true }) => StatusCode::CREATED.into_response(),
+        Ok(Answer::Done { is_created: false }) => StatusCode::NO_CONTENT.into_response(),
+        Err(exception) => {
+            let (status, error) = match exception.code {
+                Code::NotFound => (StatusCode::NOT_FOUND, "Object Not Found"),
+                Code::AccessRefused => (StatusCode::FORBIDDEN, "not_authorised"),
+                Code::InternalError => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+                _ => (StatusCode::BAD_REQUEST, "bad_request"),
+            };
+            (status, Json(json!({ "error": error, "reason": exception.reason }))).into_response()
+        }
+    }
+}
+
+/// Returns the name of an exchange in a path, where the default exchange needs one too.
+fn exchange_name(name: &str) -> &str {
+    if name == "amq.default" { "" } else { name }
+}
+
+impl Call {
+    async fn route(&self, method: &str, path: &[&str]) -> Answered {
+        let destination = |kind: &str, name: &str| {
+            if kind == "q" { Destination::Queue(name.into()) } else { Destination::Exchange(name.into()) }
+        };
+        match (method, path) {
+            ("GET", ["overview"]) => self.overview().await,
+            ("GET", ["whoami"]) => Ok(Answer::Json(json!({ "name": self.caller.principal().unwrap_or("guest"), "tags": ["management"] }))),
+            ("GET", ["health", "checks", "alarms" | "local-alarms"]) => Ok(Answer::Json(json!({ "status": "ok" }))),
+            ("GET", ["aliveness-test", host]) => self.host(host).await.map(|_| Answer::Json(json!({ "status": "ok" }))),
+            ("GET", ["vhosts"]) => self.list_virtual_hosts().await,
+            ("GET", ["vhosts", host]) => Ok(Answer::Json(views::virtual_host(&self.member(host).await?))),
+            ("PUT", ["vhosts", host]) => self.create_virtual_host(host).await.map(|is_created| Answer::Done { is_created }),
+            ("GET", ["definitions", host @ ..]) if host.len() < 2 => self.export(host.first().copied()).await,
+            ("POST", ["definitions", host @ ..]) if host.len() < 2 => self.import(host.first().copied()).await,
+            ("GET", ["queues", host @ ..]) if host.len() < 2 => self.list_queues(host.first().copied()).await,
+            ("GET", ["exchanges", host @ ..]) if host.len() < 2 => self.list(host.first().copied(), views::exchanges).await,
+            ("GET", ["bindings", host @ ..]) if host.len() < 2 => self.list(host.first().copied(), views::bindings).await,
+            ("GET", ["queues", host, name]) => self.show_queue(host, name).await,
+            ("PUT", ["queues", host, name]) => objects::declare_queue(&self.host(host).await?, name, self.json()?).await,
+            ("DELETE", ["queues", host, name]) => self.delete_queue(host, name).await,
+            ("DELETE", ["queues", host, name, "contents"]) => self.purge(host, name).await,
+            ("POST", ["queues", host, name, "get"]) => self.get_messages(host, name).await,
+            ("GET", ["queues", host, name, "bindings"]) => self.list_bindings(host, None, Some(destination("q", name))).await,
+            ("GET", ["exchanges", host, name]) => {
+                let host = self.member(host).await?;
+                Ok(Answer::Json(views::exchange(&host, &host.exchange(exchange_name(name)).await?.record)))
+            }
+            ("PUT", ["exchanges", host, name]) => objects::declare_exchange(&self.host(host).await?, name, self.json()?).await,
+            ("DELETE", ["exchanges", host, name]) => {
+                let host = self.host(host).await?;
+                let existed = host.delete_exchange(exchange_name(name), self.flag("if-unused")).await?;
+                existed.then_some(Answer::Done { is_created: false }).ok_or_else(|| names::not_found("exchange", name, &host.namespace))
+            }
+            ("POST", ["exchanges", host, name, "publish"]) => self.publish(host, exchange_name(name)).await,
+            ("GET", ["exchanges", host, name, "bindings", "source"]) => self.list_bindings(host, Some(exchange_name(name)), None).await,
+            ("GET", ["bindings", host, "e", source, kind @ ("q" | "e"), name]) => {
+                self.list_bindings(host, Some(exchange_name(source)), Some(destination(kind, name))).await
+            }
+            ("POST", ["bindings", host, "e", source, kind @ ("q" | "e"), name]) => {
+                objects::bind(&self.host(host).await?, exchange_name(source), &destination(kind, name), self.json()?).await
+            }
+            ("DELETE", ["bindings", host, "e", source, kind @ ("q" | "e"), name, key]) => {
+                self.unbind(host, source, &destination(kind, name), key).await
+            }
+            _ => Err(Code::NotFound.because("Magnetar does not have this part of RabbitMQ's management API; see the manual's page on AMQP")),
+        }
+    }
+
+    fn parameter(&self, name: &str) -> Option<&str> {
+        self.query.iter().find(|(known, _)| known == name).map(|(_, value)| &**value)
+    }
+
+    fn flag(&self, name: &str) -> bool {
+        self.parameter(name) == Some("true")
+    }
+
+    /// Parses the body. An empty one counts as an empty object, and a byte order mark is ignored.
+    fn json<T: DeserializeOwned>(&self) -> Result<T, Exception> {
+        let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
+        let parsed = serde_json::from_slice(if body.is_empty() { b"{}" } else { body });
+        parsed.map_err(|error| {
+            Code::PreconditionFailed
+                .because(format_args!("the body is not the expected JSON in UTF-8: {error}"))
+        })
+    }
+
+    fn host_of(&self, namespace: NamespaceName) -> Host {
+        Host {
+            amqp: self.amqp.clone(),
+            namespace,
+            caller: self.caller.clone(),
+            peer: self.peer.clone(),
+            connection: None,
+        }
+    }
+
+    async fn host(&self, name: &str) -> Result<Host, Exception> {
+        let namespace = names::namespace_of(name)
+            .ok_or_else(|| Code::NotFound.because(format_args!("no vhost '{name}'")))?;
+        self.amqp.check_virtual_host(&namespace).await?;
+        Ok(self.host_of(namespace))
+    }
+
+    /// Returns a virtual host whose exchanges and queues the caller may list.
+    async fn member(&self, name: &str) -> Result<Host, Exception> {
+        let host = self.host(name).await?;
+        host.check_member().await?;
+        Ok(host)
+    }
+
+    /// Returns the named virtual host like [`Self::member`], or else all that the caller may list.
+    async fn members(&self, name: Option<&str>) -> Result<Vec<Host>, Exception> {
+        if let Some(name) = name {
+            return Ok(vec![self.member(name).await?]);
+        }
+        let mut hosts = Vec::new();
+        for namespace in self.amqp.service.store.all_namespaces().await? {
+            match self.member(namespace.as_str()).await {
+                Err(Exception { code: Code::NotFound | Code::AccessRefused, .. }) => {}
+                host => hosts.push(host?),
+            }
+        }
+        Ok(hosts)
+    }
+}

@@ -1,0 +1,192 @@
+//! Describes virtual hosts, exchanges, queues and bindings as RabbitMQ's management API does.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, stream};
+use magnetar_broker_core::access::{Permission, Scope};
+use magnetar_common::topic_name::encode;
+use regex::RegexBuilder;
+use serde_json::{Value, json};
+
+use super::{Answer, Answered, Call};
+use crate::exception::{Code, Exception};
+use crate::host::Host;
+use crate::names::{self, virtual_host_of};
+use crate::queue::Request;
+use crate::topology::{Arguments, Destination, ExchangeRecord, Queue};
+use crate::{RABBITMQ_VERSION, links};
+
+/// Number of queues that a listing asks for their counts at the same time.
+const CONCURRENT_COUNTS: usize = 16;
+/// Time after which a queue is listed without its counts.
+const COUNT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+const PAGE_SIZE_DEFAULT: usize = 100;
+const PATTERN_BYTES_MAX: usize = 1 << 20;
+
+pub(super) fn virtual_host(host: &Host) -> Value {
+    json!({ "name": virtual_host_of(&host.namespace) })
+}
+
+pub(super) fn exchange(host: &Host, record: &ExchangeRecord) -> Value {
+    json!({
+        "name": record.name, "vhost": virtual_host_of(&host.namespace), "type": record.kind, "durable": record.durable,
+        "auto_delete": record.auto_delete, "internal": record.internal, "arguments": record.arguments,
+    })
+}
+
+pub(super) fn queue(queue: &Queue) -> Value {
+    let record = &queue.record;
+    json!({
+        "name": record.name, "vhost": virtual_host_of(queue.namespace()), "type": queue.settings.kind.name(),
+        "durable": record.durable, "auto_delete": record.auto_delete, "arguments": record.arguments,
+    })
+}
+
+/// Returns the name by which a path identifies one of the bindings between a source and a destination.
+pub(super) fn properties_key(key: &str, arguments: &Arguments) -> String {
+    let sum = magnetar_proto::checksum::crc32c(json!(arguments).to_string().as_bytes());
+    match (key, arguments.is_empty()) {
+        ("", true) => "~".into(),
+        (_, true) => encode(key),
+        (_, false) => format!("{}~{sum:08x}", encode(key)),
+    }
+}
+
+fn binding(host: &Host, source: &str, key: &str, destination: &Destination, arguments: &Arguments) -> Value {
+    let (kind, name) = destination.kind_and_name();
+    json!({
+        "source": source, "vhost": virtual_host_of(&host.namespace), "destination": name, "destination_type": kind,
+        "routing_key": key, "arguments": arguments, "properties_key": properties_key(key, arguments),
+    })
+}
+
+pub(super) fn exchanges(host: &Host) -> Vec<Value> {
+    host.amqp.state.topology.read(&host.namespace, |found| {
+        found.exchanges.values().map(|one| exchange(host, &one.record)).collect()
+    })
+}
+
+/// Lists the bindings, including that of each queue to the default exchange.
+pub(super) fn bindings(host: &Host) -> Vec<Value> {
+    host.amqp.state.topology.read(&host.namespace, |found| {
+        let implicit = found
+            .queues
+            .keys()
+            .map(|name| binding(host, "", name, &Destination::Queue(name.clone()), &Arguments::new()));
+        let declared = found.exchanges.iter().flat_map(|(name, source)| {
+            found
+                .bindings_from(&source.record)
+                .map(move |(key, to, arguments)| binding(host, name, key, to, arguments))
+        });
+        implicit.chain(declared).collect()
+    })
+}
+
+pub(super) fn queues(host: &Host) -> Vec<Arc<Queue>> {
+    host.amqp.state.topology.read(&host.namespace, |found| found.queues.values().cloned().collect())
+}
+
+impl Call {
+    pub(super) async fn overview(&self) -> Answered {
+        let hosts = self.members(None).await?;
+        let total = |count: fn(&Host) -> usize| hosts.iter().map(count).sum::<usize>();
+        Ok(Answer::Json(json!({
+            "management_version": RABBITMQ_VERSION, "rabbitmq_version": RABBITMQ_VERSION,
+            "product_name": "Magnetar", "product_version": env!("CARGO_PKG_VERSION"),
+            "cluster_name": self.amqp.service.config.cluster,
+            "object_totals": { "queues": total(|host| queues(host).len()), "exchanges": total(|host| exchanges(host).len()) },
+        })))
+    }
+
+    pub(super) async fn list_virtual_hosts(&self) -> Answered {
+        Ok(Answer::Json(self.members(None).await?.iter().map(virtual_host).collect()))
+    }
+
+    pub(super) async fn list(&self, host: Option<&str>, items: fn(&Host) -> Vec<Value>) -> Answered {
+        Ok(Answer::Json(self.members(host).await?.iter().flat_map(items).collect()))
+    }
+
+    pub(super) async fn list_bindings(
+        &self,
+        host: &str,
+        source: Option<&str>,
+        destination: Option<Destination>,
+    ) -> Answered {
+        let is_wanted = |found: &Value| {
+            let leads_there = |(kind, name): (&str, &str)| {
+                found["destination_type"] == kind && found["destination"] == name
+            };
+            source.is_none_or(|source| found["source"] == source)
+                && destination.as_ref().map(Destination::kind_and_name).is_none_or(leads_there)
+        };
+        Ok(Answer::Json(bindings(&self.member(host).await?).into_iter().filter(is_wanted).collect()))
+    }
+
+    async fn counted(&self, found: &Arc<Queue>) -> Result<Value, Exception> {
+        let asked = self
+            .amqp
+            .within(COUNT_TIMEOUT, links::ask(&self.amqp, found, Request::Count { is_use: false }))
+            .await;
+        let counts = asked.ok_or_else(|| links::timed_out(found))??.counts();
+        let mut described = queue(found);
+        let state = json!({
+            "state": "running", "exclusive": found.record.exclusive_to.is_some(), "consumers": counts.consumers,
+            "messages": counts.ready + counts.unacknowledged, "messages_ready": counts.ready,
+            "messages_unacknowledged": counts.unacknowledged,
+            "message_stats": { "publish": counts.published, "publish_details": { "rate": counts.published_per_second } },
+        });
+        if let (Value::Object(described), Value::Object(state)) = (&mut described, state) {
+            described.extend(state);
+        }
+        Ok(described)
+    }
+
+    pub(super) async fn show_queue(&self, host: &str, name: &str) -> Answered {
+        let host = self.host(host).await?;
+        let missing = || names::not_found("queue", name, &host.namespace);
+        host.check(Permission::Lookup(Scope::Topic(
+            names::topic_of(&host.namespace, name).ok_or_else(missing)?,
+        )))
+        .await?;
+        let found = self.amqp.state.topology.queue(&host.namespace, name).ok_or_else(missing)?;
+        self.counted(&found).await.map(Answer::Json)
+    }
+
+    /// Lists queues. With `page`, the answer is one page of those whose names contain or match `name`.
+    pub(super) async fn list_queues(&self, host: Option<&str>) -> Answered {
+        let mut found = Vec::from_iter(self.members(host).await?.iter().flat_map(queues));
+        let total = found.len();
+        if let Some(name) = self.parameter("name") {
+            let pattern = if self.flag("use_regex") { name.to_owned() } else { regex::escape(name) };
+            let pattern =
+                RegexBuilder::new(&pattern).case_insensitive(true).size_limit(PATTERN_BYTES_MAX).build();
+            let pattern = pattern.map_err(|error| Code::PreconditionFailed.because(error))?;
+            found.retain(|queue| pattern.is_match(queue.name()));
+        }
+        let number = |name| {
+            self.parameter(name).and_then(|text| text.parse::<usize>().ok()).filter(|number| *number > 0)
+        };
+        let filtered = found.len();
+        let page = number("page");
+        let page_size = page.map_or(usize::MAX, |_| number("page_size").unwrap_or(PAGE_SIZE_DEFAULT));
+        let shown = found.into_iter().skip((page.unwrap_or(1) - 1).saturating_mul(page_size)).take(page_size);
+        let describe = |one: Arc<Queue>| async move {
+            if self.flag("disable_stats") {
+                return queue(&one);
+            }
+            self.counted(&one).await.unwrap_or_else(|_| {
+                let mut down = queue(&one);
+                down["state"] = "down".into();
+                down
+            })
+        };
+        let items: Vec<Value> = stream::iter(shown).map(describe).buffered(CONCURRENT_COUNTS).collect().await;
+        Ok(Answer::Json(match page {
+            None => items.into(),
+            Some(page) => json!({
+                "total_count": total, "filtered_count": filtered, "item_count": items.len(), "page": page,
+                "page_size": page_size, "page_count": filtered.div_ceil(page_size), "items": items,
+            }),
+        }))
+    }
+}

@@ -1,0 +1,213 @@
+//! Converts between AMQP messages and the entries of a topic. No IO.
+//!
+//! A message is one entry in Pulsar's format, so that every protocol reads it. Its exchange, its routing key and its
+//! exact AMQP properties are properties of the entry, and so are its string headers. A message of another protocol gets
+//! the default exchange, the queue's name as its routing key, and its properties as headers.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use magnetar_broker_message::{Expansion, contents};
+use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto::pulsar::entry;
+use magnetar_proto_amqp::properties::{Properties, Property};
+use magnetar_proto_amqp::{ShortString, Table, Value, table};
+
+/// The names of the entry's properties. They are part of the stored format.
+const PREFIX: &str = "amqp.";
+const EXCHANGE: &str = "amqp.exchange";
+const ROUTING_KEY: &str = "amqp.routing-key";
+const PROPERTIES: &str = "amqp.properties";
+
+/// The header with the key of another protocol's message.
+const KEY_HEADER: &str = "x-key";
+/// The header that marks a body that is not the whole, readable message. Its value is the reason.
+const UNDECODED_HEADER: &str = "x-undecoded";
+
+/// Maximum size of the headers that are made from another protocol's properties. They must fit in one frame.
+const FOREIGN_HEADER_BYTES_MAX: usize = 100 << 10;
+
+/// The memory that is counted for a message besides its bytes.
+pub(crate) const MESSAGE_COST_BYTES: usize = 320;
+
+/// Maximum time to live and maximum delay: ten years, as in RabbitMQ.
+pub(crate) const DURATION_MS_MAX: u64 = 315_360_000_000;
+
+const PERSISTENT: u64 = 2;
+
+/// A message as a consumer receives it. Both strings have at most 255 bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub(crate) exchange: String,
+    pub(crate) routing_key: String,
+    /// The encoded properties, which are known to be well-formed.
+    pub(crate) properties: Bytes,
+    pub(crate) body: Bytes,
+}
+
+/// The messages of an entry.
+pub(crate) struct Decoded {
+    pub(crate) messages: Vec<Message>,
+    /// Whether the messages are the parts of a batch, which are acknowledged by their index.
+    pub(crate) is_batch: bool,
+    /// The time at which the messages became due, in ms since 1970.
+    pub(crate) due_ms: u64,
+    /// Whether the publisher has postponed the messages.
+    pub(crate) is_delayed: bool,
+}
+
+impl Message {
+    pub(crate) fn cost(&self) -> usize {
+        MESSAGE_COST_BYTES + self.properties.len() + self.body.len()
+    }
+
+    pub(crate) fn decoded_properties(&self) -> Properties {
+        Properties::decode(self.properties.clone()).unwrap_or_default()
+    }
+
+    /// Builds the entry. `headers` are the message's own, and `delay_ms` postpones its delivery.
+    pub(crate) fn to_entry(&self, headers: &Table, now_ms: u64, delay_ms: u64) -> Bytes {
+        let property = |key: &str, value: String| KeyValue { key: key.to_owned(), value };
+        let mut properties = vec![
+            property(PROPERTIES, BASE64_STANDARD.encode(&self.properties)),
+            property(ROUTING_KEY, self.routing_key.clone()),
+        ];
+        if !self.exchange.is_empty() {
+            properties.push(property(EXCHANGE, self.exchange.clone()));
+        }
+        for (name, value) in headers.into_iter().filter(|(name, _)| !name.as_str().starts_with(PREFIX)) {
+            properties.extend(table::as_text(value).map(|text| property(name.as_str(), text.to_owned())));
+        }
+        let metadata = MessageMetadata {
+            producer_name: "amqp".into(),
+            publish_time: now_ms,
+            deliver_at_time: (delay_ms > 0).then(|| (now_ms + delay_ms).cast_signed()),
+            properties,
+            ..MessageMetadata::default()
+        };
+        entry::build(&metadata, &self.body)
+    }
+
+    /// Returns the message with one more header. It stays as it is if its headers cannot be encoded again.
+    pub(crate) fn with_header(&self, name: &str, value: Value) -> Message {
+        let mut properties = self.decoded_properties();
+        if let Ok(mut headers) = properties.headers() {
+            headers.insert(name.into(), value);
+            let _ = properties.set_headers(&headers);
+        }
+        Message { properties: properties.encode(), ..self.clone() }
+    }
+}
+
+/// Returns the value of the `expiration` property in ms, or `None` if it is not a valid number.
+pub(crate) fn expiration_ms(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text).ok()?.parse().ok().filter(|ms| *ms <= DURATION_MS_MAX)
+}
+
+/// Decodes an entry of the topic of `queue`. An entry that cannot be decoded becomes one message with the stored bytes and
+/// a header that says so, because skipping it would lose it.
+pub(crate) fn decode(entry: &Bytes, queue: &str, expansion: &mut Expansion) -> Decoded {
+    let undecoded = |single, body, reason| vec![foreign(single, body, queue, Some(reason))];
+    let Ok((mut metadata, payload)) = contents::open_within(entry, expansion) else {
+        let messages = undecoded(SingleMessageMetadata::default(), entry.clone(), "unreadable");
+        return Decoded { messages, is_batch: false, due_ms: u64::MAX, is_delayed: false };
+    };
+    let due_ms = metadata.publish_time.max(metadata.deliver_at_time.unwrap_or(0).max(0).cast_unsigned());
+    let properties = std::mem::take(&mut metadata.properties);
+    let single = SingleMessageMetadata { properties, ..contents::single_message_metadata(&metadata) };
+    let reason = if metadata.encryption_keys.is_empty() { "unreadable" } else { "encrypted" };
+    let mut is_batch = false;
+    let messages = if metadata.num_chunks_from_msg.is_some_and(|chunks| chunks > 1) {
+        undecoded(single, payload, "chunk")
+    } else if metadata.num_messages_in_batch.is_some() {
+        let parts = contents::messages_within(&metadata, &payload, expansion);
+        is_batch = parts.is_some();
+        match parts {
+            Some(parts) => parts.into_iter().map(|(single, body)| message(single, body, queue)).collect(),
+            None => undecoded(single, payload, reason),
+        }
+    } else {
+        match contents::plain_payload(&metadata, &payload, expansion) {
+            Some(body) => vec![message(single, body, queue)],
+            None => undecoded(single, payload, reason),
+        }
+    };
+    Decoded { messages, is_batch, due_ms, is_delayed: metadata.deliver_at_time.is_some() }
+}
+
+fn message(single: SingleMessageMetadata, body: Bytes, queue: &str) -> Message {
+    let find =
+        |key: &str| single.properties.iter().find(|property| property.key == key).map(|found| &found.value);
+    // A producer of another protocol may have set these properties to anything.
+    let short =
+        |key| Some(find(key).cloned().unwrap_or_default()).filter(|text| text.len() <= usize::from(u8::MAX));
+    let native = || {
+        let properties = Bytes::from(BASE64_STANDARD.decode(find(PROPERTIES)?).ok()?);
+        Properties::decode(properties.clone()).ok()?.headers().ok()?;
+        Some(Message {
+            exchange: short(EXCHANGE)?,
+            routing_key: short(ROUTING_KEY)?,
+            properties,
+            body: body.clone(),
+        })
+    };
+    native().unwrap_or_else(|| foreign(single, body, queue, None))
+}
+
+fn foreign(single: SingleMessageMetadata, body: Bytes, queue: &str, undecoded: Option<&str>) -> Message {
+    let key = single.partition_key.map(|value| KeyValue { key: KEY_HEADER.into(), value });
+    let reason = undecoded.map(|reason| KeyValue { key: UNDECODED_HEADER.into(), value: reason.into() });
+    let mut headers = Table::default();
+    let mut bytes = 0;
+    for KeyValue { key, value } in reason.into_iter().chain(key).chain(single.properties) {
+        let cost = key.len() + value.len() + 6;
+        if bytes + cost <= FOREIGN_HEADER_BYTES_MAX {
+            bytes += cost;
+            headers.insert(ShortString::truncated(key.replace('\0', " ")), table::text(&value));
+        }
+    }
+    let mut properties = Properties::default();
+    properties.set_number(Property::DeliveryMode, PERSISTENT);
+    if let Some(event_ms) = single.event_time.filter(|ms| *ms > 0) {
+        properties.set_number(Property::Timestamp, event_ms / 1_000);
+    }
+    if bytes > 0 {
+        properties.set_headers(&headers).expect("the headers are flat, and their names have no zero byte");
+    }
+    Message { exchange: String::new(), routing_key: queue.to_owned(), properties: properties.encode(), body }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn only_message(entry: &Bytes) -> Message {
+        let [message] = decode(entry, "q", &mut Expansion::largest()).messages.try_into().unwrap();
+        message
+    }
+
+    #[test]
+    fn a_message_comes_back_from_its_entry_unchanged() {
+        // The correlation id is not UTF-8.
+        let properties = Bytes::from_static(b"\x04\x00\x02\xff\xfe");
+        let message =
+            Message { exchange: "x".into(), routing_key: "k".into(), properties, body: "body".into() };
+        assert_eq!(only_message(&message.to_entry(&Table::default(), 1, 0)), message);
+    }
+
+    #[test]
+    fn forged_properties_of_another_protocol_become_plain_headers() {
+        let properties =
+            vec![KeyValue { key: PROPERTIES.into(), value: BASE64_STANDARD.encode(b"\xff\xff") }];
+        let message =
+            only_message(&entry::build(&MessageMetadata { properties, ..Default::default() }, b"body"));
+        assert!(message.decoded_properties().headers().unwrap().contains_key(PROPERTIES));
+        assert_eq!((&*message.routing_key, &message.body[..]), ("q", &b"body"[..]));
+    }
+
+    #[test]
+    fn a_damaged_batch_is_delivered_with_a_mark() {
+        let metadata = MessageMetadata { num_messages_in_batch: Some(3), ..Default::default() };
+        let message = only_message(&entry::build(&metadata, b"xy"));
+        assert!(message.decoded_properties().headers().unwrap().contains_key(UNDECODED_HEADER));
+    }
+}

@@ -1,0 +1,101 @@
+//! Maps virtual hosts to namespaces and queues to topics. No IO.
+
+use std::fmt::Write;
+
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+
+use crate::exception::{Code, Exception};
+
+/// The subscription from which a durable queue delivers.
+pub(crate) const SUBSCRIPTION: &str = "amqp";
+
+/// The prefix of the names that only the broker may create.
+pub(crate) const RESERVED_PREFIX: &str = "amq.";
+
+/// Returns `public/default` for `/`, `public/NAME` for `NAME`, and `TENANT/NAME` for itself. A leading slash is ignored.
+pub(crate) fn namespace_of(virtual_host: &str) -> Option<NamespaceName> {
+    let default = NamespaceName::default_namespace();
+    match virtual_host.strip_prefix('/').unwrap_or(virtual_host) {
+        "" => Some(default),
+        name if name.contains('/') => name.parse().ok(),
+        name => NamespaceName::new(default.tenant(), name).ok(),
+    }
+}
+
+/// Returns the shortest name that [`namespace_of`] maps to the namespace.
+pub(crate) fn virtual_host_of(namespace: &NamespaceName) -> &str {
+    match namespace.as_str().strip_prefix("public/") {
+        Some("default") => "/",
+        Some(local) => local,
+        None => namespace.as_str(),
+    }
+}
+
+/// Returns a phrase such as `queue 'q' in vhost '/'`.
+pub(crate) fn describe(kind: &str, name: &str, namespace: &NamespaceName) -> String {
+    format!("{kind} '{name}' in vhost '{}'", virtual_host_of(namespace))
+}
+
+pub(crate) fn not_found(kind: &str, name: &str, namespace: &NamespaceName) -> Exception {
+    Code::NotFound.because(format_args!("no {}", describe(kind, name, namespace)))
+}
+
+/// Returns the topic of a queue, or `None` if the name is empty or too long. Characters that have a meaning in a topic's name are
+/// percent-encoded, so different queues have different topics.
+pub(crate) fn topic_of(namespace: &NamespaceName, queue: &str) -> Option<TopicName> {
+    let partition_suffix = queue.rfind("-partition-");
+    let mut local = String::new();
+    for (at, character) in queue.char_indices() {
+        let is_special = character.is_control()
+            || matches!(character, '%' | '/')
+            || Some(at) == partition_suffix
+            || (at == 0 && (queue.starts_with("__") || matches!(queue, "." | "..")));
+        if is_special {
+            for byte in character.encode_utf8(&mut [0; 4]).bytes() {
+                write!(local, "%{byte:02X}").expect("writing to a string cannot fail");
+            }
+        } else {
+            local.push(character);
+        }
+    }
+    TopicName::new(Domain::Persistent, namespace.clone(), &local).ok()
+}
+
+/// Fails for a name or a key that a frame could not carry back to a client.
+pub(crate) fn check_short(what: &str, text: &str) -> Result<(), Exception> {
+    if text.len() > usize::from(u8::MAX) || text.contains('\0') {
+        return Err(Code::PreconditionFailed
+            .because(format_args!("{what} must have at most 255 bytes, and no zero byte")));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_queue_has_a_plain_topic_of_its_own() {
+        let namespace = NamespaceName::default_namespace();
+        let names =
+            ["jobs", "a/b", "a%2Fb", "a\tb", "a-partition-0", "a-partition-0-partition-1", "__x", ".."];
+        let topics = names.map(|name| topic_of(&namespace, name).unwrap());
+        assert_eq!(topics[0].local(), "jobs");
+        assert_eq!(
+            std::collections::BTreeSet::from_iter(topics.iter().map(TopicName::as_str)).len(),
+            names.len()
+        );
+        for topic in &topics {
+            assert_eq!((topic.partition(), topic.as_str().parse().as_ref()), (None, Ok(topic)));
+        }
+    }
+
+    #[test]
+    fn a_virtual_host_maps_to_a_namespace_and_back() {
+        for (host, namespace) in [("/", "public/default"), ("shop", "public/shop"), ("acme/eu", "acme/eu")] {
+            let found = namespace_of(host).unwrap();
+            assert_eq!((found.as_str(), virtual_host_of(&found)), (namespace, host));
+        }
+        assert_eq!(namespace_of("a b"), None);
+    }
+}

@@ -1,0 +1,118 @@
+//! Checks a message that a client publishes, routes it, and builds its entry.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use magnetar_proto_amqp::properties::{Properties, Property};
+use magnetar_proto_amqp::{Table, Value};
+
+use crate::exception::{Code, Exception};
+use crate::host::Host;
+use crate::message::{Message, expiration_ms};
+use crate::topology::{Queue, Route};
+use crate::{names, replies};
+
+/// A message that is ready to go to its queues.
+pub(crate) struct Publication {
+    pub(crate) message: Message,
+    pub(crate) queues: Vec<Arc<Queue>>,
+    /// The entry, which is empty if there is no queue for it.
+    pub(crate) entry: Bytes,
+    /// Whether the message is a direct reply to a requester that may still be there.
+    pub(crate) is_reply: bool,
+}
+
+impl Publication {
+    pub(crate) fn is_routed(&self) -> bool {
+        self.is_reply || !self.queues.is_empty()
+    }
+}
+
+impl Host {
+    pub(crate) fn check_body_size(&self, bytes: u64) -> Result<(), Exception> {
+        let bytes_max = self.amqp.service.config.max_message_bytes;
+        if bytes > bytes_max as u64 {
+            return Err(Code::PreconditionFailed.because(format_args!(
+                "message size {bytes} is larger than configured max size {bytes_max}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns the queues for a message, by this broker's copy of the bindings.
+    pub(crate) fn route(
+        &self,
+        exchange: &str,
+        routing_key: &str,
+        headers: &Table,
+    ) -> Result<Route, Exception> {
+        self.amqp.state.topology.read(&self.namespace, |host| match host.exchanges.get(exchange) {
+            None => Err(names::not_found("exchange", exchange, &self.namespace)),
+            Some(found) if found.record.internal => {
+                let described = names::describe("exchange", exchange, &self.namespace);
+                Err(Code::AccessRefused.because(format_args!("cannot publish to internal {described}")))
+            }
+            Some(found) => Ok(host.route(found, routing_key, headers)),
+        })
+    }
+
+    /// Prepares a message. `user` is the name under which the client has logged in, and `reply_address` is that of its
+    /// channel. The caller checks the permission for each queue.
+    pub(crate) fn prepare(
+        &self,
+        mut message: Message,
+        user: &str,
+        reply_address: Option<&str>,
+    ) -> Result<Publication, Exception> {
+        let refuse = |reason: String| Err(Code::PreconditionFailed.because(reason));
+        names::check_short("a routing key", &message.routing_key)?;
+        let mut properties = Properties::decode(message.properties.clone())?;
+        let mut headers = properties.headers()?;
+        let user = self.caller.principal().unwrap_or(user);
+        if let Some(claimed) =
+            properties.string(Property::UserId).filter(|claimed| *claimed != user.as_bytes())
+        {
+            return refuse(format!(
+                "user_id property set to '{}' but authenticated user was '{user}'",
+                claimed.escape_ascii()
+            ));
+        }
+        if let Some(text) =
+            properties.string(Property::Expiration).filter(|text| expiration_ms(text).is_none())
+        {
+            return refuse(format!(
+                "invalid expiration '{}': it must be a whole number of milliseconds",
+                text.escape_ascii()
+            ));
+        }
+        if ["CC", "BCC"]
+            .iter()
+            .any(|name| headers.inner().get(*name).is_some_and(|keys| !matches!(keys, Value::FieldArray(_))))
+        {
+            return refuse("invalid message: the headers CC and BCC must be arrays".into());
+        }
+        let Route { queues, delay_ms } = self.route(&message.exchange, &message.routing_key, &headers)?;
+        if properties.string(Property::ReplyTo) == Some(replies::PSEUDO_QUEUE.as_bytes()) {
+            let Some(address) = reply_address else {
+                return refuse("fast reply consumer does not exist".into());
+            };
+            properties.set_string(Property::ReplyTo, address)?;
+            message.properties = properties.encode();
+        }
+        if headers.contains_key("BCC") {
+            let mut visible = headers.inner().clone();
+            visible.remove("BCC");
+            headers = visible.into();
+            properties.set_headers(&headers)?;
+            message.properties = properties.encode();
+        }
+        let key = &message.routing_key;
+        let is_reply = message.exchange.is_empty() && replies::is_address(key) && self.amqp.may_reach(key);
+        let entry = if queues.is_empty() {
+            Bytes::new()
+        } else {
+            message.to_entry(&headers, self.amqp.service.clock.unix_ms(), delay_ms)
+        };
+        Ok(Publication { message, queues, entry, is_reply })
+    }
+}

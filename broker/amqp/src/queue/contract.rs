@@ -1,0 +1,201 @@
+//! Defines what a queue and its clients say to each other. Between brokers these values travel as JSON, and their
+//! payloads travel beside it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use magnetar_broker_topic::transactions::Claim;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use crate::exception::Exception;
+use crate::message::Message;
+
+/// One attachment of a client to a queue. A client that attaches again gets a new serial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LinkId {
+    pub(crate) queue: u64,
+    pub(crate) serial: u64,
+}
+
+/// The channel on which a client receives the events of one link. Each event answers a command or uses credit, which
+/// bounds their number.
+#[derive(Clone)]
+pub(crate) struct Sink {
+    pub(crate) link: LinkId,
+    pub(crate) events: mpsc::UnboundedSender<(LinkId, Event)>,
+}
+
+impl Sink {
+    pub(crate) fn send(&self, event: Event) {
+        // A client that has gone leaves the queue by itself.
+        let _ = self.events.send((self.link, event));
+    }
+}
+
+/// A command from a client. The queue handles the commands of one link in order.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Command {
+    /// Answered with [`Event::Published`].
+    Publish(Publish),
+    /// Allows `total` deliveries to a consumer since it joined. Later deliveries carry `epoch`.
+    Credit {
+        consumer: u64,
+        total: u64,
+        epoch: u32,
+    },
+    Settle {
+        messages: Vec<u64>,
+        how: Settlement,
+    },
+    /// Adds a consumer again after its queue has moved. A refusal is reported as [`Event::Cancelled`].
+    Resume(ConsumerSpec),
+    Cancel {
+        consumer: u64,
+    },
+    /// Answered with [`Event::Reply`], after the link's earlier publishes are in the queue. A link has at most one open request.
+    Request(Request),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Publish {
+    pub(crate) number: u64,
+    #[serde(skip)]
+    pub(crate) entry: Bytes,
+    pub(crate) claim: Option<Box<Claim>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Settlement {
+    Acknowledge,
+    /// The message goes to the dead-letter exchange, if the queue has one.
+    Reject,
+    /// The message returns to its place, marked as redelivered.
+    Requeue,
+    /// The message returns to its place as it was, because the application has never seen it.
+    Release,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ConsumerSpec {
+    /// The consumer's id within its connection.
+    pub(crate) id: u64,
+    pub(crate) priority: i64,
+    pub(crate) is_exclusive: bool,
+    /// The start of a consumer that reads the topic's log and removes nothing.
+    pub(crate) offset: Option<StreamOffset>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum StreamOffset {
+    First,
+    Last,
+    Next,
+    At(u64),
+    /// The first message that was published at or after this time, in ms since 1970.
+    Since(u64),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Replies with [`Reply::Counts`]. A use postpones the expiry of the queue.
+    Count { is_use: bool },
+    /// Replies with [`Reply::Message`].
+    Get,
+    /// Replies with [`Reply::Consuming`]. The consumer starts without credit.
+    Consume(ConsumerSpec),
+    /// Replies with [`Reply::Counts`], as they were before.
+    Purge,
+    /// Replies with [`Reply::Counts`], as they were before.
+    Delete { only_if_unused: bool, only_if_empty: bool },
+    /// Hands delivered messages to a transaction. They are delivered again if it aborts. Replies with [`Reply::Done`].
+    AcknowledgeIn { messages: Vec<u64>, claim: Box<Claim> },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Event {
+    Published {
+        number: u64,
+        outcome: Outcome,
+    },
+    Delivered {
+        consumer: u64,
+        epoch: u32,
+        delivery: Delivery,
+    },
+    Cancelled {
+        consumer: u64,
+    },
+    Reply(Result<Reply, Exception>),
+    /// The link has ended. Its unacknowledged messages are delivered again, and its open commands have no answer.
+    Closed(Closed),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    /// The message is in the queue, and durable if the queue is.
+    Stored,
+    /// The queue's length limit has refused the message, or the queue does not exist.
+    Dropped,
+    /// The message may or may not be in the queue.
+    Failed(Exception),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Closed {
+    /// The queue has moved or is unavailable.
+    #[error("{0}")]
+    Retry(String),
+    /// A client or the queue's own rules have deleted the queue.
+    #[error("the queue was deleted")]
+    Deleted,
+    /// The queue has ended in another way, for example with the broker that had it in memory.
+    #[error("the queue does not exist")]
+    Missing,
+    /// The queue cannot have a topic.
+    #[error("{0}")]
+    Refused(String),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Counts(Counts),
+    Message {
+        delivery: Option<Delivery>,
+        left: u64,
+    },
+    /// `offset` is the first offset for the consumer of a stream.
+    Consuming {
+        offset: Option<u64>,
+    },
+    Done,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Counts {
+    pub(crate) ready: u64,
+    pub(crate) unacknowledged: u64,
+    pub(crate) consumers: u64,
+    /// Number of messages that AMQP clients have published since the queue was loaded.
+    pub(crate) published: u64,
+    pub(crate) published_per_second: f64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Delivery {
+    /// The id by which the client settles the message. In a stream it is the offset.
+    pub(crate) id: u64,
+    pub(crate) is_of_stream: bool,
+    pub(crate) is_redelivered: bool,
+    #[serde(skip)]
+    pub(crate) message: Arc<Message>,
+}
+
+impl Reply {
+    pub(crate) fn counts(self) -> Counts {
+        match self {
+            Reply::Counts(counts) => counts,
+            _ => Counts::default(),
+        }
+    }
+}

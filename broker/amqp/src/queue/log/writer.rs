@@ -1,0 +1,199 @@
+//! Appends the messages of all publishers of a queue to its topic.
+//!
+//! The topic may detach its producer and go on serving consumers, for example under a backlog quota. The writer then
+//! attaches again, and resends the entries that have no receipt.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use magnetar_broker_core::client::{ClientError, Producer, ProducerEvent, ProducerOptions};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::transactions::Claim;
+use magnetar_broker_topic::{Handle, TopicError};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::ids::Position;
+use tokio::sync::mpsc;
+
+use crate::queue::ClientId;
+use crate::queue::messages::Amount;
+
+/// Delay before the writer attaches again after the topic has detached it or made it wait.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+type Attached = (Producer, mpsc::UnboundedReceiver<ProducerEvent>);
+
+struct Pending {
+    client: ClientId,
+    number: u64,
+    entry: Bytes,
+    claim: Option<Box<Claim>>,
+    amount: Amount,
+}
+
+/// The outcome of one entry.
+pub(in crate::queue) struct Written {
+    pub(in crate::queue) client: ClientId,
+    pub(in crate::queue) number: u64,
+    /// The share of the entry in the queue's length.
+    pub(in crate::queue) amount: Amount,
+    pub(in crate::queue) result: Result<Option<Position>, ClientError>,
+}
+
+enum State {
+    Idle,
+    Attaching(BoxFuture<'static, Result<Attached, ClientError>>),
+    Attached(Attached),
+    /// The topic has refused the producer. This many pending entries get the error.
+    Refused(ClientError, usize),
+}
+
+pub(in crate::queue) struct Writer {
+    service: Arc<BrokerService>,
+    name: TopicName,
+    topic: Handle,
+    state: State,
+    /// The entries without an outcome, oldest first. The publishers' windows bound them.
+    pending: VecDeque<Pending>,
+    /// Number of pending entries that the current producer has sent.
+    sent: usize,
+    amount: Amount,
+}
+
+impl Writer {
+    pub(super) fn new(service: &Arc<BrokerService>, name: &TopicName, topic: Handle) -> Writer {
+        Writer {
+            service: Arc::clone(service),
+            name: name.clone(),
+            topic,
+            state: State::Idle,
+            pending: VecDeque::new(),
+            sent: 0,
+            amount: Amount::default(),
+        }
+    }
+
+    pub(in crate::queue) fn push(
+        &mut self,
+        client: ClientId,
+        number: u64,
+        entry: Bytes,
+        claim: Option<Box<Claim>>,
+        amount: Amount,
+    ) {
+        self.amount = self.amount + amount;
+        self.pending.push_back(Pending { client, number, entry, claim, amount });
+    }
+
+    /// Returns the share of the pending entries in the queue's length.
+    pub(in crate::queue) fn amount(&self) -> Amount {
+        self.amount
+    }
+
+    pub(in crate::queue) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Sends the pending entries, and returns the next outcome. Cancel-safe.
+    pub(in crate::queue) async fn next(&mut self) -> Written {
+        loop {
+            match &mut self.state {
+                State::Idle if self.pending.is_empty() => return std::future::pending().await,
+                State::Idle => self.attach(Duration::ZERO),
+                State::Attaching(attaching) => match attaching.await {
+                    Ok(attached) => self.state = State::Attached(attached),
+                    Err(error) if is_temporary(&error) => self.attach(RETRY_DELAY),
+                    Err(error) => self.state = State::Refused(error, self.pending.len()),
+                },
+                State::Refused(_, 0) => self.state = State::Idle,
+                State::Refused(error, left) => {
+                    *left -= 1;
+                    let error = error.clone();
+                    return self.finish(Err(error));
+                }
+                State::Attached((producer, events)) => {
+                    let unsent =
+                        self.pending.get(self.sent).map(|next| (next.entry.clone(), next.claim.clone()));
+                    let send = async {
+                        match unsent {
+                            None => std::future::pending().await,
+                            Some((entry, None)) => producer.send(0, entry).await,
+                            Some((entry, Some(claim))) => producer.send_in(0, entry, *claim).await,
+                        }
+                    };
+                    tokio::select! {
+                        biased;
+                        () = send => self.sent += 1,
+                        event = events.recv() => if let Some(written) = self.on_event(event) { return written },
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the next outcome of the entries that were sent, or `None` if no more can come. It sends nothing.
+    pub(in crate::queue) async fn drain(&mut self) -> Option<Written> {
+        let State::Attached((_, events)) = &mut self.state else { return None };
+        let event = if self.sent > 0 { events.recv().await } else { None };
+        self.on_event(event)
+    }
+
+    fn on_event(&mut self, event: Option<ProducerEvent>) -> Option<Written> {
+        match event {
+            Some(ProducerEvent::Outcome { result, .. }) if !matches!(result, Err(ClientError::Detached)) => {
+                self.sent -= 1;
+                Some(self.finish(result.map(|stored| stored.position)))
+            }
+            _ => {
+                // An entry of a transaction must not be stored twice, so the entries through the last of those fail.
+                let doubtful = self
+                    .pending
+                    .range(..std::mem::take(&mut self.sent))
+                    .rposition(|sent| sent.claim.is_some());
+                match doubtful {
+                    Some(last) => self.state = State::Refused(ClientError::Detached, last + 1),
+                    None if self.pending.is_empty() => self.state = State::Idle,
+                    None => self.attach(RETRY_DELAY),
+                }
+                None
+            }
+        }
+    }
+
+    fn finish(&mut self, result: Result<Option<Position>, ClientError>) -> Written {
+        let Pending { client, number, amount, .. } =
+            self.pending.pop_front().expect("an outcome belongs to a pending entry");
+        self.amount.messages -= amount.messages;
+        self.amount.bytes -= amount.bytes;
+        Written { client, number, amount, result }
+    }
+
+    fn attach(&mut self, delay: Duration) {
+        let (service, name, topic) = (Arc::clone(&self.service), self.name.clone(), self.topic.clone());
+        let attach = async move {
+            if !delay.is_zero() {
+                service.clock.sleep(delay).await;
+            }
+            let options =
+                ProducerOptions { client_version: "AMQP 0-9-1".into(), ..ProducerOptions::default() };
+            let (sender, events) = mpsc::unbounded_channel();
+            Ok((Producer::attach(&service, &name, topic, &options, sender).await?, events))
+        };
+        self.state = State::Attaching(attach.boxed());
+    }
+}
+
+fn is_temporary(error: &ClientError) -> bool {
+    error.is_retriable()
+        || matches!(
+            error,
+            ClientError::Topic(
+                TopicError::BacklogFull { hold: true, .. }
+                    | TopicError::Persistence(_)
+                    | TopicError::Metadata(_)
+            )
+        )
+}

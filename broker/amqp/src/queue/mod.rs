@@ -1,0 +1,118 @@
+//! Runs each queue as one task: on the broker that owns its topic, or on the broker in whose memory it is.
+//!
+//! Clients reach a queue through `links`, with the values in `contract`. `messages` decides who gets which message,
+//! `log` connects that to the topic, and `task` drives both. This module must never depend on channels or frames.
+
+mod contract;
+mod dead_letters;
+mod log;
+mod messages;
+mod requests;
+mod stream;
+mod task;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use magnetar_common::topic_name::NamespaceName;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+pub(crate) use self::contract::*;
+use crate::Amqp;
+use crate::topology::Queue;
+
+/// Interval between checks for queues that have timed work to do and are not loaded.
+const WAKE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The id of a link at the queue's broker.
+type ClientId = u64;
+
+enum Input {
+    Join(ClientId, Sink),
+    Command(ClientId, Command),
+    Leave(ClientId),
+    /// The queue's record no longer exists.
+    RecordDeleted,
+}
+
+/// The queues that run on this broker.
+#[derive(Default)]
+pub(crate) struct Registry {
+    /// The windows and the credit of the clients bound each inbox.
+    inboxes: Mutex<BTreeMap<(NamespaceName, u64), mpsc::UnboundedSender<Input>>>,
+    next_client: AtomicU64,
+}
+
+/// A client's end of a link to a queue of this broker. Dropping it returns its unacknowledged messages.
+pub(crate) struct LocalLink {
+    inbox: mpsc::UnboundedSender<Input>,
+    client: ClientId,
+}
+
+impl LocalLink {
+    pub(crate) fn send(&self, command: Command) {
+        // A queue that has ended has sent `Event::Closed`.
+        let _ = self.inbox.send(Input::Command(self.client, command));
+    }
+}
+
+impl Drop for LocalLink {
+    fn drop(&mut self) {
+        let _ = self.inbox.send(Input::Leave(self.client));
+    }
+}
+
+impl Registry {
+    pub(crate) fn on_deleted(&self, namespace: &NamespaceName, id: u64) {
+        if let Some(inbox) = self.inboxes.lock().get(&(namespace.clone(), id)) {
+            let _ = inbox.send(Input::RecordDeleted);
+        }
+    }
+
+    fn is_running(&self, queue: &Queue) -> bool {
+        self.inboxes.lock().contains_key(&(queue.namespace().clone(), queue.id()))
+    }
+
+    /// Removes a queue whose task ends. No input is sent to its inbox by a later client.
+    fn remove(&self, queue: &Queue) {
+        self.inboxes.lock().remove(&(queue.namespace().clone(), queue.id()));
+    }
+}
+
+impl Amqp {
+    /// Attaches a client to a queue of this broker, and starts the queue if necessary. `sink` reports a failure to start.
+    pub(crate) fn attach_here(&self, queue: &Arc<Queue>, sink: Sink) -> LocalLink {
+        let registry = &self.state.queues;
+        let client = registry.next_client.fetch_add(1, Ordering::Relaxed);
+        let mut inboxes = registry.inboxes.lock();
+        let inbox = inboxes.entry((queue.namespace().clone(), queue.id())).or_insert_with(|| {
+            let (sender, inbox) = mpsc::unbounded_channel();
+            self.spawn(task::run(self.clone(), Arc::clone(queue), inbox));
+            sender
+        });
+        let _ = inbox.send(Input::Join(client, sink));
+        LocalLink { inbox: inbox.clone(), client }
+    }
+
+    /// Starts the queues of this broker that expire, limit or dead-letter messages, so that they do so without a client.
+    pub(crate) async fn wake_queues(&self) {
+        loop {
+            self.service.clock.sleep(WAKE_INTERVAL).await;
+            let is_asleep = |queue: &Queue| {
+                queue.is_stored() && queue.settings.needs_attention() && !self.state.queues.is_running(queue)
+            };
+            for queue in self.state.topology.queues_where(is_asleep) {
+                // A restore writes a queue's record before its topic, which must not be created in between.
+                if matches!(self.service.relay_target(&queue.topic).await, Ok(None))
+                    && matches!(self.service.store.topic_exists(&queue.topic).await, Ok(true))
+                {
+                    let link = LinkId { queue: queue.id(), serial: 0 };
+                    self.attach_here(&queue, Sink { link, events: mpsc::unbounded_channel().0 });
+                }
+            }
+        }
+    }
+}

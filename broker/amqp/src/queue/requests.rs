@@ -1,0 +1,274 @@
+//! Answers the requests to a queue.
+//!
+//! A client expects a request to see the messages that it has published before. A request therefore waits until the topic
+//! has confirmed those, and then until the queue has read as far as the topic had come by that time.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use magnetar_broker_topic::transactions::Claim;
+use magnetar_broker_topic::{Depth, TopicError};
+use magnetar_proto::ids::Position;
+
+use super::stream::StreamConsumer;
+use super::task::Task;
+use super::{ClientId, Closed, ConsumerSpec, Counts, Event, Reply, Request};
+use crate::exception::{Code, Exception};
+use crate::topology::QueueKind;
+
+/// Maximum time that a get waits for a message that the topic has and does not deliver, and that a count waits.
+const GET_TIMEOUT: Duration = Duration::from_secs(5);
+const COUNT_TIMEOUT: Duration = Duration::from_millis(50);
+/// Interval at which a waiting request counts the backlog again. The topic skips markers without a notification.
+const RECOUNT_INTERVAL: Duration = Duration::from_millis(5);
+/// Minimum length of the period over which the publish rate is measured.
+const RATE_PERIOD: Duration = Duration::from_secs(5);
+
+pub(super) struct OpenRequest {
+    pub(super) client: ClientId,
+    request: Request,
+    /// The progress of the request, once the client's publishes are confirmed.
+    waiting: Option<Waiting>,
+    /// The counts before a purge whose messages are still being removed.
+    purged: Option<Counts>,
+}
+
+#[derive(Clone, Copy)]
+struct Waiting {
+    until: Option<Position>,
+    since: Duration,
+    recount_at: Duration,
+}
+
+impl OpenRequest {
+    pub(super) fn new(client: ClientId, request: Request) -> Self {
+        OpenRequest { client, request, waiting: None, purged: None }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.waiting.map(|waiting| waiting.recount_at)
+    }
+
+    pub(super) fn is_purging(&self) -> bool {
+        self.purged.is_some()
+    }
+}
+
+/// Counts a queue's publishes, and measures their rate.
+pub(super) struct PublishRate {
+    total: u64,
+    /// The times and totals at the start of the previous and of the current period.
+    starts: [(Duration, u64); 2],
+}
+
+impl PublishRate {
+    pub(super) fn new(now: Duration) -> Self {
+        PublishRate { total: 0, starts: [(now, 0); 2] }
+    }
+
+    pub(super) fn count(&mut self, now: impl FnOnce() -> Duration) {
+        // Reading the clock for each message would cost more than the rest.
+        if self.total.is_multiple_of(64) {
+            self.roll(now());
+        }
+        self.total += 1;
+    }
+
+    fn roll(&mut self, now: Duration) {
+        if now >= self.starts[1].0 + RATE_PERIOD {
+            self.starts = [self.starts[1], (now, self.total)];
+        }
+    }
+
+    fn per_second(&mut self, now: Duration) -> f64 {
+        self.roll(now);
+        let (since, before) = self.starts[0];
+        (self.total - before) as f64 / now.saturating_sub(since).max(RATE_PERIOD).as_secs_f64()
+    }
+}
+
+impl Task {
+    /// Answers each request that need not wait any longer.
+    pub(super) async fn serve_requests(&mut self) -> Result<(), Closed> {
+        self.delete_if_due().await?;
+        let mut requests = std::mem::take(&mut self.requests);
+        for mut open in requests.drain(..) {
+            match self.serve(&mut open).await? {
+                Some(reply) => self.send(open.client, Event::Reply(reply)),
+                None if matches!(open.request, Request::AcknowledgeIn { .. }) => {}
+                None => self.requests.push(open),
+            }
+        }
+        Ok(())
+    }
+
+    async fn serve(&mut self, open: &mut OpenRequest) -> Result<Option<Result<Reply, Exception>>, Closed> {
+        let client = open.client;
+        match &open.request {
+            Request::Consume(spec) => return self.add_consumer(client, spec).await.map(Some),
+            Request::AcknowledgeIn { messages, claim } => {
+                return Ok(self.acknowledge_in(client, messages, claim));
+            }
+            _ if self.clients.get(&client).is_some_and(|client| client.unconfirmed > 0) => return Ok(None),
+            Request::Get | Request::Purge if self.queue.settings.kind == QueueKind::Stream => {
+                let reason = format!(
+                    "{} is a stream, which supports neither basic.get nor a purge",
+                    self.queue.describe()
+                );
+                return Ok(Some(Err(Code::NotImplemented.because(reason))));
+            }
+            _ => {}
+        }
+        let Some(unread) = self.catch_up(open).await? else { return Ok(None) };
+        let counts = self.counts(unread.entries);
+        let clock = &self.amqp.service.clock;
+        Ok(Some(match open.request {
+            Request::Count { is_use } => {
+                if is_use {
+                    self.used_at = clock.now();
+                }
+                Ok(Reply::Counts(counts))
+            }
+            Request::Get => {
+                self.used_at = clock.now();
+                let delivery = self.messages.get(client, clock.unix_ms());
+                Ok(Reply::Message { delivery, left: self.messages.ready().messages + unread.entries })
+            }
+            Request::Purge => match open.purged {
+                Some(before) => Ok(Reply::Counts(before)),
+                None => {
+                    self.purge(unread.last).await?;
+                    (open.purged, open.waiting) = (Some(counts), None);
+                    return Box::pin(self.serve(open)).await;
+                }
+            },
+            Request::Delete { only_if_unused: true, .. } if counts.consumers > 0 => {
+                Err(Code::PreconditionFailed.because(format_args!("{} in use", self.queue.describe())))
+            }
+            Request::Delete { only_if_empty: true, .. } if counts.ready > 0 => {
+                Err(Code::PreconditionFailed.because(format_args!("{} not empty", self.queue.describe())))
+            }
+            Request::Delete { .. } => {
+                if let Err(error) = self.delete().await {
+                    return Ok(Some(Err(error)));
+                }
+                self.send(client, Event::Reply(Ok(Reply::Counts(counts))));
+                return Err(Closed::Deleted);
+            }
+            Request::Consume(_) | Request::AcknowledgeIn { .. } => {
+                unreachable!("these requests were served above")
+            }
+        }))
+    }
+
+    /// Returns the unread part of the backlog, or `None` if the request must wait for the queue to read more of it.
+    async fn catch_up(&mut self, open: &mut OpenRequest) -> Result<Option<Depth>, TopicError> {
+        self.advance();
+        let now = self.amqp.service.clock.now();
+        let can_read = self.wanted() > 0;
+        let has_head = self.messages.ready().messages > 0 && self.queue.settings.priority_max == 0;
+        let Some(log) = &mut self.log else { return Ok(Some(Depth { entries: 0, last: None })) };
+        let Some(reader) = &mut log.reader else {
+            let bounds = *log.topic.index().await?.borrow();
+            return Ok(Some(Depth { entries: bounds.end - bounds.start, last: None }));
+        };
+        let is_over = |waiting: Waiting, has_arrived: bool| match open.request {
+            Request::Purge if open.purged.is_some() => has_arrived || !can_read,
+            Request::Get => has_arrived || has_head || !can_read || now >= waiting.since + GET_TIMEOUT,
+            _ => has_arrived || !can_read || now >= waiting.since + COUNT_TIMEOUT,
+        };
+        if open.waiting.is_some_and(|waiting| {
+            now < waiting.recount_at && !is_over(waiting, reader.has_received(waiting.until))
+        }) {
+            return Ok(None);
+        }
+        let unread = reader.unread().await?;
+        let waiting = open.waiting.unwrap_or(Waiting { until: unread.last, since: now, recount_at: now });
+        if is_over(waiting, unread.entries == 0 || reader.has_received(waiting.until)) {
+            return Ok(Some(unread));
+        }
+        open.waiting = Some(Waiting { recount_at: now + RECOUNT_INTERVAL, ..waiting });
+        Ok(None)
+    }
+
+    fn counts(&mut self, unread: u64) -> Counts {
+        Counts {
+            ready: self.messages.ready().messages + unread,
+            unacknowledged: self.messages.unacknowledged(),
+            consumers: self.consumers(),
+            published: self.rate.total,
+            published_per_second: self.rate.per_second(self.amqp.service.clock.now()),
+        }
+    }
+
+    async fn purge(&mut self, last: Option<Position>) -> Result<(), TopicError> {
+        self.messages.purge();
+        self.advance();
+        match self.reader() {
+            Some(reader) => reader.purge(last).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn add_consumer(
+        &mut self,
+        id: ClientId,
+        spec: &ConsumerSpec,
+    ) -> Result<Result<Reply, Exception>, Closed> {
+        let mut first_offset = None;
+        match (spec.offset, self.log.as_ref().map(|log| log.topic.clone()), self.clients.get_mut(&id)) {
+            (Some(offset), Some(topic), Some(client)) => {
+                let started = StreamConsumer::start(
+                    &self.amqp,
+                    &self.queue,
+                    &topic,
+                    client.sink.clone(),
+                    spec.id,
+                    offset,
+                );
+                let (stream, offset) = started.await?;
+                client.streams.insert(spec.id, stream);
+                first_offset = Some(offset);
+            }
+            (Some(_), ..) => {
+                return Ok(Err(Code::PreconditionFailed.because("x-stream-offset needs a durable queue")));
+            }
+            (None, ..) if self.messages.add_consumer(id, spec) => {}
+            (None, ..) => {
+                return Ok(Err(
+                    Code::AccessRefused.because(format_args!("{} in exclusive use", self.queue.describe()))
+                ));
+            }
+        }
+        self.delete_at = None;
+        Ok(Ok(Reply::Consuming { offset: first_offset }))
+    }
+
+    /// Returns the reply, unless it follows when the acknowledgement is durable.
+    fn acknowledge_in(
+        &mut self,
+        client: ClientId,
+        messages: &[u64],
+        claim: &Claim,
+    ) -> Option<Result<Reply, Exception>> {
+        let sink = self.clients.get(&client)?.sink.clone();
+        let reader = self.log.as_mut().and_then(|log| log.reader.as_mut());
+        let Some((items, reader)) =
+            reader.and_then(|reader| Some((self.messages.hand_over(client, messages)?, reader)))
+        else {
+            return Some(Err(Code::PreconditionFailed
+                .because("the queue has taken the messages back, because it has moved")));
+        };
+        let written =
+            reader.acknowledge_in(items.iter().filter_map(|item| item.place).collect(), claim.clone());
+        let reply = written.map(move |result| {
+            let is_done = result.is_ok();
+            sink.send(Event::Reply(
+                result.map(|()| Reply::Done).map_err(|error| Code::PreconditionFailed.because(error)),
+            ));
+            is_done
+        });
+        self.acknowledging.push(reply.boxed());
+        None
+    }
+}

@@ -1,0 +1,147 @@
+//! Serves a consumer that reads a queue's topic from an offset, and removes nothing. The offsets are those that Kafka's
+//! clients see.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use magnetar_broker_message::{Entry, Form};
+use magnetar_broker_topic::{Handle, IndexReader, Isolation, Read, TopicError};
+use magnetar_proto_amqp::Value;
+use tokio::sync::watch;
+
+use super::{Delivery, Event, Sink, StreamOffset, log};
+use crate::Amqp;
+use crate::topology::Queue;
+
+/// Maximum size of one read from the topic.
+const READ_BYTES: usize = 256 << 10;
+
+/// The queue's handle to a stream consumer. Dropping it ends the consumer.
+pub(super) struct StreamConsumer {
+    allowed: watch::Sender<u64>,
+}
+
+struct Reading {
+    amqp: Amqp,
+    queue: Arc<Queue>,
+    reader: IndexReader,
+    sink: Sink,
+    consumer: u64,
+    allowed: watch::Receiver<u64>,
+    delivered: u64,
+    next: u64,
+}
+
+impl StreamConsumer {
+    /// Starts a consumer without credit, and returns it with its first offset.
+    pub(super) async fn start(
+        amqp: &Amqp,
+        queue: &Arc<Queue>,
+        topic: &Handle,
+        sink: Sink,
+        consumer: u64,
+        offset: StreamOffset,
+    ) -> Result<(Self, u64), TopicError> {
+        let mut reader = topic.index_reader().await?;
+        let bounds = reader.bounds().ok_or_else(TopicError::closed)?;
+        let next = match offset {
+            StreamOffset::First => bounds.start,
+            StreamOffset::Last => bounds.stable.saturating_sub(1),
+            StreamOffset::Next => bounds.stable,
+            StreamOffset::At(offset) => offset.min(bounds.end),
+            StreamOffset::Since(unix_ms) => {
+                reader.first_since(unix_ms).await?.map_or(bounds.stable, |(offset, _)| offset)
+            }
+        };
+        let (allowed, receiver) = watch::channel(0);
+        let mut ended = receiver.clone();
+        let mut reading = Reading {
+            amqp: amqp.clone(),
+            queue: Arc::clone(queue),
+            reader,
+            sink,
+            consumer,
+            allowed: receiver,
+            delivered: 0,
+            next,
+        };
+        amqp.spawn(async move {
+            let failed = tokio::select! {
+                biased;
+                _ = ended.wait_for(|_| false) => return,
+                Err(error) = reading.run() => error,
+            };
+            // The consumer of a topic that has closed is resumed at the topic's next owner.
+            if !reading.reader.topic().is_closed() {
+                tracing::warn!(topic = %reading.queue.topic, error = %failed, "could not read a stream; cancelling its AMQP consumer");
+                reading.sink.send(Event::Cancelled { consumer });
+            }
+        });
+        Ok((StreamConsumer { allowed }, next))
+    }
+
+    pub(super) fn set_credit(&self, total: u64) {
+        self.allowed.send_replace(total);
+    }
+}
+
+impl Reading {
+    async fn run(&mut self) -> Result<Infallible, TopicError> {
+        loop {
+            self.wait_for_credit().await?;
+            let bounds = self.reader.bounds().ok_or_else(TopicError::closed)?;
+            self.next = self.next.max(bounds.start);
+            if self.next >= bounds.stable {
+                self.reader.changed().await;
+                continue;
+            }
+            let clock = Arc::clone(&self.amqp.service.clock);
+            match self.reader.read(self.next, READ_BYTES, Isolation::Committed).await {
+                Ok(Read::Entries(entries)) => {
+                    for entry in entries {
+                        self.deliver(entry).await?;
+                    }
+                }
+                Ok(Read::Gap(end)) => self.next = end,
+                Ok(Read::Wait(until)) => clock.sleep(until.saturating_sub(clock.now())).await,
+                // The bookies or the object store may come back.
+                Err(TopicError::Persistence(_)) => clock.sleep(std::time::Duration::from_secs(1)).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn wait_for_credit(&mut self) -> Result<(), TopicError> {
+        let delivered = self.delivered;
+        self.allowed
+            .wait_for(|allowed| *allowed > delivered)
+            .await
+            .map(drop)
+            .map_err(|_| TopicError::closed())
+    }
+
+    async fn deliver(&mut self, entry: Entry) -> Result<(), TopicError> {
+        let (first, end) = (entry.index, entry.end_index());
+        if entry.summary.marker_type.is_none() {
+            let converter = self.reader.converter().await?.clone();
+            let converted = converter
+                .convert_for_request(&[entry], Form::Pulsar)
+                .await?
+                .pop()
+                .ok_or_else(TopicError::closed)?;
+            let decoded = log::decode(&converter, &converted.bytes, &self.queue).await?;
+            let start = self.next;
+            for (offset, message) in (first..).zip(decoded.messages).filter(|(offset, _)| *offset >= start) {
+                self.wait_for_credit().await?;
+                let message = Arc::new(
+                    message.with_header("x-stream-offset", Value::LongLongInt(offset.cast_signed())),
+                );
+                let delivery = Delivery { id: offset, is_of_stream: true, is_redelivered: false, message };
+                self.sink.send(Event::Delivered { consumer: self.consumer, epoch: 0, delivery });
+                self.delivered += 1;
+            }
+        }
+        self.next = self.next.max(end);
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! Registers AMQP with a broker: its ports, its connection handler and its services on the HTTP ports.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{self, BoxFuture};
+use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::namespace::{Owner, StoreError};
+use magnetar_broker_core::protocol::{
+    ConnectionHandler, Greeting, HttpServices, Port, Protocol, Registration, Transport,
+};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::metadata::SharedMetadata;
+use magnetar_common::net::{Link, Stream};
+use magnetar_common::shutdown::Signal;
+
+use crate::{Amqp, State, connection, management, tunnel};
+
+/// Time for which the queues go on after the broker has begun to shut down, so that they report their last receipts.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
+
+/// The ports for AMQP clients. The protocol is off without one. Port 0 selects any free port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AmqpPorts {
+    pub plain: Option<u16>,
+    /// The port with TLS. It is ignored unless the broker has a certificate.
+    pub tls: Option<u16>,
+}
+
+/// The AMQP implementation of one broker.
+pub struct AmqpProtocol {
+    ports: AmqpPorts,
+    state: Arc<State>,
+}
+
+impl AmqpProtocol {
+    pub const NAME: &str = "amqp";
+    /// The entry in the `protocols` of a broker's record with which the broker announces that it serves AMQP.
+    pub(crate) const ANNOUNCEMENT: &str = "magnetar.amqp";
+
+    pub fn new(ports: AmqpPorts) -> Self {
+        AmqpProtocol { ports, state: Arc::default() }
+    }
+
+    fn on(&self, service: &Arc<BrokerService>) -> Amqp {
+        Amqp { service: Arc::clone(service), state: Arc::clone(&self.state) }
+    }
+}
+
+impl Protocol for AmqpProtocol {
+    fn name(&self) -> &'static str {
+        Self::NAME
+    }
+
+    fn ports(&self, config: &BrokerConfig) -> Vec<Port> {
+        let ports =
+            [(self.ports.plain, Transport::Plain), (config.tls.as_ref().and(self.ports.tls), Transport::Tls)];
+        ports
+            .into_iter()
+            .filter_map(|(number, transport)| Some(Port { number: number?, transport }))
+            .collect()
+    }
+
+    fn register<'a>(
+        &'a self,
+        config: &'a BrokerConfig,
+        _metadata: &'a SharedMetadata,
+        bound: &'a [Port],
+    ) -> BoxFuture<'a, Result<Registration, StoreError>> {
+        let address = |transport| {
+            let port = bound.iter().find(|port| port.transport == transport)?;
+            Some(format!("{}:{}", config.advertised_host(), port.number))
+        };
+        let announced = BTreeMap::from([(Self::ANNOUNCEMENT.to_owned(), "1".to_owned())]);
+        future::ok(Registration {
+            announced,
+            address: address(Transport::Plain),
+            tls_address: address(Transport::Tls),
+        })
+        .boxed()
+    }
+
+    fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler> {
+        Arc::new(self.on(service))
+    }
+
+    fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
+        let amqp = self.on(service);
+        async move {
+            let shut_down = async {
+                stop.given().await;
+                // Connections outlive the signal, and their exclusive queues are deleted when they close.
+                amqp.within(SHUTDOWN_GRACE, amqp.state.connections.empty()).await;
+            };
+            tokio::select! {
+                biased;
+                () = amqp.state.topology.follow(&amqp) => {}
+                () = amqp.wake_queues() => {}
+                () = shut_down => {}
+            }
+            amqp.state.stopped.give();
+            amqp.state.lease.end();
+        }
+        .boxed()
+    }
+
+    fn greeting(&self) -> &dyn Greeting {
+        self
+    }
+
+    fn http(&self) -> Option<&dyn HttpServices> {
+        (self.ports != AmqpPorts::default()).then_some(self)
+    }
+}
+
+impl ConnectionHandler for Amqp {
+    fn serve(
+        self: Arc<Self>,
+        stream: Stream,
+        link: Link,
+        login_deadline: Duration,
+    ) -> BoxFuture<'static, ()> {
+        connection::serve(Amqp::clone(&self), stream, link, login_deadline).boxed()
+    }
+}
+
+impl HttpServices for AmqpProtocol {
+    fn serve_tunnel(&self, service: &Arc<BrokerService>, stream: Stream) -> BoxFuture<'static, ()> {
+        tunnel::serve(self.on(service), stream).boxed()
+    }
+
+    fn api_prefix(&self) -> &'static str {
+        management::PREFIX
+    }
+
+    fn serve_api(
+        &self,
+        service: &Arc<BrokerService>,
+        caller: Caller,
+        request: Request<Bytes>,
+    ) -> BoxFuture<'static, Response> {
+        management::serve(self.on(service), caller, request).boxed()
+    }
+}
+
+impl Greeting for AmqpProtocol {
+    fn matches(&self, first_bytes: &[u8]) -> bool {
+        first_bytes.starts_with(b"AMQP")
+    }
+
+    fn clients(&self, is_tls: bool) -> &'static str {
+        if is_tls { "amqps://" } else { "amqp://" }
+    }
+
+    fn right_port(&self, _broker: &Owner) -> String {
+        "AMQP clients must use the port set by --amqp-port".to_owned()
+    }
+
+    /// Returns no bytes, because an AMQP client accepts no error before the handshake has begun.
+    fn encode_error(&self, _reason: String) -> Vec<u8> {
+        Vec::new()
+    }
+}

@@ -1,0 +1,233 @@
+//! Validates the arguments of a queue, and turns them into its settings. No IO.
+
+use serde_json::{Map, Value};
+
+use crate::message::DURATION_MS_MAX;
+
+pub(crate) type Arguments = Map<String, Value>;
+
+/// The arguments that change how a queue behaves. A repeated declaration must give each the same value.
+const EFFECTIVE: [&str; 12] = [
+    "x-queue-type",
+    "x-message-ttl",
+    "x-expires",
+    "x-max-length",
+    "x-max-length-bytes",
+    "x-overflow",
+    "x-dead-letter-exchange",
+    "x-dead-letter-routing-key",
+    "x-max-priority",
+    "x-single-active-consumer",
+    "x-delivery-limit",
+    "x-max-age",
+];
+
+/// The arguments that apply to a stream.
+const OF_STREAMS: [&str; 3] = ["x-queue-type", "x-max-age", "x-max-length-bytes"];
+
+/// The arguments that are accepted without an effect, because they tune RabbitMQ's storage or replication.
+const WITHOUT_EFFECT: [&str; 14] = [
+    "x-consumer-timeout",
+    "x-dead-letter-strategy",
+    "x-ha-policy",
+    "x-ha-policy-params",
+    "x-initial-cluster-size",
+    "x-max-in-memory-bytes",
+    "x-max-in-memory-length",
+    "x-queue-leader-locator",
+    "x-queue-master-locator",
+    "x-queue-mode",
+    "x-queue-version",
+    "x-quorum-initial-group-size",
+    "x-stream-filter-size-bytes",
+    "x-stream-max-segment-size-bytes",
+];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum QueueKind {
+    #[default]
+    Classic,
+    Quorum,
+    Stream,
+}
+
+impl QueueKind {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            QueueKind::Classic => "classic",
+            QueueKind::Quorum => "quorum",
+            QueueKind::Stream => "stream",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Overflow {
+    #[default]
+    DropHead,
+    Reject,
+    RejectToDeadLetters,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DeadLetterTarget {
+    pub(crate) exchange: String,
+    pub(crate) routing_key: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Settings {
+    pub(crate) kind: QueueKind,
+    pub(crate) message_ttl_ms: Option<u64>,
+    /// The time without a consumer, a get or a declaration after which the queue is deleted.
+    pub(crate) expires_ms: Option<u64>,
+    pub(crate) length_max: Option<u64>,
+    /// The limit on the bodies of the waiting messages. For a stream it is the size that retention keeps.
+    pub(crate) bytes_max: Option<u64>,
+    pub(crate) overflow: Overflow,
+    pub(crate) dead_letters: Option<DeadLetterTarget>,
+    pub(crate) priority_max: u8,
+    pub(crate) has_single_active_consumer: bool,
+    pub(crate) delivery_limit: Option<u64>,
+    /// The time for which a stream keeps its messages.
+    pub(crate) age_seconds_max: Option<u64>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct InvalidArgument {
+    pub(crate) name: String,
+    pub(crate) rule: String,
+}
+
+fn invalid(name: &str, rule: impl Into<String>) -> InvalidArgument {
+    InvalidArgument { name: name.to_owned(), rule: rule.into() }
+}
+
+fn number(arguments: &Arguments, name: &str, min: u64, max: u64) -> Result<Option<u64>, InvalidArgument> {
+    let parse = |value: &Value| value.as_u64().filter(|number| (min..=max).contains(number));
+    let out_of_range = || invalid(name, format!("it must be a whole number from {min} to {max}"));
+    arguments.get(name).map(|value| parse(value).ok_or_else(out_of_range)).transpose()
+}
+
+fn text<'a>(arguments: &'a Arguments, name: &str) -> Result<Option<&'a str>, InvalidArgument> {
+    let parse = |value: &'a Value| value.as_str().filter(|text| text.len() <= 255 && !text.contains('\0'));
+    let not_text = || invalid(name, "it must be a string of at most 255 bytes");
+    arguments.get(name).map(|value| parse(value).ok_or_else(not_text)).transpose()
+}
+
+/// Parses an interval such as `7D` into seconds.
+pub(crate) fn interval_seconds(text: &str) -> Option<u64> {
+    let units = [('s', 1), ('m', 60), ('h', 3_600), ('D', 86_400), ('M', 30 * 86_400), ('Y', 365 * 86_400)];
+    let parse = |(unit, seconds): (char, u64)| {
+        Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds)
+    };
+    units.into_iter().find_map(parse)
+}
+
+impl Settings {
+    pub(crate) fn parse(arguments: &Arguments) -> Result<Settings, InvalidArgument> {
+        let kind = match text(arguments, "x-queue-type")? {
+            None | Some("classic") => QueueKind::Classic,
+            Some("quorum") => QueueKind::Quorum,
+            Some("stream") => QueueKind::Stream,
+            Some(_) => return Err(invalid("x-queue-type", "it must be classic, quorum or stream")),
+        };
+        for name in arguments.keys().map(String::as_str).filter(|name| name.starts_with("x-")) {
+            let applies =
+                if kind == QueueKind::Stream { OF_STREAMS.contains(&name) } else { name != "x-max-age" };
+            if !(WITHOUT_EFFECT.contains(&name) || (EFFECTIVE.contains(&name) && applies)) {
+                return Err(invalid(
+                    name,
+                    format!("Magnetar does not support it for a {} queue", kind.name()),
+                ));
+            }
+        }
+        let routing_key = text(arguments, "x-dead-letter-routing-key")?.map(str::to_owned);
+        let dead_letters = match (text(arguments, "x-dead-letter-exchange")?, routing_key) {
+            (None, Some(_)) => {
+                return Err(invalid("x-dead-letter-routing-key", "it needs x-dead-letter-exchange"));
+            }
+            (exchange, routing_key) => {
+                exchange.map(|name| DeadLetterTarget { exchange: name.into(), routing_key })
+            }
+        };
+        let age = |age| {
+            interval_seconds(age).ok_or_else(|| invalid("x-max-age", "it must be a time such as 12h or 7D"))
+        };
+        Ok(Settings {
+            kind,
+            message_ttl_ms: number(arguments, "x-message-ttl", 0, DURATION_MS_MAX)?,
+            expires_ms: number(arguments, "x-expires", 1, DURATION_MS_MAX)?,
+            length_max: number(arguments, "x-max-length", 0, i64::MAX as u64)?,
+            bytes_max: number(arguments, "x-max-length-bytes", 0, i64::MAX as u64)?,
+            overflow: match text(arguments, "x-overflow")? {
+                None | Some("drop-head") => Overflow::DropHead,
+                Some("reject-publish") => Overflow::Reject,
+                Some("reject-publish-dlx") => Overflow::RejectToDeadLetters,
+                Some(_) => {
+                    return Err(invalid(
+                        "x-overflow",
+                        "it must be drop-head, reject-publish or reject-publish-dlx",
+                    ));
+                }
+            },
+            dead_letters,
+            priority_max: number(arguments, "x-max-priority", 0, u8::MAX.into())?.unwrap_or(0) as u8,
+            has_single_active_consumer: match arguments.get("x-single-active-consumer") {
+                None => false,
+                Some(flag) => flag
+                    .as_bool()
+                    .ok_or_else(|| invalid("x-single-active-consumer", "it must be a boolean"))?,
+            },
+            delivery_limit: number(arguments, "x-delivery-limit", 0, i64::MAX as u64)?,
+            age_seconds_max: text(arguments, "x-max-age")?.map(age).transpose()?,
+        })
+    }
+
+    /// Returns the effective arguments with their values in two declarations of a queue.
+    pub(crate) fn compared<'a>(
+        received: &'a Arguments,
+        current: &'a Arguments,
+    ) -> impl Iterator<Item = (&'static str, Value, Value)> + 'a {
+        let value = |arguments: &Arguments, name: &str| match arguments.get(name) {
+            None if name == "x-queue-type" => QueueKind::Classic.name().into(),
+            found => found.cloned().unwrap_or_default(),
+        };
+        EFFECTIVE.into_iter().map(move |name| (name, value(received, name), value(current, name)))
+    }
+
+    pub(crate) fn has_length_limit(&self) -> bool {
+        self.kind != QueueKind::Stream && (self.length_max.is_some() || self.bytes_max.is_some())
+    }
+
+    /// Returns whether the queue has work to do while no client uses it.
+    pub(crate) fn needs_attention(&self) -> bool {
+        self.message_ttl_ms.is_some()
+            || self.expires_ms.is_some()
+            || self.dead_letters.is_some()
+            || self.has_length_limit()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_argument_that_would_have_no_effect_is_refused_unless_it_is_documented() {
+        let refused =
+            |arguments: Value| Settings::parse(arguments.as_object().unwrap()).err().map(|error| error.name);
+        assert_eq!(refused(json!({ "x-queue-mode": "lazy", "owner": "shop" })), None);
+        for (arguments, name) in [
+            (json!({ "x-message-deduplication": true }), "x-message-deduplication"),
+            (json!({ "x-max-age": "1D" }), "x-max-age"),
+            (json!({ "x-queue-type": "stream", "x-message-ttl": 1 }), "x-message-ttl"),
+            (json!({ "x-message-ttl": "1" }), "x-message-ttl"),
+            (json!({ "x-expires": 0 }), "x-expires"),
+        ] {
+            assert_eq!(refused(arguments).as_deref(), Some(name));
+        }
+    }
+}

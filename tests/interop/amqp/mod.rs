@@ -1,0 +1,25 @@
+//! Tests RabbitMQ's clients on Magnetar. Each test runs one Python suite next to this file, which starts its own processes.
+
+use anyhow::Result;
+use magnetar_tests::etcd;
+use magnetar_tests::python::run_suite;
+
+#[test]
+fn queues_and_exchanges_behave_as_rabbitmqs_do() -> Result<()> {
+    run_suite("interop/amqp", "model", Ok(()))
+}
+
+#[test]
+fn a_queue_is_a_topic_with_permissions_backups_and_a_management_api() -> Result<()> {
+    run_suite("interop/amqp", "features", Ok(()))
+}
+
+#[test]
+fn no_confirmed_message_is_lost_when_queues_move_or_their_brokers_are_killed() -> Result<()> {
+    run_suite("interop/amqp", "cluster", etcd::program().map(drop))
+}
+
+#[test]
+fn celery_runs_tasks_and_controls_its_workers() -> Result<()> {
+    run_suite("interop/amqp", "celery", Ok(()))
+}

@@ -1,0 +1,29 @@
+"""Celery with late acknowledgements, retries, a countdown, results over AMQP, and remote control."""
+
+import os
+import pathlib
+import subprocess
+import sys
+import unittest
+
+import tasks
+from site_of_amqp import SOON, STANDALONE, Stage, url_of, wait_for
+
+
+class Celery(unittest.TestCase):
+    def test_tasks_survive_a_killed_worker_and_the_next_one_obeys_remote_control(self):
+        on = self.enterContext(Stage()).broker(STANDALONE)
+        url = os.environ["CELERY_BROKER_URL"] = url_of(on.process, "/")
+
+        def worker():
+            line = "-B -m celery --quiet --app tasks worker --pool solo --task-events --without-mingle"
+            return on.spawn(line, sys.executable, subprocess.DEVNULL, CELERY_BROKER_URL=url, PYTHONPATH=str(pathlib.Path(__file__).parent))
+
+        interrupted = tasks.kill_the_first_worker.delay(str(on.folder / "mark"))
+        worker().wait(SOON)
+        second = worker()
+        results = [interrupted, tasks.succeed_at_third_attempt.delay(), tasks.add.apply_async((2, 3), countdown=0.2)]
+        self.assertEqual([result.get(SOON) for result in results], ["survived", 2, 5])
+        wait_for(lambda: tasks.app.control.ping(limit=1))
+        tasks.app.control.shutdown()
+        self.assertEqual(second.wait(SOON), 0)

@@ -1,0 +1,102 @@
+"""A publisher, a consumer and their queue on three brokers. MAGNETAR_CHAOS_ROUNDS asks for more kills than one."""
+
+import concurrent.futures
+import os
+import threading
+
+import pika
+from site_of_amqp import Case, Inbox, Stage, url_of, wait_for
+
+
+class Cluster(Case):
+    def setUp(self):
+        self.on = on = self.enterContext(Stage())
+        etcd = on.etcd()
+        on.bookie(etcd, "b0")
+        quorums = "--ensemble 1 --write-quorum 1 --ack-quorum 1"
+        self.line = f"broker {etcd} --bind 127.0.0.1 --broker-port 0 --http-port 0 --amqp-port 0 --lease 3 {quorums}"
+        self.brokers = [on.serve(self.line) for _ in range(3)]
+        on.connect(self.brokers[0])
+
+    def owner_first(self, queue):
+        owner = self.on.run(f"admin topics lookup {queue}")
+        return sorted(self.brokers, key=lambda broker: broker.told["broker"] not in owner)
+
+    def flow(self, queue, publisher, consumer, disturb):
+        """Publishes and consumes before, during and after `disturb`. Returns the confirmed and the received numbers."""
+        confirmed, stop = [], threading.Event()
+
+        def publish():
+            channel = self.channel(url_of(publisher))
+            while not stop.is_set():
+                self.send(channel, queue, [len(confirmed)])
+                confirmed.append(len(confirmed))
+
+        channel, received = self.channel(url_of(consumer)), []
+        channel.basic_qos(prefetch_count=20)
+        channel.basic_consume(queue, lambda _channel, method, _, body: received.append(int(body)) or channel.basic_ack(method.delivery_tag))
+
+        def receive_until(number):
+            wait_for(lambda: channel.connection.process_data_events(0.05) or (publishing.done() and publishing.result()) or number in received)
+
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            publishing = pool.submit(publish)
+            try:
+                receive_until(50)
+                disturb()
+                receive_until(len(confirmed) + 50)
+            finally:
+                stop.set()
+        receive_until(confirmed[-1])
+        channel.connection.close()
+        return confirmed, received
+
+    def test_a_kill_of_the_owner_loses_no_confirmed_message(self):
+        for _ in range(int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", "1"))):
+            queue = self.queue(self.channel(url_of(self.brokers[0])))
+            owner, publisher, consumer = self.owner_first(queue)
+            confirmed, received = self.flow(queue, publisher, consumer, owner.kill)
+            self.assertEqual(list(dict.fromkeys(received)), confirmed)
+            self.brokers = [publisher, consumer, self.on.serve(self.line)]
+            self.on.connect(publisher)
+
+    def test_a_planned_move_stores_each_message_once(self):
+        queue = self.queue(self.channel(url_of(self.brokers[0])))
+        self.on.admin(f"topics create-subscription {queue} -s audit")
+        owner, publisher, consumer = self.owner_first(queue)
+        self.on.connect(publisher)
+
+        def move():
+            self.on.admin("namespaces unload public/default")
+            owner.terminate()
+            owner.wait()
+
+        confirmed, received = self.flow(queue, publisher, consumer, move)
+        self.assertEqual((list(dict.fromkeys(received)), self.on.backlog(queue, "audit")), (confirmed, len(confirmed)))
+
+    def test_bindings_replies_and_transactions_work_through_any_broker(self):
+        first, second, third = (self.channel(url_of(broker)) for broker in self.brokers)
+        temporary, durable = self.queue(first, durable=False), self.queue(first)
+        replies = Inbox(third, "amq.rabbitmq.reply-to", auto_ack=True)
+        for number in range(20):
+            second.queue_bind(temporary, "amq.direct", f"k{number}")
+            self.send(third, f"k{number}", [number], "amq.direct", reply_to="amq.rabbitmq.reply-to")
+            _, properties, body = second.basic_get(temporary, auto_ack=True)
+            self.send(second, properties.reply_to, [body.decode()])
+        self.assertEqual(replies.bodies(20), [str(number) for number in range(20)])
+        self.send(first, durable, [0])
+        for channel in (first, second, third):
+            tx = channel.connection.channel()
+            tx.tx_select()
+            method, _, body = tx.basic_get(durable)
+            self.send(tx, durable, [int(body) + 1])
+            tx.basic_ack(method.delivery_tag)
+            tx.tx_commit()
+        self.assertEqual(self.drain(first, durable), ["3"])
+        cancelled = []
+        second.add_on_cancel_callback(cancelled.append)
+        inbox = Inbox(second, temporary)
+        self.brokers[0].kill()
+        wait_for(lambda: inbox.poll() or cancelled)
+        with self.assertRaises(pika.exceptions.UnroutableError):
+            second.basic_publish("amq.direct", "k0", "x", mandatory=True)

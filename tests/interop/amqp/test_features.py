@@ -1,0 +1,180 @@
+"""AMQP together with the other protocols, permissions, deletion, backups and the management API."""
+
+import json
+import socket
+import time
+import urllib.error
+import urllib.request
+
+import confluent_kafka as rdkafka
+import pika
+import pulsar
+from site_of_amqp import SOON, STANDALONE, Case, Inbox, Stage, receive, url_of, wait_for
+
+
+def api(on, method, path, body=None, token=None):
+    headers = {"authorization": f"Bearer {token}"} if token else {}
+    request = urllib.request.Request(f"{on.http}/api/{path}", body and json.dumps(body).encode(), headers, method=method)
+    try:
+        with urllib.request.urlopen(request, timeout=SOON) as response:
+            return json.loads(response.read() or str(response.status))
+    except urllib.error.HTTPError as refusal:
+        with refusal:
+            return refusal.code
+
+
+class Features(Case):
+    def start(self, flags=""):
+        self.on = self.enterContext(Stage()).broker(f"{STANDALONE} {flags}")
+        self.url = url_of(self.on.process)
+        return self.on, self.channel()
+
+    def test_every_protocol_reads_what_the_others_wrote(self):
+        on, ch = self.start("--kafka-port 0")
+        queue = self.queue(ch)
+        subscriber = on.client.subscribe(queue, "audit")
+        self.send(ch, queue, ["amqp"], headers={"from": "rabbit"})
+        on.send(queue, ["p0", "p1", "p2"], lambda _: {"properties": {"from": "pulsar"}}, batch=3, compression_type=pulsar.CompressionType.LZ4)
+        kafka = {"bootstrap.servers": on.process.told["kafka"]}
+        producer = rdkafka.Producer(kafka)
+        producer.produce(queue, "kafka", headers={"from": "kafka"})
+        self.assertEqual(producer.flush(SOON), 0)
+        everything = ["amqp", "p0", "p1", "p2", "kafka"]
+        inbox = Inbox(ch, queue)
+        self.assertEqual(inbox.bodies(5), everything)
+        self.assertEqual([properties.headers["from"] for _, properties, _ in inbox], ["rabbit", *["pulsar"] * 3, "kafka"])
+        self.assertEqual(receive(subscriber, 1)[0].properties()["from"], "rabbit")
+        reader = rdkafka.Consumer(kafka | {"group.id": "g"})
+        self.addCleanup(reader.close)
+        reader.assign([rdkafka.TopicPartition(queue, 0, 0)])
+        self.assertEqual([message.value().decode() for message in reader.consume(5, SOON)], everything)
+        for at in (0, 2):
+            ch.basic_ack(inbox[at][0].delivery_tag)
+        ch.close()
+        on.admin(f"topics unload {queue}")
+        self.assertEqual(self.drain(self.channel(), queue), ["p0", "p2", "kafka"])
+
+    def test_a_queue_and_its_topic_are_deleted_together_unless_others_use_the_topic(self):
+        on, ch = self.start()
+        on.admin("topics create older")
+        own, shared, doomed = self.queue(ch), self.queue(ch), self.queue(ch)
+        ch.queue_declare("older", durable=True)
+        on.admin(f"topics create-subscription {shared} -s audit")
+        self.send(ch, shared, ["old"])
+        for queue in (own, shared, "older"):
+            ch.queue_delete(queue)
+        on.admin(f"topics delete {doomed} --force")
+        wait_for(lambda: api(on, "GET", "queues") == [])
+        self.assertEqual(sorted(name.rsplit("/", 1)[1] for name in json.loads(on.text("/admin/v2/persistent/public/default"))), sorted([shared, "older"]))
+        self.assertEqual(ch.queue_declare(shared, durable=True).method.message_count, 0)
+        on.admin("topics create-partitioned-topic wide --partitions 2")
+        with self.refused(406, "partitioned"):
+            ch.queue_declare("wide", durable=True)
+
+    def test_a_delayed_message_comes_after_later_ones(self):
+        _, ch = self.start()
+        ch.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        for durable in (True, False):
+            ch.queue_bind(queue := self.queue(ch, durable), "later")
+            began = time.time()
+            self.send(ch, "", ["delayed"], "later", headers={"x-delay": 1_000})
+            self.send(ch, "", ["now"], "later")
+            self.assertEqual(sorted(Inbox(ch, queue).bodies(2)), ["delayed", "now"])
+            self.assertGreaterEqual(time.time(), began + 0.99)
+
+    def test_a_full_backlog_refuses_publishers_and_still_serves_consumers(self):
+        on, ch = self.start()
+        queue = self.queue(ch)
+        on.admin(f"namespaces set-backlog-quota public/default --limit 10K --policy producer_exception")
+        stored = []
+
+        def is_refused():
+            try:
+                self.send(ch, queue, ["x" * 4_000])
+            except pika.exceptions.NackError:
+                return True
+            return stored.append(1)
+
+        wait_for(is_refused)
+        self.assertEqual(len(self.drain(ch, queue)), len(stored))
+        wait_for(lambda: not is_refused())
+
+    def test_a_restored_backup_has_the_bindings_and_the_backlog_and_dead_letters_without_a_client(self):
+        store = f"--object-store {self.enterContext(Stage()).folder}"
+        old, ch = self.start(store)
+        ch.exchange_declare("x", "topic", durable=True)
+        ch.queue_bind(queue := self.queue(ch), "x", "a.*")
+        ch.queue_declare("temporary", exclusive=True)
+        dead = self.queue(ch)
+        waiting = self.queue(ch, dead_letter_exchange="", dead_letter_routing_key=dead, message_ttl=4_000)
+        self.send(ch, "a.b", ["before"], "x")
+        self.send(ch, waiting, ["expires"])
+        old.run("backup create")
+        new, ch = self.start(store)
+        new.run("backup restore latest")
+        wait_for(lambda: len(api(new, "GET", "queues?disable_stats=true")) == 3)
+        self.send(ch, "a.c", ["after"], "x")
+        self.assertEqual((self.drain(ch, queue), Inbox(ch, dead).bodies(1)), (["before", "after"], ["expires"]))
+
+    def test_definitions_are_imported_counted_and_exported(self):
+        on, _ = self.start()
+        shop = {"vhost": "shop", "durable": True, "auto_delete": False, "arguments": {}}
+        binding = {"vhost": "shop", "source": "x", "destination": "a/b", "destination_type": "queue", "routing_key": "k", "arguments": {}}
+        definitions = {"vhosts": [{"name": "shop"}], "exchanges": [shop | {"name": "x", "type": "direct"}], "queues": [shop | {"name": "a/b"}], "bindings": [binding]}
+        policy = {"policies": [{"name": "ttl", "definition": {"message-ttl": 1}}]}
+        self.assertEqual((api(on, "POST", "definitions", definitions | policy), api(on, "GET", "vhosts/shop")), (400, 404))
+        self.assertIn("skipped", api(on, "POST", "definitions", definitions))
+        message = {"routing_key": "k", "payload": "hi", "payload_encoding": "string", "properties": {"headers": {"n": 1}}}
+        self.assertEqual([api(on, "POST", "exchanges/shop/x/publish", message) for _ in range(2)], [{"routed": True}] * 2)
+        (got,) = api(on, "POST", "queues/shop/a%2Fb/get", {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"})
+        self.assertEqual((got["payload"], got["properties"]), ("hi", {"headers": {"n": 1}}))
+        self.channel(url_of(on.process, "shop")).basic_get("a/b")
+        (counted,) = api(on, "GET", "queues/shop?page=1&use_regex=true&name=%5Ea.b")["items"]
+        self.assertEqual([counted[f"messages{part}"] for part in ("", "_ready", "_unacknowledged")], [2, 1, 1])
+        self.assertEqual(api(on, "GET", "definitions/shop")["bindings"], [binding | {"properties_key": "k"}])
+        on.admin("namespaces delete public/shop --force")
+        api(on, "PUT", "vhosts/shop")
+        wait_for(lambda: api(on, "GET", "definitions/shop")["exchanges"] == [])
+
+    def test_each_method_needs_its_permission(self):
+        on = self.enterContext(Stage())
+                on.secured("--amqp-port 0")
+        roles = {"writer": "produce", "reader": "consume", "both": "produce,consume", "stranger": None}
+        tokens = {role: on.token_of(role) for role in roles}
+        for role, actions in roles.items():
+            if actions:
+                on.admin(f"namespaces grant-permission shop/eu --role {role} --actions {actions}")
+        connections = {role: self.connect(url_of(on.process, "shop%2Feu", f"any:token%3A{token}")) for role, token in tokens.items()}
+        queue = self.queue(connections["both"].channel())
+        for allowed, act in (
+            ("writer reader both", lambda ch: self.queue(ch)),
+            ("writer reader both", lambda ch: ch.exchange_declare(self.name())),
+            ("writer reader both", lambda ch: self.count(ch, queue)),
+            ("writer both", lambda ch: ch.confirm_delivery() or self.send(ch, queue, "x")),
+            ("reader both", lambda ch: ch.basic_get(queue)),
+            ("reader both", lambda ch: Inbox(ch, queue)),
+            ("reader both", lambda ch: ch.queue_purge(queue)),
+            ("reader both", lambda ch: ch.queue_bind(queue, "amq.direct", self.name())),
+            ("reader both", lambda ch: ch.queue_unbind(queue, "amq.direct", "k")),
+            ("reader both", lambda ch: ch.queue_delete(self.queue(connections["both"].channel()))),
+            ("both", lambda ch: self.queue(ch, dead_letter_exchange="x")),
+            ("both", lambda ch: ch.exchange_delete("x")),
+        ):
+            for role, connection in connections.items():
+                with self.subTest(role=role, line=act.__code__.co_firstlineno):
+                    if role in allowed.split():
+                        act(connection.channel())
+                        continue
+                    with self.refused(403):
+                        act(connection.channel())
+        self.assertEqual([api(on, "GET", "queues/shop%2Feu", token=token) for token in (None, tokens["stranger"])], [401, 403])
+        self.assertEqual(api(on, "GET", "queues", token=tokens["stranger"]), [])
+        with self.assertRaises(pika.exceptions.ProbableAuthenticationError):
+            self.connect(url_of(on.process))
+
+    def test_another_protocol_version_is_answered_with_ours(self):
+        on, _ = self.start()
+        host, port = on.process.told["amqp"].rsplit(":", 1)
+        with socket.create_connection((host, int(port))) as raw, raw.makefile("rb") as answer:
+            raw.sendall(b"AMQP\0\1\0\0")
+            self.assertEqual(answer.read(), b"AMQP\0\0\x09\x01")
