@@ -138,7 +138,7 @@ class Features(Case):
 
     def test_each_method_needs_its_permission(self):
         on = self.enterContext(Stage())
-                on.secured("--amqp-port 0")
+        on.secured("--amqp-port 0")
         roles = {"writer": "produce", "reader": "consume", "both": "produce,consume", "stranger": None}
         tokens = {role: on.token_of(role) for role in roles}
         for role, actions in roles.items():
