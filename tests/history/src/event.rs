@@ -31,8 +31,14 @@ impl fmt::Debug for Message {
 /// The place of a message in its partition, as one of the protocols reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Position {
-    Entry { ledger: u64, entry: u64, index: u32 },
+    Entry {
+        ledger: u64,
+        entry: u64,
+        index: u32,
+    },
     Offset(i64),
+    /// The protocol reports no position, as in the deliveries of an AMQP queue.
+    Unknown,
 }
 
 /// One connection of a reader to one partition. The partitions of a scalable topic are its segments.

@@ -44,7 +44,7 @@ pub(super) fn sightings<'a>(model: &'a Model<'_>) -> impl Iterator<Item = Sighti
         Event::Stored { message, partition, position } => {
             Some(Sighting { at: *at, message, partition, position: position?, is_receipt: true })
         }
-        Event::Delivered { session, message, position, .. } => {
+        Event::Delivered { session, message, position, .. } if position != Position::Unknown => {
             Some(Sighting { at: *at, message, partition: session.partition, position, is_receipt: false })
         }
         _ => None,

@@ -3,6 +3,7 @@
 //! They behave as the official clients do: they look topics up, reconnect, and resend whatever has no receipt.
 
 pub(crate) mod admin;
+pub(crate) mod amqp;
 mod application;
 pub(crate) mod http_producer;
 pub(crate) mod kafka;

@@ -23,6 +23,7 @@ pub(crate) const CLUSTER_NAME: &str = "simulated";
 pub(crate) const PULSAR_PORT: u16 = 6650;
 pub(crate) const HTTP_PORT: u16 = 8080;
 pub(crate) const KAFKA_PORT: u16 = 9092;
+pub(crate) const AMQP_PORT: u16 = 5672;
 
 pub(crate) struct Cluster {
     pub(crate) world: Arc<World>,

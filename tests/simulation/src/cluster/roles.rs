@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use magnetar_bookie::simulated::ThreadlessBookie;
 use magnetar_broker::config::{BrokerConfig, KafkaConfig, KafkaPort, Membership};
-use magnetar_broker::service::Broker;
+use magnetar_broker::service::{Additions, AmqpPorts, Broker};
 use magnetar_broker_log::offload::MemoryObjects;
 use magnetar_common::Environment;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_ledger::replication::{AutoRecovery, Settings};
 use magnetar_ledger::{Client, ClientConfig};
 
-use super::{CLUSTER_NAME, HTTP_PORT, KAFKA_PORT, PULSAR_PORT, Server};
+use super::{AMQP_PORT, CLUSTER_NAME, HTTP_PORT, KAFKA_PORT, PULSAR_PORT, Server};
 use crate::dice::Dice;
 use crate::plan::{ClusterPlan, Node, Plan};
 use crate::world::{sleep, within};
@@ -35,7 +35,12 @@ pub(super) async fn run(
     if let Node::Broker(_) = server.node {
         let config = broker_config(&server, &plan.cluster)?;
         let tier = plan.cluster.store.map(|store| super::objects::tier(&objects, store, &environment));
-        let broker = Broker::start_with(config, metadata, ledgers, environment, tier).await?;
+        let amqp = AmqpPorts {
+            plain: plan.topics.iter().any(|topic| topic.is_queue).then_some(AMQP_PORT),
+            tls: None,
+        };
+        let broker =
+            Broker::start_with(config, metadata, ledgers, environment, Additions { tier, amqp }).await?;
         server.state.lock().service = Arc::downgrade(broker.service());
         server.terminate.notified().await;
         broker.shutdown().await;

@@ -38,6 +38,8 @@ impl TransactorPlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransactionProtocol {
     Pulsar,
+    /// AMQP's `tx` class. A connection reaches only one namespace, so the client has one producer.
+    Amqp,
     /// Kafka's protocol. With `has_epoch_per_transaction`, it is the version of KIP-890.
     Kafka {
         has_epoch_per_transaction: bool,
@@ -56,8 +58,15 @@ pub(crate) struct TransactionPlan {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ProducerClient {
     Pulsar(PulsarProducer),
-    Kafka { is_idempotent: bool, is_compressed: bool },
+    Kafka {
+        is_idempotent: bool,
+        is_compressed: bool,
+    },
     Http,
+    /// An AMQP publisher with confirms, which uses the default exchange or a chain of two exchanges.
+    Amqp {
+        uses_exchanges: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -144,4 +153,16 @@ pub(crate) enum ReaderClient {
 pub(crate) enum GroupProtocol {
     Classic,
     Consumer,
+}
+
+/// The consumers of an AMQP queue.
+#[derive(Clone, Debug)]
+pub(crate) struct QueuePlan {
+    pub(crate) topic: TopicId,
+    pub(crate) consumers: u32,
+    pub(crate) prefetch: u16,
+    /// The share of messages that a consumer holds for a while, requeues or rejects.
+    pub(crate) hesitation_percent: u64,
+    /// Whether consumers acknowledge in transactions.
+    pub(crate) uses_transactions: bool,
 }

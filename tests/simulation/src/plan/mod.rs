@@ -97,6 +97,7 @@ pub(crate) enum Action {
     Produce(ProducerPlan),
     Transact(TransactorPlan),
     Subscribe(SubscriptionPlan),
+    Consume(QueuePlan),
     /// A reader without a subscription reads every partition.
     Read {
         topic: TopicId,
@@ -154,6 +155,13 @@ impl Plan {
     pub(crate) fn subscriptions(&self) -> impl Iterator<Item = (StepId, &SubscriptionPlan)> {
         self.steps.iter().filter_map(|step| match &step.action {
             Action::Subscribe(subscription) => Some((step.id, subscription)),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn queues(&self) -> impl Iterator<Item = (StepId, &QueuePlan)> {
+        self.steps.iter().filter_map(|step| match &step.action {
+            Action::Consume(queue) => Some((step.id, queue)),
             _ => None,
         })
     }

@@ -21,6 +21,8 @@ pub(crate) struct TopicPlan {
     pub(crate) has_dead_letters: bool,
     /// Whether subscriptions expire after [`SUBSCRIPTION_EXPIRY`]. Such a topic has one that is never used.
     pub(crate) expires_subscriptions: bool,
+    /// Whether the topic is also a durable AMQP queue, which has a second queue for its dead letters.
+    pub(crate) is_queue: bool,
 }
 
 /// This is longer than any outage, so that a subscription with consumers expires only during a suspension.

@@ -32,6 +32,7 @@ impl Plan {
             ProducerClient::Kafka { is_idempotent: true, .. } => Duplicates::OnNewTopic,
             ProducerClient::Kafka { .. }
             | ProducerClient::Http
+            | ProducerClient::Amqp { .. }
             | ProducerClient::Pulsar(PulsarProducer { recovery: Recovery::Replay, .. }) => {
                 Duplicates::AnyTime
             }
@@ -57,6 +58,9 @@ impl Plan {
                     SubType::Exclusive | SubType::Failover => Order::Partition,
                 };
                 Some(Reader { topic: plan.topic, source: Source::Subscription, order })
+            }
+            Action::Consume(ref plan) => {
+                Some(Reader { topic: plan.topic, source: Source::Subscription, order: Order::None })
             }
             Action::Read { topic, client } => {
                 let source = match client {

@@ -126,6 +126,15 @@ async fn drain_subscriptions(context: &Context) -> Option<()> {
         phase(context, &format!("the backlog of subscription {reader}"), drained).await?;
         context.history.record(Event::Drained { reader, holding: None });
     }
+    for (reader, queue) in context.plan.queues() {
+        let drained = async {
+            while !context.is_queue_drained(queue.topic).await {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        phase(context, &format!("the backlog of queue {reader}"), drained).await?;
+        context.history.record(Event::Drained { reader, holding: None });
+    }
     Some(())
 }
 

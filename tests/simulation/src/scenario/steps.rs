@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::phase;
 use crate::clients::kafka::consumer::Fetcher;
-use crate::clients::{Context, http_producer, kafka, pulsar};
+use crate::clients::{Context, amqp, http_producer, kafka, pulsar};
 use crate::dice::Dice;
 use crate::plan::{
     Action, Fault, GroupProtocol, ProducerClient, ReaderClient, Stage, Step, SubscriptionPlan,
@@ -44,7 +44,7 @@ impl Tasks {
                 }
                 Action::Produce(_) | Action::Transact(_) => &mut self.producers,
                 Action::Read { .. } | Action::Group { .. } => &mut self.readers,
-                Action::Subscribe(_) => &mut self.consumers,
+                Action::Subscribe(_) | Action::Consume(_) => &mut self.consumers,
             };
             let context = Arc::clone(context);
             group.spawn(async move {
@@ -66,7 +66,10 @@ pub(super) async fn finish(tasks: &mut JoinSet<()>) {
 }
 
 pub(super) fn is_reader(step: &Step) -> bool {
-    matches!(step.action, Action::Subscribe(_) | Action::Read { .. } | Action::Group { .. })
+    matches!(
+        step.action,
+        Action::Subscribe(_) | Action::Consume(_) | Action::Read { .. } | Action::Group { .. }
+    )
 }
 
 pub(super) async fn perform(context: &Context, step: &Step) {
@@ -81,14 +84,17 @@ pub(super) async fn perform(context: &Context, step: &Step) {
                 kafka::producer::produce(context, dice, step.id, plan, is_idempotent, is_compressed).await;
             }
             ProducerClient::Http => http_producer::produce(context, dice, step.id, plan).await,
+            ProducerClient::Amqp { .. } => amqp::publisher::publish(context, dice, step.id, plan).await,
         },
         Action::Transact(ref plan) => match plan.protocol {
             TransactionProtocol::Pulsar => pulsar::transactor::run(context, dice, step.id, plan).await,
+            TransactionProtocol::Amqp => amqp::publisher::transact(context, dice, step.id, plan).await,
             TransactionProtocol::Kafka { has_epoch_per_transaction } => {
                 kafka::transactor::run(context, dice, step.id, plan, has_epoch_per_transaction).await;
             }
         },
         Action::Subscribe(ref plan) => subscribe(context, dice, step, plan).await,
+        Action::Consume(ref plan) => amqp::consumer::consume(context, dice, step.id, plan).await,
         Action::Read { topic, client } => {
             let read = |partition| async move {
                 match client {

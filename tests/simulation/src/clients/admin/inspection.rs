@@ -6,9 +6,9 @@ use hyper::StatusCode;
 use magnetar_test_history::Rule;
 
 use super::{NO_BODY, UNUSED_SUBSCRIPTION};
-use crate::clients::Context;
 use crate::clients::pulsar::consumer::subscription_name;
 use crate::clients::pulsar::dead_letters;
+use crate::clients::{Context, amqp};
 use crate::dice::Dice;
 use crate::plan::{CLOCK_SKEW_MAX, SUBSCRIPTION_EXPIRY, StepId, TopicId, TopicKind};
 use crate::world::{now, sleep};
@@ -91,6 +91,17 @@ impl Context {
         for path in paths {
             let stats = self.admin("GET", &format!("{path}/stats"), NO_BODY).await.body;
             if stats["subscriptions"][subscription_name(step)]["msgBacklog"] != 0 {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns whether an AMQP queue and the queue of its dead letters have no backlog.
+    pub(crate) async fn is_queue_drained(&self, topic: TopicId) -> bool {
+        for queue in [amqp::QUEUE, amqp::DEAD_LETTERS] {
+            let path = format!("persistent/{}/{queue}/stats", self.plan.topics[topic].namespace);
+            if self.admin("GET", &path, NO_BODY).await.body["subscriptions"]["amqp"]["msgBacklog"] != 0 {
                 return false;
             }
         }

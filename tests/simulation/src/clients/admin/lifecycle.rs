@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{NO_BODY, Response, UNUSED_SUBSCRIPTION};
 use crate::clients::pulsar::consumer::subscription_name;
-use crate::clients::{Context, Retry, kafka};
+use crate::clients::{Context, Retry, amqp, kafka};
 use crate::cluster::CLUSTER_NAME;
 use crate::dice::Dice;
 use crate::plan::{
@@ -64,6 +64,9 @@ impl Context {
         if !plan.kafka_settings().is_empty() {
             kafka::admin::alter_settings(self, topic, &plan.kafka_settings()).await?;
         }
+        if plan.is_queue {
+            amqp::declare(self, topic).await?;
+        }
         let earliest = json!({ "ledgerId": -1, "entryId": -1 });
         if plan.expires_subscriptions {
             let path = format!("{}/subscription/{UNUSED_SUBSCRIPTION}", self.partition_path(topic, 0));
@@ -108,7 +111,9 @@ impl Context {
         let request = self.history.request(Change::Delete { topic, scope });
         // Unlimited retention keeps the new topic's messages until its subscriptions exist. The namespace's
         // policies apply at once, but the topic's own settings are missing for a while.
-        let is_protected = plan.retention == RetentionPlan::Unlimited && plan.kafka_settings().is_empty();
+        // A queue starts with the message that follows its declaration.
+        let is_protected =
+            plan.retention == RetentionPlan::Unlimited && plan.kafka_settings().is_empty() && !plan.is_queue;
         let is_partitioned = plan.kind == TopicKind::Regular && plan.partitions > 0;
         let reconfiguration = (scope == Scope::Namespace || !is_protected)
             .then(|| self.history.request(Change::Reconfigure { topic }));

@@ -239,5 +239,10 @@ pub(super) fn parse(bytes: &Bytes) -> Option<Incoming> {
             .collect::<Option<_>>()?,
     };
     let is_batch = metadata.num_messages_in_batch.is_some();
-    Some(Incoming { key: metadata.partition_key().into(), is_batch, messages })
+    // The broker spreads single messages without a key by their producer and their sequence id.
+    let key = match &metadata.partition_key {
+        None if !is_batch => format!("{}-{}", metadata.producer_name, metadata.sequence_id),
+        _ => metadata.partition_key().into(),
+    };
+    Some(Incoming { key, is_batch, messages })
 }

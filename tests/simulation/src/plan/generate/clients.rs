@@ -17,7 +17,7 @@ impl Generator {
         if self.dice.percent(70) { Duration::ZERO } else { self.any_time() }
     }
 
-    fn add_reader(&mut self, action: Action) -> StepId {
+    pub(super) fn add_reader(&mut self, action: Action) -> StepId {
         if self.dice.percent(15) {
             self.add(Stage::Calm, Duration::ZERO, action)
         } else {

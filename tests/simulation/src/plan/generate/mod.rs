@@ -7,6 +7,7 @@ mod clients;
 mod faults;
 mod objects;
 mod operations;
+mod queues;
 mod transactions;
 
 use std::time::Duration;
@@ -78,6 +79,7 @@ impl Plan {
         generator.add_faults(deletes_tenants);
         generator.add_rebalance();
         generator.add_object_store();
+        generator.add_queues();
         generator.plan
     }
 }
@@ -149,6 +151,7 @@ impl Generator {
             expires_subscriptions: is_regular && self.chance(4, Focus::Cleanup, 25),
             // A dead letter is kept until its topic's consumer has subscribed only if the namespace has retention.
             has_dead_letters: is_regular && retention == RetentionPlan::Unlimited && dice.percent(30),
+            is_queue: false,
         }
     }
 

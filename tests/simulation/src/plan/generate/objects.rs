@@ -5,14 +5,23 @@ use std::time::Duration;
 use super::Generator;
 use crate::plan::{Action, Fault, Operation, Stage, StorePlan};
 
+const SMALL_CACHE_BYTES: usize = 64 << 10;
+
 impl Generator {
     pub(super) fn add_object_store(&mut self) {
         if !self.dice.percent(40) {
             return;
         }
+        let latency = self.dice.pick(&[1, 20, 100].map(Duration::from_millis));
+        let cache_bytes = self.dice.pick(&[SMALL_CACHE_BYTES, 16 << 20]);
         self.plan.cluster.store = Some(StorePlan {
-            latency: self.dice.pick(&[1, 20, 100].map(Duration::from_millis)),
-            cache_bytes: self.dice.pick(&[64 << 10, 16 << 20]),
+            // With a small cache, each message can take several requests, and a backlog would not drain in time.
+            latency: if cache_bytes == SMALL_CACHE_BYTES {
+                latency.min(Duration::from_millis(20))
+            } else {
+                latency
+            },
+            cache_bytes,
             upload_bytes_per_second: self.dice.pick(&[0, 0, 1 << 20]),
         });
         for topic in 0..self.plan.topics.len() {

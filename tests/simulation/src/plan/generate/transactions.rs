@@ -48,14 +48,18 @@ impl Generator {
         }
     }
 
-    fn has_exclusive_producer(&self, topic: TopicId) -> bool {
+    pub(super) fn has_exclusive_producer(&self, topic: TopicId) -> bool {
         self.plan.producers().any(|(_, producer)| {
             producer.topic == topic
                 && matches!(producer.client, ProducerClient::Pulsar(client) if client.is_exclusive)
         })
     }
 
-    fn transactional_producer(&self, topic: TopicId, protocol: TransactionProtocol) -> ProducerPlan {
+    pub(super) fn transactional_producer(
+        &self,
+        topic: TopicId,
+        protocol: TransactionProtocol,
+    ) -> ProducerPlan {
         let (dice, plan) = (&self.dice, &self.plan.topics[topic]);
         let client = match protocol {
             TransactionProtocol::Pulsar => ProducerClient::Pulsar(PulsarProducer {
@@ -64,6 +68,7 @@ impl Generator {
                 recovery: Recovery::Resend,
                 is_exclusive: false,
             }),
+            TransactionProtocol::Amqp => ProducerClient::Amqp { uses_exchanges: dice.percent(50) },
             TransactionProtocol::Kafka { .. } => {
                 ProducerClient::Kafka { is_idempotent: true, is_compressed: dice.percent(40) }
             }

@@ -1,0 +1,128 @@
+//! A connection of an AMQP client, and the exchanges and queues that the clients declare.
+//!
+//! A topic's namespace is the virtual host. Messages reach the queue through the default exchange, or through a topic
+//! exchange that is bound to a fanout exchange. Rejected messages go to a second queue.
+
+pub(crate) mod consumer;
+pub(crate) mod publisher;
+
+use bytes::BufMut;
+use magnetar_proto_amqp::frame::{self, Frame, PROTOCOL_HEADER};
+use magnetar_proto_amqp::{Method, Table, channel, connection, exchange, queue, table};
+
+use super::{Context, Retry, Socket, in_time};
+use crate::cluster::AMQP_PORT;
+use crate::plan::TopicId;
+
+pub(crate) const QUEUE: &str = "orders";
+pub(crate) const DEAD_LETTERS: &str = "rejected";
+const FIRST_EXCHANGE: &str = "events";
+const SECOND_EXCHANGE: &str = "all-orders";
+/// The only channel of a connection.
+const CHANNEL: u16 = 1;
+
+struct Connection {
+    socket: Socket,
+}
+
+impl Connection {
+    /// Connects to any broker, and opens the virtual host and the channel.
+    async fn open(context: &Context, topic: TopicId) -> Result<Self, Retry> {
+        use connection::AMQPMethod::{Open, StartOk, TuneOk};
+        let socket = Socket::connect(context, &context.cluster.any_broker(AMQP_PORT)).await?;
+        let mut connection = Self { socket };
+        connection.socket.output.put_slice(&PROTOCOL_HEADER[..]);
+        in_time(connection.next_frame()).await?;
+        // Without this capability, the broker would not tell a consumer that its queue was deleted.
+        let mut capabilities = Table::default();
+        capabilities.insert("consumer_cancel_notify".into(), magnetar_proto_amqp::Value::Boolean(true));
+        let mut client_properties = Table::default();
+        client_properties.insert("capabilities".into(), magnetar_proto_amqp::Value::FieldTable(capabilities));
+        let login = connection::StartOk {
+            client_properties,
+            mechanism: "PLAIN".into(),
+            response: "\0guest\0guest".into(),
+            ..Default::default()
+        };
+        connection.call(Method::Connection(StartOk(login))).await?;
+        connection.send(Method::Connection(TuneOk(connection::TuneOk {
+            channel_max: 0,
+            frame_max: 0,
+            heartbeat: 0,
+        })));
+        let virtual_host = context.plan.topics[topic].namespace.as_str().into();
+        connection.call(Method::Connection(Open(connection::Open { virtual_host }))).await?;
+        connection.call(Method::Channel(channel::AMQPMethod::Open(Default::default()))).await?;
+        Ok(connection)
+    }
+
+    fn send(&mut self, method: Method) {
+        let channel = if matches!(method, Method::Connection(_)) { 0 } else { CHANNEL };
+        frame::put_method(&mut self.socket.output, channel, &method).expect("the clients send valid methods");
+    }
+
+    /// Sends a method, and waits for the next frame, which is its reply on a channel without deliveries.
+    async fn call(&mut self, method: Method) -> Result<(), Retry> {
+        self.send(method);
+        in_time(self.next_frame()).await.map(drop)
+    }
+
+    /// Fails if the broker closes the channel or the connection. This method is cancel-safe.
+    async fn next_frame(&mut self) -> Result<Frame, Retry> {
+        loop {
+            match frame::split(&mut self.socket.input, usize::MAX).expect("the broker sends valid frames") {
+                None => self.socket.exchange().await?,
+                Some((_, Frame::Method(_, Method::Connection(connection::AMQPMethod::Close(close))))) => {
+                    return Err(Retry(format!("{close:?}")));
+                }
+                Some((_, Frame::Method(_, Method::Channel(channel::AMQPMethod::Close(close))))) => {
+                    return Err(Retry(format!("{close:?}")));
+                }
+                Some((_, frame)) => return Ok(frame),
+            }
+        }
+    }
+}
+
+/// Declares the topic's queues, exchanges and bindings, as far as they are missing.
+pub(super) async fn declare(context: &Context, topic: TopicId) -> Result<(), Retry> {
+    let declare_queue = |name: &str, arguments| {
+        Method::Queue(queue::AMQPMethod::Declare(queue::Declare {
+            queue: name.into(),
+            durable: true,
+            arguments,
+            ..Default::default()
+        }))
+    };
+    let declare_exchange = |name: &str, kind: &str| {
+        Method::Exchange(exchange::AMQPMethod::Declare(exchange::Declare {
+            exchange: name.into(),
+            kind: kind.into(),
+            durable: true,
+            ..Default::default()
+        }))
+    };
+    let mut arguments = Table::default();
+    arguments.insert("x-dead-letter-exchange".into(), table::text(""));
+    arguments.insert("x-dead-letter-routing-key".into(), table::text(DEAD_LETTERS));
+    let to_queue =
+        queue::Bind { queue: QUEUE.into(), exchange: SECOND_EXCHANGE.into(), ..Default::default() };
+    let to_exchange = exchange::Bind {
+        destination: SECOND_EXCHANGE.into(),
+        source: FIRST_EXCHANGE.into(),
+        routing_key: "#".into(),
+        ..Default::default()
+    };
+    let mut connection = Connection::open(context, topic).await?;
+    for method in [
+        declare_queue(DEAD_LETTERS, Table::default()),
+        declare_queue(QUEUE, arguments),
+        declare_exchange(FIRST_EXCHANGE, "topic"),
+        declare_exchange(SECOND_EXCHANGE, "fanout"),
+        Method::Queue(queue::AMQPMethod::Bind(to_queue)),
+        Method::Exchange(exchange::AMQPMethod::Bind(to_exchange)),
+    ] {
+        connection.call(method).await?;
+    }
+    Ok(())
+}
