@@ -1,6 +1,7 @@
 //! Serves `topics why`, which explains why publishing or delivery has stalled. It combines the diagnoses of a
 //! topic's partitions with the availability of bookies, which the topic cannot see.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Extension, Json};
@@ -56,7 +57,7 @@ async fn diagnose_subscription(
 }
 
 async fn why(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     caller: &Caller,
     topic: &TopicName,
     subscription: Option<&str>,
@@ -90,11 +91,17 @@ async fn why(
 }
 
 async fn diagnose_partition(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     topic: &TopicName,
     subscription: Option<&str>,
 ) -> AdminResult<Why> {
-    let own = async { AdminResult::Ok(targets::load(service, topic).await?.why(subscription).await?) };
+    let own = async {
+        let mut why = targets::load(service, topic).await?.why(subscription).await?;
+        for monitoring in service.protocols.iter().filter_map(|protocol| protocol.monitoring()) {
+            monitoring.explain(service, topic, subscription, &mut why).await;
+        }
+        AdminResult::Ok(why)
+    };
     let Some(shortage) = bookie_shortage(service, topic).await else { return own.await };
     // The timeout is needed because, without enough bookies, the topic may fail to load or may wait for a new
     // ledger.

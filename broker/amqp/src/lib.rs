@@ -21,6 +21,7 @@ mod links;
 mod management;
 mod memory;
 mod message;
+mod monitoring;
 mod names;
 mod publication;
 mod queue;
@@ -31,6 +32,7 @@ mod topology;
 mod tunnel;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::shutdown::{Gate, Signal};
@@ -57,6 +59,8 @@ struct State {
     replies: replies::Replies,
     memory: memory::Memory,
     lease: host::MemoryLease,
+    /// Number of published messages that were routed to no queue.
+    unroutable: AtomicU64,
     /// Counts the open client connections.
     connections: Gate,
     /// Ends all tasks of this crate when the broker shuts down.

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 
 use crate::exception::{Code, Exception};
 
@@ -61,6 +61,13 @@ pub(crate) fn topic_of(namespace: &NamespaceName, queue: &str) -> Option<TopicNa
     TopicName::new(Domain::Persistent, namespace.clone(), &local).ok()
 }
 
+/// Returns the name of the queue that [`topic_of`] maps to the topic, if there is one.
+pub(crate) fn queue_of(topic: &TopicName) -> Option<String> {
+    // A plus sign stands for itself here.
+    decode(&topic.local().replace('+', "%2B"))
+        .filter(|queue| topic_of(topic.namespace(), queue).as_ref() == Some(topic))
+}
+
 /// Fails for a name or a key that a frame could not carry back to a client.
 pub(crate) fn check_short(what: &str, text: &str) -> Result<(), Exception> {
     if text.len() > usize::from(u8::MAX) || text.contains('\0') {
@@ -77,15 +84,25 @@ mod tests {
     #[test]
     fn every_queue_has_a_plain_topic_of_its_own() {
         let namespace = NamespaceName::default_namespace();
-        let names =
-            ["jobs", "a/b", "a%2Fb", "a\tb", "a-partition-0", "a-partition-0-partition-1", "__x", ".."];
+        let names = [
+            "jobs",
+            "a+b c",
+            "a/b",
+            "a%2Fb",
+            "a\tb",
+            "a-partition-0",
+            "a-partition-0-partition-1",
+            "__x",
+            "..",
+        ];
         let topics = names.map(|name| topic_of(&namespace, name).unwrap());
         assert_eq!(topics[0].local(), "jobs");
         assert_eq!(
             std::collections::BTreeSet::from_iter(topics.iter().map(TopicName::as_str)).len(),
             names.len()
         );
-        for topic in &topics {
+        for (name, topic) in names.iter().zip(&topics) {
+            assert_eq!(queue_of(topic).as_deref(), Some(*name));
             assert_eq!((topic.partition(), topic.as_str().parse().as_ref()), (None, Ok(topic)));
         }
     }

@@ -1,6 +1,7 @@
 //! Checks a message that a client publishes, routes it, and builds its entry.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use magnetar_proto_amqp::properties::{Properties, Property};
@@ -108,6 +109,9 @@ impl Host {
         }
         let key = &message.routing_key;
         let is_reply = message.exchange.is_empty() && replies::is_address(key) && self.amqp.may_reach(key);
+        if queues.is_empty() && !is_reply {
+            self.amqp.state.unroutable.fetch_add(1, Ordering::Relaxed);
+        }
         let entry = if queues.is_empty() {
             Bytes::new()
         } else {

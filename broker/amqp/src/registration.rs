@@ -13,7 +13,7 @@ use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::config::BrokerConfig;
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
-    ConnectionHandler, Greeting, HttpServices, Port, Protocol, Registration, Transport,
+    ConnectionHandler, Greeting, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
 };
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::metadata::SharedMetadata;
@@ -48,7 +48,7 @@ impl AmqpProtocol {
         AmqpProtocol { ports, state: Arc::default() }
     }
 
-    fn on(&self, service: &Arc<BrokerService>) -> Amqp {
+    pub(crate) fn on(&self, service: &Arc<BrokerService>) -> Amqp {
         Amqp { service: Arc::clone(service), state: Arc::clone(&self.state) }
     }
 }
@@ -115,6 +115,10 @@ impl Protocol for AmqpProtocol {
     }
 
     fn http(&self) -> Option<&dyn HttpServices> {
+        (self.ports != AmqpPorts::default()).then_some(self)
+    }
+
+    fn monitoring(&self) -> Option<&dyn Monitoring> {
         (self.ports != AmqpPorts::default()).then_some(self)
     }
 }

@@ -13,8 +13,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
-use magnetar_broker_topic::ConsumerUsage;
 use magnetar_broker_topic::transactions::{Decision, TransactionError};
+use magnetar_broker_topic::{ConsumerUsage, Why};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
@@ -68,6 +68,34 @@ pub trait Protocol: Send + Sync {
     fn http(&self) -> Option<&dyn HttpServices> {
         None
     }
+
+    /// Returns what the protocol adds to `topics why` and to the metrics, if it adds anything and is turned on.
+    fn monitoring(&self) -> Option<&dyn Monitoring> {
+        None
+    }
+}
+
+/// Describes the state that a protocol keeps on top of this broker's topics. No method may load a topic.
+pub trait Monitoring: Send + Sync {
+    /// Corrects or completes a topic's own diagnosis of a subscription, or of publishing if `subscription` is `None`.
+    fn explain<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        topic: &'a TopicName,
+        subscription: Option<&'a str>,
+        why: &'a mut Why,
+    ) -> BoxFuture<'a, ()>;
+
+    fn metrics<'a>(&'a self, service: &'a Arc<BrokerService>) -> BoxFuture<'a, Vec<Metric>>;
+}
+
+/// A metric with its current values. It is a counter if its name ends with `_total`, and otherwise a gauge.
+#[derive(Clone, Debug)]
+pub struct Metric {
+    pub name: &'static str,
+    pub help: &'static str,
+    /// Each value with its labels.
+    pub values: Vec<(Vec<(&'static str, String)>, u64)>,
 }
 
 /// The services that a protocol offers on the broker's HTTP ports.

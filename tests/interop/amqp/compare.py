@@ -3,6 +3,7 @@
 Usage: compare.py URL URL [FIRST_SEED [SEEDS]]. One URL is usually that of a RabbitMQ.
 """
 
+import contextlib
 import random
 import sys
 import uuid
@@ -77,6 +78,9 @@ def run(url: str, seed: int, prefix: str) -> Iterator[tuple[str, object]]:
                 result = error.reply_code
             except (pika.exceptions.UnroutableError, pika.exceptions.NackError) as error:
                 result = type(error).__name__
+            # Pika raises a channel's error a second time.
+            with contextlib.suppress(pika.exceptions.ChannelClosedByBroker):
+                connection.process_data_events()
             # No reply says that a broker has finished its deliveries.
             connection.sleep(0.02 if channel.is_closed or channel.consumer_tags else 0)
             yield text, (result, sorted(deliveries, key=lambda delivery: delivery[0]))

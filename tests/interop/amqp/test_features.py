@@ -136,6 +136,37 @@ class Features(Case):
         api(on, "PUT", "vhosts/shop")
         wait_for(lambda: api(on, "GET", "definitions/shop")["exchanges"] == [])
 
+    def test_queues_and_bindings_are_in_the_console_the_diagnosis_and_the_metrics(self):
+        on, ch = self.start()
+        odd = '<b>"\\'
+        for queue in ("jobs", odd):
+            ch.queue_declare(queue, durable=True)
+        self.assertIn("has no binding", on.admin("topics why jobs")["because"])
+        ch.exchange_declare("work", "topic")
+        ch.queue_bind("jobs", "work", "eu.#")
+        self.assertIn('is bound to "work"', on.admin("topics why jobs")["because"])
+        self.send(ch, "eu.north", range(30), "work")
+        self.send(ch, "lost", "x", "work")
+        diagnosis = "/admin/v2/persistent/public/default/jobs/subscription/amqp/why"
+        self.assertIn("has no consumer; ready messages: 30,", on.text(diagnosis))
+        ch.basic_qos(prefetch_count=2)
+        Inbox(ch, "jobs").bodies(2)
+        self.assertIn("higher prefetch; ready messages: 28, unacknowledged: 2", on.text(diagnosis))
+        metrics = on.text("/metrics/").splitlines()
+        for line in (
+            'rabbitmq_queue_messages_ready{vhost="/",queue="jobs"} 28',
+            'rabbitmq_queue_messages_unacked{vhost="/",queue="jobs"} 2',
+            'rabbitmq_queue_messages_published_total{vhost="/",queue="jobs"} 30',
+            r'rabbitmq_queue_consumers{vhost="/",queue="<b>\"\\"} 0',
+            'magnetar_amqp_bindings{vhost="/"} 1',
+            "magnetar_amqp_unroutable_messages_total{} 1",
+        ):
+            self.assertIn(line, metrics)
+        page = on.text("/console/queues")
+        for part in ("<td>28</td><td>2</td><td>1</td>", "<code>eu.#</code> → queue jobs", "&lt;b&gt;"):
+            self.assertIn(part, page)
+        self.assertNotIn("jobs", on.text("/console/queues?match=%3Cb"))
+
     def test_each_method_needs_its_permission(self):
         on = self.enterContext(Stage())
         on.secured("--amqp-port 0")

@@ -12,9 +12,10 @@ use super::visit::{PageError, PageRequest};
 
 pub(super) type Content = Result<Markup, PageError>;
 
-const SECTIONS: [(&str, &str); 5] = [
+const SECTIONS: [(&str, &str); 6] = [
     ("", "Overview"),
     ("topics", "Topics"),
+    ("queues", "Queues"),
     ("dead-letters", "Dead letters"),
     ("cluster", "Cluster"),
     ("tenants", "Tenants"),

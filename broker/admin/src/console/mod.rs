@@ -13,6 +13,7 @@ mod layout;
 mod message;
 mod messages;
 mod parts;
+mod queues;
 mod schema;
 mod settings;
 mod timeline;
@@ -44,6 +45,7 @@ pub fn beside(rest: Router) -> Router {
         .route("/console/tenants", page("Tenants", cluster::tenants))
         .route("/console/topics", page("Topics", topics::all))
         .route("/console/dead-letters", page("Dead letters", topics::dead_letter_topics))
+        .route("/console/queues", page("Queues", queues::all))
         .route("/console/topic", page("Topics", topic::show))
         .route("/console/schema", page("Topics", schema::show))
         .route("/console/settings", page("Topics", settings::show))

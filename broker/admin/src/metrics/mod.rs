@@ -9,6 +9,7 @@ mod health;
 mod kafka;
 mod lines;
 mod object_stores;
+mod protocols;
 mod transactions;
 
 use std::collections::HashSet;
@@ -125,6 +126,7 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     if service.config.kafka.is_some() {
         kafka::register(&mut registry, service, &topics).await;
     }
+    protocols::register(&mut registry, service).await;
     register_broker(&mut registry, service).await;
     let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
     for (topic, figures) in service.unloaded.figures() {

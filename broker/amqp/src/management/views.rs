@@ -130,7 +130,8 @@ impl Call {
         let counts = asked.ok_or_else(|| links::timed_out(found))??.counts();
         let mut described = queue(found);
         let state = json!({
-            "state": "running", "exclusive": found.record.exclusive_to.is_some(), "consumers": counts.consumers,
+            "topic": found.is_stored().then(|| found.topic.as_str()),
+        "state": "running", "exclusive": found.record.exclusive_to.is_some(), "consumers": counts.consumers,
             "messages": counts.ready + counts.unacknowledged, "messages_ready": counts.ready,
             "messages_unacknowledged": counts.unacknowledged,
             "message_stats": { "publish": counts.published, "publish_details": { "rate": counts.published_per_second } },

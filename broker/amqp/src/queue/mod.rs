@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::contract::*;
 use crate::Amqp;
@@ -36,6 +36,8 @@ enum Input {
     Leave(ClientId),
     /// The queue's record no longer exists.
     RecordDeleted,
+    /// Asks for the counts. Unlike a client's request, it does not keep an idle queue loaded.
+    Report(oneshot::Sender<Counts>),
 }
 
 /// The queues that run on this broker.
@@ -72,7 +74,14 @@ impl Registry {
         }
     }
 
-    fn is_running(&self, queue: &Queue) -> bool {
+    /// Returns the counts of a queue, or `None` if it does not run on this broker.
+    pub(crate) async fn report(&self, queue: &Queue) -> Option<Counts> {
+        let (reply, counts) = oneshot::channel();
+        self.inboxes.lock().get(&(queue.namespace().clone(), queue.id()))?.send(Input::Report(reply)).ok()?;
+        counts.await.ok()
+    }
+
+    pub(crate) fn is_running(&self, queue: &Queue) -> bool {
         self.inboxes.lock().contains_key(&(queue.namespace().clone(), queue.id()))
     }
 

@@ -167,11 +167,7 @@ impl Task {
         let now = self.amqp.service.clock.now();
         let can_read = self.wanted() > 0;
         let has_head = self.messages.ready().messages > 0 && self.queue.settings.priority_max == 0;
-        let Some(log) = &mut self.log else { return Ok(Some(Depth { entries: 0, last: None })) };
-        let Some(reader) = &mut log.reader else {
-            let bounds = *log.topic.index().await?.borrow();
-            return Ok(Some(Depth { entries: bounds.end - bounds.start, last: None }));
-        };
+        let Some(reader) = self.reader() else { return self.unread().await.map(Some) };
         let is_over = |waiting: Waiting, has_arrived: bool| match open.request {
             Request::Purge if open.purged.is_some() => has_arrived || !can_read,
             Request::Get => has_arrived || has_head || !can_read || now >= waiting.since + GET_TIMEOUT,
@@ -189,6 +185,21 @@ impl Task {
         }
         open.waiting = Some(Waiting { recount_at: now + RECOUNT_INTERVAL, ..waiting });
         Ok(None)
+    }
+
+    /// Returns the part of the backlog that is not in memory. For a stream, that is its whole log.
+    async fn unread(&mut self) -> Result<Depth, TopicError> {
+        let Some(log) = &mut self.log else { return Ok(Depth { entries: 0, last: None }) };
+        let Some(reader) = &mut log.reader else {
+            let bounds = *log.topic.index().await?.borrow();
+            return Ok(Depth { entries: bounds.end - bounds.start, last: None });
+        };
+        reader.unread().await
+    }
+
+    pub(super) async fn current_counts(&mut self) -> Result<Counts, TopicError> {
+        let unread = self.unread().await?;
+        Ok(self.counts(unread.entries))
     }
 
     fn counts(&mut self, unread: u64) -> Counts {

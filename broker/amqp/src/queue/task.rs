@@ -286,6 +286,7 @@ impl Task {
                 }
             }
             Input::RecordDeleted => return Err(Closed::Missing),
+            Input::Report(reply) => _ = reply.send(Box::pin(self.current_counts()).await?),
             Input::Command(id, command) => self.on_command(id, command).await?,
         }
         Ok(())

@@ -82,6 +82,11 @@ impl Topology {
             .collect()
     }
 
+    /// Returns the namespaces that have records.
+    pub(crate) fn namespaces(&self) -> Vec<NamespaceName> {
+        self.index.read().hosts.keys().cloned().collect()
+    }
+
     /// Reads a record again. On success, the copy has every change that was complete before the call.
     pub(crate) async fn refresh(&self, key: String) -> Result<(), Exception> {
         let (reply, result) = oneshot::channel();

@@ -17,4 +17,4 @@ pub(crate) use self::records::{
     Binding, Destination, Exchange, ExchangeKind, ExchangeRecord, Home, Queue, QueueRecord, Record,
     exchange_key, queue_key,
 };
-pub(crate) use self::routing::Route;
+pub(crate) use self::routing::{Route, VirtualHost};
