@@ -12,6 +12,10 @@ use super::copies::{CopyState, Stage};
 use super::definitions::{Definitions, namespaces};
 use super::job::{BackupError, CONCURRENCY, Job, log_env};
 use super::peers::{PeerRequest, call_owner};
+use crate::namespace::scalable_topic_of;
+
+/// Maximum number of times that the segments of one scalable topic are copied.
+const ROUNDS_MAX: usize = 20;
 
 /// Backs up one namespace, or all of them.
 pub async fn create(job: &Job, namespace: Option<NamespaceName>) -> Result<Manifest, BackupError> {
@@ -27,11 +31,7 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
     // The offsets are read before the topics, so that none is ahead of its topic.
     let groups = export_groups(job, only).await?;
     let mut topics = Topics::default();
-    topics.copy_new(job, &id, only).await?;
-    // A scalable topic may have got new segments meanwhile, which would be empty after a restore.
-    topics.copy_new(job, &id, only).await?;
-    // The definitions are read last, so that they have the schema of every message.
-    let definitions = job.retrying(|| Definitions::read(service, only)).await?;
+    let definitions = topics.copy_all(job, &id, only).await?;
     let ledgers = log_env(service)?.ledgers;
     let next_id = job.retrying(|| async { ledgers.reserve_id().await.map_err(BackupError::failed) }).await?;
     let progress = *job.progress.lock();
@@ -47,7 +47,8 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
         new_bytes: progress.new_bytes,
         ledger_ids_below: next_id.0,
     };
-    let contents = Contents { definitions, groups, topics: topics.copied };
+    let topics = topics.copied.into_iter().map(|(number, topic)| (number, topic.to_string())).collect();
+    let contents = Contents { definitions, groups, topics };
     let names = (contents_name(&id), format!("{MANIFESTS}{id}"));
     job.retrying(|| job.write_json(&names.0, &contents)).await?;
     job.retrying(|| job.write_json(&names.1, &manifest)).await?;
@@ -63,11 +64,44 @@ fn new_id(started_ms: u64, random: u16) -> String {
 #[derive(Default)]
 struct Topics {
     listed: BTreeSet<TopicName>,
-    /// The names of the copied topics, by the number of their image.
-    copied: BTreeMap<usize, String>,
+    /// The copied topics, by the number of their image.
+    copied: BTreeMap<usize, TopicName>,
+    /// The number of the next image.
+    next_image: usize,
 }
 
 impl Topics {
+    /// Copies all topics, and returns the definitions that belong to the copies.
+    ///
+    /// The segments of a scalable topic fit its layout only if that has not changed while they were copied. They are
+    /// therefore copied again until it has stayed the same.
+    async fn copy_all(
+        &mut self,
+        job: &Job,
+        id: &str,
+        only: Option<&NamespaceName>,
+    ) -> Result<Definitions, BackupError> {
+        let read = || job.retrying(|| Definitions::read(&job.service, only));
+        let mut before = read().await?;
+        for _ in 0..ROUNDS_MAX {
+            self.copy_new(job, id, only).await?;
+            // The definitions are read last, so that they have the schema of every message.
+            let after = read().await?;
+            let changed =
+                after.records.iter().filter(|(key, record)| before.records.get(*key) != Some(record));
+            let reshaped = BTreeSet::from_iter(changed.filter_map(|(key, _)| scalable_topic_of(key)));
+            if reshaped.is_empty() {
+                return Ok(after);
+            }
+            self.listed.retain(|topic| !reshaped.contains(&topic.scalable()));
+            self.copied.retain(|_, topic| self.listed.contains(topic));
+            before = after;
+        }
+        Err(BackupError::Refused(format!(
+            "scalable topics were split or merged during each of {ROUNDS_MAX} attempts to copy them; retry later"
+        )))
+    }
+
     /// Copies the topics that have not been listed yet.
     async fn copy_new(
         &mut self,
@@ -75,18 +109,19 @@ impl Topics {
         id: &str,
         only: Option<&NamespaceName>,
     ) -> Result<(), BackupError> {
-        let (service, first, mut new) = (&job.service, self.listed.len(), Vec::new());
+        let (service, first, mut new) = (&job.service, self.next_image, Vec::new());
         for namespace in job.retrying(|| namespaces(service, only)).await? {
             let stored =
                 job.retrying(|| async { Ok(service.store.stored_topics(&namespace).await?) }).await?;
             new.extend(stored.into_iter().filter(|topic| self.listed.insert(topic.clone())));
         }
-        job.progress.lock().topics = self.listed.len() as u64;
+        self.next_image += new.len();
+        job.progress.lock().topics = self.next_image as u64;
         let copy = |(number, topic): (usize, TopicName)| async move {
             let exists = copy_topic(job, &topic, &image_name(id, number))
                 .await
                 .map_err(|error| error.about(&topic))?;
-            Ok::<_, BackupError>(exists.then(|| (number, topic.to_string())))
+            Ok::<_, BackupError>(exists.then_some((number, topic)))
         };
         let copied: Vec<_> =
             stream::iter((first..).zip(new)).map(copy).buffer_unordered(CONCURRENCY).try_collect().await?;
