@@ -62,8 +62,10 @@ impl Java {
         let (port, _) = process::free_ports()?;
         fs::create_dir_all(dir)?;
         let conf = dir.join("bookie.conf");
+        // By default, the bookie becomes read-only on a disk that is 95% full, however much space that leaves.
         let settings = format!(
             "metadataServiceUri={}\nbookiePort={port}\nallowLoopback=true\nadvertisedAddress=127.0.0.1\n\
+             diskUsageThreshold=0.999\ndiskUsageWarnThreshold=0.999\ndiskUsageLwmThreshold=0.999\n\
              journalDirectories={1}/journal\nledgerDirectories={1}/ledgers\njournalPreAllocSizeMB=4\n{more}",
             self.metadata,
             dir.display()

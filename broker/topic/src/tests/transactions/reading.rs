@@ -106,7 +106,14 @@ async fn an_aborted_entry_stays_hidden_while_a_cache_outlives_its_ledger() {
     until("the first ledger is deleted", async || {
         stage.world.clock.advance(Duration::from_secs(1));
         stage.topic.trim().await.unwrap();
-        stage.topic.read(aborted).await.unwrap().is_none()
+        stage
+            .topic
+            .internal_stats()
+            .await
+            .unwrap()
+            .ledgers
+            .iter()
+            .all(|ledger| ledger.ledger_id != aborted.ledger_id.0 as i64)
     })
     .await;
     // The next snapshot forgets the aborted entries that no reader can reach.
