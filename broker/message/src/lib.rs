@@ -1,5 +1,5 @@
-//! Provides entries as values, their conversion between the Pulsar and Kafka formats, compression and
-//! schemas.
+//! Provides entries as values, their conversion between the Pulsar and Kafka formats, compression,
+//! schemas and selectors.
 //!
 //! The topic crate, the protocol handlers and the admin API call this crate. It must never depend on topics,
 //! storage or connections.
@@ -15,6 +15,7 @@ pub mod expansion;
 pub mod keyed;
 pub mod marker;
 pub mod schemas;
+pub mod selector;
 
 pub use conversion::Form;
 pub use entry::{Entry, Format};

@@ -1,0 +1,64 @@
+//! Supplies a selector with the properties of a message in Pulsar's format.
+
+use std::borrow::Cow;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use magnetar_proto::pulsar::api::{KeyValue, SingleMessageMetadata};
+
+use super::{Dialect, Selector, Value};
+
+/// The suffix of the property in which the JMS client states the type of another property.
+const TYPE_SUFFIX: &str = "_jsmtype";
+const DEFAULT_PRIORITY: i64 = 4;
+
+/// Returns a property. Of several with the same name, the last one counts.
+pub fn find<'a>(properties: &'a [KeyValue], name: &str) -> Option<&'a str> {
+    properties.iter().rev().find(|property| property.key == name).map(|property| &*property.value)
+}
+
+impl Selector {
+    /// Returns whether the selector selects a message.
+    pub fn selects(&self, message: &SingleMessageMetadata) -> bool {
+        match self.dialect {
+            Dialect::Text => self.matches(|name| find(&message.properties, name).map(text)),
+            Dialect::Jms => self.matches(|name| jms_value(message, name)),
+        }
+    }
+}
+
+fn text(text: &str) -> Value<'_> {
+    Value::Text(Cow::Borrowed(text))
+}
+
+/// Returns a header or a property as the `pulsar-jms` client stores it.
+fn jms_value<'a>(message: &'a SingleMessageMetadata, name: &str) -> Option<Value<'a>> {
+    let property = |name| find(&message.properties, name);
+    let integer = |name, default| {
+        Some(Value::Integer(property(name).and_then(|text| text.parse().ok()).unwrap_or(default)))
+    };
+    match name {
+        "JMSMessageID" => property("JMSMessageId").map(text),
+        "JMSCorrelationID" => {
+            let bytes = BASE64_STANDARD.decode(property(name)?).ok()?;
+            Some(Value::Text(String::from_utf8_lossy(&bytes).into_owned().into()))
+        }
+        "JMSTimestamp" => Some(Value::Integer(message.event_time().cast_signed())),
+        "JMSPriority" => integer(name, DEFAULT_PRIORITY),
+        "JMSExpiration" | "JMSXGroupSeq" => integer(name, 0),
+        "JMSDeliveryMode" => {
+            Some(text(if property(name) == Some("1") { "NON_PERSISTENT" } else { "PERSISTENT" }))
+        }
+        "JMSXGroupID" => message.partition_key.as_deref().map(text),
+        _ => {
+            let value = property(name)?;
+            let is_type = |property: &&KeyValue| property.key.strip_suffix(TYPE_SUFFIX) == Some(name);
+            match message.properties.iter().rev().find(is_type).map(|property| &*property.value) {
+                Some("boolean") => Some(Value::Boolean(value.eq_ignore_ascii_case("true"))),
+                Some("byte" | "short" | "int" | "long") => value.parse().ok().map(Value::Integer),
+                Some("float") => value.parse::<f32>().ok().map(|number| Value::Float(number.into())),
+                Some("double") => value.parse().ok().map(Value::Float),
+                _ => Some(text(value)),
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Splits a selector into tokens.
+
+use super::SelectorError;
+
+const SYMBOLS: [&str; 13] = ["<>", "<=", ">=", "=", "<", ">", "+", "-", "*", "/", "(", ")", ","];
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Token<'a> {
+    /// A keyword or the name of a property.
+    Word(&'a str),
+    Symbol(&'static str),
+    Text(String),
+    /// A number has no sign, so the lowest integer needs one more bit.
+    Integer(u64),
+    Float(f64),
+}
+
+/// Returns the error for the byte offset `at`.
+pub(super) fn error(selector: &str, at: usize, reason: impl Into<String>) -> SelectorError {
+    SelectorError { reason: reason.into(), at: selector[..at].chars().count() + 1 }
+}
+
+/// Returns the tokens with their byte offsets.
+pub(super) fn split(selector: &str) -> Result<Vec<(usize, Token<'_>)>, SelectorError> {
+    let mut tokens = Vec::new();
+    let mut rest = selector.trim_start();
+    while let Some(first) = rest.chars().next() {
+        let at = selector.len() - rest.len();
+        let is_number =
+            rest.strip_prefix('.').unwrap_or(rest).starts_with(|next: char| next.is_ascii_digit());
+        let (token, length) = if first == '\'' {
+            text(rest).ok_or_else(|| error(selector, at, "the text has no closing quotation mark"))?
+        } else if is_number {
+            number(rest).ok_or_else(|| error(selector, at, "the number is malformed or too large"))?
+        } else if first.is_alphabetic() || matches!(first, '_' | '$') {
+            let length = rest
+                .find(|next: char| !next.is_alphanumeric() && !matches!(next, '_' | '$'))
+                .unwrap_or(rest.len());
+            (Token::Word(&rest[..length]), length)
+        } else if let Some(symbol) = SYMBOLS.into_iter().find(|symbol| rest.starts_with(symbol)) {
+            (Token::Symbol(symbol), symbol.len())
+        } else {
+            let hint = match first {
+                '"' => "; write text in single quotation marks",
+                '!' => "; write <> for unequal",
+                _ => "",
+            };
+            return Err(error(selector, at, format!("{first:?} is not allowed{hint}")));
+        };
+        tokens.push((at, token));
+        rest = rest[length..].trim_start();
+    }
+    Ok(tokens)
+}
+
+/// Reads a quoted text, in which two quotation marks stand for one.
+fn text(input: &str) -> Option<(Token<'static>, usize)> {
+    let (mut text, mut rest) = (String::new(), &input[1..]);
+    loop {
+        let (part, after) = rest.split_once('\'')?;
+        text.push_str(part);
+        let Some(more) = after.strip_prefix('\'') else {
+            return Some((Token::Text(text), input.len() - after.len()));
+        };
+        text.push('\'');
+        rest = more;
+    }
+}
+
+/// Reads one of Java's numeric literals.
+fn number(input: &str) -> Option<(Token<'static>, usize)> {
+    let hexadecimal = input.starts_with("0x") || input.starts_with("0X");
+    let is_part = |(at, byte): &(usize, u8)| {
+        let is_exponent_sign =
+            matches!(byte, b'+' | b'-') && !hexadecimal && input[..*at].ends_with(['e', 'E']);
+        byte.is_ascii_alphanumeric() || *byte == b'.' || is_exponent_sign
+    };
+    let length = input.bytes().enumerate().take_while(is_part).count();
+    let literal = &input[..length];
+    let digits = literal.strip_suffix(['l', 'L']).unwrap_or(literal);
+    let token = if hexadecimal {
+        Token::Integer(u64::from_str_radix(&digits[2..], 16).ok()?)
+    } else if digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        Token::Integer(u64::from_str_radix(digits, if digits.starts_with('0') { 8 } else { 10 }).ok()?)
+    } else if let Some(single) = literal.strip_suffix(['f', 'F']) {
+        Token::Float(single.parse::<f32>().ok().filter(|number| number.is_finite())?.into())
+    } else {
+        Token::Float(
+            literal
+                .strip_suffix(['d', 'D'])
+                .unwrap_or(literal)
+                .parse::<f64>()
+                .ok()
+                .filter(|number| number.is_finite())?,
+        )
+    };
+    Some((token, length))
+}
