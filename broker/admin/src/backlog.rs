@@ -1,9 +1,7 @@
 //! Analyzes a subscription's backlog: counts its messages and those that entry filters would reject.
 
-use std::sync::Arc;
-
 use axum::Json;
-use magnetar_broker_topic::{PeekedEntry, is_filtered};
+use magnetar_broker_topic::{PeekedEntry, SubscriptionFilters};
 use serde::Serialize;
 
 use super::error::AdminResult;
@@ -40,9 +38,10 @@ pub(super) async fn analyze(
     body: Body,
 ) -> AdminResult<Json<Analysis>> {
     let handle = targets::load(&service, &topic).await?;
-    let arguments = Arc::new(handle.subscription_properties(&name, None).await?);
+    let properties = handle.subscription_properties(&name, None).await?;
     let converter = handle.converter().await?;
-    let is_on = service.policies.of(&topic).await?.filter_by_properties;
+    let filters =
+        SubscriptionFilters::new(&properties, service.policies.of(&topic).await?.filter_by_properties);
     let mut backlog = handle.backlog(&name).await?;
     if let Some(id) = body.optional_json::<MessageId>()?
         && let Some((first, _)) = id.entry()?
@@ -59,7 +58,7 @@ pub(super) async fn analyze(
             if analysis.entries >= ENTRIES_MAX {
                 return Ok(Json(Analysis { aborted: true, ..analysis }));
             }
-            let is_rejected = is_on && is_filtered(&converter, &arguments, &entry).await?;
+            let is_rejected = filters.reject(&converter, &entry).await?;
             analysis.add(&entry, is_rejected)?;
         }
     }

@@ -46,8 +46,8 @@ async fn open_tunnel(service: Service, request: Request) -> AdminResult<Response
 
 /// Serves a path for which the admin API has no route.
 pub(super) async fn fallback(service: Service, request: Request) -> AdminResult<Response> {
-    let mut apis = service.protocols.iter().filter_map(|protocol| protocol.http());
-    let Some(api) = apis.find(|api| request.uri().path().starts_with(api.api_prefix())) else {
+    let mut apis = service.protocols.iter().filter_map(|protocol| protocol.http()?.api());
+    let Some(api) = apis.find(|api| request.uri().path().starts_with(api.prefix())) else {
         return Err(AdminError::not_found("this admin API path")
             .with_hint("admin API paths begin with /admin/v2/, and the console is at /console/"));
     };
@@ -59,5 +59,5 @@ pub(super) async fn fallback(service: Service, request: Request) -> AdminResult<
             format!("the body is larger than {BODY_BYTES_MAX} bytes"),
         )
     })?;
-    Ok(api.serve_api(&service, caller, Request::from_parts(head, body)).await)
+    Ok(api.serve(&service, caller, Request::from_parts(head, body)).await)
 }

@@ -27,7 +27,7 @@ mod publication;
 mod queue;
 mod registration;
 mod replies;
-mod socket;
+
 mod topology;
 mod tunnel;
 

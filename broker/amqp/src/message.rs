@@ -23,6 +23,9 @@ const KEY_HEADER: &str = "x-key";
 /// The header that marks a body that is not the whole, readable message. Its value is the reason.
 const UNDECODED_HEADER: &str = "x-undecoded";
 
+/// The header that marks a message with properties that did not fit.
+const OMITTED_HEADER: &str = "x-properties-omitted";
+
 /// Maximum size of the headers that are made from another protocol's properties. They must fit in one frame.
 const FOREIGN_HEADER_BYTES_MAX: usize = 100 << 10;
 
@@ -160,7 +163,9 @@ fn foreign(single: SingleMessageMetadata, body: Bytes, queue: &str, undecoded: O
     let mut bytes = 0;
     for KeyValue { key, value } in reason.into_iter().chain(key).chain(single.properties) {
         let cost = key.len() + value.len() + 6;
-        if bytes + cost <= FOREIGN_HEADER_BYTES_MAX {
+        if bytes + cost > FOREIGN_HEADER_BYTES_MAX {
+            headers.insert(OMITTED_HEADER.into(), Value::Boolean(true));
+        } else {
             bytes += cost;
             headers.insert(ShortString::truncated(key.replace('\0', " ")), table::text(&value));
         }
@@ -170,7 +175,7 @@ fn foreign(single: SingleMessageMetadata, body: Bytes, queue: &str, undecoded: O
     if let Some(event_ms) = single.event_time.filter(|ms| *ms > 0) {
         properties.set_number(Property::Timestamp, event_ms / 1_000);
     }
-    if bytes > 0 {
+    if !headers.inner().is_empty() {
         properties.set_headers(&headers).expect("the headers are flat, and their names have no zero byte");
     }
     Message { exchange: String::new(), routing_key: queue.to_owned(), properties: properties.encode(), body }

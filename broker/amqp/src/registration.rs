@@ -13,7 +13,7 @@ use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::config::BrokerConfig;
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
-    ConnectionHandler, Greeting, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
+    ConnectionHandler, Greeting, HttpApi, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
 };
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::metadata::SharedMetadata;
@@ -139,11 +139,17 @@ impl HttpServices for AmqpProtocol {
         tunnel::serve(self.on(service), stream).boxed()
     }
 
-    fn api_prefix(&self) -> &'static str {
+    fn api(&self) -> Option<&dyn HttpApi> {
+        Some(self)
+    }
+}
+
+impl HttpApi for AmqpProtocol {
+    fn prefix(&self) -> &'static str {
         management::PREFIX
     }
 
-    fn serve_api(
+    fn serve(
         &self,
         service: &Arc<BrokerService>,
         caller: Caller,

@@ -103,11 +103,18 @@ pub trait HttpServices: Send + Sync {
     /// Serves a stream from [`BrokerService::open_tunnel`] until it ends. The other side is a superuser.
     fn serve_tunnel(&self, service: &Arc<BrokerService>, stream: Stream) -> BoxFuture<'static, ()>;
 
-    /// Returns the prefix of the paths of the protocol's own HTTP API, such as `/api/`.
-    fn api_prefix(&self) -> &'static str;
+    /// Returns the protocol's own HTTP API, if it has one.
+    fn api(&self) -> Option<&dyn HttpApi> {
+        None
+    }
+}
 
-    /// Serves a request below [`Self::api_prefix`]. The caller has logged in, and the protocol checks its permissions.
-    fn serve_api(
+pub trait HttpApi: Send + Sync {
+    /// Returns the prefix of the API's paths, such as `/api/`.
+    fn prefix(&self) -> &'static str;
+
+    /// Serves a request below [`Self::prefix`]. The caller has logged in, and the protocol checks its permissions.
+    fn serve(
         &self,
         service: &Arc<BrokerService>,
         caller: Caller,
@@ -129,6 +136,8 @@ pub enum Transport {
     Tls,
     /// TLS, and QUIC on the UDP port of the same number. Each QUIC stream is served like a TCP connection.
     TlsAndQuic,
+    /// TLS that agrees on HTTP/2 with a client that asks for it, as gRPC clients do.
+    TlsWithHttp2,
 }
 
 /// The result of [`Protocol::register`].

@@ -46,7 +46,9 @@ fn configured_port(config: &BrokerConfig, transport: Transport) -> Option<&Kafka
     let kafka = config.kafka.as_ref()?;
     match transport {
         Transport::Plain => kafka.port.as_ref(),
-        Transport::Tls | Transport::TlsAndQuic => config.tls.as_ref().and(kafka.tls_port.as_ref()),
+        Transport::Tls | Transport::TlsAndQuic | Transport::TlsWithHttp2 => {
+            config.tls.as_ref().and(kafka.tls_port.as_ref())
+        }
     }
 }
 

@@ -20,6 +20,8 @@ mod wrong_port;
 
 #[doc(hidden)]
 pub use magnetar_broker_amqp::AmqpPorts;
+#[doc(hidden)]
+pub use magnetar_broker_rocketmq::{AccessKeys, RocketMqSettings};
 pub use start::{Additions, Broker, StartError};
 
 #[expect(deprecated, reason = "re-exports deprecated items at their released paths")]

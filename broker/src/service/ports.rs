@@ -91,8 +91,15 @@ impl Binder<'_> {
         for Port { number, transport } in ports {
             let listener = self.network.bind_for(SocketAddr::new(self.config.bind, number), peers).await?;
             let address = listener.local_addr();
-            let tls = (transport != Transport::Plain)
-                .then(|| self.tls.clone().expect("a protocol asks for a TLS port only if TLS is configured"));
+            let tls = match transport {
+                Transport::Plain => None,
+                Transport::Tls | Transport::TlsAndQuic => self.tls.clone(),
+                Transport::TlsWithHttp2 => tls_server(self.config, Some(b"h2"))?,
+            };
+            assert!(
+                tls.is_some() || transport == Transport::Plain,
+                "a protocol asks for a TLS port only if TLS is configured"
+            );
             let mut quic = None;
             if transport == Transport::TlsAndQuic
                 && let Some(server) = tls_server(self.config, Some(quic::PROTOCOL))?

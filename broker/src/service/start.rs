@@ -23,6 +23,7 @@ use magnetar_broker_core::{controller, unloaded};
 use magnetar_broker_kafka::KafkaProtocol;
 use magnetar_broker_log::managed_ledger::MlEnv;
 use magnetar_broker_log::offload::Tier;
+use magnetar_broker_rocketmq::{RocketMqProtocol, RocketMqSettings};
 use magnetar_broker_topic::policies::PolicySource;
 use magnetar_broker_topic::{
     ProducerNames, ResourceGroups, StoreElsewhere, TailBudget, TopicEnv, TopicLimits,
@@ -97,6 +98,7 @@ pub struct Additions {
     /// The object stores for offloading and backups.
     pub tier: Option<Arc<Tier>>,
     pub amqp: AmqpPorts,
+    pub rocketmq: RocketMqSettings,
 }
 
 /// A running broker. Dropping it leaves its tasks running; call [`Broker::shutdown`] to stop them.
@@ -136,14 +138,14 @@ impl Broker {
         environment: Environment,
         additions: Additions,
     ) -> Result<Broker, StartError> {
-        let Additions { tier, amqp } = additions;
+        let Additions { tier, amqp, rocketmq } = additions;
         let authenticator = config
             .auth
             .clone()
             .map(|auth| Authenticator::load(auth, Arc::clone(&environment.clock)))
             .transpose()?;
         let peer_tls = config.peer_tls.clone().map(TlsClient::load).transpose()?;
-        let protocols = protocols::all(amqp);
+        let protocols = protocols::all(amqp, rocketmq);
         let ports = Ports::bind(&config, &protocols, &*environment.network).await?;
         let broker_addr = ports.of_pulsar()[0].listener.local_addr();
         let http_addr = ports.http[0].listener.local_addr();
@@ -277,6 +279,12 @@ impl Broker {
     #[doc(hidden)]
     pub fn amqp_addresses(&self) -> [Option<String>; 2] {
         self.addresses_of(AmqpProtocol::NAME)
+    }
+
+    /// Returns the `host:port` that is advertised to RocketMQ clients, without TLS and with TLS.
+    #[doc(hidden)]
+    pub fn rocketmq_addresses(&self) -> [Option<String>; 2] {
+        self.addresses_of(RocketMqProtocol::NAME)
     }
 
     fn addresses_of(&self, protocol: &str) -> [Option<String>; 2] {

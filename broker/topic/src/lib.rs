@@ -94,20 +94,24 @@ pub use why::Why;
 /// Name of the cursor that stores the producers' sequence ids for deduplication.
 pub const DEDUPLICATION_CURSOR: &str = publishing::DEDUPLICATION_CURSOR;
 
-/// Returns whether the entry filter would reject the entry for a subscription with these properties.
-pub async fn is_filtered(
-    converter: &Converter,
-    properties: &std::sync::Arc<std::collections::BTreeMap<String, String>>,
-    entry: &PeekedEntry,
-) -> Result<bool, TopicError> {
-    if !subscription::filters(properties) {
-        return Ok(false);
+/// The filters in a subscription's properties.
+#[derive(Clone)]
+pub struct SubscriptionFilters(Option<std::sync::Arc<subscription::Filters>>);
+
+impl SubscriptionFilters {
+    /// `has_entry_filter` says whether the topic has the `properties` entry filter.
+    pub fn new(properties: &std::collections::BTreeMap<String, String>, has_entry_filter: bool) -> Self {
+        Self(subscription::Filters::new(properties, has_entry_filter, Vec::new()).map(std::sync::Arc::new))
     }
-    let properties = std::sync::Arc::clone(properties);
-    let rejects = move |bytes: &bytes::Bytes, expansion: &mut magnetar_broker_message::Expansion| {
-        subscription::rejects(&properties, bytes, expansion)
-    };
-    converter.run(entry.headers_and_payload.clone(), rejects).await
+
+    /// Returns whether the subscription wants none of the entry's messages.
+    pub async fn reject(&self, converter: &Converter, entry: &PeekedEntry) -> Result<bool, TopicError> {
+        let Some(filters) = self.0.clone() else { return Ok(false) };
+        let rejects = move |bytes: &bytes::Bytes, expansion: &mut magnetar_broker_message::Expansion| {
+            filters.judge(bytes, expansion).is_rejected
+        };
+        converter.run(entry.headers_and_payload.clone(), rejects).await
+    }
 }
 
 /// Returns whether the name belongs to an internal cursor (compaction, deduplication or transactions) and not to a

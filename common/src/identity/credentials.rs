@@ -55,7 +55,15 @@ impl Credentials {
         let (scheme, data) = value.split_once(' ').unwrap_or((&value, ""));
         match scheme.to_ascii_lowercase().as_str() {
             "bearer" => Self::Token(data.trim().to_owned()),
-            "basic" => Self::Basic(BASE64_STANDARD.decode(data.trim()).unwrap_or_default()),
+            "basic" => {
+                let login = BASE64_STANDARD.decode(data.trim()).unwrap_or_default();
+                // Tools that know only passwords send a token as one. Every JSON Web Token starts with these letters.
+                let password = login.splitn(2, |byte| *byte == b':').nth(1).unwrap_or_default();
+                match password.strip_prefix(b"token:").filter(|token| token.starts_with(b"eyJ")) {
+                    Some(token) => Self::of_method("token", token),
+                    None => Self::Basic(login),
+                }
+            }
             _ => Self::None,
         }
     }

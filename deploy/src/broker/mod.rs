@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use magnetar_broker::config::{BrokerConfig, KafkaConfig, Membership, TlsPorts};
-use magnetar_broker::service::{Additions, AmqpPorts, Broker};
+use magnetar_broker::service::{Additions, AmqpPorts, Broker, RocketMqSettings};
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::{Environment, cluster};
 
@@ -42,6 +42,7 @@ pub(crate) struct Config {
     pub(crate) tls: Option<TlsPorts>,
     pub(crate) kafka: Option<KafkaConfig>,
     pub(crate) amqp: AmqpPorts,
+    pub(crate) rocketmq: RocketMqSettings,
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) security: Security,
@@ -109,9 +110,15 @@ impl Role {
         let client = magnetar_ledger::ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let ledgers = magnetar_ledger::Client::new(store.clone(), env.clone(), client);
         let ledgers = ledgers.await.context("cannot start the ledger client")?;
-        let broker = Broker::start_with(broker, store, ledgers, env, Additions { tier, amqp: config.amqp })
-            .await
-            .context("cannot start the broker")?;
+        let broker = Broker::start_with(
+            broker,
+            store,
+            ledgers,
+            env,
+            Additions { tier, amqp: config.amqp, rocketmq: config.rocketmq },
+        )
+        .await
+        .context("cannot start the broker")?;
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }
@@ -148,8 +155,14 @@ pub(crate) fn addresses(running: &Broker) -> String {
             line.push_str(&format!(" quic={}", binary.replacen("+ssl", "+quic", 1)));
         }
     }
-    let others = running.kafka_addresses().into_iter().chain(running.amqp_addresses());
-    for (name, address) in ["kafka", "kafka-tls", "amqp", "amqp-tls"].into_iter().zip(others) {
+    let others = running
+        .kafka_addresses()
+        .into_iter()
+        .chain(running.amqp_addresses())
+        .chain(running.rocketmq_addresses());
+    for (name, address) in
+        ["kafka", "kafka-tls", "amqp", "amqp-tls", "rocketmq", "rocketmq-tls"].into_iter().zip(others)
+    {
         line.extend(address.map(|address| format!(" {name}={address}")));
     }
     line

@@ -85,6 +85,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     amqp: super::amqp::Args,
     #[command(flatten)]
+    rocketmq: super::rocketmq::Args,
+    #[command(flatten)]
     object_stores: super::object_stores::Args,
 }
 
@@ -123,6 +125,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         object_stores: args.object_stores.into(),
         kafka: args.kafka.checked(tls.is_some())?,
         amqp: args.amqp.checked(tls.is_some())?,
+        rocketmq: args.rocketmq.checked(tls.is_some(), security.auth.is_some())?,
         tls,
         security,
         own_credentials: args.auth_own_token.map(CredentialsFrom::TokenFile).unwrap_or_default(),

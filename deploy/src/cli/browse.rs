@@ -41,6 +41,9 @@ pub(super) struct Args {
     /// repeated
     #[arg(long = "where", value_name = "NAME=VALUE")]
     conditions: Vec<String>,
+    /// Show only messages whose properties match this SQL condition, e.g. "region = 'eu' AND amount > 100"
+    #[arg(long, value_name = "CONDITION")]
+    selector: Option<String>,
     /// Show only messages that this subscription has not acknowledged
     #[arg(short, long)]
     subscription: Option<String>,
@@ -85,6 +88,7 @@ pub(super) fn run(rest: &Rest, args: Args) -> Result<()> {
         cut: (args.output == Output::Table).then_some(TABLE_PAYLOAD_BYTES),
         hex: args.output == Output::Raw,
     };
+    let query = args.selector.iter().map(String::as_str).fold(query, Query::with_selector);
     let (mut found, mut table) = (0, Table::default());
     let end = each(rest, &args.topic, &query, |message| {
         found += 1;

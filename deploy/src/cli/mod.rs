@@ -21,6 +21,7 @@ mod object_stores;
 mod perf;
 #[cfg(test)]
 mod reference;
+mod rocketmq;
 mod runtime;
 mod security;
 mod send;

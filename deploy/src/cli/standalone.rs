@@ -58,6 +58,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     amqp: super::amqp::Args,
     #[command(flatten)]
+    rocketmq: super::rocketmq::Args,
+    #[command(flatten)]
     object_stores: super::object_stores::Args,
 }
 
@@ -82,6 +84,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         object_stores: args.object_stores.into(),
         kafka: args.kafka.checked(tls.is_some())?,
         amqp: args.amqp.checked(tls.is_some())?,
+        rocketmq: args.rocketmq.checked(tls.is_some(), security.auth.is_some())?,
         tls,
         auth: security.auth,
         data_dir: args.data_dir,

@@ -18,7 +18,7 @@ use anyhow::Context;
 use magnetar_bookie::{Bookie, FatalError};
 use magnetar_broker::config::{BrokerConfig, KafkaConfig, TlsPorts};
 use magnetar_broker::namespace::cluster_name;
-use magnetar_broker::service::{Additions, AmqpPorts, Broker};
+use magnetar_broker::service::{Additions, AmqpPorts, Broker, RocketMqSettings};
 use magnetar_common::Environment;
 use magnetar_common::identity::AuthConfig;
 use magnetar_common::metadata::{EmbeddedStore, SharedMetadata};
@@ -52,6 +52,7 @@ pub(crate) struct Config {
     pub(crate) tls: Option<TlsPorts>,
     pub(crate) kafka: Option<KafkaConfig>,
     pub(crate) amqp: AmqpPorts,
+    pub(crate) rocketmq: RocketMqSettings,
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) auth: Option<AuthConfig>,
@@ -132,7 +133,7 @@ impl Standalone {
             metadata.clone(),
             ledgers,
             env,
-            Additions { tier, amqp: config.amqp },
+            Additions { tier, amqp: config.amqp, rocketmq: config.rocketmq },
         )
         .await
         .context("cannot start the broker")?;

@@ -1,5 +1,6 @@
 """AMQP together with the other protocols, permissions, deletion, backups and the management API."""
 
+import base64
 import json
 import socket
 import time
@@ -81,6 +82,17 @@ class Features(Case):
             self.send(ch, "", ["now"], "later")
             self.assertEqual(sorted(Inbox(ch, queue).bodies(2)), ["delayed", "now"])
             self.assertGreaterEqual(time.time(), began + 0.99)
+
+    def test_messages_that_an_operator_removes_leave_the_queue(self):
+        on, ch = self.start()
+        for verb, left in (("clear-backlog", []), ("skip -n 10", range(10, 20))):
+            for read in (self.drain, lambda ch, queue: Inbox(ch, queue).bodies(len(left) + 1)):  # noqa: B023
+                queue = self.queue(ch)
+                self.send(ch, queue, range(20))
+                self.assertEqual(self.count(ch, queue), 20)
+                on.admin(f"topics {verb} {queue} -s amqp")
+                self.send(ch, queue, ["new"])
+                self.assertEqual(read(ch, queue), [*map(str, left), "new"])
 
     def test_a_full_backlog_refuses_publishers_and_still_serves_consumers(self):
         on, ch = self.start()
@@ -200,6 +212,9 @@ class Features(Case):
                         act(connection.channel())
         self.assertEqual([api(on, "GET", "queues/shop%2Feu", token=token) for token in (None, tokens["stranger"])], [401, 403])
         self.assertEqual(api(on, "GET", "queues", token=tokens["stranger"]), [])
+        login = base64.b64encode(f"any:token:{tokens['reader']}".encode()).decode()
+        with urllib.request.urlopen(urllib.request.Request(f"{on.http}/api/whoami", headers={"authorization": f"Basic {login}"})) as answer:
+            self.assertEqual(json.load(answer)["name"], "reader")
         with self.assertRaises(pika.exceptions.ProbableAuthenticationError):
             self.connect(url_of(on.process))
 

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::UNIX_EPOCH;
 
+use magnetar_broker_message::selector::{Dialect, Selector, SelectorError};
 use magnetar_common::text::did_you_mean;
 use magnetar_common::topic_name::encode;
 
@@ -12,7 +13,7 @@ use super::Id;
 /// one at a time.
 const LAST_MAX: u64 = 1_000;
 const CONDITIONS_MAX: usize = 16;
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "from",
     "since",
     "last",
@@ -20,6 +21,7 @@ const NAMES: [&str; 12] = [
     "key",
     "grep",
     "where",
+    "selector",
     "limit",
     "seconds",
     "follow",
@@ -44,7 +46,7 @@ pub struct Query {
     /// Text that must occur in the displayed payload, the key or a property value.
     pub grep: Option<String>,
     /// Conditions of the form `NAME=VALUE`, where `NAME` is a property or a payload field such as
-    /// `customer.id`.
+    /// `customer.id`. A condition without a name is a selector; see [`Self::with_selector`].
     pub conditions: Vec<String>,
     /// Maximum number of messages to return. `seconds` limits the duration of the search in the same way.
     pub limit: Option<u64>,
@@ -79,6 +81,8 @@ pub(crate) enum QueryError {
     LastTooLarge,
     #[error("a search may have at most {CONDITIONS_MAX} conditions")]
     TooManyConditions,
+    #[error(transparent)]
+    Selector(#[from] SelectorError),
 }
 
 impl Query {
@@ -106,6 +110,7 @@ impl Query {
                 "grep" => query.grep = Some(value),
                 "where" if value.contains('=') => query.conditions.push(value),
                 "where" => return Err(QueryError::InvalidCondition(value)),
+                "selector" => query = query.with_selector(&value),
                 "limit" => query.limit = number()?,
                 "seconds" => query.seconds = number()?,
                 "follow" => query.follow = flag()?,
@@ -121,6 +126,7 @@ impl Query {
                 }
             }
         }
+        query.selectors()?;
         if query.last > Some(LAST_MAX) {
             return Err(QueryError::LastTooLarge);
         }
@@ -128,6 +134,20 @@ impl Query {
             return Err(QueryError::TooManyConditions);
         }
         Ok(query)
+    }
+
+    /// Adds a selector on the properties, such as `region = 'eu' AND amount > 100`.
+    pub fn with_selector(mut self, selector: &str) -> Query {
+        self.conditions.push(format!("={selector}"));
+        self
+    }
+
+    pub(crate) fn selectors(&self) -> Result<Vec<Selector>, SelectorError> {
+        self.conditions
+            .iter()
+            .filter_map(|condition| condition.strip_prefix('='))
+            .map(|text| Selector::parse(text, Dialect::Text))
+            .collect()
     }
 
     /// Returns `since` in milliseconds since the Unix epoch.

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use bytes::Bytes;
 use magnetar_broker_message::schemas::{Codec, Format};
+use magnetar_broker_message::selector::Selector;
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_common::text::hex;
 use magnetar_proto::ids::Position;
@@ -53,6 +54,7 @@ pub(crate) struct Search {
 struct Filter {
     query: Query,
     grep: Option<Finder<'static>>,
+    selectors: Vec<Selector>,
     /// Searchers for the wanted key in both of its stored forms: plain text and base64.
     key: Option<[Finder<'static>; 2]>,
 }
@@ -64,8 +66,13 @@ impl Search {
             .key
             .as_ref()
             .map(|key| [key, &BASE64_STANDARD_NO_PAD.encode(key)].map(|form| Finder::new(form).into_owned()));
-        let filter =
-            Filter { key, grep: query.grep.as_ref().map(|text| Finder::new(text).into_owned()), query };
+        let selectors = query.selectors().expect("a parsed query has valid selectors");
+        let filter = Filter {
+            key,
+            selectors,
+            grep: query.grep.as_ref().map(|text| Finder::new(text).into_owned()),
+            query,
+        };
         Search { page, filter, codecs: vec![(None, Codec::default())], work: 0, page_bytes: 0 }
     }
 
@@ -211,8 +218,10 @@ impl Filter {
 
     fn has_values(&self, part: &UnpackedMessage, payload: &[u8]) -> bool {
         let mut conditions = self.query.conditions.iter().filter_map(|condition| condition.split_once('='));
-        conditions
-            .all(|(name, wanted)| part.property(name) == Some(wanted) || has_field(payload, name, wanted))
+        self.selectors.iter().all(|selector| selector.selects(&part.metadata))
+            && conditions.all(|(name, wanted)| {
+                name.is_empty() || part.property(name) == Some(wanted) || has_field(payload, name, wanted)
+            })
     }
 }
 

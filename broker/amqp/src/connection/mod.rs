@@ -21,11 +21,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_core::service;
+use magnetar_broker_core::service::Closer;
 use magnetar_broker_core::session::{Renewal, Session};
-use magnetar_common::clock::SharedClock;
 use magnetar_common::net::{Link, Stream};
-use magnetar_common::shutdown::Signal;
 use magnetar_proto_amqp::frame::{self, Frame, MethodId};
 use magnetar_proto_amqp::{Method, connection};
 use tokio::sync::mpsc;
@@ -41,8 +39,8 @@ use crate::host::Host;
 use crate::links::{self, LinkEvent, Links, REQUEST_TIMEOUT};
 use crate::queue::{LinkId, Reply, Request};
 use crate::replies::{DirectReply, Mailbox};
-use crate::socket::Socket;
 use crate::topology::Queue;
+use magnetar_broker_core::session::Socket;
 
 /// Interval of the connection's timer if the client has turned heartbeats off.
 const IDLE_TICK: Duration = Duration::from_secs(30);
@@ -69,28 +67,6 @@ enum Failure {
 }
 
 type Handled<T = ()> = Result<T, Failure>;
-
-/// The handle through which the rest of the broker closes a connection.
-#[derive(Clone, Default)]
-struct Closer {
-    closed: Signal,
-    aborted: Signal,
-}
-
-impl service::Connection for Closer {
-    fn close(&self) {
-        self.closed.give();
-    }
-
-    fn abort(&self) {
-        self.aborted.give();
-    }
-
-    /// Returns whether the connection is closed. A client does not answer heartbeats, so it cannot be probed.
-    fn is_gone<'a>(&'a self, _: &'a SharedClock, _: Duration) -> BoxFuture<'a, bool> {
-        Box::pin(std::future::ready(self.closed.is_given() || self.aborted.is_given()))
-    }
-}
 
 struct Connection {
     host: Arc<Host>,

@@ -6,7 +6,7 @@ use magnetar_proto_amqp::{Method, ShortString, channel, connection};
 
 use crate::exception::Exception;
 use crate::message::Message;
-use crate::socket::Socket;
+use magnetar_broker_core::session::Socket;
 
 /// Size of the output from which consumers get no more credit.
 const CONGESTED_BYTES: usize = 512 << 10;

@@ -1,6 +1,6 @@
 //! Exports and imports definitions in RabbitMQ's format, which is how people bring their topology along.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::objects::{self, Described};
 use super::{Answer, Answered, Call, views};
 use crate::exception::Code;
+use crate::host::Host;
 use crate::topology::{Destination, Exchange, Queue};
 use crate::{RABBITMQ_VERSION, names};
 
@@ -37,7 +38,7 @@ impl Call {
         let (lasting, temporary): (Vec<_>, Vec<_>) = all_queues
             .iter()
             .partition(|queue| queue.record.exclusive_to.is_none() && is_declared(&queue.name().into()));
-        let temporary = std::collections::BTreeSet::from_iter(
+        let temporary = BTreeSet::from_iter(
             temporary.iter().map(|queue| (names::virtual_host_of(queue.namespace()), queue.name())),
         );
         let is_lasting = |binding: &Value| {
@@ -76,13 +77,18 @@ impl Call {
             .chain(&definitions.queues)
             .chain(&definitions.bindings)
             .map(host_name);
-        let mut hosts = BTreeMap::new();
-        for name in listed.chain(used) {
+        let mut hosts = BTreeMap::<String, Host>::new();
+        for name in BTreeSet::from_iter(listed.chain(used)) {
             let namespace = names::namespace_of(&name);
             let namespace = namespace.ok_or_else(|| {
                 Code::PreconditionFailed
                     .because(format_args!("vhost '{name}' is not a valid name of a namespace"))
             })?;
+            if let Some((other, _)) =
+                hosts.iter().find(|(other, host)| **other != name && host.namespace == namespace)
+            {
+                return Err(Code::PreconditionFailed.because(format_args!("vhosts '{other}' and '{name}' would both be the namespace {namespace}; rename one of them")));
+            }
             hosts.entry(name).or_insert_with(|| self.host_of(namespace));
         }
         let is_own = |described: &&Described| {

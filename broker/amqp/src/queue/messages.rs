@@ -385,6 +385,15 @@ impl Messages {
         Some(items)
     }
 
+    /// Removes the ready messages whose entries precede `first`.
+    pub(super) fn remove_before(&mut self, first: Position) {
+        let is_removed = |_: &_, item: &mut Item| item.place.is_some_and(|place| place.position < first);
+        for (_, item) in Vec::from_iter(self.ready.extract_if(.., is_removed)) {
+            self.ready_body_bytes -= item.message.body.len() as u64;
+            self.remove(item, None);
+        }
+    }
+
     /// Removes the ready messages.
     pub(super) fn purge(&mut self) {
         while let Some((_, item)) = self.pop_head() {

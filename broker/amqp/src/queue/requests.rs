@@ -165,36 +165,51 @@ impl Task {
     async fn catch_up(&mut self, open: &mut OpenRequest) -> Result<Option<Depth>, TopicError> {
         self.advance();
         let now = self.amqp.service.clock.now();
-        let can_read = self.wanted() > 0;
-        let has_head = self.messages.ready().messages > 0 && self.queue.settings.priority_max == 0;
-        let Some(reader) = self.reader() else { return self.unread().await.map(Some) };
-        let is_over = |waiting: Waiting, has_arrived: bool| match open.request {
-            Request::Purge if open.purged.is_some() => has_arrived || !can_read,
-            Request::Get => has_arrived || has_head || !can_read || now >= waiting.since + GET_TIMEOUT,
-            _ => has_arrived || !can_read || now >= waiting.since + COUNT_TIMEOUT,
-        };
-        if open.waiting.is_some_and(|waiting| {
-            now < waiting.recount_at && !is_over(waiting, reader.has_received(waiting.until))
-        }) {
+        if self.reader().is_none() {
+            return self.unread().await.map(Some);
+        }
+        if open.waiting.is_some_and(|waiting| now < waiting.recount_at && !self.is_over(open, waiting, false))
+        {
             return Ok(None);
         }
-        let unread = reader.unread().await?;
+        let unread = self.unread().await?;
         let waiting = open.waiting.unwrap_or(Waiting { until: unread.last, since: now, recount_at: now });
-        if is_over(waiting, unread.entries == 0 || reader.has_received(waiting.until)) {
+        if self.is_over(open, waiting, unread.entries == 0) {
             return Ok(Some(unread));
         }
         open.waiting = Some(Waiting { recount_at: now + RECOUNT_INTERVAL, ..waiting });
         Ok(None)
     }
 
-    /// Returns the part of the backlog that is not in memory. For a stream, that is its whole log.
-    async fn unread(&mut self) -> Result<Depth, TopicError> {
-        let Some(log) = &mut self.log else { return Ok(Depth { entries: 0, last: None }) };
+    /// Returns whether a request need not wait any longer for the queue to read.
+    fn is_over(&mut self, open: &OpenRequest, waiting: Waiting, is_all_read: bool) -> bool {
+        let waited = self.amqp.service.clock.now().saturating_sub(waiting.since);
+        let has_arrived =
+            is_all_read || self.reader().is_none_or(|reader| reader.has_received(waiting.until));
+        let has_head = self.messages.ready().messages > 0 && self.queue.settings.priority_max == 0;
+        has_arrived
+            || self.wanted() == 0
+            || match open.request {
+                Request::Purge if open.purged.is_some() => false,
+                Request::Get => has_head || waited >= GET_TIMEOUT,
+                _ => waited >= COUNT_TIMEOUT,
+            }
+    }
+
+    /// Returns the part of the backlog that is not in memory, which for a stream is its whole log. Drops the ready
+    /// messages that an operator or a policy has removed from the backlog.
+    pub(super) async fn unread(&mut self) -> Result<Depth, TopicError> {
+        let Some(log) = &mut self.log else { return Ok(Depth { entries: 0, last: None, first: None }) };
         let Some(reader) = &mut log.reader else {
             let bounds = *log.topic.index().await?.borrow();
-            return Ok(Depth { entries: bounds.end - bounds.start, last: None });
+            return Ok(Depth { entries: bounds.end - bounds.start, last: None, first: None });
         };
-        reader.unread().await
+        let depth = reader.unread().await?;
+        if let Some(first) = reader.removed_before() {
+            self.messages.remove_before(first);
+            self.advance();
+        }
+        Ok(depth)
     }
 
     pub(super) async fn current_counts(&mut self) -> Result<Counts, TopicError> {
@@ -226,6 +241,9 @@ impl Task {
         id: ClientId,
         spec: &ConsumerSpec,
     ) -> Result<Result<Reply, Exception>, Closed> {
+        if self.messages.ready().messages > 0 {
+            self.unread().await?;
+        }
         let mut first_offset = None;
         match (spec.offset, self.log.as_ref().map(|log| log.topic.clone()), self.clients.get_mut(&id)) {
             (Some(offset), Some(topic), Some(client)) => {

@@ -434,9 +434,10 @@ impl Task {
             .messages
             .deadline_ms()
             .map(|at_ms| clock.now() + Duration::from_millis(at_ms.saturating_sub(clock.unix_ms())));
-        // A full queue counts its backlog again now and then, because operators and policies can shorten it.
+        // A queue counts its backlog again now and then, because operators and policies can shorten it.
         let is_polling = self.is_out_of_memory()
-            || self.known_unread().messages > 0 && self.queue.settings.has_length_limit();
+            || (self.known_unread().messages > 0 && self.queue.settings.has_length_limit())
+            || (self.log.is_some() && self.messages.consumers() > 0 && self.messages.ready().messages > 0);
         let of_polling = is_polling.then(|| clock.now() + RETRY_DELAY);
         let of_requests = self.requests.iter().filter_map(OpenRequest::deadline).min();
         let of_deletion = self.delete_at.or_else(|| self.expires_at());
@@ -451,10 +452,8 @@ impl Task {
         if self.idle_at().is_some_and(|at| at <= now) {
             return Err(Closed::Retry("the queue was unloaded because it was idle".into()));
         }
-        if self.queue.settings.has_length_limit()
-            && let Some(reader) = self.reader()
-        {
-            reader.unread().await?;
+        if self.queue.settings.has_length_limit() || self.messages.ready().messages > 0 {
+            self.unread().await?;
         }
         Ok(())
     }

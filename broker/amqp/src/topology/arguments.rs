@@ -26,7 +26,7 @@ const EFFECTIVE: [&str; 12] = [
 const OF_STREAMS: [&str; 3] = ["x-queue-type", "x-max-age", "x-max-length-bytes"];
 
 /// The arguments that are accepted without an effect, because they tune RabbitMQ's storage or replication.
-const WITHOUT_EFFECT: [&str; 14] = [
+const WITHOUT_EFFECT: [&str; 15] = [
     "x-consumer-timeout",
     "x-dead-letter-strategy",
     "x-ha-policy",
@@ -39,6 +39,7 @@ const WITHOUT_EFFECT: [&str; 14] = [
     "x-queue-mode",
     "x-queue-version",
     "x-quorum-initial-group-size",
+    "x-quorum-target-group-size",
     "x-stream-filter-size-bytes",
     "x-stream-max-segment-size-bytes",
 ];

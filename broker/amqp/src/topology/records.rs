@@ -20,6 +20,9 @@ pub(super) const PREDECLARED: [(&str, &str); 6] = [
     ("amq.topic", "topic"),
 ];
 
+/// The kind of the routing records that hold exchanges.
+const EXCHANGES: &str = "amqp-exchanges";
+
 const DELAYED_KIND: &str = "x-delayed-message";
 
 /// A record in the metadata store. The tag is the version of its format.
@@ -118,7 +121,7 @@ impl Record {
 }
 
 pub(crate) fn exchange_key(namespace: &NamespaceName, name: &str) -> String {
-    routing_key(namespace, "amqp-exchanges", name)
+    routing_key(namespace, EXCHANGES, name)
 }
 
 pub(crate) fn queue_key(namespace: &NamespaceName, name: &str) -> Option<String> {
@@ -127,7 +130,9 @@ pub(crate) fn queue_key(namespace: &NamespaceName, name: &str) -> Option<String>
 
 pub(super) fn namespace_of_key(key: &str) -> Option<NamespaceName> {
     let mut parts = key.strip_prefix(ROUTING)?.split('/').skip(1);
-    NamespaceName::new(parts.next()?, parts.next()?).ok()
+    let namespace = NamespaceName::new(parts.next()?, parts.next()?).ok();
+    // Other protocols have records of other kinds.
+    namespace.filter(|_| matches!(parts.next(), Some("topics" | EXCHANGES)))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

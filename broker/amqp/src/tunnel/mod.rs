@@ -13,13 +13,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::service::tunnels::Wire;
 use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::server::serve;
-use self::wire::{Packet, Wire};
+use self::wire::Packet;
 use crate::message::Message;
 use crate::queue::{Closed, Command, Event, Sink};
 use crate::topology::Queue;
@@ -114,14 +115,7 @@ impl Tunnel {
 impl Amqp {
     /// Returns the other brokers that serve AMQP.
     pub(crate) fn other_brokers(&self) -> Vec<Owner> {
-        let Some(cluster) = &self.service.cluster else { return Vec::new() };
-        let brokers = cluster.directory().now();
-        let serving =
-            brokers.values().filter(|broker| broker.protocols.contains_key(AmqpProtocol::ANNOUNCEMENT));
-        serving
-            .map(|broker| broker.addresses())
-            .filter(|broker| broker.http_url != self.service.advertised.http_url)
-            .collect()
+        self.service.other_brokers_with(AmqpProtocol::ANNOUNCEMENT)
     }
 
     pub(crate) fn broker_at(&self, http_url: &str) -> Option<Owner> {
@@ -177,22 +171,22 @@ impl Client {
                 self.unwritten.clear();
             }
             tokio::select! {
-                biased;
-                Some(first) = self.queued.recv() => {
-                    let mut next = Some(first);
-                    while let Some((packet, expectation)) = next {
-                        if let Packet::Close { link } = &packet {
-                            self.sinks.remove(link);
+                            biased;
+                            Some(first) = self.queued.recv() => {
+                                let mut next = Some(first);
+                                while let Some((packet, expectation)) = next {
+                                    if let Packet::Close { link } = &packet {
+                                        self.sinks.remove(link);
+                                    }
+                                    self.expect(expectation);
+            packet.send_on(&mut wire);
+                                    next = self.queued.try_recv().ok();
+                                }
+                                wire.exchange_now()?;
+                            }
+                            exchanged = wire.exchange() => exchanged?,
                         }
-                        self.expect(expectation);
-                        wire.send(packet);
-                        next = self.queued.try_recv().ok();
-                    }
-                    wire.exchange_now()?;
-                }
-                exchanged = wire.exchange() => exchanged?,
-            }
-            while let Some(packet) = wire.receive()? {
+            while let Some(packet) = Packet::receive(&mut wire)? {
                 match packet {
                     Packet::Event { link, event } => self
                         .sinks

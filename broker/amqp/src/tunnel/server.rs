@@ -7,10 +7,11 @@ use std::io;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
+use magnetar_broker_core::service::tunnels::Wire;
 use magnetar_common::net::Stream;
 use tokio::sync::mpsc;
 
-use super::wire::{Packet, Wire};
+use super::wire::Packet;
 use crate::Amqp;
 use crate::queue::{Closed, Event, LinkId, LocalLink, Sink};
 use crate::topology::{Home, queue_key};
@@ -41,16 +42,16 @@ impl Server {
         loop {
             tokio::select! {
                 biased;
-                Some(packet) = self.refreshing.next() => self.wire.send(packet),
+                Some(packet) = self.refreshing.next() => packet.send_on(&mut self.wire),
                 Some(first) = events.recv() => {
                     for (link, event) in [first].into_iter().chain(std::iter::from_fn(|| events.try_recv().ok())) {
-                        self.wire.send(Packet::Event { link: link.serial, event });
+                        Packet::Event { link: link.serial, event }.send_on(&mut self.wire);
                     }
                     self.wire.exchange_now()?;
                 }
                 exchanged = self.wire.exchange() => exchanged?,
             }
-            while let Some(packet) = self.wire.receive()? {
+            while let Some(packet) = Packet::receive(&mut self.wire)? {
                 self.on_packet(packet)?;
             }
         }
@@ -94,7 +95,7 @@ impl Server {
             Packet::Reply { namespace, message } => {
                 self.amqp.deliver_reply(&namespace.parse().map_err(io::Error::other)?, message)
             }
-            Packet::Event { .. } | Packet::Refreshed { .. } | Packet::Ping => {}
+            Packet::Event { .. } | Packet::Refreshed { .. } => {}
         }
         Ok(())
     }

@@ -74,15 +74,31 @@ impl Access {
     /// Authenticates a client and marks its link as admitted. Returns the caller and the expiry time of its
     /// credentials, in ms since the Unix epoch. Cancel-safe.
     pub async fn admit(&self, login: &Login, link: &Link) -> Result<(Caller, Option<u64>), Rejected> {
-        if self.tls_required && !link.is_encrypted {
-            return Err(Rejected::Invalid("this broker requires TLS; use pulsar+ssl:// or https://"));
-        }
+        self.check_transport(link)?;
         let Some(authenticator) = &self.authenticator else { return Ok((Caller::default(), None)) };
         let Identity { role, expires_ms } = authenticator.authenticate(&login.credentials, link).await?;
         let caller = Caller { role, original: login.original.clone().filter(|role| !role.is_empty()) };
         check_proxy(&caller, authenticator.roles())?;
         link.admitted.give();
         Ok((caller, expires_ms))
+    }
+
+    /// Returns the caller for a role whose secret the protocol checks itself, as with a signed request. The protocol marks
+    /// the link as admitted once it has done so.
+    pub fn caller_with_role(&self, role: &str, link: &Link) -> Result<Caller, Rejected> {
+        self.check_transport(link)?;
+        let caller = Caller { role: role.to_owned(), original: None };
+        self.authenticator
+            .iter()
+            .try_for_each(|authenticator| check_proxy(&caller, authenticator.roles()))?;
+        Ok(caller)
+    }
+
+    fn check_transport(&self, link: &Link) -> Result<(), Rejected> {
+        if self.tls_required && !link.is_encrypted {
+            return Err(Rejected::Invalid("this broker requires TLS; use pulsar+ssl:// or https://"));
+        }
+        Ok(())
     }
 
     /// Checks that the caller has the permission. For a proxied request, both the proxy's role and the

@@ -19,7 +19,7 @@ use super::job::{BackupError, CONCURRENCY, log_env};
 use crate::config::BrokerConfig;
 use crate::namespace::{
     BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, ROUTING, SCHEMAS, SYSTEM_TENANT,
-    SchemaRecord, TOPIC_POLICIES, Target, TenantInfo,
+    SchemaRecord, TIMED_TOPICS, TOPIC_POLICIES, Target, TenantInfo,
 };
 use crate::service::BrokerService;
 
@@ -27,8 +27,8 @@ const FORMAT: u32 = 1;
 
 /// The keys under which records are stored as `<tenant>/<namespace>/…`, in the order in which they are written. A topic
 /// appears only after its policies and schemas.
-const OF_NAMESPACES: [&str; 5] =
-    [TOPIC_POLICIES, SCHEMAS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS, ROUTING];
+const OF_NAMESPACES: [&str; 6] =
+    [TOPIC_POLICIES, SCHEMAS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS, ROUTING, TIMED_TOPICS];
 
 const RETENTION: &str = "retention_policies";
 
@@ -276,7 +276,8 @@ impl Definitions {
             };
             let replaces = match (kind, existing) {
                 (Kind::OfNamespace(_), Existing::Keep)
-                    if below(key, ROUTING).is_none() && has_topic_of(service, key).await? =>
+                    if below(key, ROUTING).or(below(key, TIMED_TOPICS)).is_none()
+                        && has_topic_of(service, key).await? =>
                 {
                     imported.count(false);
                     continue;

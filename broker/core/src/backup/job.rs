@@ -179,3 +179,8 @@ pub(super) fn log_env(service: &BrokerService) -> Result<MlEnv, BackupError> {
     let (metadata, clock, random) = (service.metadata.clone(), service.clock.clone(), service.random.clone());
     Ok(MlEnv { ledgers, metadata, clock, random })
 }
+
+/// Returns whether a restore is running, so that some of its topics may not exist yet.
+pub async fn is_restoring(service: &BrokerService) -> Result<bool, MetadataError> {
+    Ok(service.metadata.get(LOCK).await?.is_some_and(|lock| lock.bytes == "restore"))
+}

@@ -23,7 +23,7 @@ pub use catalog::{Manifest, list};
 pub(crate) use copies::Copies;
 pub use create::create;
 pub use definitions::{Definitions, Imported, export, import};
-pub use job::{BackupError, Job, Progress};
+pub use job::{BackupError, Job, Progress, is_restoring};
 pub use peers::{PEER_PATH, PeerRequest, serve_peer};
 pub use prune::{Keep, Pruned, prune, verify};
 pub use restore::restore;

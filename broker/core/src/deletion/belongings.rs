@@ -12,8 +12,8 @@ use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use crate::namespace::{
-    Mode, ROUTING, SCHEMAS, StoreError, TOPIC_POLICIES, Target, schemas_key, topic_policies_key,
-    topic_routing_key,
+    Mode, ROUTING, SCHEMAS, StoreError, TIMED_TOPICS, TOPIC_POLICIES, Target, schemas_key,
+    topic_policies_key, topic_routing_key,
 };
 use crate::protocol::Deleted;
 use crate::service::BrokerService;
@@ -29,6 +29,8 @@ pub(super) enum Belonging {
     TopicPolicies,
     /// The records with which a protocol routes messages, such as AMQP's exchanges, queues and bindings.
     Routing,
+    /// The records that name the topics in which a protocol has timed work. They outlive those topics.
+    TimedTopics,
     /// The records that hold partition counts.
     PartitionedTopics,
     /// The load that operators expect of a namespace's bundles.
@@ -38,12 +40,13 @@ pub(super) enum Belonging {
 }
 
 impl Belonging {
-    pub(super) const ALL: [Belonging; 8] = [
+    pub(super) const ALL: [Belonging; 9] = [
         Belonging::Groups,
         Belonging::Grants,
         Belonging::Schemas,
         Belonging::TopicPolicies,
         Belonging::Routing,
+        Belonging::TimedTopics,
         Belonging::PartitionedTopics,
         Belonging::ResourceQuotas,
         Belonging::TenantLimits,
@@ -56,6 +59,7 @@ impl Belonging {
             Belonging::Schemas => Some(SCHEMAS),
             Belonging::TopicPolicies => Some(TOPIC_POLICIES),
             Belonging::Routing => Some(ROUTING),
+            Belonging::TimedTopics => Some(TIMED_TOPICS),
             Belonging::PartitionedTopics => Some(layout::PARTITIONED_TOPICS),
             Belonging::ResourceQuotas => Some(layout::RESOURCE_QUOTAS),
             Belonging::Groups | Belonging::Grants | Belonging::TenantLimits => None,
@@ -124,7 +128,7 @@ impl BrokerService {
             }
             // The partitioned topic's record is removed together with the mark.
             Belonging::PartitionedTopics => Ok(()),
-            Belonging::ResourceQuotas | Belonging::TenantLimits => Ok(()),
+            Belonging::TimedTopics | Belonging::ResourceQuotas | Belonging::TenantLimits => Ok(()),
         }
     }
 
@@ -142,6 +146,7 @@ impl BrokerService {
             Belonging::Schemas
             | Belonging::TopicPolicies
             | Belonging::Routing
+            | Belonging::TimedTopics
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, namespace.as_str(), fence).await,
             // Grants are part of the namespace's record.
@@ -164,6 +169,7 @@ impl BrokerService {
             Belonging::Schemas
             | Belonging::TopicPolicies
             | Belonging::Routing
+            | Belonging::TimedTopics
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, tenant, fence).await,
             Belonging::Groups | Belonging::Grants => Ok(()),

@@ -12,6 +12,10 @@ use super::{NamespaceStore, StoreError, Target, written};
 /// The parent key of all routing records, which are stored as `<tenant>/<namespace>/<kind>/<name>`.
 pub const ROUTING: &str = "/magnetar/routing";
 
+/// The parent key of the records that name topics with timed work, such as delayed messages, in the same layout. A
+/// protocol lists them to load those topics although no client uses them.
+pub const TIMED_TOPICS: &str = "/magnetar/timed-topics";
+
 /// Returns the key of a record that is deleted with its namespace.
 pub fn routing_key(namespace: &NamespaceName, kind: &str, name: &str) -> String {
     format!("{ROUTING}/{namespace}/{kind}/{}", encode(name))
@@ -23,7 +27,7 @@ pub fn topic_routing_key(topic: &TopicName) -> String {
 }
 
 impl NamespaceStore {
-    /// Writes or deletes a routing record, if its namespace exists and is not being deleted. Returns false if the
+    /// Writes or deletes a record below [`ROUTING`] or [`TIMED_TOPICS`], if its namespace exists and is not being deleted. Returns false if the
     /// caller must read the record again and retry.
     pub async fn write_routing(&self, namespace: &NamespaceName, op: Op) -> Result<bool, StoreError> {
         let parent = Target::Namespace(namespace.clone());

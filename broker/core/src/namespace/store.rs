@@ -284,6 +284,11 @@ impl NamespaceStore {
         self.records.exists(&layout::managed_ledger(&topic.managed_ledger_name())).await
     }
 
+    /// Returns whether the topic has a durable subscription of this name. It does not load the topic.
+    pub async fn has_subscription(&self, topic: &TopicName, name: &str) -> Result<bool, StoreError> {
+        self.records.exists(&layout::cursor(&topic.managed_ledger_name(), name)).await
+    }
+
     /// Fails with `Invalid` if any of the named clusters does not exist.
     pub async fn check_clusters(&self, names: &[String]) -> Result<(), StoreError> {
         for name in names {

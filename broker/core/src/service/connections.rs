@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use magnetar_broker_topic::ConnectionId;
 use magnetar_common::clock::SharedClock;
+use magnetar_common::shutdown::Signal;
 use parking_lot::{Mutex, MutexGuard};
 
 /// A client connection of any protocol.
@@ -79,5 +80,27 @@ impl Connections {
 impl Drop for Registered {
     fn drop(&mut self) {
         self.connections.open().remove(&self.id);
+    }
+}
+
+/// The handle through which the rest of the broker closes a connection.
+#[derive(Clone, Default)]
+pub struct Closer {
+    pub closed: Signal,
+    pub aborted: Signal,
+}
+
+impl Connection for Closer {
+    fn close(&self) {
+        self.closed.give();
+    }
+
+    fn abort(&self) {
+        self.aborted.give();
+    }
+
+    /// Returns whether the connection is closed. The client cannot be probed.
+    fn is_gone<'a>(&'a self, _: &'a SharedClock, _: Duration) -> BoxFuture<'a, bool> {
+        Box::pin(std::future::ready(self.closed.is_given() || self.aborted.is_given()))
     }
 }

@@ -44,7 +44,7 @@ use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 
 pub use census::Census;
-pub use connections::{Connection, Connections};
+pub use connections::{Closer, Connection, Connections};
 pub use entry_store::EntryStore;
 pub use listings::ListError;
 pub use non_persistent::THIS_BROKER;

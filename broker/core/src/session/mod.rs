@@ -9,6 +9,7 @@ mod credentials;
 mod intake;
 mod memory;
 mod permits;
+mod socket;
 
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ pub use self::intake::{Intake, Received, UNCHARGED_BYTES};
 pub use self::memory::{Charge, Evicted, RequestMemory};
 pub use self::permits::Permit;
 use self::permits::Permits;
+pub use self::socket::Socket;
 use crate::access::{Caller, Denied, Login, Permission};
 use crate::service::BrokerService;
 

@@ -10,6 +10,7 @@ mod kafka;
 mod limits;
 mod logins;
 mod pulsar;
+mod rocketmq;
 mod site;
 mod unreliable_store;
 
@@ -65,13 +66,16 @@ suite! {
     pulsar: pulsar::Pulsar,
     kafka: kafka::Kafka,
     amqp: amqp::Amqp,
+    rocketmq: rocketmq::RocketMq,
     http: http::Http,
 }
 
 #[test]
 fn every_registered_protocol_is_in_the_suite() {
-    let registered =
-        protocols::all(Default::default()).into_iter().map(|protocol| protocol.name()).chain(["http"]);
+    let registered = protocols::all(Default::default(), Default::default())
+        .into_iter()
+        .map(|protocol| protocol.name())
+        .chain(["http"]);
     assert_eq!(
         BTreeSet::from_iter(registered),
         BTreeSet::from_iter(COVERED.iter().copied()),

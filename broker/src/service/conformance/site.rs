@@ -20,7 +20,7 @@ use super::driver::{Driver, Outcome, Wire};
 use super::http::Http;
 use super::unreliable_store::UnreliableStore;
 use crate::config::{BrokerConfig, KafkaConfig, KafkaPort};
-use crate::service::{Additions, AmqpPorts, Broker};
+use crate::service::{Additions, AmqpPorts, Broker, RocketMqSettings};
 
 /// The topic on which the role `acme` may produce and consume.
 pub(super) const ACME: &str = "acme/shop/orders";
@@ -90,7 +90,11 @@ impl TestBroker {
         let network = Arc::new(PrivateNetwork::default());
         let environment =
             Environment { clock: clock.clone(), network: network.clone(), ..Environment::system() };
-        let additions = Additions { amqp: AmqpPorts { plain: Some(0), tls: None }, ..Additions::default() };
+        let additions = Additions {
+            amqp: AmqpPorts { plain: Some(0), tls: None },
+            rocketmq: RocketMqSettings { port: Some(0), ..Default::default() },
+            tier: None,
+        };
         let broker = Broker::start_with(config, store.clone(), ledgers, environment, additions)
             .await
             .expect("a broker");

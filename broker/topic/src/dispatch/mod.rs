@@ -173,6 +173,30 @@ impl Dispatcher {
         each!(self, d => d.offer(entry))
     }
 
+    /// Offers an entry that only `consumers` may receive. Returns `None` if none of them can take it now, although
+    /// another consumer could take another entry. Only a Shared subscription chooses among its consumers; for the other
+    /// types, the list must have all consumers that can receive the entry, or none.
+    pub fn offer_among(&mut self, entry: &EntryInfo, consumers: &[ConsumerId]) -> Option<Offer> {
+        match self {
+            Dispatcher::Shared(d) => d.offer_among(entry, |consumer| consumers.contains(&consumer)),
+            _ => (!consumers.is_empty()).then(|| self.offer(entry)),
+        }
+    }
+
+    /// Takes an entry out of the replay set, and keeps its redelivery count. Returns whether it was there.
+    pub fn withdraw(&mut self, position: Position) -> bool {
+        match self {
+            Dispatcher::SingleActive(_) => false,
+            Dispatcher::Shared(d) => d.pool.replay.remove(position),
+            Dispatcher::KeyShared(d) => d.pool.replay.remove(position),
+        }
+    }
+
+    /// Returns the number of messages that the consumer can receive now.
+    pub fn room(&self, id: ConsumerId) -> usize {
+        each!(self, d => d.members().get(id).filter(|m| m.available()).map_or(0, |m| m.permits as usize))
+    }
+
     /// Returns the active consumer and its permits if the entries from `position` on need not be offered one
     /// by one. The caller may then send them in order, up to the entry that uses up the permits, and must
     /// call [`Self::streamed`] afterwards.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use magnetar_common::collections::HashMap;
 use magnetar_proto::ids::Position;
 
-use super::members::Members;
+use super::members::{Member, Members};
 use super::pool::Pool;
 use super::{Action, ConsumerId, ConsumerSpec, EntryInfo, JoinError, Limits, Offer, Want};
 
@@ -113,21 +113,26 @@ impl Shared {
     }
 
     pub(super) fn offer(&mut self, entry: &EntryInfo) -> Offer {
+        self.offer_among(entry, |_| true).unwrap_or(Offer::Refused)
+    }
+
+    pub(super) fn offer_among(
+        &mut self,
+        entry: &EntryInfo,
+        may_receive: impl Fn(ConsumerId) -> bool,
+    ) -> Option<Offer> {
         if !self.pool.open() {
-            return Offer::Refused;
+            return Some(Offer::Refused);
         }
         let replayed = self.pool.replay.contains(entry.position);
         // A chunk that is held back must be sent before the later chunks of its message.
         if !replayed && entry.tag.is_some_and(|tag| self.pool.replay.has_tag(tag)) {
-            return self.pool.hold(entry.position, entry.tag);
+            return Some(self.pool.hold(entry.position, entry.tag));
         }
         let consumer = match self.chosen(entry.tag) {
             Some(chosen) if self.pool.members.available(chosen) => chosen,
-            Some(_) => return self.pool.hold(entry.position, entry.tag),
-            None => match self.pick() {
-                Some(consumer) => consumer,
-                None => return Offer::Refused,
-            },
+            Some(_) => return Some(self.pool.hold(entry.position, entry.tag)),
+            None => self.pick(may_receive)?,
         };
         if let Some(tag) = entry.tag {
             if entry.last_chunk {
@@ -136,17 +141,18 @@ impl Shared {
                 self.choose(tag, consumer);
             }
         }
-        self.pool.assign(consumer, entry, entry.tag)
+        Some(self.pool.assign(consumer, entry, entry.tag))
     }
 
     /// Returns the current consumer until its turn ends, and then the next available consumer with the
     /// highest priority.
-    fn pick(&mut self) -> Option<ConsumerId> {
+    fn pick(&mut self, may_receive: impl Fn(ConsumerId) -> bool) -> Option<ConsumerId> {
+        let is_ready = |m: &Member| m.available() && may_receive(m.id);
         let members = self.pool.members.as_slice();
-        let best = members.iter().find(|m| m.available())?.priority;
+        let best = members.iter().find(|m| is_ready(m))?.priority;
         if let Some((current, left)) = self.turn
             && left > 0
-            && members.iter().any(|m| m.id == current && m.priority == best && m.available())
+            && members.iter().any(|m| m.id == current && m.priority == best && is_ready(m))
         {
             self.turn = Some((current, left - 1));
             return Some(current);
@@ -155,7 +161,7 @@ impl Shared {
         let n = members.len();
         let next = (0..n)
             .map(|i| &members[(start + i) % n])
-            .find(|m| m.priority == best && m.available())
+            .find(|m| m.priority == best && is_ready(m))
             .map(|m| m.id)?;
         self.turn = Some((next, self.pool.limits.round_robin_entries.saturating_sub(1)));
         Some(next)

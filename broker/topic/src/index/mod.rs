@@ -13,6 +13,7 @@ mod locator;
 mod reader;
 mod saved;
 mod search;
+mod subscriptions;
 
 use std::sync::Arc;
 

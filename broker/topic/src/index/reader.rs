@@ -123,7 +123,12 @@ impl IndexReader {
         bytes_max: usize,
         isolation: Isolation,
     ) -> Result<Read, TopicError> {
-        self.read_as(from, bytes_max, Some(isolation)).await
+        self.read_as(from, bytes_max, isolation, true).await
+    }
+
+    /// Reads committed entries like [`Self::read`], but they do not count as delivered. Cancel-safe.
+    pub async fn peek(&mut self, from: u64, bytes_max: usize) -> Result<Read, TopicError> {
+        self.read_as(from, bytes_max, Isolation::Committed, false).await
     }
 
     /// Charges the dispatch rate for the extra bytes that format conversion added to delivered entries.
@@ -140,17 +145,17 @@ impl IndexReader {
         Ok(self.converter.insert(converter))
     }
 
-    /// Reads entries for a consumer with the isolation `delivery`, or all entries for a search if that is `None`.
     pub(super) async fn read_as(
         &mut self,
         mut from: u64,
         bytes_max: usize,
-        delivery: Option<Isolation>,
+        isolation: Isolation,
+        is_delivery: bool,
     ) -> Result<Read, TopicError> {
         let (entries, amount, visible) = loop {
             let plan = self.topic.run_sync(move |topic| {
-                let visible = topic.visible(delivery.unwrap_or(Isolation::Uncommitted))?;
-                Ok((topic.plan(from, bytes_max.max(1), delivery.is_some(), &visible)?, visible))
+                let visible = topic.visible(isolation)?;
+                Ok((topic.plan(from, bytes_max.max(1), is_delivery, &visible)?, visible))
             });
             let (plan, visible) = plan.await?;
             from = match plan {
@@ -181,7 +186,7 @@ impl IndexReader {
         };
         // The ledger may return durable entries beyond the end index that the topic has published so far.
         let entries = amount.of(visible.filter(entries));
-        if delivery.is_some() {
+        if is_delivery {
             let delivered = move |topic: &mut Topic| topic.delivered_entries(&entries).map(|()| entries);
             return self.topic.run_sync(delivered).await.map(Read::Entries);
         }

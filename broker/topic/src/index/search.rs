@@ -10,6 +10,7 @@ use magnetar_broker_log::managed_ledger::Indexes;
 use magnetar_broker_message::conversion;
 
 use super::Bounds;
+use super::Isolation;
 use super::ledger_view::{LedgerView, READ_BYTES};
 use super::reader::{IndexReader, Read};
 use crate::actor::Topic;
@@ -106,7 +107,10 @@ impl IndexReader {
     ) -> Result<(), TopicError> {
         let (mut from, mut bytes_max) = (range.start, FIRST_READ_BYTES);
         while from < range.end {
-            let Read::Entries(entries) = self.read_as(from, bytes_max, None).await? else { break };
+            let Read::Entries(entries) = self.read_as(from, bytes_max, Isolation::Uncommitted, false).await?
+            else {
+                break;
+            };
             let mut entries = VecDeque::from(entries);
             while !entries.is_empty() {
                 let converter = self.converter().await?;

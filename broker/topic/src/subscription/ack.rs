@@ -123,6 +123,7 @@ impl Subscription {
     pub(super) fn ack_entry(&mut self, position: Position, cx: &Context<'_>) -> bool {
         let newly = self.cursor.ack(position, cx.ledgers());
         self.dispatcher.acked(position);
+        self.selection.iter_mut().for_each(|selection| _ = selection.forget(position));
         if let Some(durability) = &mut self.durability
             && newly
         {

@@ -6,6 +6,8 @@ use magnetar_broker_message::Entry;
 use magnetar_proto::ids::Position;
 
 use super::Subscriptions;
+use super::filter::Wish;
+use super::selecting::KnownFilters;
 use super::state::Subscription;
 use crate::base::Base;
 use crate::delivery::{Backlog, Finder, History};
@@ -32,10 +34,11 @@ impl Subscriptions {
         base.log.stored()?;
         let subscription = self.find_mut(name)?;
         if let Some(new) = new {
+            Wish::parse(&new)?;
             if let Some(durability) = &mut subscription.durability {
                 durability.change_properties(new.clone(), &subscription.cursor).await?;
             }
-            subscription.properties = new;
+            (subscription.properties, subscription.known_filters) = (new, KnownFilters::default());
         }
         Ok(subscription.properties.clone())
     }

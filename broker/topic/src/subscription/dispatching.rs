@@ -94,6 +94,7 @@ impl Subscription {
         let sent_before = self.counters.rated();
         self.allowance = self.throttle.allows(cx.now).and(shared.allows(cx.now));
         while !self.allowance.is_spent() {
+            self.unpark(cx);
             self.pull_due(cx);
             let progress = match self.dispatcher.want() {
                 Want::Nothing => {
@@ -256,7 +257,7 @@ impl Subscription {
     /// filtered, or the subscription type is shared.
     fn stream(&mut self, up_to: Position, cx: &Context<'_>, runs: &mut Runs) -> bool {
         let from = self.read_position;
-        let is_filtered = self.has_filter(cx) || !self.key_shared.ranges.is_empty();
+        let is_filtered = self.filters(cx).is_some() || !self.key_shared.ranges.is_empty();
         if self.read_compacted || is_filtered || self.dead_letters.len() > 0 {
             return false;
         }
@@ -393,9 +394,9 @@ impl Subscription {
             return Outcome::Handled;
         }
         let is_converted = entry.format == Format::Kafka;
-        let Some(Prepared { entry, is_rejected }) = self.prepare(entry, cx) else { return Outcome::Refused };
+        let Some(Prepared { entry, verdict }) = self.prepare(entry, cx) else { return Outcome::Refused };
         let entry = &*entry;
-        match is_rejected {
+        match verdict.as_ref().map(|verdict| verdict.is_rejected) {
             Some(true) => {
                 self.counters.rejected += u64::from(entry.summary.num_messages);
                 self.ack_entry(position, cx);
@@ -452,7 +453,7 @@ impl Subscription {
         };
         let last_chunk = entry.summary.chunk.as_ref().is_some_and(|chunk| chunk.id + 1 >= chunk.total);
         let info = EntryInfo { position, messages: messages.max(1), tag, last_chunk };
-        match self.dispatcher.offer(&info) {
+        match self.offer(&info, verdict.as_ref(), &ack_set, cx) {
             Offer::Refused => Outcome::Refused,
             Offer::Held => Outcome::Handled,
             Offer::Send { consumer, redelivery_count } => {

@@ -1,77 +1,177 @@
-//! Implements the `properties` entry filter, which delivers an entry only if one of its messages matches the
-//! subscription's conditions. This module does no IO.
+//! Decides which messages of an entry a subscription and its consumers want. This module does no IO.
 //!
-//! As with Pulsar's sample filters (PIP-105), the conditions are subscription properties, set when the
-//! subscription is created:
+//! The conditions are properties of a subscription or of a consumer:
 //!
 //! ```text
-//! filter.property.NAME = VALUE|VALUE…     the message's property NAME has one of these values
-//! filter.key           = VALUE|VALUE…     the message's key is one of these values
+//! filter.property.NAME = VALUE|VALUE…   the message's property NAME has one of these values
+//! filter.key           = VALUE|VALUE…   the message's key is one of these values
+//! filter.selector      = SELECTOR       the selector is true, in the text dialect
+//! jms.selector         = SELECTOR       the selector is true, in JMS's dialect; this needs jms.filtering = true
 //! ```
 //!
-//! One message must meet all conditions. In Pulsar's terms an entry is ACCEPTed or REJECTed, never
-//! RESCHEDULEd, and a rejected entry is acknowledged for this subscription. Unlike Pulsar's broker, this
-//! filter inspects the messages in a batch. An entry that cannot be inspected, such as an encrypted batch, is
-//! accepted. The filter saves traffic and is not an access control.
+//! The first two follow Pulsar's sample filters (PIP-105). They apply only to a subscription, and only if the topic has
+//! the `properties` entry filter. One message must meet all conditions, and an entry is wanted if any of its messages is.
+//! An entry that cannot be inspected, such as an encrypted batch, is wanted by all. Filters save traffic and are not an
+//! access control.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_broker_message::Expansion;
-use magnetar_broker_message::contents::{for_each_message, open_within};
-use magnetar_proto::pulsar::api::KeyValue;
+use magnetar_broker_message::contents::{for_each_message, open_within, single_message_metadata};
+use magnetar_broker_message::selector::properties::find;
+use magnetar_broker_message::selector::{Dialect, Selector};
+use magnetar_proto::pulsar::api::SingleMessageMetadata;
+
+use crate::error::TopicError;
 
 const OF_PROPERTY: &str = "filter.property.";
 const OF_KEY: &str = "filter.key";
+const SELECTOR: &str = "filter.selector";
 
-/// Returns whether the subscription properties contain any filter condition.
-pub(crate) fn filters(arguments: &BTreeMap<String, String>) -> bool {
-    arguments.keys().any(|name| name == OF_KEY || name.starts_with(OF_PROPERTY))
+/// The properties that the `pulsar-jms` client sets.
+const JMS_FILTERING: &str = "jms.filtering";
+const JMS_SELECTOR: &str = "jms.selector";
+const JMS_ACTION: &str = "jms.selector.reject.action";
+const JMS_FORCE_DROP: &str = "jms.force.drop.rejected";
+const JMS_NO_LOCAL: &str = "jms.filter.JMSConnectionID";
+const JMS_CONNECTION: &str = "JMSConnectionID";
+
+type Arguments = BTreeMap<String, String>;
+
+/// The selectors of a consumer or of a subscription. The default selects every message.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Wish {
+    selectors: Vec<Selector>,
+    /// The JMS connection whose own messages are not wanted.
+    own_connection: Option<String>,
+    /// Whether a message that is not wanted may be acknowledged, because no later consumer needs it.
+    pub(super) drops_others: bool,
 }
 
-/// Returns whether no message in the entry matches the filter. An entry that exceeds the decompression limit
-/// is accepted.
-pub(crate) fn rejects(
-    arguments: &BTreeMap<String, String>,
-    headers_and_payload: &Bytes,
-    expansion: &mut Expansion,
-) -> bool {
-    let Ok((metadata, payload)) = open_within(headers_and_payload, expansion) else { return false };
-    let wanted =
-        |key: &Option<String>, properties: &[KeyValue]| is_wanted(arguments, key.as_deref(), properties);
-    if metadata.num_messages_in_batch.is_none() {
-        return !wanted(&metadata.partition_key, &metadata.properties);
+impl Wish {
+    pub(crate) fn parse(arguments: &Arguments) -> Result<Wish, TopicError> {
+        let argument =
+            |name| arguments.get(name).map(String::as_str).filter(|value| !value.trim().is_empty());
+        let of_jms = |name| argument(name).filter(|_| argument(JMS_FILTERING) == Some("true"));
+        let texts = [(argument(SELECTOR), Dialect::Text), (of_jms(JMS_SELECTOR), Dialect::Jms)];
+        let selectors = texts.into_iter().filter_map(|(text, dialect)| Some(Selector::parse(text?, dialect)));
+        let selectors =
+            selectors.collect::<Result<_, _>>().map_err(|error| TopicError::NotAllowed(error.to_string()))?;
+        let wish =
+            Wish { selectors, own_connection: of_jms(JMS_NO_LOCAL).map(str::to_owned), drops_others: false };
+        let drops_others =
+            !wish.is_all() && (of_jms(JMS_ACTION) == Some("drop") || of_jms(JMS_FORCE_DROP) == Some("true"));
+        Ok(Wish { drops_others, ..wish })
     }
-    let mut has_wanted = false;
-    let read = for_each_message(&metadata, &payload, expansion, |message, _| {
-        has_wanted = has_wanted || wanted(&message.partition_key, &message.properties);
-    });
-    read.is_some() && !has_wanted
+
+    pub(super) fn is_all(&self) -> bool {
+        self.selectors.is_empty() && self.own_connection.is_none()
+    }
+
+    fn wants(&self, message: &SingleMessageMetadata) -> bool {
+        self.own_connection
+            .as_deref()
+            .is_none_or(|own| find(&message.properties, JMS_CONNECTION) != Some(own))
+            && self.selectors.iter().all(|selector| selector.selects(message))
+    }
 }
 
-fn is_wanted(arguments: &BTreeMap<String, String>, key: Option<&str>, properties: &[KeyValue]) -> bool {
-    arguments.iter().all(|(argument, values)| {
-        let actual = match argument.strip_prefix(OF_PROPERTY) {
-            Some(name) => {
-                properties.iter().rev().find(|property| property.key == name).map(|p| p.value.as_str())
-            }
-            None if argument == OF_KEY => key,
-            None => return true,
+/// All filters of a subscription at one time.
+pub(crate) struct Filters {
+    /// The conditions of the `properties` entry filter.
+    conditions: Arguments,
+    own: Wish,
+    /// The different wishes of the consumers, or none if all consumers want everything.
+    wishes: Vec<Arc<Wish>>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Verdict {
+    /// Whether the subscription wants none of the entry's messages.
+    pub(crate) is_rejected: bool,
+    /// For each of the consumers' wishes, the bit set of the messages that it wants. The list is empty if the entry
+    /// could not be inspected.
+    wanted: Vec<Vec<u64>>,
+}
+
+impl Verdict {
+    /// Returns whether a wish wants one of the messages in `left`, which stands for all of them if it is empty.
+    pub(super) fn is_wanted_by(&self, wish: usize, left: &[u64]) -> bool {
+        let is_left = |(at, word): (usize, &u64)| {
+            word & if left.is_empty() { u64::MAX } else { left.get(at).copied().unwrap_or(0) } != 0
         };
-        actual.is_some_and(|actual| values.split('|').any(|value| value == actual))
-    })
+        self.wanted.get(wish).is_none_or(|words| words.iter().enumerate().any(is_left))
+    }
+}
+
+impl Filters {
+    /// Returns `None` if nothing is filtered. `has_entry_filter` is the topic's policy.
+    pub(crate) fn new(
+        properties: &Arguments,
+        has_entry_filter: bool,
+        wishes: Vec<Arc<Wish>>,
+    ) -> Option<Filters> {
+        let is_condition = |name: &str| has_entry_filter && (name == OF_KEY || name.starts_with(OF_PROPERTY));
+        let conditions = properties.iter().filter(|(name, _)| is_condition(name));
+        let conditions: Arguments = conditions.map(|(name, values)| (name.clone(), values.clone())).collect();
+        // An earlier release stored any text. Such a subscription gets every message, as it did then.
+        let own = Wish::parse(properties).unwrap_or_default();
+        (!conditions.is_empty() || !own.is_all() || !wishes.is_empty()).then_some(Filters {
+            conditions,
+            own,
+            wishes,
+        })
+    }
+
+    pub(crate) fn judge(&self, headers_and_payload: &Bytes, expansion: &mut Expansion) -> Verdict {
+        let mut verdict = Verdict { is_rejected: true, wanted: vec![Vec::new(); self.wishes.len()] };
+        let mut index = 0;
+        let mut add = |message: SingleMessageMetadata| {
+            if self.meets_conditions(&message) && self.own.wants(&message) {
+                verdict.is_rejected = false;
+                for (words, _) in
+                    verdict.wanted.iter_mut().zip(&self.wishes).filter(|(_, wish)| wish.wants(&message))
+                {
+                    words.resize(index / 64 + 1, 0);
+                    words[index / 64] |= 1 << (index % 64);
+                }
+            }
+            index += 1;
+        };
+        let inspected = open_within(headers_and_payload, expansion).ok().and_then(|(metadata, payload)| {
+            if metadata.num_messages_in_batch.is_some() {
+                return for_each_message(&metadata, &payload, expansion, |message, _| add(message));
+            }
+            add(single_message_metadata(&metadata));
+            Some(())
+        });
+        if inspected.is_some() { verdict } else { Verdict { is_rejected: false, wanted: Vec::new() } }
+    }
+
+    fn meets_conditions(&self, message: &SingleMessageMetadata) -> bool {
+        self.conditions.iter().all(|(condition, values)| {
+            let actual = match condition.strip_prefix(OF_PROPERTY) {
+                Some(name) => find(&message.properties, name),
+                None => message.partition_key.as_deref(),
+            };
+            actual.is_some_and(|actual| values.split('|').any(|value| value == actual))
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use magnetar_proto::pulsar::api::{MessageMetadata, SingleMessageMetadata};
+    use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata};
     use magnetar_proto::pulsar::{batch, entry};
 
     use super::*;
 
     fn rejects(arguments: &BTreeMap<String, String>, entry: &Bytes) -> bool {
-        super::rejects(arguments, entry, &mut Expansion::largest())
+        Filters::new(arguments, true, Vec::new())
+            .is_some_and(|filters| filters.judge(entry, &mut Expansion::largest()).is_rejected)
     }
 
     fn arguments<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
@@ -95,7 +195,10 @@ mod tests {
             ("filter.property.kind", "order"),
             ("other", "of somebody else"),
         ]);
-        assert!(filters(&wanted) && !filters(&arguments([("other", "x")])));
+        assert!(
+            Filters::new(&wanted, false, Vec::new()).is_none()
+                && Filters::new(&arguments([("other", "x")]), true, Vec::new()).is_none()
+        );
         assert!(!rejects(&wanted, &message(None, &[("region", "us"), ("kind", "order")])));
         assert!(rejects(&wanted, &message(None, &[("region", "asia"), ("kind", "order")])));
         assert!(rejects(&wanted, &message(None, &[("region", "eu")])));

@@ -14,11 +14,14 @@ mod name;
 mod pending_acks;
 mod preparing;
 mod seek;
+mod selecting;
+mod selection;
 mod state;
 mod stats;
 mod storing;
 mod subscribing;
 mod table;
+mod unattended;
 mod usage;
 mod why;
 
@@ -34,13 +37,14 @@ pub use dead_letter::{
 };
 pub use durability::AckWaiter;
 pub(super) use durability::{CursorWriteDone, Durability};
-pub(super) use filter::{filters, rejects};
+pub(super) use filter::Filters;
 pub use name::check_subscription_name;
 pub(super) use pending_acks::AckReply;
 use state::Subscription;
 pub(super) use stats::BacklogStart;
 pub use stats::Depth;
 pub(super) use storing::{take_over_cursors, take_up_cursor};
+pub(crate) use unattended::Way;
 pub use usage::ConsumerUsage;
 
 use super::base::Base;

@@ -18,9 +18,10 @@ use magnetar_proto::ids::Position;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
+use super::Context;
 use super::dead_letter::Draft;
+use super::filter::{Filters, Verdict};
 use super::state::Subscription;
-use super::{Context, filter};
 use crate::converter::Converter;
 use crate::delivery::after;
 use crate::error::TopicError;
@@ -39,13 +40,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 static JOB_FAILURES: FailureLog = FailureLog::new("decompress entries for a subscription");
 
-type Arguments = BTreeMap<String, String>;
-
 /// An entry in Pulsar's format, with the result of the entry filter.
 pub(super) struct Prepared<'a> {
     pub(super) entry: Cow<'a, Entry>,
-    /// Whether the filter rejected the entry, or `None` if the subscription has no filter.
-    pub(super) is_rejected: Option<bool>,
+    /// The verdict of the filters, or `None` if there are none.
+    pub(super) verdict: Option<Verdict>,
 }
 
 /// A subscription's running conversion and filter job, and the results of the last one.
@@ -105,9 +104,9 @@ impl<T> Drop for Job<T> {
 }
 
 struct Verdicts {
-    /// The subscription's properties when the job began.
-    arguments: Arc<Arguments>,
-    is_rejected: BTreeMap<Position, bool>,
+    /// The filters when the job began.
+    filters: Arc<Filters>,
+    by_position: BTreeMap<Position, Verdict>,
 }
 
 impl Preparation {
@@ -136,29 +135,31 @@ impl Preparation {
         Some(self.converted[at].clone())
     }
 
-    fn verdict(&self, position: Position, arguments: &Arguments) -> Option<bool> {
-        let verdicts = self.verdicts.as_ref().filter(|verdicts| *verdicts.arguments == *arguments)?;
-        verdicts.is_rejected.get(&position).copied()
+    fn verdict(&self, position: Position, filters: &Arc<Filters>) -> Option<Verdict> {
+        let verdicts = self.verdicts.as_ref().filter(|verdicts| Arc::ptr_eq(&verdicts.filters, filters))?;
+        verdicts.by_position.get(&position).cloned()
     }
 }
 
 impl Subscription {
-    pub(super) fn has_filter(&self, cx: &Context<'_>) -> bool {
-        cx.topic.policies.filter_by_properties && filter::filters(&self.properties)
-    }
-
     /// Converts and filters an entry. Returns `None` if that needs a background job, in which case dispatch
     /// is scheduled again when the job finishes.
     pub(super) fn prepare<'a>(&mut self, stored: &'a Entry, cx: &Context<'_>) -> Option<Prepared<'a>> {
-        let prepared = self.prepared(stored, cx);
+        let filters = self.filters(cx);
+        let prepared = self.prepared(stored, filters.as_ref(), cx);
         if prepared.is_none() && !self.preparation.as_ref().is_some_and(|known| known.is_running()) {
-            let job = self.start_job(stored, cx);
+            let job = self.start_job(stored, filters, cx);
             self.preparation.get_or_insert_default().job = Some(job);
         }
         prepared
     }
 
-    fn prepared<'a>(&self, stored: &'a Entry, cx: &Context<'_>) -> Option<Prepared<'a>> {
+    fn prepared<'a>(
+        &self,
+        stored: &'a Entry,
+        filters: Option<&Arc<Filters>>,
+        cx: &Context<'_>,
+    ) -> Option<Prepared<'a>> {
         let known = self.preparation.as_deref();
         let entry = if Form::Pulsar.fits(stored) {
             Cow::Borrowed(stored)
@@ -166,25 +167,21 @@ impl Subscription {
             let converted = known.and_then(|known| known.converted(stored.position));
             Cow::Owned(converted.or_else(|| cx.topic.converter().ready(stored, Form::Pulsar))?)
         };
-        if !self.has_filter(cx) {
-            return Some(Prepared { entry, is_rejected: None });
-        }
-        let verdict = known.and_then(|known| known.verdict(stored.position, &self.properties));
-        let is_rejected = verdict.or_else(|| {
+        let Some(filters) = filters else { return Some(Prepared { entry, verdict: None }) };
+        let verdict = known.and_then(|known| known.verdict(stored.position, filters)).or_else(|| {
             let can_wait = cx.topic.log.is_stored();
             let mut expansion =
                 Expansion::new(if can_wait { Expansion::INLINE_BYTES } else { NON_PERSISTENT_BYTES });
-            let is_rejected = filter::rejects(&self.properties, &entry.bytes, &mut expansion);
-            (!can_wait || !expansion.needs_retry()).then_some(is_rejected)
+            let verdict = filters.judge(&entry.bytes, &mut expansion);
+            (!can_wait || !expansion.needs_retry()).then_some(verdict)
         })?;
-        Some(Prepared { entry, is_rejected: Some(is_rejected) })
+        Some(Prepared { entry, verdict: Some(verdict) })
     }
 
-    fn start_job(&self, first: &Entry, cx: &Context<'_>) -> Job<Results> {
+    fn start_job(&self, first: &Entry, filters: Option<Arc<Filters>>, cx: &Context<'_>) -> Job<Results> {
         let entries = self.upcoming(first, cx);
-        let arguments = self.has_filter(cx).then(|| Arc::new(self.properties.clone()));
         let converter = cx.topic.converter().clone();
-        Job::spawn(&self.name, cx, async move { run(&converter, &entries, arguments).await })
+        Job::spawn(&self.name, cx, async move { run(&converter, &entries, filters).await })
     }
 
     /// Returns `first` and the entries in memory that will probably be sent after it.
@@ -206,14 +203,13 @@ impl Subscription {
 async fn run(
     converter: &Converter,
     entries: &[Entry],
-    arguments: Option<Arc<Arguments>>,
+    filters: Option<Arc<Filters>>,
 ) -> Result<Results, TopicError> {
     let converted = converter.convert(entries, Form::Pulsar, pending()).await?;
-    let Some(arguments) = arguments else { return Ok((converted, None)) };
-    let wanted = Arc::clone(&arguments);
-    let rejects =
-        move |entry: &Entry, expansion: &mut Expansion| filter::rejects(&wanted, &entry.bytes, expansion);
-    let judged = converter.run_some(&mut VecDeque::from(converted.clone()), rejects).await?;
-    let is_rejected = judged.into_iter().map(|(entry, is_rejected)| (entry.position, is_rejected)).collect();
-    Ok((converted, Some(Verdicts { arguments, is_rejected })))
+    let Some(filters) = filters else { return Ok((converted, None)) };
+    let used = Arc::clone(&filters);
+    let judge = move |entry: &Entry, expansion: &mut Expansion| used.judge(&entry.bytes, expansion);
+    let judged = converter.run_some(&mut VecDeque::from(converted.clone()), judge).await?;
+    let by_position = judged.into_iter().map(|(entry, verdict)| (entry.position, verdict)).collect();
+    Ok((converted, Some(Verdicts { filters, by_position })))
 }

@@ -16,6 +16,8 @@ use super::delayed::Delayed;
 use super::dispatching::DELAYED_REPLAY_MAX;
 use super::durability::Durability;
 use super::preparing::Preparation;
+use super::selecting::KnownFilters;
+use super::selection::Selection;
 use crate::base::Base;
 use crate::delivery::Reads;
 use crate::dispatch::{
@@ -62,7 +64,7 @@ impl Counters {
 ///
 /// Invariant: every entry between the mark-delete position and `read_position` is acknowledged, is being
 /// moved to the dead-letter topic, or has been dispatched. For Shared and Key_Shared, dispatched means
-/// pending, in the replay set, delayed or withheld. For the other types it means sent to the active consumer.
+/// pending, in the replay set, delayed, withheld or parked. For the other types it means sent to the active consumer.
 pub(super) struct Subscription {
     pub(super) name: Name,
     pub(super) kind: SubscriptionType,
@@ -81,6 +83,9 @@ pub(super) struct Subscription {
     pub(super) reads: Reads,
     /// The conversion and filter state. `None` until an entry has needed a background job.
     pub(super) preparation: Option<Box<Preparation>>,
+    pub(super) known_filters: KnownFilters,
+    /// The consumers' selectors and the entries that they have passed over. `None` while no consumer has a selector.
+    pub(super) selection: Option<Box<Selection>>,
     pub(super) delayed: Delayed,
     /// The routing tags of the entries that were due for redelivery while open transactions had acknowledged all
     /// their messages. The limit on pending acknowledgements bounds the map.
@@ -164,6 +169,7 @@ impl Subscription {
         self.preparation = None;
         self.delayed.clear();
         self.withheld.clear();
+        self.selection.iter_mut().for_each(|selection| selection.forget_all());
         self.due = true;
     }
 
@@ -195,6 +201,7 @@ impl Subscription {
         if self.consumers.remove(&id).is_none() {
             return;
         }
+        self.remove_wish(id);
         self.note_active(cx.now_ms);
         let actions = self.dispatcher.remove(id, cx.now);
         self.apply(actions, cx.ledgers());

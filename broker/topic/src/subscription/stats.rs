@@ -40,6 +40,8 @@ pub struct Depth {
     pub entries: u64,
     /// The position of the last readable entry.
     pub last: Option<Position>,
+    /// The position before which every entry is acknowledged, or `None` if that is not known.
+    pub first: Option<Position>,
 }
 
 impl Subscriptions {
@@ -50,7 +52,11 @@ impl Subscriptions {
         let last = base.readable_up_to();
         let unreadable = last.map_or(u64::MAX, |last| list.count_after(last.into()));
         let entries = subscription.backlog(list).saturating_sub(unreadable);
-        Ok(Depth { entries: entries.saturating_sub(subscription.delayed.len() as u64), last })
+        Ok(Depth {
+            entries: entries.saturating_sub(subscription.delayed.len() as u64),
+            last,
+            first: Some(subscription.first_position(list)),
+        })
     }
 
     pub(crate) fn describe(&mut self, stats: &mut TopicStats, base: &Base) {

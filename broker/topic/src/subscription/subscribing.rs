@@ -13,7 +13,9 @@ use super::consumer::Consumer;
 use super::dead_letter::DeadLetterQueue;
 use super::delayed::Delayed;
 use super::durability::Durability;
+use super::filter::Wish;
 use super::name::check_subscription_name;
+use super::selecting::KnownFilters;
 use super::state::{Counters, Subscription, dispatcher};
 use super::storing::take_up_cursor;
 use super::{Context, Subscriptions};
@@ -53,6 +55,8 @@ impl Subscriptions {
             self.remove_consumer(request.key, &base.context(None));
         }
         check(&request, base)?;
+        let wish = Wish::parse(&request.metadata)?;
+        Wish::parse(&request.properties)?;
         if !base.log.is_stored() {
             // A subscription of a non-persistent topic is never durable, and always starts at the next
             // message.
@@ -64,7 +68,7 @@ impl Subscriptions {
         let compacted = compacted.filter(|_| request.read_compacted);
         self.ensure_subscription(&name, &request, base, compacted).await?;
         self.record_use(&name).await?;
-        let joined = self.join(&name, request, base);
+        let joined = self.join(&name, request, wish, base);
         if joined.is_err() {
             self.remove_if_abandoned(&name);
         }
@@ -158,6 +162,7 @@ impl Subscriptions {
         if self.contains(name) {
             return Err(TopicError::Exists(format!("subscription '{name}'")));
         }
+        Wish::parse(&properties)?;
         let mark = cursor_at(base, start, None).mark_delete();
         self.create_durable(name, mark, properties, SubscriptionType::Exclusive, base).await
     }
@@ -238,6 +243,8 @@ impl Subscriptions {
             durability,
             consumers: Default::default(),
             preparation: None,
+            known_filters: KnownFilters::default(),
+            selection: None,
             reads: Reads::new(name.clone(), self.next_serial, &base.env.read_budget),
             delayed: Delayed::default(),
             withheld: BTreeMap::new(),
@@ -258,7 +265,7 @@ impl Subscriptions {
         Ok(())
     }
 
-    fn join(&mut self, name: &Name, request: Subscribe, base: &Base) -> Result<(), TopicError> {
+    fn join(&mut self, name: &Name, request: Subscribe, wish: Wish, base: &Base) -> Result<(), TopicError> {
         let (now, now_ms) = (base.now(), base.now_ms());
         let consumers = self.consumers.len() + self.outside.consumers;
         if base.policies.consumers_max.is_some_and(|max| consumers >= max as usize) {
@@ -279,6 +286,7 @@ impl Subscriptions {
             ));
         }
         fit(subscription, &request)?;
+        subscription.check_wish(&wish, request.kind)?;
         let list = base.log.ledgers();
         subscription.read_compacted =
             request.read_compacted && (subscription.read_compacted || subscription.consumers.is_empty());
@@ -313,6 +321,7 @@ impl Subscriptions {
             subscription.key_shared.ranges.clone_from(&request.key_shared.ranges);
         }
         self.consumers.insert(request.key, (name.clone(), id));
+        subscription.add_wish(id, wish);
         subscription.consumers.insert(id, Consumer::new(id, consumer_name, request, now, now_ms));
         subscription.reconnect_deadline = None;
         subscription.note_active(now_ms);

@@ -209,6 +209,9 @@ impl Subscription {
             let more = if unread { "; so many are held back that no further entries are read" } else { "" };
             return Some(stalled(format!("{entries} entries wait {}{more}", self.describe(*what))));
         }
+        if let Some(reason) = self.why_of_selectors(unread) {
+            return Some(reason);
+        }
         if unread {
             return None;
         }
@@ -226,6 +229,20 @@ impl Subscription {
             }
             _ => stalled("every message was delivered, but some are not acknowledged yet"),
         })
+    }
+
+    fn why_of_selectors(&self, has_unread: bool) -> Option<Reason> {
+        let selection = self
+            .selection
+            .as_ref()
+            .filter(|selection| selection.parked() > 0 && (!has_unread || selection.is_full()))?;
+        let what = if selection.has_waiting() {
+            "the consumers whose selectors match them cannot receive messages now, or none matches"
+        } else {
+            "no connected consumer's selector matches them"
+        };
+        let more = if has_unread { "; so many are parked that no further entries are read" } else { "" };
+        Some(stalled(format!("{} entries are parked, because {what}{more}", selection.parked())))
     }
 
     fn describe(&self, what: WaitsFor) -> String {
@@ -263,6 +280,7 @@ impl Subscription {
             "readPosition": self.read_position.to_string(),
             "acknowledgedRanges": holes,
             "delayedEntries": self.delayed.len(),
+            "parkedEntries": self.selection.as_ref().map_or(0, |selection| selection.parked()),
             "departingDeadLetters": self.dead_letters.len(),
             "replayEntries": self.dispatcher.replay_len(),
             "unackedMessages": self.dispatcher.unacked_total().0,

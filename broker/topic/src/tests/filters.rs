@@ -48,3 +48,90 @@ async fn a_subscription_gets_what_it_asked_for_and_the_rest_counts_as_acknowledg
         assert_eq!(peer.texts(2).await, ["3", "3"], "every message should be delivered without the policy");
     }
 }
+
+/// Adds a consumer of the subscription `s` that wants one color.
+async fn join_for(
+    topic: &Handle,
+    peer: &Peer,
+    id: u64,
+    kind: SubscriptionType,
+    color: &str,
+) -> Result<(), TopicError> {
+    let metadata = BTreeMap::from([("filter.selector".to_owned(), format!("color = '{color}'"))]);
+    topic.subscribe(Subscribe { metadata, ..peer.subscribe(id, "s", kind) }).await
+}
+
+#[tokio::test]
+async fn entries_that_a_consumer_passes_over_wait_for_another_one_in_their_order() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let [mut red, mut blue, mut green] = [(); 3].map(|()| Peer::new(&topic));
+    join_for(&topic, &red, 0, SubscriptionType::Shared, "red").await.unwrap();
+    join_for(&topic, &blue, 0, SubscriptionType::Shared, "blue").await.unwrap();
+    topic.flow(red.consumer(0), 1_000);
+    let mut producer = Peer::producing(&topic).await;
+    for number in 0..750 {
+        producer.send_with(&number.to_string(), coloured(["green", "blue", "red"][number % 3]));
+    }
+    producer.receipts(750).await;
+    let every_third = |first: usize| Vec::from_iter((first..750).step_by(3).map(|number| number.to_string()));
+    assert_eq!(red.texts(250).await, every_third(2), "a consumer without permits holds up no other");
+    assert_eq!(topic.why(Some("s")).await.unwrap().evidence["parkedEntries"], 500);
+
+    join_for(&topic, &green, 0, SubscriptionType::Shared, "green").await.unwrap();
+    for (peer, first) in [(&mut green, 0), (&mut blue, 1)] {
+        let mut texts = Vec::new();
+        for _ in 0..50 {
+            topic.flow(peer.consumer(0), 5);
+            for message in peer.messages(5).await {
+                assert_eq!(message.redeliveries, 0);
+                texts.push(message.text);
+            }
+        }
+        assert_eq!(texts, every_third(first));
+    }
+    assert_eq!(topic.why(Some("s")).await.unwrap().evidence["parkedEntries"], 0);
+}
+
+#[tokio::test]
+async fn a_consumer_without_a_selector_gets_what_an_earlier_one_has_passed_over() {
+    for kind in [
+        SubscriptionType::Exclusive,
+        SubscriptionType::Failover,
+        SubscriptionType::Shared,
+        SubscriptionType::KeyShared,
+    ] {
+        let world = World::start().await;
+        let topic = world.topic().await;
+        let mut peer = Peer::new(&topic);
+        join_for(&topic, &peer, 0, kind, "red").await.unwrap();
+        topic.flow(peer.consumer(0), 10);
+        let mut producer = Peer::producing(&topic).await;
+        for (text, color) in [("0", "blue"), ("1", "red")] {
+            producer.send_with(text, coloured(color));
+        }
+        let sent = producer.receipts(2).await;
+        assert_eq!(peer.texts(1).await, ["1"]);
+        peer.ack(0, &sent[1..]).await;
+        topic.close_consumer(peer.consumer(0)).await.unwrap();
+        let mut other = Peer::new(&topic);
+        other.join(1, "s", kind, 10).await;
+        assert_eq!(other.texts(1).await, ["0"], "{kind:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_consumer_is_refused_if_its_selector_is_invalid_or_would_strand_keys() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let peer = Peer::new(&topic);
+    let refusal = async |id, color| {
+        join_for(&topic, &peer, id, SubscriptionType::KeyShared, color)
+            .await
+            .err()
+            .map(|error| error.to_string())
+    };
+    assert!(refusal(0, "'").await.unwrap().contains("invalid selector"));
+    assert_eq!((refusal(0, "red").await, refusal(1, "red").await), (None, None));
+    assert!(refusal(2, "blue").await.unwrap().contains("the same selector"));
+}

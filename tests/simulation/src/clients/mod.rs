@@ -8,6 +8,7 @@ mod application;
 pub(crate) mod http_producer;
 pub(crate) mod kafka;
 pub(crate) mod pulsar;
+pub(crate) mod rocketmq;
 mod transactions;
 
 use std::sync::Arc;

@@ -24,6 +24,7 @@ pub(crate) const PULSAR_PORT: u16 = 6650;
 pub(crate) const HTTP_PORT: u16 = 8080;
 pub(crate) const KAFKA_PORT: u16 = 9092;
 pub(crate) const AMQP_PORT: u16 = 5672;
+pub(crate) const ROCKETMQ_PORT: u16 = 9876;
 
 pub(crate) struct Cluster {
     pub(crate) world: Arc<World>,

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use magnetar_bookie::simulated::ThreadlessBookie;
 use magnetar_broker::config::{BrokerConfig, KafkaConfig, KafkaPort, Membership};
-use magnetar_broker::service::{Additions, AmqpPorts, Broker};
+use magnetar_broker::service::{Additions, AmqpPorts, Broker, RocketMqSettings};
 use magnetar_broker_log::offload::MemoryObjects;
 use magnetar_common::Environment;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_ledger::replication::{AutoRecovery, Settings};
 use magnetar_ledger::{Client, ClientConfig};
 
-use super::{AMQP_PORT, CLUSTER_NAME, HTTP_PORT, KAFKA_PORT, PULSAR_PORT, Server};
+use super::{AMQP_PORT, CLUSTER_NAME, HTTP_PORT, KAFKA_PORT, PULSAR_PORT, ROCKETMQ_PORT, Server};
 use crate::dice::Dice;
 use crate::plan::{ClusterPlan, Node, Plan};
 use crate::world::{sleep, within};
@@ -39,8 +39,11 @@ pub(super) async fn run(
             plain: plan.topics.iter().any(|topic| topic.is_queue).then_some(AMQP_PORT),
             tls: None,
         };
+        let rocketmq =
+            RocketMqSettings { port: plan.has_rocketmq().then_some(ROCKETMQ_PORT), ..Default::default() };
         let broker =
-            Broker::start_with(config, metadata, ledgers, environment, Additions { tier, amqp }).await?;
+            Broker::start_with(config, metadata, ledgers, environment, Additions { tier, amqp, rocketmq })
+                .await?;
         server.state.lock().service = Arc::downgrade(broker.service());
         server.terminate.notified().await;
         broker.shutdown().await;

@@ -67,6 +67,10 @@ pub(crate) enum ProducerClient {
     Amqp {
         uses_exchanges: bool,
     },
+    /// A RocketMQ producer. It sends this share of its messages with a delay or as half messages.
+    RocketMq {
+        held_percent: u64,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -128,6 +132,16 @@ pub(crate) struct SubscriptionPlan {
     pub(crate) permits: u32,
     /// The transactions in which consumers acknowledge, if they use any.
     pub(crate) transactions: Option<TransactionPlan>,
+    /// The mode of the consumers if they are a RocketMQ group. Only their number and their hesitation then apply.
+    pub(crate) rocketmq: Option<ConsumeMode>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConsumeMode {
+    /// The consumer pulls by offset and commits offsets.
+    Pull,
+    /// The consumers pop messages and acknowledge each.
+    Pop,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

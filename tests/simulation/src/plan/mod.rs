@@ -159,6 +159,11 @@ impl Plan {
         })
     }
 
+    pub(crate) fn has_rocketmq(&self) -> bool {
+        self.producers().any(|(_, producer)| matches!(producer.client, ProducerClient::RocketMq { .. }))
+            || self.subscriptions().any(|(_, subscription)| subscription.rocketmq.is_some())
+    }
+
     pub(crate) fn queues(&self) -> impl Iterator<Item = (StepId, &QueuePlan)> {
         self.steps.iter().filter_map(|step| match &step.action {
             Action::Consume(queue) => Some((step.id, queue)),

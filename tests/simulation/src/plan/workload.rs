@@ -33,6 +33,7 @@ impl Plan {
             ProducerClient::Kafka { .. }
             | ProducerClient::Http
             | ProducerClient::Amqp { .. }
+            | ProducerClient::RocketMq { .. }
             | ProducerClient::Pulsar(PulsarProducer { recovery: Recovery::Replay, .. }) => {
                 Duplicates::AnyTime
             }

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::phase;
 use crate::clients::kafka::consumer::Fetcher;
-use crate::clients::{Context, amqp, http_producer, kafka, pulsar};
+use crate::clients::{Context, amqp, http_producer, kafka, pulsar, rocketmq};
 use crate::dice::Dice;
 use crate::plan::{
     Action, Fault, GroupProtocol, ProducerClient, ReaderClient, Stage, Step, SubscriptionPlan,
@@ -83,6 +83,9 @@ pub(super) async fn perform(context: &Context, step: &Step) {
             ProducerClient::Kafka { is_idempotent, is_compressed } => {
                 kafka::producer::produce(context, dice, step.id, plan, is_idempotent, is_compressed).await;
             }
+            ProducerClient::RocketMq { held_percent } => {
+                rocketmq::producer::produce(context, dice, step.id, plan, held_percent).await
+            }
             ProducerClient::Http => http_producer::produce(context, dice, step.id, plan).await,
             ProducerClient::Amqp { .. } => amqp::publisher::publish(context, dice, step.id, plan).await,
         },
@@ -147,6 +150,9 @@ async fn subscribe(context: &Context, dice: &Dice, step: &Step, plan: &Subscript
     let topic = &context.plan.topics[plan.topic];
     let consume = |_| async move {
         sleep(dice.millis(0..=1_000)).await;
+        if let Some(mode) = plan.rocketmq {
+            return rocketmq::consumer::consume(context, dice, step.id, plan, mode).await;
+        }
         if topic.has_segments() {
             return pulsar::segments::consume(context, dice, step.id, plan).await;
         }

@@ -34,7 +34,10 @@ impl From<ClientError> for Closed {
     fn from(error: ClientError) -> Self {
         match error {
             ClientError::Load(LoadError::UnknownNamespace(_)) => Closed::Missing,
-            ClientError::Load(LoadError::Partitioned(_) | LoadError::InvalidName(_))
+            ClientError::Load(LoadError::Partitioned(topic)) => Closed::Refused(format!(
+                "{topic} is a partitioned topic, which cannot be a queue; choose another name"
+            )),
+            ClientError::Load(LoadError::InvalidName(_))
             | ClientError::Store(StoreError::Invalid(_))
             | ClientError::Topic(TopicError::NotAllowed(_) | TopicError::Invalid(_)) => {
                 Closed::Refused(error.to_string())

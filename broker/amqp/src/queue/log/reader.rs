@@ -40,6 +40,8 @@ pub(in crate::queue) struct Reader {
     arriving_bytes: u64,
     /// The last entry that a purge has removed. Entries up to it are acknowledged when they arrive.
     purged: Option<Position>,
+    /// The start of the subscription's backlog. An operator or a policy can move it past entries that the queue has.
+    first: Option<Position>,
 }
 
 impl Reader {
@@ -73,6 +75,7 @@ impl Reader {
             arriving: VecDeque::new(),
             arriving_bytes: 0,
             purged: None,
+            first: None,
         })
     }
 
@@ -115,9 +118,9 @@ impl Reader {
             !decoded.is_batch || delivery.ack_set.is_empty() || word >> (index % 64) & 1 == 1
         };
         let mut is_pushed = false;
-        for (index, message) in
-            (0..).zip(decoded.messages).filter(|(index, _)| is_left(*index) && Some(position) > self.purged)
-        {
+        for (index, message) in (0..).zip(decoded.messages).filter(|(index, _)| {
+            is_left(*index) && Some(position) > self.purged && Some(position) >= self.first
+        }) {
             *self.held.entry(position).or_default() += 1;
             let place = Place { position, part: decoded.is_batch.then_some((index, count)) };
             messages.push(message, Some(place), due_ms, is_redelivered, now_ms);
@@ -154,13 +157,20 @@ impl Reader {
     pub(in crate::queue) async fn unread(&mut self) -> Result<Depth, TopicError> {
         self.flush();
         let depth = self.topic.depth(SUBSCRIPTION).await?;
-        let entries = depth.entries.saturating_sub(self.held.len() as u64);
+        self.first = depth.first;
+        let removed = self.held.keys().take_while(|position| Some(**position) < depth.first).count();
+        let entries = depth.entries.saturating_sub((self.held.len() - removed) as u64);
         if entries == 0 {
             // An operator or the topic's TTL may have removed the entries.
             (self.inherited.entries, self.arriving_bytes) = (0, 0);
             self.arriving.clear();
         }
         Ok(Depth { entries, ..depth })
+    }
+
+    /// Returns the start of the backlog if the queue still has entries before it, as far as [`Self::unread`] has seen.
+    pub(in crate::queue) fn removed_before(&self) -> Option<Position> {
+        self.first.filter(|first| self.held.keys().next().is_some_and(|held| held < first))
     }
 
     pub(in crate::queue) fn has_received(&self, position: Option<Position>) -> bool {

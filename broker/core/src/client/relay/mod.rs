@@ -127,6 +127,11 @@ impl BrokerService {
         ConnectionId(FIRST_CLIENT_ID + self.relay.clients.fetch_add(1, Ordering::Relaxed))
     }
 
+    /// Makes the next [`Self::relay_target`] look the topic up again.
+    pub fn forget_relay_target(&self, topic: &TopicName) {
+        self.relay.forget_owner(topic);
+    }
+
     /// Returns the broker that serves the topic, or `None` if it is this one. A bundle without an owner is assigned first.
     pub async fn relay_target(&self, topic: &TopicName) -> Result<Option<Owner>, ClientError> {
         if self.ownership.is_owned(topic) {

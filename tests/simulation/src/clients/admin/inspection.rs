@@ -97,6 +97,20 @@ impl Context {
         true
     }
 
+    /// Returns whether the topic's namespace has no delayed or undecided message of RocketMQ.
+    pub(crate) async fn holds_nothing(&self, topic: TopicId) -> bool {
+        for log in ["__rocketmq_delayed", "__rocketmq_half"] {
+            let path = format!("persistent/{}/{log}/stats", self.plan.topics[topic].namespace);
+            let stats = self.admin("GET", &path, NO_BODY).await;
+            if stats.status != StatusCode::NOT_FOUND
+                && stats.body["subscriptions"]["rocketmq"]["msgBacklog"] != 0
+            {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Returns whether an AMQP queue and the queue of its dead letters have no backlog.
     pub(crate) async fn is_queue_drained(&self, topic: TopicId) -> bool {
         for queue in [amqp::QUEUE, amqp::DEAD_LETTERS] {

@@ -63,7 +63,7 @@ impl Generator {
         }
     }
 
-    fn subscription(&self, topic: TopicId) -> SubscriptionPlan {
+    pub(super) fn subscription(&self, topic: TopicId) -> SubscriptionPlan {
         let dice = &self.dice;
         let plan = &self.plan.topics[topic];
         let kinds = [SubType::Exclusive, SubType::Shared, SubType::Failover, SubType::KeyShared];
@@ -88,6 +88,7 @@ impl Generator {
             seeks: plan.kind == TopicKind::Regular && dice.percent(10),
             permits: dice.pick(&[1, 10, 1_000]),
             transactions: uses_transactions.then(|| self.transactions()),
+            rocketmq: None,
         }
     }
 

@@ -8,6 +8,7 @@ mod faults;
 mod objects;
 mod operations;
 mod queues;
+mod rocketmq;
 mod transactions;
 
 use std::time::Duration;
@@ -80,6 +81,7 @@ impl Plan {
         generator.add_rebalance();
         generator.add_object_store();
         generator.add_queues();
+        generator.add_rocketmq();
         generator.plan
     }
 }

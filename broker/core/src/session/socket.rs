@@ -15,22 +15,22 @@ const READ_BYTES_MIN: usize = 4 << 10;
 const SHARED_BYTES_MIN: usize = 4 << 10;
 const SLICES_MAX: usize = 64;
 
-pub(crate) struct Socket {
+pub struct Socket {
     stream: Stream,
-    pub(crate) input: BytesMut,
+    pub input: BytesMut,
     /// The end of the output, to which frames are appended.
-    pub(crate) tail: BytesMut,
+    pub tail: BytesMut,
     /// The output that precedes `tail`.
     queued: VecDeque<Bytes>,
     queued_bytes: usize,
     needs_flush: bool,
     /// Whether bytes have arrived, and whether bytes were sent, since the owner last cleared the flag.
-    pub(crate) has_read: bool,
-    pub(crate) has_written: bool,
+    pub has_read: bool,
+    pub has_written: bool,
 }
 
 impl Socket {
-    pub(crate) fn new(stream: Stream) -> Self {
+    pub fn new(stream: Stream) -> Self {
         Socket {
             stream,
             input: BytesMut::new(),
@@ -43,11 +43,11 @@ impl Socket {
         }
     }
 
-    pub(crate) fn unsent_bytes(&self) -> usize {
+    pub fn unsent_bytes(&self) -> usize {
         self.queued_bytes + self.tail.len()
     }
 
-    pub(crate) fn put_payload(&mut self, payload: Bytes) {
+    pub fn put_payload(&mut self, payload: Bytes) {
         if payload.len() < SHARED_BYTES_MIN {
             return self.tail.extend_from_slice(&payload);
         }
@@ -64,7 +64,7 @@ impl Socket {
     }
 
     /// Writes the output, and reads if `may_read`. Returns when bytes have arrived or the output has become empty. Cancel-safe.
-    pub(crate) async fn exchange(&mut self, may_read: bool) -> io::Result<()> {
+    pub async fn exchange(&mut self, may_read: bool) -> io::Result<()> {
         std::future::poll_fn(|cx| {
             let is_drained = (self.unsent_bytes() > 0 || self.needs_flush) && self.poll_write(cx)?.is_ready();
             let has_read = may_read && self.poll_read(cx)?.is_ready();
@@ -105,13 +105,13 @@ impl Socket {
     }
 
     /// Drops the output, because the peer has gone.
-    pub(crate) fn discard_output(&mut self) {
+    pub fn discard_output(&mut self) {
         (self.tail, self.queued, self.queued_bytes, self.needs_flush) = Default::default();
     }
 
     /// Sends the rest of the output, and waits until the peer closes its side. Closing with unread input would reset the
     /// connection, and the peer might lose the last frames.
-    pub(crate) async fn close(mut self) -> io::Result<()> {
+    pub async fn close(mut self) -> io::Result<()> {
         std::future::poll_fn(|cx| self.poll_write(cx)).await?;
         self.stream.writer.shutdown().await?;
         tokio::io::copy(&mut self.stream.reader, &mut tokio::io::sink()).await.map(drop)

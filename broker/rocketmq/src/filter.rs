@@ -1,0 +1,57 @@
+//! Parses and applies a consumer's filter: a list of tags, or a selector. No IO.
+
+use std::borrow::Cow;
+
+use magnetar_broker_message::selector::{self, Dialect, Selector, Value};
+use magnetar_proto_rocketmq::properties::{Properties, TAG};
+use serde::{Deserialize, Serialize};
+
+use crate::failure::{Kind, Outcome};
+
+/// A filter as a client states it. The default selects every message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Expression {
+    pub(crate) text: String,
+    pub(crate) is_sql: bool,
+}
+
+pub(crate) enum Filter<'a> {
+    /// An empty list selects every message.
+    Tags(Vec<&'a str>),
+    Sql(Selector),
+}
+
+impl Expression {
+    /// `kind` is `TAG`, `SQL92` or missing.
+    pub(crate) fn new(text: &str, kind: Option<&str>) -> Outcome<Expression> {
+        if text.len() > selector::LENGTH_MAX {
+            return Err(Kind::InvalidFilter
+                .because(format_args!("a filter must have at most {} bytes", selector::LENGTH_MAX)));
+        }
+        Ok(Expression { text: text.to_owned(), is_sql: kind == Some("SQL92") })
+    }
+
+    pub(crate) fn parse(&self) -> Outcome<Filter<'_>> {
+        if self.is_sql {
+            return Selector::parse(&self.text, Dialect::Text)
+                .map(Filter::Sql)
+                .map_err(|error| Kind::InvalidFilter.because(error));
+        }
+        let tags =
+            self.text.split("||").map(str::trim).filter(|tag| !tag.is_empty() && self.text.trim() != "*");
+        Ok(Filter::Tags(tags.collect()))
+    }
+}
+
+impl Filter<'_> {
+    pub(crate) fn selects(&self, properties: &Properties) -> bool {
+        match self {
+            Filter::Tags(tags) => {
+                tags.is_empty() || properties.get(TAG).is_some_and(|tag| tags.contains(&tag))
+            }
+            Filter::Sql(selector) => {
+                selector.matches(|name| properties.get(name).map(|text| Value::Text(Cow::Borrowed(text))))
+            }
+        }
+    }
+}

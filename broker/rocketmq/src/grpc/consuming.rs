@@ -1,0 +1,255 @@
+//! Handles the calls of consumers, and keeps a push consumer's messages invisible while it is connected.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::http;
+use futures::{StreamExt, stream};
+use hyper::body::Incoming;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto_rocketmq::grpc::{self as api, code};
+use magnetar_proto_rocketmq::message::Message;
+use parking_lot::Mutex;
+use tonic::body::Body;
+
+use super::messages::{duration, timestamp, to_api, to_duration};
+use super::{Call, REQUEST_BYTES_MAX, full_name, ok, only_message, queue, reply_with};
+use crate::Rocket;
+use crate::calls::{GroupWork, Pop};
+use crate::failure::{Kind, Outcome};
+use crate::filter::Expression;
+use crate::receiving::{COUNT_MAX, INVISIBLE_MAX, Turn};
+
+/// Time for which a push consumer's message stays invisible after its connection has ended, at most.
+const LEASE: Duration = Duration::from_secs(30);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// Time after which a message is no longer renewed, because its consumer seems to hang.
+const RENEWED_MAX: Duration = Duration::from_secs(3 * 3_600);
+const RENEWALS_MAX: usize = 100_000;
+const CONCURRENT_CALLS: usize = 64;
+
+/// A delivery of a popped message.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Receipt {
+    partition: TopicName,
+    group: String,
+    offset: u64,
+    attempt: u32,
+}
+
+impl Receipt {
+    fn handle(&self) -> String {
+        format!("{} {} {}", self.partition.partition().unwrap_or(0), self.offset, self.attempt)
+    }
+
+    async fn hide(&self, rocket: &Rocket, invisible_for: Duration) -> Outcome {
+        let work = GroupWork::Hide { offset: self.offset, attempt: Some(self.attempt), invisible_for };
+        rocket.ask_for(&self.partition, &self.group, work).await.map(drop)
+    }
+}
+
+/// The messages that the connection's push consumers hold, each with the time of its delivery.
+#[derive(Default)]
+pub(super) struct Renewals(Mutex<BTreeMap<Receipt, Duration>>);
+
+impl Renewals {
+    /// Runs until it is dropped.
+    pub(super) async fn run(&self, rocket: &Rocket) {
+        loop {
+            rocket.service.clock.sleep(RENEWAL_INTERVAL).await;
+            let now = rocket.now();
+            self.0.lock().retain(|_, since| now < *since + RENEWED_MAX);
+            let due = Vec::from_iter(
+                self.0
+                    .lock()
+                    .iter()
+                    .filter(|(_, since)| now >= **since + RENEWAL_INTERVAL / 2)
+                    .map(|(receipt, _)| receipt.clone()),
+            );
+            let renew = |receipt: Receipt| async move {
+                let is_held = self.0.lock().contains_key(&receipt);
+                if is_held
+                    && receipt
+                        .hide(rocket, LEASE)
+                        .await
+                        .is_err_and(|failure| !matches!(failure.kind, Kind::Moved | Kind::Unavailable))
+                {
+                    self.0.lock().remove(&receipt);
+                }
+            };
+            stream::iter(due).for_each_concurrent(CONCURRENT_CALLS, renew).await;
+        }
+    }
+}
+
+impl Call {
+    /// Returns the topic and the group, after a check that the client may consume there.
+    async fn consumed(
+        &self,
+        topic: Option<&api::Resource>,
+        group: Option<&api::Resource>,
+    ) -> Outcome<(TopicName, String)> {
+        let (topic, group) = (self.topic(topic)?, full_name(group));
+        self.client.check_consumer(&topic, &group).await?;
+        Ok((topic, group))
+    }
+
+    /// Parses a receipt handle, and stops renewing its message.
+    async fn take_receipt(
+        &self,
+        topic: Option<&api::Resource>,
+        group: Option<&api::Resource>,
+        handle: &str,
+    ) -> Outcome<Receipt> {
+        let (topic, group) = self.consumed(topic, group).await?;
+        let parse = || {
+            let mut numbers = handle.split(' ');
+            Some((
+                numbers.next()?.parse().ok()?,
+                numbers.next()?.parse().ok()?,
+                numbers.next()?.parse::<u16>().ok()?,
+            ))
+        };
+        let (queue, offset, attempt) =
+            parse().ok_or_else(|| Kind::StaleReceipt.because("the receipt handle is not valid"))?;
+        let receipt = Receipt {
+            partition: self.rocket().partition_of(&topic, queue).await?,
+            group,
+            offset,
+            attempt: attempt.into(),
+        };
+        self.shared.renewals.0.lock().remove(&receipt);
+        Ok(receipt)
+    }
+
+    /// An ordered group's consumer works on each queue by itself. Any other takes from all queues at once.
+    pub(super) async fn assignment(
+        self,
+        request: api::AssignmentRequest,
+    ) -> Outcome<api::AssignmentResponse> {
+        let (topic, group) = self.consumed(request.topic.as_ref(), request.group.as_ref()).await?;
+        let is_ordered = self.rocket().group_settings(topic.namespace(), &group).await?.is_ordered;
+        let ids =
+            if is_ordered { 0..self.rocket().describe(&topic).await?.queues().cast_signed() } else { -1..0 };
+        let assignments = ids.map(|id| api::Assignment {
+            queue: Some(queue(request.topic.as_ref(), id, request.endpoints.as_ref())),
+        });
+        Ok(api::AssignmentResponse { status: ok(), assignments: assignments.collect() })
+    }
+
+    pub(super) async fn receive(self, request: http::Request<Incoming>) -> http::Response<Body> {
+        let popped = async { self.pop(only_message(request, REQUEST_BYTES_MAX).await?).await };
+        let (status, messages, turn) = match popped.await {
+            Ok((messages, _)) if messages.is_empty() => (
+                Some(api::Status { code: code::NO_MESSAGE, message: "no new message".into() }),
+                messages,
+                None,
+            ),
+            Ok((messages, turn)) => (ok(), messages, Some(turn)),
+            Err(failure) => (Some(self.status(&failure)), Vec::new(), None),
+        };
+        let first = api::ReceiveResponse { status, ..Default::default() };
+        let last = api::ReceiveResponse {
+            sent_at: timestamp(self.rocket().service.clock.unix_ms()),
+            ..Default::default()
+        };
+        let items = [first]
+            .into_iter()
+            .chain(
+                messages
+                    .into_iter()
+                    .map(|message| api::ReceiveResponse { message: Some(message), ..Default::default() }),
+            )
+            .chain([last]);
+        // The stream holds the turn until the response has been encoded.
+        reply_with(stream::iter(items).inspect(move |_| _ = &turn))
+    }
+
+    async fn pop(&self, request: api::ReceiveRequest) -> Outcome<(Vec<api::Message>, Turn)> {
+        let (rocket, asked, filter) =
+            (self.rocket(), request.queue.unwrap_or_default(), request.filter.unwrap_or_default());
+        let (topic, group) = self.consumed(asked.topic.as_ref(), request.group.as_ref()).await?;
+        let (settings, described) =
+            (rocket.group_settings(topic.namespace(), &group).await?, rocket.describe(&topic).await?);
+        // A simple consumer names its queues in turn, and would wait at an empty one while others have messages.
+        let partitions = match u32::try_from(asked.id) {
+            Ok(queue) if request.renews_itself => vec![rocket.partition_of(&topic, queue).await?],
+            _ => described.all_partitions(),
+        };
+        let invisible_for = duration(request.invisible_for)
+            .filter(|_| !request.renews_itself)
+            .unwrap_or(LEASE)
+            .min(INVISIBLE_MAX);
+        let pop = Pop {
+            count_max: request.batch_size.clamp(1, COUNT_MAX as i32) as usize,
+            filter: Expression::new(&filter.expression, (filter.kind == api::SQL_FILTER).then_some("SQL92"))?,
+            invisible_for,
+            is_ordered: settings.is_ordered,
+            starts_at_oldest: false,
+            retries_max: settings.retries_max,
+        };
+        let (encoded, turn) = self
+            .shared
+            .receiver
+            .pop(&self.client, partitions, &group, pop, duration(request.polling_timeout).unwrap_or_default())
+            .await?;
+        let mut messages = Vec::new();
+        for (place, message) in Message::decode_all(encoded)? {
+            let partition =
+                if described.partitions == 0 { topic.clone() } else { topic.with_partition(place.queue) };
+            let receipt = Receipt {
+                partition,
+                group: group.clone(),
+                offset: place.offset,
+                attempt: message.retries + 1,
+            };
+            let mut message = to_api(asked.topic.clone(), &place, message);
+            let system = message.system_properties.get_or_insert_default();
+            (system.receipt, system.invisible_for) = (Some(receipt.handle()), to_duration(invisible_for));
+            messages.push(message);
+            let mut renewals = self.shared.renewals.0.lock();
+            if request.renews_itself && renewals.len() < RENEWALS_MAX {
+                renewals.insert(receipt, rocket.now());
+            }
+        }
+        Ok((messages, turn))
+    }
+
+    pub(super) async fn acknowledge(self, request: api::AckRequest) -> Outcome<api::AckResponse> {
+        let (call, topic, group) = (&self, request.topic.as_ref(), request.group.as_ref());
+        let acknowledge = |entry: api::AckEntry| async move {
+            let done = async {
+                let Receipt { partition, group, offset, .. } =
+                    call.take_receipt(topic, group, &entry.receipt).await?;
+                call.rocket().ask_for(&partition, &group, GroupWork::Acknowledge { offset }).await
+            };
+            let status = done.await.map_or_else(|failure| Some(call.status(&failure)), |_| ok());
+            api::AckEntry { status, ..entry }
+        };
+        let entries: Vec<_> =
+            stream::iter(request.entries).map(acknowledge).buffered(CONCURRENT_CALLS).collect().await;
+        let is_mixed = entries.iter().any(|entry| entry.status != entries[0].status);
+        let status = if is_mixed {
+            Some(api::Status { code: code::MULTIPLE_RESULTS, message: String::new() })
+        } else {
+            entries.first().map_or_else(ok, |first| first.status.clone())
+        };
+        Ok(api::AckResponse { status, entries })
+    }
+
+    pub(super) async fn hide(self, request: api::HideRequest) -> Outcome<api::HideResponse> {
+        let receipt =
+            self.take_receipt(request.topic.as_ref(), request.group.as_ref(), &request.receipt).await?;
+        receipt
+            .hide(self.rocket(), duration(request.invisible_for).unwrap_or_default().min(INVISIBLE_MAX))
+            .await?;
+        Ok(api::HideResponse { status: ok(), receipt: request.receipt })
+    }
+
+    pub(super) async fn give_up(self, request: api::DeadLetterRequest) -> Outcome<api::StatusResponse> {
+        let Receipt { partition, group, offset, .. } =
+            self.take_receipt(request.topic.as_ref(), request.group.as_ref(), &request.receipt).await?;
+        self.rocket().ask_for(&partition, &group, GroupWork::GiveUp { offset }).await?;
+        Ok(api::StatusResponse { status: ok() })
+    }
+}

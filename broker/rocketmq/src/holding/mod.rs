@@ -1,0 +1,290 @@
+//! Holds messages back until they are due or their transaction is decided, and then appends them to their queues.
+//!
+//! Each namespace has two holding logs, which are topics with one subscription. An entry there is the message with the
+//! name of its queue and a delivery time. A delayed or retried message is released at that time. For a half message that
+//! time is the first check-back. A release appends the message and then acknowledges the held entry, so a crash between
+//! the two steps stores the message twice, and nothing can lose it.
+
+mod releasing;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use magnetar_broker_core::namespace::{Purpose, TIMED_TOPICS};
+use magnetar_broker_core::service::KeyedLocks;
+use magnetar_broker_message::contents;
+use magnetar_broker_message::selector::properties::find;
+use magnetar_broker_topic::{Acked, Acks, Handle, StartPosition, TopicError};
+use magnetar_common::metadata::{Expect, Op};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata};
+use magnetar_proto::pulsar::entry;
+use magnetar_proto_rocketmq::properties::ID;
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+use tokio::sync::oneshot;
+
+pub(crate) use self::releasing::release_when_due;
+use crate::calls::{Answer, Held, Work};
+use crate::failure::{Kind, Outcome};
+use crate::partition::Partition;
+use crate::{Rocket, names};
+
+/// These names are part of the stored format.
+const SUBSCRIPTION: &str = "rocketmq";
+const TARGET: &str = "rocketmq.target";
+const INCARNATION: &str = "rocketmq.incarnation";
+
+/// Interval between checks for holding logs that no broker has open.
+const WAKE_INTERVAL: Duration = Duration::from_secs(3);
+const PAGE_RECORDS: usize = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Log {
+    Delayed,
+    Half,
+}
+
+impl Log {
+    fn name(self) -> &'static str {
+        match self {
+            Log::Delayed => "__rocketmq_delayed",
+            Log::Half => "__rocketmq_half",
+        }
+    }
+
+    pub(crate) fn of(topic: &TopicName) -> Option<Log> {
+        [Log::Delayed, Log::Half].into_iter().find(|log| log.name() == topic.local())
+    }
+
+    pub(crate) fn topic(self, namespace: &NamespaceName) -> TopicName {
+        TopicName::new(Domain::Persistent, namespace.clone(), self.name()).expect("the name is a constant")
+    }
+}
+
+/// The holding logs whose records this broker has seen, with the count of policy changes at that time.
+#[derive(Default)]
+pub(crate) struct Known(Mutex<(u64, BTreeSet<TopicName>)>);
+
+/// Serializes the decisions about each held message.
+#[derive(Default)]
+pub(crate) struct Deciding(KeyedLocks<Position, ()>);
+
+/// Returns the policies of a holding log. They keep the namespace's policies from delivering or removing its entries early.
+pub(crate) fn policies() -> Map<String, Value> {
+    Map::from_iter([
+        ("retention_policies".into(), json!({ "retentionTimeInMinutes": 0, "retentionSizeInMB": 0 })),
+        ("delayed_delivery_policies".into(), json!({ "active": true, "tickTime": 1_000 })),
+        ("inactive_topic_policies".into(), json!({ "deleteWhileInactive": false })),
+        ("message_ttl_in_seconds".into(), json!(0)),
+        ("subscription_expiration_time_minutes".into(), json!(0)),
+        ("subscription_types_enabled".into(), json!(["Shared"])),
+        ("compaction_threshold".into(), json!(0)),
+    ])
+}
+
+/// Creates the subscription of a holding log, before anything is appended to it.
+pub(crate) async fn prepare(topic: &Handle) -> Outcome {
+    match topic.copy_subscription(SUBSCRIPTION, StartPosition::Earliest, Default::default()).await {
+        Ok(()) | Err(TopicError::Exists(_)) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+impl Rocket {
+    /// Durably stores a message for `target` in a holding log, and returns its place there.
+    pub(crate) async fn hold(
+        &self,
+        log: Log,
+        target: &TopicName,
+        (mut metadata, body): (MessageMetadata, Bytes),
+        due_ms: u64,
+    ) -> Outcome<Held> {
+        let topic = log.topic(target.namespace());
+        self.announce_log(&topic).await?;
+        // With the incarnation of a topic that was just replaced, the message would be dropped at its release.
+        let incarnation = self.describe_anew(&target.without_partition()).await?.incarnation;
+        let own = [
+            Some((TARGET, target.local().to_owned())),
+            incarnation.map(|number| (INCARNATION, number.to_string())),
+        ];
+        metadata
+            .properties
+            .extend(own.into_iter().flatten().map(|(key, value)| KeyValue { key: key.into(), value }));
+        metadata.deliver_at_time = Some(due_ms.cast_signed());
+        let reply = self.call(&topic, Work::Append, entry::build(&metadata, &body)).await?;
+        if let Answer::Stored { place, .. } = reply.answer { Ok(place) } else { reply.unexpected() }
+    }
+
+    /// Writes the record by which brokers find a holding log after a restart.
+    async fn announce_log(&self, topic: &TopicName) -> Outcome {
+        // The deletion of a namespace removes the record, and counts as a change of policies.
+        let changes = self.service.policies.changes().count();
+        let is_known = {
+            let known = self.state.holding.0.lock();
+            known.0 == changes && known.1.contains(topic)
+        };
+        if is_known {
+            return Ok(());
+        }
+        let key = format!("{TIMED_TOPICS}/{}/rocketmq/{}", topic.namespace(), topic.local());
+        while self.service.metadata.get(&key).await?.is_none() {
+            let op = Op::Put {
+                key: key.clone(),
+                value: json!({ "format": "rocketmq-holding-1" }).to_string().into(),
+                expect: Expect::Missing,
+                lease: None,
+            };
+            self.service.store.write_routing(topic.namespace(), op).await?;
+        }
+        let mut known = self.state.holding.0.lock();
+        if known.0 != changes {
+            *known = (changes, BTreeSet::new());
+        }
+        known.1.insert(topic.clone());
+        Ok(())
+    }
+
+    /// Keeps the holding logs of this broker open, so that their messages are released although no client uses them.
+    pub(crate) async fn keep_logs_open(&self) {
+        loop {
+            if let Err(error) = self.open_logs().await {
+                tracing::debug!(%error, "could not list the holding logs of RocketMQ; retrying");
+            }
+            self.service.clock.sleep(WAKE_INTERVAL).await;
+        }
+    }
+
+    async fn open_logs(&self) -> Outcome {
+        let (prefix, mut last) = (format!("{TIMED_TOPICS}/"), None);
+        loop {
+            let page = self.service.metadata.scan(&prefix, last.as_deref(), PAGE_RECORDS).await?;
+            for (key, _) in &page {
+                let Some((namespace, name)) = key[prefix.len()..].split_once("/rocketmq/") else { continue };
+                let Ok(topic) = format!("persistent://{namespace}/{name}").parse() else { continue };
+                // A restore must have written the queues before messages are released to them.
+                if self.state.partitions.get(&topic).is_none()
+                    && matches!(self.service.relay_target(&topic).await, Ok(None))
+                    && !magnetar_broker_core::backup::is_restoring(&self.service).await?
+                    && let Err(error) = self.open(&topic, Purpose::Read).await
+                {
+                    tracing::debug!(%topic, %error, "could not open a holding log; retrying");
+                }
+            }
+            if page.len() < PAGE_RECORDS {
+                return Ok(());
+            }
+            last = page.last().map(|(key, _)| key.clone());
+        }
+    }
+}
+
+/// An entry of a holding log.
+struct HeldMessage {
+    position: Position,
+    metadata: MessageMetadata,
+    payload: Bytes,
+    target: TopicName,
+}
+
+impl HeldMessage {
+    /// Returns `None` for an entry that no broker has written.
+    fn parse(log: &TopicName, position: Position, stored: &Bytes) -> Option<HeldMessage> {
+        let (metadata, payload) = contents::open(stored).ok()?;
+        let target =
+            TopicName::new(Domain::Persistent, log.namespace().clone(), find(&metadata.properties, TARGET)?)
+                .ok()?;
+        names::topic(log.namespace(), target.without_partition().local()).ok()?;
+        Some(HeldMessage { position, metadata, payload, target })
+    }
+
+    /// Returns `None` if the message was decided already, or has never existed.
+    async fn read(log: &Partition, position: Position) -> Outcome<Option<HeldMessage>> {
+        if log.topic.unacknowledged(SUBSCRIPTION, vec![position]).await?.pop().flatten().is_none() {
+            return Ok(None);
+        }
+        let found = log.topic.read(position).await?.filter(|entry| entry.position == position);
+        Ok(found.and_then(|entry| Self::parse(&log.name, position, &entry.headers_and_payload)))
+    }
+
+    fn property(&self, name: &str) -> Option<&str> {
+        find(&self.metadata.properties, name)
+    }
+
+    /// Returns the entry for the message's queue.
+    fn released(&self, now_ms: u64) -> Bytes {
+        let mut metadata =
+            MessageMetadata { deliver_at_time: None, publish_time: now_ms, ..self.metadata.clone() };
+        metadata.properties.retain(|property| ![TARGET, INCARNATION].contains(&&*property.key));
+        entry::build(&metadata, &self.payload)
+    }
+
+    /// Appends the message to its queue, unless that was deleted since the message was sent.
+    async fn release(&self, rocket: &Rocket) -> Outcome {
+        let (topic, incarnation) =
+            (self.target.without_partition(), self.property(INCARNATION).and_then(|text| text.parse().ok()));
+        let mut described = rocket.describe(&topic).await;
+        if !described.as_ref().is_ok_and(|described| described.incarnation == incarnation) {
+            described = rocket.describe_within(&topic, Duration::ZERO).await;
+        }
+        match described {
+            Ok(described) if described.incarnation == incarnation => rocket
+                .call(&self.target, Work::Append, self.released(rocket.service.clock.unix_ms()))
+                .await
+                .map(drop),
+            Err(failure) if failure.kind != Kind::NoTopic => Err(failure),
+            _ => {
+                tracing::debug!(topic = %self.target, "dropping a held message, because its topic was deleted");
+                Ok(())
+            }
+        }
+    }
+}
+
+fn position_of((ledger, entry): Held) -> Position {
+    Position::new(LedgerId(ledger), EntryId(entry))
+}
+
+async fn acknowledge(log: &Partition, position: Position) -> Outcome {
+    let entries = vec![Acked { position, remaining: Vec::new(), batch_size: None }];
+    Ok(log.topic.acknowledge_for(SUBSCRIPTION, Acks { cumulative: false, entries }).await?)
+}
+
+/// Returns the name of the topic for which a held message is meant.
+pub(crate) async fn target_of(log: &Partition, held: Held) -> Outcome<String> {
+    let found = HeldMessage::read(log, position_of(held))
+        .await?
+        .ok_or_else(|| Kind::NotFound.because("the message is not held any more"))?;
+    Ok(found.target.without_partition().local().to_owned())
+}
+
+/// Releases or drops the held message with this id. Returns false if it was decided before.
+#[magnetar_common::boxed]
+pub(crate) async fn decide(
+    rocket: &Rocket,
+    log: &Arc<Partition>,
+    held: Held,
+    id: &str,
+    releases: bool,
+) -> Outcome<bool> {
+    let (task, log, id, (sender, outcome)) =
+        (rocket.clone(), Arc::clone(log), id.to_owned(), oneshot::channel());
+    let decision = async move {
+        let position = position_of(held);
+        let _turn = log.deciding.0.lock(&position).await;
+        let Some(found) = HeldMessage::read(&log, position).await? else { return Ok(false) };
+        if found.property(ID) != Some(&id) {
+            return Err(Kind::Invalid.because("the held message has another id"));
+        }
+        if releases {
+            found.release(&task).await?;
+        }
+        acknowledge(&log, position).await.map(|()| true)
+    };
+    // A caller that is cancelled between the two steps of a release would leave a duplicate.
+    rocket.spawn(async move { drop(sender.send(decision.await)) });
+    outcome.await.unwrap_or_else(|_| Err(Kind::Unavailable.because("the broker is shutting down")))
+}

@@ -1,0 +1,108 @@
+//! Serves RocketMQ's clients: the remoting protocol with its name server, and the gRPC API of version 5.
+//!
+//! The broker registers [`RocketMqProtocol`]. A request takes this path:
+//!
+//! ```text
+//! remoting ─┐
+//!           ├─▶ sending, receiving ─▶ calls ─(tunnel)─▶ partition ─▶ topic
+//! grpc ─────┘
+//! ```
+//!
+//! A queue is a partition, and a consumer group is a durable subscription on it. Any broker serves any queue, and passes
+//! the work to the partition's owner. Delayed, retried and half messages wait in two topics of their namespace
+//! (`holding`). This crate must never store a message or an offset itself: durability, quotas and rates are the topic's.
+//!
+//! This crate is internal: its interface may change in any release.
+
+mod access;
+mod calls;
+mod catalog;
+mod clients;
+mod entries;
+mod failure;
+mod filter;
+mod groups;
+mod grpc;
+mod holding;
+mod monitoring;
+mod names;
+mod partition;
+mod receiving;
+mod registration;
+mod remoting;
+mod sending;
+mod tunnel;
+
+use std::net::SocketAddrV4;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::shutdown::{Gate, Signal};
+
+pub use self::access::{AccessKeys, KeysError};
+pub use self::registration::{RocketMqProtocol, RocketMqSettings};
+
+/// A broker together with its RocketMQ state. Clones share both.
+#[derive(Clone)]
+struct Rocket {
+    service: Arc<BrokerService>,
+    state: Arc<State>,
+}
+
+/// The RocketMQ state of one broker. The broker's service owns it, so it must not refer to the service.
+#[derive(Default)]
+struct State {
+    settings: RocketMqSettings,
+    /// The addresses of this broker, once its ports are bound.
+    addresses: OnceLock<Addresses>,
+    catalog: catalog::Catalog,
+    clients: clients::Clients,
+    groups: groups::Cache,
+    holding: holding::Known,
+    partitions: partition::Registry,
+    tunnels: tunnel::Tunnels,
+    inflating: entries::Inflating,
+    /// Counts the open client connections.
+    connections: Gate,
+    /// Ends all tasks of this crate when the broker shuts down.
+    stopped: Signal,
+}
+
+struct Addresses {
+    /// The `host:port` for clients, without TLS and with TLS.
+    advertised: [Option<String>; 2],
+    /// The address in the ids of messages, which has room only for IPv4.
+    in_ids: SocketAddrV4,
+}
+
+impl Rocket {
+    /// Runs `work` in a task of its own, until it ends or the broker shuts down.
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let (stopped, work) = (self.state.stopped.clone(), Box::pin(work));
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = work => {}
+                () = stopped.given() => {}
+            }
+        });
+    }
+
+    /// Returns the result of `work`, or `None` if it takes longer than `timeout`.
+    async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = async { self.service.clock.sleep(timeout).await } => None,
+        }
+    }
+
+    fn now(&self) -> Duration {
+        self.service.clock.now()
+    }
+
+    fn addresses(&self) -> &Addresses {
+        self.state.addresses.get().expect("the protocol is registered before it serves anything")
+    }
+}

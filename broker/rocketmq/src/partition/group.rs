@@ -1,0 +1,390 @@
+//! Keeps a consumer group's offset in one partition, and serves its pulls.
+//!
+//! The offset is stored as the durable subscription of the group's name. A subscription can only stand at the start of an
+//! entry, so an offset within a batch is exact only while the group is in memory. If an operator or a policy moves the
+//! subscription, the group's consumers are told to follow it.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::OptionFuture;
+use magnetar_broker_topic::TopicError;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::Partition;
+use super::popping::Flights;
+use super::reading::{Found, Purpose};
+use crate::Rocket;
+use crate::calls::{Answer, GroupWork, Pull, Pulled, Reply};
+use crate::failure::{Kind, Outcome};
+
+/// Interval at which a group in use compares its offset with the subscription, although it has nothing to store.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Time without a request after which a group is no longer kept in memory.
+const IDLE_TIME: Duration = Duration::from_secs(60);
+/// Age up to which the first message of a queue makes a new group start there, as it does in RocketMQ.
+const YOUNG_MS: u64 = 3_600_000;
+
+pub(super) struct Group {
+    pub(super) name: String,
+    pub(super) progress: Mutex<Progress>,
+    /// Wakes the waiting pulls and pops when something other than a new message may let them succeed.
+    pub(super) changed: Notify,
+    /// Serializes the reads and writes of the subscription.
+    storing: tokio::sync::Mutex<()>,
+    /// Serializes the pops.
+    pub(super) popping: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The subscription's offset when it was last read, if it existed.
+    pub(super) stored: Option<u64>,
+    /// The offset that consumers have committed, and whether it is still to be stored.
+    committed: Option<u64>,
+    is_dirty: bool,
+    /// The offset to which the group was moved. Commits are ignored until a consumer has learnt of it.
+    moved_to: Option<u64>,
+    /// The popped messages, if the group pops.
+    pub(super) flights: Option<Flights>,
+    checked_at: Option<Duration>,
+    used_at: Duration,
+    /// The time until which the last pull or pop shows that a consumer is there.
+    consumed_until: Duration,
+}
+
+/// What a group's consumers have done lately.
+pub(crate) struct Activity {
+    pub(crate) is_consumed: bool,
+    pub(crate) invisible: usize,
+    pub(crate) lock_holder: Option<String>,
+}
+
+impl Progress {
+    fn commit(&mut self, offset: u64) {
+        if self.moved_to.is_none() && self.committed != Some(offset) {
+            (self.committed, self.is_dirty) = (Some(offset), true);
+        }
+    }
+
+    fn move_to(&mut self, offset: u64) {
+        (self.committed, self.is_dirty, self.moved_to) = (Some(offset), false, Some(offset));
+        self.flights = None;
+    }
+
+    /// Takes note of the subscription's offset. Returns whether something else has moved it.
+    fn compare(&mut self, current: Option<u64>) -> bool {
+        let before = std::mem::replace(&mut self.stored, current);
+        match (before, current) {
+            (Some(_), None) => (self.committed, self.is_dirty, self.flights) = (None, false, None),
+            // The acknowledgements of popped messages move the subscription forward.
+            (Some(before), Some(current))
+                if current < before || (current > before && self.flights.is_none()) =>
+            {
+                self.move_to(current)
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns the offset to store, and whether it may be lower than the subscription's.
+    fn take_due(&mut self) -> Option<(u64, bool)> {
+        if std::mem::take(&mut self.is_dirty) {
+            return self.committed.map(|offset| (offset, true));
+        }
+        self.flights
+            .as_ref()
+            .map(Flights::floor)
+            .filter(|floor| Some(*floor) > self.stored)
+            .map(|floor| (floor, false))
+    }
+}
+
+impl Group {
+    pub(super) fn new(name: &str) -> Group {
+        Group {
+            name: name.to_owned(),
+            progress: Mutex::default(),
+            changed: Notify::new(),
+            storing: Default::default(),
+            popping: Default::default(),
+        }
+    }
+
+    pub(super) fn is_idle(&self, now: Duration) -> bool {
+        let progress = self.progress.lock();
+        now > progress.used_at + IDLE_TIME
+            && progress.flights.as_ref().is_none_or(|flights| !flights.has_invisible(now))
+    }
+
+    pub(super) fn activity(&self, now: Duration, lock_holder: Option<String>) -> Activity {
+        let progress = self.progress.lock();
+        Activity {
+            is_consumed: now < progress.consumed_until,
+            invisible: progress.flights.as_ref().map_or(0, Flights::len),
+            lock_holder,
+        }
+    }
+
+    pub(super) async fn work(
+        &self,
+        rocket: &Rocket,
+        partition: &Partition,
+        work: &GroupWork,
+    ) -> Outcome<Reply> {
+        let now = rocket.now();
+        {
+            let mut progress = self.progress.lock();
+            progress.used_at = now;
+            match work {
+                GroupWork::Pull(_) | GroupWork::Pop(_) => {
+                    progress.consumed_until = progress.consumed_until.max(now + 5 * CHECK_INTERVAL)
+                }
+                GroupWork::Wait { timeout, .. } => progress.consumed_until = now + *timeout + CHECK_INTERVAL,
+                _ => {}
+            }
+        }
+        match work {
+            GroupWork::Pull(pull) => return self.pull(rocket, partition, pull).await,
+            GroupWork::Pop(pop) => return self.pop(rocket, partition, pop).await,
+            GroupWork::Offset { starts_young } => {
+                return Ok(Answer::Offset(self.offset(rocket, partition, *starts_young).await?).into());
+            }
+            GroupWork::Reset { unix_ms } => {
+                return Ok(Answer::Offset(self.reset(rocket, partition, *unix_ms).await?).into());
+            }
+            GroupWork::Lock { client } => {
+                return Ok(Answer::Flag(
+                    partition.locks.lock(&partition.topic, &self.name, client, now).await?,
+                )
+                .into());
+            }
+            GroupWork::Unlock { client } => partition.locks.unlock(&self.name, client),
+            GroupWork::Wait { offset, timeout } => {
+                _ = rocket.within(*timeout, self.wait(rocket, partition, *offset)).await
+            }
+            GroupWork::Commit { offset } => {
+                self.progress.lock().commit(*offset);
+                if self.progress.lock().is_dirty {
+                    self.store(rocket, partition).await?;
+                }
+            }
+            GroupWork::Delete => match partition.topic.delete_subscription(&self.name, false).await {
+                Ok(()) | Err(TopicError::SubscriptionNotFound(_)) => {
+                    *self.progress.lock() = Progress::default()
+                }
+                Err(error) => return Err(error.into()),
+            },
+            GroupWork::Acknowledge { offset } => self.acknowledge(partition, *offset).await?,
+            GroupWork::Hide { offset, attempt, invisible_for } => {
+                self.hide(rocket, partition, *offset, *attempt, now + *invisible_for).await?
+            }
+            GroupWork::GiveUp { offset } => {
+                if let Some(found) = partition.find(*offset).await? {
+                    self.give_up(rocket, partition, found).await?;
+                }
+            }
+        }
+        Ok(Answer::Done.into())
+    }
+
+    pub(super) async fn on_tick(&self, rocket: &Rocket, partition: &Partition) {
+        let is_due = {
+            let (progress, now) = (self.progress.lock(), rocket.now());
+            progress.is_dirty
+                || (now < progress.consumed_until
+                    && progress.checked_at.is_none_or(|at| now >= at + CHECK_INTERVAL))
+        };
+        if is_due && let Err(error) = self.store(rocket, partition).await {
+            tracing::debug!(topic = %partition.name, group = self.name, %error, "could not store a RocketMQ group's offset; retrying");
+        }
+    }
+
+    /// Compares the group with its subscription, and stores its offset if that has changed.
+    pub(super) async fn store(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
+        let _turn = self.storing.lock().await;
+        let current = partition.topic.subscription_index(&self.name).await?;
+        let due = {
+            let mut progress = self.progress.lock();
+            progress.checked_at = Some(rocket.now());
+            if progress.compare(current) {
+                self.changed.notify_waiters();
+            }
+            progress.take_due()
+        };
+        let Some((offset, may_go_back)) = due else { return Ok(()) };
+        let moved = self.move_subscription(rocket, partition, offset, may_go_back).await;
+        self.progress.lock().is_dirty |= may_go_back && moved.is_err();
+        moved
+    }
+
+    /// The caller holds `storing`.
+    async fn move_subscription(
+        &self,
+        rocket: &Rocket,
+        partition: &Partition,
+        offset: u64,
+        may_go_back: bool,
+    ) -> Outcome {
+        // If this call fails or is cancelled, the next one must not take the move for an operator's.
+        let existed = self.progress.lock().stored.take().is_some();
+        if !existed && partition.topic.subscription_index(&self.name).await?.is_none() {
+            if !rocket.service.may_create_subscription(&partition.name).await? {
+                return Err(Kind::NoGroup.because(format_args!("{} has no subscription {:?}, and its namespace does not allow subscription auto-creation", partition.name, self.name)));
+            }
+            rocket.service.count_outside_consumers(&partition.name, &partition.topic).await;
+        }
+        let mut reader = partition.take_reader(u64::MAX).await?;
+        reader.index.move_subscription(&self.name, offset, may_go_back).await?;
+        partition.keep_reader(reader);
+        let current = partition.topic.subscription_index(&self.name).await?;
+        self.progress.lock().stored = current;
+        Ok(())
+    }
+
+    /// Returns the group's offset, and creates its subscription at `start` if it has none.
+    pub(super) async fn offset_or_start(
+        &self,
+        rocket: &Rocket,
+        partition: &Partition,
+        start: impl Future<Output = Outcome<u64>>,
+    ) -> Outcome<u64> {
+        self.store(rocket, partition).await?;
+        let _turn = self.storing.lock().await;
+        if self.progress.lock().stored.is_none() {
+            self.move_subscription(rocket, partition, start.await?, false).await?;
+        }
+        self.progress
+            .lock()
+            .stored
+            .ok_or_else(|| Kind::Unavailable.because("the group's subscription was just deleted"))
+    }
+
+    async fn offset(&self, rocket: &Rocket, partition: &Partition, starts_young: bool) -> Outcome<u64> {
+        self.store(rocket, partition).await?;
+        let known = {
+            let progress = self.progress.lock();
+            progress.committed.filter(|_| progress.flights.is_none()).or(progress.stored)
+        };
+        match known {
+            Some(offset) => Ok(offset),
+            None if starts_young && partition.is_young(rocket).await? => Ok(0),
+            None => Err(Kind::NotFound
+                .because(format_args!("group {:?} has no offset in {}", self.name, partition.name))),
+        }
+    }
+
+    async fn reset(&self, rocket: &Rocket, partition: &Partition, unix_ms: Option<u64>) -> Outcome<u64> {
+        let offset = partition.offset_at(unix_ms.unwrap_or(u64::MAX)).await?;
+        let _turn = self.storing.lock().await;
+        self.move_subscription(rocket, partition, offset, true).await?;
+        self.progress.lock().move_to(offset);
+        self.changed.notify_waiters();
+        Ok(offset)
+    }
+
+    async fn pull(&self, rocket: &Rocket, partition: &Partition, pull: &Pull) -> Outcome<Reply> {
+        let filter = pull.filter.parse()?;
+        let mut bounds = partition.bounds();
+        if pull.offset > bounds.end {
+            bounds = partition.fresh_bounds().await?;
+        }
+        let moved_to = {
+            let mut progress = self.progress.lock();
+            pull.commit.into_iter().for_each(|offset| progress.commit(offset));
+            progress.moved_to.take()
+        };
+        // A consumer may wait at an offset behind an open transaction, which another protocol's tools have given it.
+        let next = moved_to
+            .unwrap_or(pull.offset)
+            .clamp(bounds.start, partition.bounds.borrow().end.max(bounds.start));
+        if next != pull.offset {
+            return Ok(Answer::Pulled { status: Pulled::Moved, next, bounds }.into());
+        }
+        let (mut selected, mut bytes) = (Vec::new(), 0);
+        let collect = |found: Found| {
+            if filter.selects(&found.message.properties) {
+                bytes += found.message.body.len();
+                if bytes > pull.bytes_max && !selected.is_empty() {
+                    return ControlFlow::Break(Some(found));
+                }
+                selected.push(found);
+            }
+            if selected.len() < pull.count_max { ControlFlow::Continue(()) } else { ControlFlow::Break(None) }
+        };
+        let next = if next < bounds.end {
+            partition.scan(next..bounds.end, Purpose::Delivery, collect).await?
+        } else {
+            next
+        };
+        let status = match selected.is_empty() {
+            false => Pulled::Messages,
+            true if next > pull.offset => Pulled::Filtered,
+            true => Pulled::NothingNew,
+        };
+        Ok(Reply {
+            answer: Answer::Pulled { status, next, bounds },
+            payload: partition.encode(rocket, &selected),
+        })
+    }
+
+    /// Waits until a pull from `offset`, or a pop if that is `None`, may find something.
+    async fn wait(&self, rocket: &Rocket, partition: &Partition, offset: Option<u64>) {
+        let throttled_for = partition.readers.throttled_until.lock().saturating_sub(rocket.now());
+        if !throttled_for.is_zero() {
+            rocket.service.clock.sleep(throttled_for).await;
+        }
+        let changed = self.changed.notified();
+        let (next, visible_at) = {
+            let progress = self.progress.lock();
+            match (offset, &progress.flights) {
+                (Some(_), _) if progress.moved_to.is_some() => return,
+                (Some(offset), _) => (offset, None),
+                (None, Some(flights)) => flights.awaited(),
+                (None, None) => return,
+            }
+        };
+        let mut bounds = partition.bounds.clone();
+        let visible = visible_at.map(|at| rocket.service.clock.sleep(at.saturating_sub(rocket.now())));
+        tokio::select! {
+            biased;
+            () = bounds.wait_for(|bounds| bounds.stable > next).map(drop) => {}
+            () = changed => {}
+            Some(()) = OptionFuture::from(visible) => {}
+            () = partition.topic.closed() => {}
+        }
+    }
+}
+
+impl Partition {
+    /// Returns whether the partition still has its first message, and that is recent.
+    pub(super) async fn is_young(&self, rocket: &Rocket) -> Outcome<bool> {
+        if self.bounds().start > 0 {
+            return Ok(false);
+        }
+        Ok(self
+            .find(0)
+            .await?
+            .is_none_or(|first| rocket.service.clock.unix_ms() < first.message.stored_ms + YOUNG_MS))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_does_not_undo_a_move_of_which_the_consumer_has_not_learnt() {
+        let mut progress = Progress::default();
+        assert!(!progress.compare(Some(10)));
+        progress.commit(12);
+        assert!(progress.compare(Some(3)), "an operator has reset the subscription");
+        progress.commit(14);
+        assert_eq!((progress.take_due(), progress.moved_to.take()), (None, Some(3)));
+        progress.commit(4);
+        assert_eq!((progress.take_due(), progress.take_due()), (Some((4, true)), None));
+    }
+}

@@ -1,0 +1,269 @@
+//! Does the work on a partition that this broker owns, for the clients of all brokers.
+//!
+//! A partition is open while clients use it. One task stores its groups' offsets, and closes it when it is idle or has
+//! moved. This module must never depend on a client's protocol.
+
+mod group;
+mod locks;
+mod popping;
+mod reading;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use magnetar_broker_core::namespace::{LoadError, Purpose};
+use magnetar_broker_core::service::KeyedLocks;
+use magnetar_broker_topic::{Converter, Handle, is_internal_cursor};
+use magnetar_common::topic_name::TopicName;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+pub(crate) use self::group::Activity;
+use self::group::Group;
+use crate::calls::{Answer, Bounds, GroupWork, Pulled, Reply, Work};
+use crate::failure::{Kind, Outcome};
+use crate::{Rocket, holding, names};
+
+const TICK: Duration = Duration::from_secs(1);
+/// Number of ticks without work after which a partition is closed.
+const IDLE_TICKS_MAX: u32 = 60;
+/// Maximum number of groups that use one partition at a time.
+const GROUPS_MAX: usize = 10_000;
+
+/// The open partitions of this broker.
+#[derive(Default)]
+pub(crate) struct Registry {
+    open: Mutex<BTreeMap<TopicName, Arc<Partition>>>,
+    opening: KeyedLocks<TopicName, ()>,
+    /// Wakes the pulls that wait for an implicit topic when one is created.
+    created: Notify,
+}
+
+pub(crate) struct Partition {
+    pub(crate) name: TopicName,
+    pub(crate) topic: Handle,
+    bounds: watch::Receiver<magnetar_broker_topic::Bounds>,
+    converter: Converter,
+    writer: writer::Writer,
+    readers: reading::Readers,
+    groups: Mutex<BTreeMap<String, Arc<Group>>>,
+    locks: locks::Locks,
+    /// The decisions in progress, if the partition is a holding log.
+    pub(crate) deciding: holding::Deciding,
+    is_used: AtomicBool,
+}
+
+impl Registry {
+    pub(crate) fn clear(&self) {
+        self.open.lock().clear();
+    }
+
+    pub(crate) fn get(&self, name: &TopicName) -> Option<Arc<Partition>> {
+        self.open.lock().get(name).filter(|partition| !partition.topic.is_closed()).cloned()
+    }
+}
+
+impl Rocket {
+    pub(crate) async fn work_here(&self, name: &TopicName, work: &Work, payload: &Bytes) -> Outcome<Reply> {
+        // A broker whose lease has expired does not know where the partition ends.
+        let partition =
+            match self.state.partitions.get(name).filter(|_| self.service.ownership.is_owned(name)) {
+                Some(partition) => partition,
+                None => match Box::pin(self.open_for(name, work)).await? {
+                    Ok(partition) => partition,
+                    Err(reply) => return Ok(reply),
+                },
+            };
+        partition.is_used.store(true, Ordering::Relaxed);
+        match work {
+            Work::Append => partition.append(self, payload.clone()).await.map(Reply::from),
+            other => Box::pin(partition.work(self, other)).await,
+        }
+    }
+
+    /// Opens a partition, or returns the reply for an implicit topic that has no message yet.
+    async fn open_for(&self, name: &TopicName, work: &Work) -> Outcome<Result<Arc<Partition>, Reply>> {
+        let created = self.state.partitions.created.notified();
+        let (is_append, log) = (matches!(work, Work::Append), holding::Log::of(name));
+        let missing = match self.open(name, if is_append { Purpose::Publish } else { Purpose::Read }).await {
+            Err(failure) if failure.kind == Kind::NoTopic && (log.is_some() || names::is_implicit(name)) => {
+                failure
+            }
+            opened => return opened.map(Ok),
+        };
+        let bounds = Bounds::default();
+        Ok(Err(match work {
+            Work::Append => {
+                self.create_unpartitioned(name, log.map(|_| holding::policies())).await?;
+                let opened = self.open(name, Purpose::Publish).await;
+                self.state.partitions.created.notify_waiters();
+                return opened.map(Ok);
+            }
+            Work::OfGroup(_, GroupWork::Wait { timeout, .. }) => {
+                self.within(*timeout, created).await;
+                Answer::Done
+            }
+            Work::OfGroup(_, GroupWork::Pull(pull)) => Answer::Pulled {
+                status: if pull.offset == 0 { Pulled::NothingNew } else { Pulled::Moved },
+                next: 0,
+                bounds,
+            },
+            Work::Bounds => Answer::Bounds(bounds),
+            Work::OffsetAt { .. } | Work::OfGroup(_, GroupWork::Offset { .. } | GroupWork::Reset { .. }) => {
+                Answer::Offset(0)
+            }
+            Work::Groups => Answer::Names(Vec::new()),
+            // There is no order to keep yet. The lock is renewed, and so recorded, before a retry can be due.
+            Work::OfGroup(_, GroupWork::Lock { .. }) => Answer::Flag(true),
+            Work::Search(_) | Work::OfGroup(..) => Answer::Done,
+            Work::Read { .. } | Work::TargetOf(_) | Work::Decide { .. } => {
+                return Err(Kind::NotFound.because(missing));
+            }
+        }
+        .into()))
+    }
+
+    pub(crate) async fn open(&self, name: &TopicName, purpose: Purpose) -> Outcome<Arc<Partition>> {
+        let registry = &self.state.partitions;
+        let _turn = registry.opening.lock(name).await;
+        let topic = self.service.topics.get_or_load_for(name, false, purpose).await?;
+        if !self.service.ownership.is_owned(name) {
+            return Err(LoadError::NotServed(name.clone()).into());
+        }
+        if let Some(partition) = registry.get(name) {
+            return Ok(partition);
+        }
+        if holding::Log::of(name).is_some() {
+            holding::prepare(&topic).await?;
+        }
+        let partition = Arc::new(Partition {
+            name: name.clone(),
+            bounds: topic.index().await?,
+            converter: topic.converter().await?,
+            locks: locks::Locks::inherit(&topic, self.now()).await?,
+            topic,
+            writer: writer::Writer::default(),
+            readers: reading::Readers::default(),
+            groups: Mutex::default(),
+            deciding: holding::Deciding::default(),
+            is_used: AtomicBool::new(true),
+        });
+        registry.open.lock().insert(name.clone(), Arc::clone(&partition));
+        self.spawn(tend(self.clone(), Arc::clone(&partition)));
+        Ok(partition)
+    }
+}
+
+/// Does a partition's background work until it is idle or its topic has closed.
+#[magnetar_common::boxed]
+async fn tend(rocket: Rocket, partition: Arc<Partition>) {
+    let registry = &rocket.state.partitions;
+    let remove_if = |is_due: &dyn Fn() -> bool| {
+        let mut open = registry.open.lock();
+        let is_removed = is_due();
+        if is_removed && open.get(&partition.name).is_some_and(|listed| Arc::ptr_eq(listed, &partition)) {
+            open.remove(&partition.name);
+        }
+        is_removed
+    };
+    let tick_until_idle = async {
+        let mut idle_ticks = 0;
+        // The registry and this task hold the partition. Any other holder is working on it.
+        while !remove_if(&|| idle_ticks >= IDLE_TICKS_MAX && Arc::strong_count(&partition) <= 2) {
+            rocket.service.clock.sleep(TICK).await;
+            let has_state = partition.on_tick(&rocket).await;
+            idle_ticks = if partition.is_used.swap(false, Ordering::Relaxed) || has_state {
+                0
+            } else {
+                idle_ticks + 1
+            };
+        }
+    };
+    let background = async {
+        match holding::Log::of(&partition.name) {
+            Some(log) => holding::release_when_due(&rocket, &partition, log).await,
+            None => tick_until_idle.await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = partition.topic.closed() => {}
+        () = background => {}
+    }
+    remove_if(&|| true);
+}
+
+impl Partition {
+    /// Returns the offsets that consumers can read, which end at the first open transaction.
+    fn bounds(&self) -> Bounds {
+        let bounds = self.bounds.borrow();
+        Bounds { start: bounds.start, end: bounds.stable }
+    }
+
+    /// Returns bounds that include every message whose receipt was sent before the call.
+    async fn fresh_bounds(&self) -> Outcome<Bounds> {
+        self.topic.index().await?;
+        Ok(self.bounds())
+    }
+
+    async fn work(self: &Arc<Self>, rocket: &Rocket, work: &Work) -> Outcome<Reply> {
+        Ok(match work {
+            Work::Append => unreachable!("the caller appends"),
+            Work::Bounds => Answer::Bounds(self.fresh_bounds().await?).into(),
+            Work::OffsetAt { unix_ms } => Answer::Offset(self.offset_at(*unix_ms).await?).into(),
+            Work::Read { offset } => {
+                Reply::with_payload(self.encode(rocket, [&self.message_at(*offset).await?]))
+            }
+            Work::Search(search) => Reply::with_payload(self.encode(rocket, &self.search(search).await?)),
+            Work::Groups => Answer::Names(
+                self.topic
+                    .subscriptions()
+                    .await?
+                    .into_iter()
+                    .filter(|name| !is_internal_cursor(name))
+                    .collect(),
+            )
+            .into(),
+            Work::OfGroup(name, work) => self.group(name)?.work(rocket, self, work).await?,
+            Work::TargetOf(held) => Answer::Names(vec![holding::target_of(self, *held).await?]).into(),
+            Work::Decide { held, id, releases } => {
+                Answer::Flag(holding::decide(rocket, self, *held, id, *releases).await?).into()
+            }
+        })
+    }
+
+    fn group(&self, name: &str) -> Outcome<Arc<Group>> {
+        let mut groups = self.groups.lock();
+        if let Some(group) = groups.get(name) {
+            return Ok(Arc::clone(group));
+        }
+        if groups.len() >= GROUPS_MAX {
+            return Err(Kind::Full.because(format_args!("{GROUPS_MAX} groups use {} already", self.name)));
+        }
+        Ok(Arc::clone(groups.entry(name.to_owned()).or_insert_with(|| Arc::new(Group::new(name)))))
+    }
+
+    /// Returns what a group's consumers have done lately, if any has used this partition.
+    pub(crate) fn activity(&self, group: &str, now: Duration) -> Option<Activity> {
+        Some(self.groups.lock().get(group)?.activity(now, self.locks.holder(group, now)))
+    }
+
+    /// Returns whether the partition has state that closing it would lose.
+    async fn on_tick(&self, rocket: &Rocket) -> bool {
+        self.readers.drop_unused();
+        let groups = Vec::from_iter(self.groups.lock().values().cloned());
+        futures::future::join_all(
+            groups.into_iter().map(|group| async move { group.on_tick(rocket, self).await }),
+        )
+        .await;
+        let now = rocket.now();
+        let has_locks = self.locks.expire(&self.topic, now).await;
+        let mut groups = self.groups.lock();
+        groups.retain(|_, group| Arc::strong_count(group) > 1 || !group.is_idle(now));
+        has_locks || !groups.is_empty()
+    }
+}

@@ -1,0 +1,334 @@
+//! Reads a partition's messages by offset, and encodes them for a client.
+//!
+//! A pull takes few messages, and a read returns many. The rest stays decoded for a moment, for the pull that follows.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use magnetar_broker_message::{Entry, Expansion, Form};
+use magnetar_broker_topic::{Acked, IndexReader, Isolation, Read, TopicError};
+use magnetar_proto::checksum::crc32;
+use magnetar_proto::ids::Position;
+use magnetar_proto_rocketmq::message::{Message, Place};
+use magnetar_proto_rocketmq::properties::{CLUSTER, ID, KEYS, REQUESTER};
+use parking_lot::Mutex;
+
+use super::Partition;
+use crate::calls::Search;
+use crate::failure::{Kind, Outcome};
+use crate::names::{self, Physical};
+use crate::{Rocket, entries};
+
+const READ_BYTES: usize = 256 << 10;
+/// The expansion limit for decoding a read on the caller's thread. Entries beyond it are decoded on a worker thread.
+const INLINE_DECODING_BYTES: usize = 2 << 20;
+/// Size of the decoded messages from which the rest of a read is dropped.
+const DECODED_BYTES_MAX: usize = 8 << 20;
+/// Maximum number of readers that a partition keeps for later pulls.
+const READERS_MAX: usize = 16;
+/// Maximum number of messages that a pull or a pop examines.
+const SCANNED_MAX: u64 = 10_000;
+/// Maximum number of messages that a search examines in one queue. They are the newest within its time.
+const SEARCHED_MAX: u64 = 200_000;
+const SEARCH_BYTES_MAX: usize = 4 << 20;
+/// Allowance for the clocks of producers, by which the log is searched for a time.
+const CLOCK_SKEW_MS: u64 = 60_000;
+
+/// A stored message.
+#[derive(Clone)]
+pub(crate) struct Found {
+    pub(super) offset: u64,
+    pub(super) part: Part,
+    pub(crate) message: Message,
+}
+
+/// A message's entry, and its index and the size of its batch if it is part of one.
+#[derive(Clone, Copy)]
+pub(super) struct Part {
+    pub(super) position: Position,
+    of_batch: Option<(u32, u32)>,
+}
+
+impl Part {
+    pub(super) fn acked(self) -> Acked {
+        let Some((index, count)) = self.of_batch else {
+            return Acked { position: self.position, remaining: Vec::new(), batch_size: None };
+        };
+        let mut remaining =
+            Vec::from_iter((0..count).step_by(64).map(|first| u64::MAX >> (64 - (count - first).min(64))));
+        remaining[index as usize / 64] &= !(1 << (index % 64));
+        Acked { position: self.position, remaining, batch_size: Some(count) }
+    }
+
+    /// Returns whether the message is in what [`Handle::unacknowledged`](magnetar_broker_topic::Handle::unacknowledged) returned for its entry.
+    pub(super) fn is_in(self, left: Option<&[u64]>) -> bool {
+        left.is_some_and(|left| {
+            self.of_batch.filter(|_| !left.is_empty()).is_none_or(|(index, _)| {
+                left.get(index as usize / 64).is_some_and(|word| word >> (index % 64) & 1 == 1)
+            })
+        })
+    }
+}
+
+/// The purpose of a read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The messages count against the dispatch rate.
+    Delivery,
+    /// The caller needs one message.
+    Lookup,
+    Search,
+}
+
+pub(super) struct Reader {
+    pub(super) index: IndexReader,
+    /// The messages of the offsets in `covered`, which were read for a delivery if `is_delivered`.
+    decoded: VecDeque<Found>,
+    covered: std::ops::Range<u64>,
+    is_delivered: bool,
+    is_recent: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Readers {
+    idle: Mutex<Vec<Reader>>,
+    /// The time until which the dispatch rate allows no read.
+    pub(super) throttled_until: Mutex<Duration>,
+}
+
+impl Readers {
+    /// Frees the messages that no pull has taken since the previous call.
+    pub(super) fn drop_unused(&self) {
+        for reader in self
+            .idle
+            .lock()
+            .iter_mut()
+            .filter_map(|reader| (!std::mem::take(&mut reader.is_recent)).then_some(reader))
+        {
+            (reader.decoded, reader.covered) = (VecDeque::new(), reader.covered.start..reader.covered.start);
+        }
+    }
+}
+
+impl Partition {
+    /// Takes the reader that has stopped at `offset`, or else another one. [`Self::keep_reader`] gives it back.
+    pub(super) async fn take_reader(&self, offset: u64) -> Outcome<Reader> {
+        let kept = {
+            let mut idle = self.readers.idle.lock();
+            let found = idle
+                .iter()
+                .position(|reader| reader.covered.start == offset)
+                .or_else(|| idle.iter().position(|reader| reader.decoded.is_empty()));
+            found.map(|at| idle.remove(at))
+        };
+        match kept {
+            Some(reader) => Ok(reader),
+            None => Ok(Reader {
+                index: self.topic.index_reader().await?,
+                decoded: VecDeque::new(),
+                covered: 0..0,
+                is_delivered: false,
+                is_recent: true,
+            }),
+        }
+    }
+
+    pub(super) fn keep_reader(&self, reader: Reader) {
+        let mut idle = self.readers.idle.lock();
+        if idle.len() == READERS_MAX {
+            idle.remove(0);
+        }
+        idle.push(Reader { is_recent: true, ..reader });
+    }
+
+    /// Passes the messages in `offsets` to `visit`, which returns the message that it cannot take. Returns the offset
+    /// at which to continue.
+    pub(super) async fn scan(
+        &self,
+        offsets: std::ops::Range<u64>,
+        purpose: Purpose,
+        mut visit: impl FnMut(Found) -> ControlFlow<Option<Found>>,
+    ) -> Outcome<u64> {
+        let (mut reader, is_delivery) =
+            (self.take_reader(offsets.start).await?, purpose == Purpose::Delivery);
+        if reader.covered.start != offsets.start || (is_delivery && !reader.is_delivered) {
+            (reader.decoded, reader.covered) = (VecDeque::new(), offsets.start..offsets.start);
+        }
+        let end = offsets
+            .end
+            .min(offsets.start + if purpose == Purpose::Search { SEARCHED_MAX } else { SCANNED_MAX });
+        while reader.covered.start < end {
+            let Some(found) = reader.decoded.pop_front_if(|found| found.offset < end) else {
+                reader.covered.start = reader.covered.end.min(end);
+                if reader.covered.start < end && !self.read_on(&mut reader, purpose).await? {
+                    break;
+                }
+                continue;
+            };
+            reader.covered.start = found.offset + 1;
+            if let ControlFlow::Break(refused) = visit(found) {
+                if let Some(found) = refused {
+                    reader.covered.start = found.offset;
+                    reader.decoded.push_front(found);
+                }
+                break;
+            }
+        }
+        let next = reader.covered.start;
+        self.keep_reader(reader);
+        Ok(next)
+    }
+
+    /// Reads and decodes the entries after those that the reader has. Returns false if nothing can be read now.
+    async fn read_on(&self, reader: &mut Reader, purpose: Purpose) -> Outcome<bool> {
+        let from = reader.covered.end;
+        reader.is_delivered = purpose == Purpose::Delivery;
+        let read = match purpose {
+            Purpose::Delivery => reader.index.read(from, READ_BYTES, Isolation::Committed).await?,
+            Purpose::Search => reader.index.peek(from, READ_BYTES).await?,
+            Purpose::Lookup => reader.index.peek(from, 1).await?,
+        };
+        match read {
+            Read::Entries(entries) => self.decode(entries, reader).await?,
+            Read::Gap(end) => reader.covered.end = end.max(from),
+            Read::Wait(until) => *self.readers.throttled_until.lock() = until,
+        }
+        Ok(reader.covered.end > from)
+    }
+
+    async fn decode(&self, entries: Vec<Entry>, reader: &mut Reader) -> Result<(), TopicError> {
+        let (from, mut inline, mut bytes) = (reader.covered.end, Expansion::new(INLINE_DECODING_BYTES), 0);
+        let mut converted = VecDeque::new();
+        for (at, stored) in entries.iter().enumerate() {
+            if bytes >= DECODED_BYTES_MAX {
+                break;
+            }
+            let is_skipped = stored.summary.marker_type.is_some();
+            if converted.is_empty() && !is_skipped && !Form::Pulsar.fits(stored) {
+                let run =
+                    entries[at..].iter().take_while(|entry| entry.summary.marker_type.is_none()).count();
+                converted =
+                    self.converter.convert_for_request(&entries[at..at + run], Form::Pulsar).await?.into();
+            }
+            let entry = converted.pop_front().map_or_else(|| stored.bytes.clone(), |entry| entry.bytes);
+            let mut messages = if is_skipped { Vec::new() } else { entries::decode(&entry, &mut inline) };
+            if inline.needs_retry() {
+                messages = self.converter.run(entry, entries::decode).await?;
+                inline = Expansion::new(Expansion::INLINE_BYTES);
+            }
+            let count = stored.summary.num_messages;
+            // An entry that could not be decoded is one message, at the entry's last offset.
+            let is_whole = messages.len() == count as usize;
+            for (index, message) in (if is_whole { 0 } else { count.saturating_sub(1) }..count).zip(messages)
+            {
+                let offset = stored.index + u64::from(index);
+                let Some(mut message) = message.filter(|_| offset >= from) else { continue };
+                message.stored_ms = stored.time_ms();
+                message.born_ms =
+                    if message.born_ms == 0 { stored.summary.publish_time } else { message.born_ms };
+                // A message of another protocol gets an id that stays the same for each read.
+                message.properties.set_if_missing(ID, || {
+                    format!(
+                        "{:08X}{:08X}{offset:016X}",
+                        crc32(self.name.as_str().as_bytes()),
+                        message.stored_ms as u32
+                    )
+                });
+                bytes += size_of::<Found>() + message.body.len() + message.properties.encoded_bytes();
+                let part = Part {
+                    position: stored.position,
+                    of_batch: (is_whole && count > 1).then_some((index, count)),
+                };
+                reader.decoded.push_back(Found { offset, part, message });
+            }
+            reader.covered.end = reader.covered.end.max(stored.end_index());
+        }
+        Ok(())
+    }
+
+    /// Returns the message at an offset, or `None` if it was deleted or is not meant for consumers.
+    pub(super) async fn find(&self, offset: u64) -> Outcome<Option<Found>> {
+        let (mut bounds, mut found) = (self.bounds(), None);
+        if offset >= bounds.end {
+            bounds = self.fresh_bounds().await?;
+        }
+        if (bounds.start..bounds.end).contains(&offset) {
+            let keep = |message| {
+                found = Some(message);
+                ControlFlow::Break(None)
+            };
+            self.scan(offset..offset + 1, Purpose::Lookup, keep).await?;
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn message_at(&self, offset: u64) -> Outcome<Found> {
+        self.find(offset).await?.ok_or_else(|| {
+            Kind::NotFound.because(format_args!("{} has no message at offset {offset}", self.name))
+        })
+    }
+
+    pub(super) async fn offset_at(&self, unix_ms: u64) -> Outcome<u64> {
+        let mut reader = self.topic.index_reader().await?;
+        let found = reader.first_since(unix_ms.min(i64::MAX.cast_unsigned())).await?;
+        let end = self.bounds().end;
+        Ok(found.map_or(end, |(offset, _)| offset.min(end)))
+    }
+
+    pub(super) async fn search(&self, search: &Search) -> Outcome<Vec<Found>> {
+        let end = self.offset_at(search.to_ms.saturating_add(CLOCK_SKEW_MS)).await?;
+        let start = self
+            .offset_at(search.from_ms.saturating_sub(CLOCK_SKEW_MS))
+            .await?
+            .max(end.saturating_sub(SEARCHED_MAX));
+        let (mut matches, mut bytes) = (Vec::new(), 0);
+        let collect = |found: Found| {
+            let Message { properties, stored_ms, body, .. } = &found.message;
+            let has_key = properties.get(ID) == Some(&search.key)
+                || properties.get(KEYS).is_some_and(|keys| keys.split(' ').any(|key| key == search.key));
+            if has_key && (search.from_ms..=search.to_ms).contains(stored_ms) {
+                bytes += body.len();
+                matches.push(found);
+            }
+            if matches.len() < search.count_max && bytes < SEARCH_BYTES_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(None)
+            }
+        };
+        self.scan(start..end, Purpose::Search, collect).await?;
+        Ok(matches)
+    }
+
+    /// Encodes messages as a pull returns them.
+    pub(super) fn encode<'a>(
+        &self,
+        rocket: &Rocket,
+        messages: impl IntoIterator<Item = &'a Found, IntoIter: Clone>,
+    ) -> Bytes {
+        let (whole, messages) = (self.name.without_partition(), messages.into_iter());
+        let mut out =
+            BytesMut::with_capacity(messages.clone().map(|found| found.message.body.len() + 320).sum());
+        for Found { offset, message, .. } in messages {
+            let physical_offset = Physical::in_queue(&self.name, *offset).encode();
+            let place = Place {
+                topic: whole.local(),
+                queue: self.name.partition().unwrap_or(0),
+                offset: *offset,
+                physical_offset,
+                host: rocket.addresses().in_ids,
+            };
+            if message.properties.get(REQUESTER).is_none() {
+                message.put(&place, &mut out);
+                continue;
+            }
+            // The consumer derives the topic of its reply from the cluster's name.
+            let mut request = message.clone();
+            request.properties.set(CLUSTER, names::CLUSTER);
+            request.put(&place, &mut out);
+        }
+        out.freeze()
+    }
+}

@@ -1,0 +1,100 @@
+//! Appends the entries of all RocketMQ clients to a partition, as one producer.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use magnetar_broker_core::client::{ClientError, Producer, ProducerEvent, ProducerOptions, Stored};
+use magnetar_common::shutdown::Signal;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+
+use super::Partition;
+use crate::Rocket;
+use crate::calls::Answer;
+use crate::failure::{Kind, Outcome};
+
+/// The senders that wait for a receipt, in the order of their tags.
+type Pending = Arc<Mutex<VecDeque<(u64, oneshot::Sender<Result<Stored, ClientError>>)>>>;
+
+/// The lock is the queue in which entries wait for the topic's memory budget, so it keeps their order.
+#[derive(Default)]
+pub(super) struct Writer(tokio::sync::Mutex<Option<Open>>);
+
+struct Open {
+    producer: Producer,
+    pending: Pending,
+    next_tag: u64,
+    closed: Signal,
+    /// The count of policy changes when the topic's schema policies were last checked.
+    checked: u64,
+}
+
+impl Partition {
+    /// Returns when the entry is durable. A cancelled call may still store it.
+    pub(crate) async fn append(&self, rocket: &Rocket, entry: Bytes) -> Outcome<Answer> {
+        let (sender, receipt) = oneshot::channel();
+        {
+            let mut writer = self.writer.0.lock().await;
+            let changes = rocket.service.policies.changes().count();
+            if writer.as_ref().is_none_or(|open| open.closed.is_given() || open.checked != changes) {
+                Box::pin(self.refresh(rocket, &mut writer, changes)).await?;
+            }
+            let open = writer.as_mut().expect("the producer was opened above");
+            open.next_tag += 1;
+            open.pending.lock().push_back((open.next_tag, sender));
+            open.producer.send(open.next_tag, entry).await;
+        }
+        match receipt.await.unwrap_or(Err(ClientError::Detached))? {
+            Stored { position: Some(position), index: Some(offset) } => {
+                Ok(Answer::Stored { offset, place: (position.ledger_id.0, position.entry_id.0) })
+            }
+            _ => Err(Kind::Unavailable.because("the topic has not reported where it stored the message")),
+        }
+    }
+
+    async fn refresh(&self, rocket: &Rocket, writer: &mut Option<Open>, changes: u64) -> Outcome {
+        if let Some(open) = writer.as_mut().filter(|open| !open.closed.is_given()) {
+            // A producer goes on while the policies cannot be read.
+            if let Err(error @ ClientError::SchemaRequired) =
+                rocket.service.producer_schema(&self.name, None).await
+            {
+                return Err(error.into());
+            }
+            open.checked = changes;
+            return Ok(());
+        }
+        let (events, received) = mpsc::unbounded_channel();
+        let options =
+            ProducerOptions { client_version: "RocketMQ clients".into(), ..ProducerOptions::default() };
+        let producer =
+            Producer::attach(&rocket.service, &self.name, self.topic.clone(), &options, events).await?;
+        let open = Open {
+            producer,
+            pending: Pending::default(),
+            next_tag: 0,
+            closed: Signal::new(),
+            checked: changes,
+        };
+        rocket.spawn(pass_receipts(received, Arc::clone(&open.pending), open.closed.clone()));
+        *writer = Some(open);
+        Ok(())
+    }
+}
+
+/// Ends when the producer is dropped.
+async fn pass_receipts(mut events: mpsc::UnboundedReceiver<ProducerEvent>, pending: Pending, closed: Signal) {
+    while let Some(event) = events.recv().await {
+        match event {
+            ProducerEvent::Outcome { tag, result } => {
+                let mut pending = pending.lock();
+                // A call that was cancelled before it sent its entry gets no outcome.
+                while pending.pop_front_if(|(waiting, _)| *waiting < tag).is_some() {}
+                if let Some((_, sender)) = pending.pop_front_if(|(waiting, _)| *waiting == tag) {
+                    let _ = sender.send(result);
+                }
+            }
+            ProducerEvent::Closed { .. } => closed.give(),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Repeats a pull or a pop until it finds messages or its time is up.
+//!
+//! A request reads only while it has one of its connection's turns, and waits without one. A client that does not take
+//! its responses therefore makes the broker hold only a few of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::select_all;
+use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::TopicName;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::access::Client;
+use crate::calls::{Answer, Bounds, GroupWork, Pop, Pull, Pulled};
+use crate::failure::Outcome;
+
+const TURNS: usize = 8;
+const WAIT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const COUNT_MAX: usize = 1_024;
+pub(crate) const INVISIBLE_MAX: Duration = Duration::from_secs(12 * 3_600);
+
+/// The permission to hold one response with messages. Drop it when the response has left.
+pub(crate) type Turn = OwnedSemaphorePermit;
+
+/// The state that the pulls and pops of one connection share.
+pub(crate) struct Receiver {
+    turns: Arc<Semaphore>,
+    /// Ends all waits, because the connection is closing.
+    pub(crate) closing: Signal,
+}
+
+pub(crate) struct PullResult {
+    pub(crate) status: Pulled,
+    pub(crate) next: u64,
+    pub(crate) bounds: Bounds,
+    pub(crate) messages: Bytes,
+}
+
+impl Receiver {
+    pub(crate) fn new() -> Receiver {
+        Receiver { turns: Arc::new(Semaphore::new(TURNS)), closing: Signal::new() }
+    }
+
+    pub(crate) async fn turn(&self) -> Turn {
+        Arc::clone(&self.turns).acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    pub(crate) async fn pull(
+        &self,
+        client: &Client,
+        partition: &TopicName,
+        group: &str,
+        mut pull: Pull,
+        wait: Duration,
+    ) -> Outcome<(PullResult, Turn)> {
+        let (rocket, topic) = (&client.rocket, partition.without_partition());
+        let deadline = rocket.now() + wait.min(WAIT_MAX);
+        loop {
+            let turn = self.turn().await;
+            client.check_consumer(&topic, group).await?;
+            let reply = rocket.ask_for(partition, group, GroupWork::Pull(pull.clone())).await?;
+            let Answer::Pulled { status, next, bounds } = reply.answer else { return reply.unexpected() };
+            if status != Pulled::NothingNew || rocket.now() >= deadline || self.closing.is_given() {
+                return Ok((PullResult { status, next, bounds, messages: reply.payload }, turn));
+            }
+            drop(turn);
+            // The offset is older than any that the consumer commits while the pull waits.
+            pull.commit = None;
+            self.wait(client, std::slice::from_ref(partition), group, Some(next), deadline).await?;
+        }
+    }
+
+    /// Pops from the first of the partitions that has messages, starting at a random one.
+    pub(crate) async fn pop(
+        &self,
+        client: &Client,
+        mut partitions: Vec<TopicName>,
+        group: &str,
+        pop: Pop,
+        wait: Duration,
+    ) -> Outcome<(Bytes, Turn)> {
+        let (rocket, topic) = (&client.rocket, partitions[0].without_partition());
+        let deadline = rocket.now() + wait.min(WAIT_MAX);
+        let first = rocket.service.random.next_u64() as usize % partitions.len();
+        partitions.rotate_left(first);
+        loop {
+            let turn = self.turn().await;
+            client.check_consumer(&topic, group).await?;
+            // A partition that is unavailable must not keep the consumer from the others.
+            let mut failure = None;
+            for partition in &partitions {
+                match rocket.ask_for(partition, group, GroupWork::Pop(pop.clone())).await {
+                    Ok(reply) if !reply.payload.is_empty() => return Ok((reply.payload, turn)),
+                    Ok(_) => {}
+                    Err(error) => failure = Some(error),
+                }
+            }
+            if let Some(failure) = failure {
+                return Err(failure);
+            }
+            if rocket.now() >= deadline || self.closing.is_given() {
+                return Ok((Bytes::new(), turn));
+            }
+            drop(turn);
+            let ready = self.wait(client, &partitions, group, None, deadline).await?;
+            partitions.rotate_left(ready);
+        }
+    }
+
+    /// Waits until one of the partitions may have something, and returns its index.
+    async fn wait(
+        &self,
+        client: &Client,
+        partitions: &[TopicName],
+        group: &str,
+        offset: Option<u64>,
+        deadline: Duration,
+    ) -> Outcome<usize> {
+        let timeout = deadline.saturating_sub(client.rocket.now());
+        let waits = Vec::from_iter(partitions.iter().map(|partition| {
+            Box::pin(client.rocket.ask_for(partition, group, GroupWork::Wait { offset, timeout }))
+        }));
+        tokio::select! {
+            biased;
+            (waited, index, _) = select_all(waits) => waited.map(|_| index),
+            () = self.closing.given() => Ok(0),
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! Registers RocketMQ with a broker: its ports, its connection handler and its tunnels.
+
+use std::collections::BTreeMap;
+use std::io::Cursor;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{self, BoxFuture};
+use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::namespace::{Owner, StoreError};
+use magnetar_broker_core::protocol::{
+    ConnectionHandler, Greeting, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
+};
+use magnetar_broker_core::service::{BrokerService, Closer};
+use magnetar_common::address::HostPort;
+use magnetar_common::metadata::SharedMetadata;
+use magnetar_common::net::{Link, Stream};
+use magnetar_common::runtime::spawn_blocking;
+use magnetar_common::shutdown::Signal;
+use tokio::io::AsyncReadExt;
+
+use crate::access::Door;
+use crate::{AccessKeys, Addresses, Rocket, State, grpc, remoting, tunnel};
+
+/// Time for which the partitions go on after the broker has begun to shut down, so that they report their last receipts.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
+/// Interval at which the file of access keys is read again.
+const KEYS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The settings for RocketMQ's clients. The protocol is off without a port. Port 0 selects any free port.
+#[derive(Clone, Debug, Default)]
+pub struct RocketMqSettings {
+    pub port: Option<u16>,
+    /// The port with TLS. It is ignored unless the broker has a certificate.
+    pub tls_port: Option<u16>,
+    /// The address that routes name instead of this broker, without TLS and with TLS.
+    pub advertise: Option<HostPort>,
+    pub tls_advertise: Option<HostPort>,
+    pub keys: AccessKeys,
+}
+
+/// The RocketMQ implementation of one broker.
+pub struct RocketMqProtocol {
+    state: Arc<State>,
+}
+
+impl RocketMqProtocol {
+    pub const NAME: &str = "rocketmq";
+    /// The entry in the `protocols` of a broker's record with which the broker announces that it serves RocketMQ.
+    pub(crate) const ANNOUNCEMENT: &str = "magnetar.rocketmq";
+    /// The entries that hold the broker's addresses for clients, without TLS and with TLS.
+    pub(crate) const ADDRESSES: [&str; 2] = ["magnetar.rocketmq.address", "magnetar.rocketmq.tls-address"];
+
+    pub fn new(settings: RocketMqSettings) -> Self {
+        RocketMqProtocol { state: Arc::new(State { settings, ..State::default() }) }
+    }
+
+    pub(crate) fn on(&self, service: &Arc<BrokerService>) -> Rocket {
+        Rocket { service: Arc::clone(service), state: Arc::clone(&self.state) }
+    }
+
+    fn is_on(&self) -> bool {
+        self.state.addresses.get().is_some()
+    }
+}
+
+impl Protocol for RocketMqProtocol {
+    fn name(&self) -> &'static str {
+        Self::NAME
+    }
+
+    fn ports(&self, config: &BrokerConfig) -> Vec<Port> {
+        let settings = &self.state.settings;
+        let ports = [
+            (settings.port, Transport::Plain),
+            (config.tls.as_ref().and(settings.tls_port), Transport::TlsWithHttp2),
+        ];
+        ports
+            .into_iter()
+            .filter_map(|(number, transport)| Some(Port { number: number?, transport }))
+            .collect()
+    }
+
+    fn register<'a>(
+        &'a self,
+        config: &'a BrokerConfig,
+        _metadata: &'a SharedMetadata,
+        bound: &'a [Port],
+    ) -> BoxFuture<'a, Result<Registration, StoreError>> {
+        let settings = &self.state.settings;
+        let advertised =
+            [(Transport::Plain, &settings.advertise), (Transport::TlsWithHttp2, &settings.tls_advertise)]
+                .map(|(transport, given)| {
+                    let port = bound.iter().find(|port| port.transport == transport)?;
+                    let host = given
+                        .as_ref()
+                        .map_or_else(|| config.advertised_host(), |given| given.host.as_str().to_owned());
+                    Some(format!(
+                        "{host}:{}",
+                        given.as_ref().and_then(|given| given.port).unwrap_or(port.number)
+                    ))
+                });
+        let in_ids = advertised
+            .iter()
+            .flatten()
+            .find_map(|address| address.parse().ok())
+            .unwrap_or(SocketAddrV4::new(Ipv4Addr::LOCALHOST, bound[0].number));
+        let addresses = Self::ADDRESSES
+            .into_iter()
+            .zip(&advertised)
+            .filter_map(|(name, address)| Some((name.to_owned(), address.clone()?)));
+        let announced =
+            BTreeMap::from_iter(addresses.chain([(Self::ANNOUNCEMENT.to_owned(), "1".to_owned())]));
+        let [address, tls_address] =
+            self.state.addresses.get_or_init(|| Addresses { advertised, in_ids }).advertised.clone();
+        future::ok(Registration { announced, address, tls_address }).boxed()
+    }
+
+    fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler> {
+        Arc::new(self.on(service))
+    }
+
+    fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
+        let rocket = self.on(service);
+        async move {
+            tokio::select! {
+                biased;
+                () = stop.given() => {}
+                () = rocket.keep_logs_open() => {}
+                () = rocket.follow_keys(), if rocket.state.settings.keys.has_file() => {}
+            }
+            rocket.within(SHUTDOWN_GRACE, rocket.state.connections.empty()).await;
+            rocket.state.stopped.give();
+            rocket.state.partitions.clear();
+        }
+        .boxed()
+    }
+
+    fn greeting(&self) -> &dyn Greeting {
+        self
+    }
+
+    fn http(&self) -> Option<&dyn HttpServices> {
+        self.is_on().then_some(self)
+    }
+
+    fn monitoring(&self) -> Option<&dyn Monitoring> {
+        self.is_on().then_some(self)
+    }
+}
+
+impl Rocket {
+    async fn follow_keys(&self) {
+        loop {
+            self.service.clock.sleep(KEYS_INTERVAL).await;
+            let keys = self.state.settings.keys.clone();
+            if let Ok(Err(error)) = spawn_blocking(move || keys.reload()).await {
+                tracing::warn!(%error, "could not read the access keys again; the earlier ones stay in force");
+            }
+        }
+    }
+}
+
+impl ConnectionHandler for Rocket {
+    /// Serves either protocol. A remoting frame starts with a zero, and HTTP/2 with a letter.
+    fn serve(
+        self: Arc<Self>,
+        mut stream: Stream,
+        link: Link,
+        login_deadline: Duration,
+    ) -> BoxFuture<'static, ()> {
+        async move {
+            let (service, closer) = (&self.service, Closer::default());
+            let _counted = self.state.connections.enter();
+            let _registered = service.connections.register(service.connections.next_id(), closer.clone());
+            let door = Arc::new(Door::new(Rocket::clone(&self), link));
+            let serve = async {
+                let first = tokio::select! {
+                    biased;
+                    () = closer.closed.given() => return,
+                    first = stream.reader.read_u8() => first,
+                };
+                let Ok(first) = first else { return };
+                let stream = Stream { reader: Box::new(Cursor::new([first]).chain(stream.reader)), ..stream };
+                if first == b'P' { Box::pin(grpc::serve(&door, stream, &closer)).await } else { Box::pin(remoting::serve(&door, stream, &closer)).await }
+            };
+            let ended = async {
+                tokio::select! {
+                    biased;
+                    () = closer.aborted.given() => {}
+                    () = door.link.overdue(service.clock.sleep(login_deadline.saturating_sub(self.now()))) => {}
+                    _ = door.ended() => {}
+                }
+            };
+            // The future is polled only when it was woken, and not for each request.
+            let mut ended = futures::stream::FuturesUnordered::from_iter([ended]);
+            tokio::select! {
+                biased;
+                _ = futures::StreamExt::next(&mut ended) => {}
+                () = serve => {}
+            }
+        }
+        .boxed()
+    }
+}
+
+impl HttpServices for RocketMqProtocol {
+    fn serve_tunnel(&self, service: &Arc<BrokerService>, stream: Stream) -> BoxFuture<'static, ()> {
+        tunnel::serve(self.on(service), stream).boxed()
+    }
+}
+
+impl Greeting for RocketMqProtocol {
+    /// Returns whether the bytes start a frame with a JSON header.
+    fn matches(&self, first_bytes: &[u8]) -> bool {
+        matches!(first_bytes, [0, _, _, _, 0, 0, _, _, b'{', b'"'])
+    }
+
+    fn clients(&self, is_tls: bool) -> &'static str {
+        if is_tls { "RocketMQ clients with TLS" } else { "RocketMQ clients" }
+    }
+
+    fn right_port(&self, _broker: &Owner) -> String {
+        "RocketMQ clients must use the port set by --rocketmq-port".to_owned()
+    }
+
+    /// Returns no bytes, because a client ignores a response whose number it does not know.
+    fn encode_error(&self, _reason: String) -> Vec<u8> {
+        Vec::new()
+    }
+}

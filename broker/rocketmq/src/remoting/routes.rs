@@ -1,0 +1,88 @@
+//! Answers as the name server.
+//!
+//! Every route says that all queues are at the broker that answers, under one name that never changes. A move of a
+//! partition therefore changes no route. A second name offers the same queues at another broker for sends only.
+
+use magnetar_proto_rocketmq::frame::Command;
+use serde_json::{Map, Value, json};
+
+use super::request::{Request, success};
+use crate::catalog::no_topic;
+use crate::failure::Outcome;
+use crate::names::{BROKER, CLUSTER, STANDBY_BROKER};
+use crate::{Rocket, RocketMqProtocol};
+
+/// The topic whose route a producer uses for a topic that its first message will create.
+const TEMPLATE_TOPIC: &str = "TBW102";
+const TEMPLATE_QUEUES: u32 = 8;
+const REPLY_TOPIC: &str = "DefaultCluster_REPLY_TOPIC";
+
+const READ: u8 = 4;
+const WRITE: u8 = 2;
+const INHERIT: u8 = 1;
+pub(super) const READ_AND_WRITE: u8 = READ | WRITE;
+
+impl Rocket {
+    /// Returns the address of the broker that follows this one, unless that is the same address.
+    fn standby_address(&self, is_tls: bool, own: &str) -> Option<String> {
+        let brokers = self.service.cluster.as_ref()?.directory().now();
+        let mut others = Vec::from_iter(
+            brokers
+                .values()
+                .filter_map(|broker| broker.protocols.get(RocketMqProtocol::ADDRESSES[usize::from(is_tls)]))
+                .filter(|address| *address != own),
+        );
+        others.sort_unstable();
+        others.iter().find(|address| address.as_str() > own).or(others.first()).map(ToString::to_string)
+    }
+}
+
+fn broker(name: &str, address: &str) -> Value {
+    json!({ "brokerName": name, "cluster": CLUSTER, "brokerAddrs": { "0": address } })
+}
+
+impl Request<'_> {
+    fn own_address(&self) -> &str {
+        self.rocket.addresses().advertised[usize::from(self.shared.door.link.is_encrypted)]
+            .as_deref()
+            .unwrap_or_default()
+    }
+
+    pub(super) async fn route(&self) -> Outcome<Command> {
+        let topic = self.topic()?;
+        let (queues, permissions, has_standby) = match topic.local() {
+            TEMPLATE_TOPIC => {
+                self.rocket.service.topics.first_use(&topic).await?.ok_or_else(|| no_topic(&topic))?;
+                (TEMPLATE_QUEUES, READ_AND_WRITE | INHERIT, false)
+            }
+            CLUSTER | REPLY_TOPIC => (1, READ_AND_WRITE, false),
+            _ => {
+                self.client.check_lookup(&topic).await?;
+                (self.rocket.describe(&topic).await?.queues(), READ_AND_WRITE, true)
+            }
+        };
+        let own = self.own_address();
+        let standby =
+            self.rocket.standby_address(self.shared.door.link.is_encrypted, own).filter(|_| has_standby);
+        let lanes = Vec::from_iter(
+            [(BROKER, own, permissions)]
+                .into_iter()
+                .chain(standby.as_deref().map(|address| (STANDBY_BROKER, address, WRITE))),
+        );
+        let queue_data = |(name, _, permissions): &(&str, &str, u8)| json!({ "brokerName": name, "perm": permissions, "readQueueNums": if permissions & READ == 0 { 0 } else { queues }, "writeQueueNums": queues, "topicSysFlag": 0 });
+        let route = json!({
+            "brokerDatas": Vec::from_iter(lanes.iter().map(|(name, address, _)| broker(name, address))),
+            "queueDatas": Vec::from_iter(lanes.iter().map(queue_data)),
+            "filterServerTable": {},
+        });
+        Ok(success().with_body(route.to_string()))
+    }
+
+    /// Lists one broker, because a tool repeats its request at each, and every broker acts for the whole cluster.
+    pub(super) fn cluster(&self) -> Command {
+        let brokers = Map::from_iter([(BROKER.to_owned(), broker(BROKER, self.own_address()))]);
+        success().with_body(
+            json!({ "brokerAddrTable": brokers, "clusterAddrTable": { CLUSTER: [BROKER] } }).to_string(),
+        )
+    }
+}

@@ -1,0 +1,234 @@
+//! Handles the requests with which `mqadmin` and the admin library look at topics, groups and messages.
+
+use std::collections::BTreeSet;
+
+use bytes::BytesMut;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto_rocketmq::codes::{request as code, response};
+use magnetar_proto_rocketmq::frame::{Command, VERSION};
+use serde_json::{Map, Value, json};
+
+use super::request::{Request, Response, refusal, success};
+use super::routes::READ_AND_WRITE;
+use crate::calls::{GroupWork, Search, Work};
+use crate::clients::{self, ClientCall};
+use crate::failure::{Kind, Outcome};
+use crate::names::{self, BROKER, Physical, Source};
+
+/// Maximum number of messages that a search by key returns, and the size at which it stops.
+const FOUND_MAX: u64 = 64;
+const FOUND_BYTES_MAX: usize = 4 << 20;
+
+/// The broker's statistics that `clusterList` requires. Magnetar's own are in its metrics.
+const ZERO_STATISTICS: [&str; 14] = [
+    "sendThreadPoolQueueSize",
+    "pullThreadPoolQueueSize",
+    "ackThreadPoolQueueSize",
+    "sendThreadPoolQueueHeadWaitTimeMills",
+    "pullThreadPoolQueueHeadWaitTimeMills",
+    "ackThreadPoolQueueHeadWaitTimeMills",
+    "pageCacheLockTimeMills",
+    "commitLogDiskRatio",
+    "timerReadBehind",
+    "timerOffsetBehind",
+    "timerCongestNum",
+    "timerEnqueueTps",
+    "timerDequeueTps",
+    "earliestMessageTimeStamp",
+];
+
+/// Writes a map whose keys are queues. It is not JSON, because each key is an object.
+pub(super) fn by_queue(values: &[(TopicName, Value)]) -> String {
+    let pair = |(partition, value): &(TopicName, Value)| {
+        let queue = json!({ "brokerName": BROKER, "queueId": partition.partition().unwrap_or(0), "topic": partition.without_partition().local() });
+        format!("{queue}:{value}")
+    };
+    format!("{{{}}}", Vec::from_iter(values.iter().map(pair)).join(","))
+}
+
+fn with_json(body: &Value) -> Command {
+    success().with_body(body.to_string())
+}
+
+impl Request<'_> {
+    pub(super) fn broker_statistics(&self) -> Command {
+        let mut table = Map::from_iter(ZERO_STATISTICS.map(|name| (name.to_owned(), json!("0"))));
+        table.extend(
+            ["putTps", "getTransferedTps", "getTransferredTps"]
+                .map(|name| (name.to_owned(), json!("0.0 0.0 0.0"))),
+        );
+        let facts = [
+            ("brokerVersionDesc", "Magnetar".to_owned()),
+            ("brokerVersion", VERSION.to_string()),
+            ("brokerActive", true.to_string()),
+        ];
+        table.extend(facts.map(|(name, value)| (name.to_owned(), json!(value))));
+        with_json(&json!({ "table": table }))
+    }
+
+    pub(super) async fn list_topics(&self) -> Outcome<Command> {
+        self.client.check_namespace().await?;
+        Ok(with_json(
+            &json!({ "topicList": Vec::from_iter(self.all_topics().await?.iter().map(TopicName::local)) }),
+        ))
+    }
+
+    /// Returns the partitions of the request's topic, after a check that the client may look at it.
+    async fn looked_up(&self) -> Outcome<Vec<TopicName>> {
+        let topic = self.topic()?;
+        self.client.check_lookup(&topic).await?;
+        Ok(self.rocket.describe(&topic).await?.all_partitions())
+    }
+
+    pub(super) async fn topic_settings(&self) -> Outcome<Command> {
+        let queues = self.looked_up().await?.len();
+        Ok(with_json(&json!({
+            "topicName": self.text("topic")?, "readQueueNums": queues, "writeQueueNums": queues, "perm": READ_AND_WRITE,
+            "topicFilterType": "SINGLE_TAG", "topicSysFlag": 0, "order": false, "attributes": {},
+        })))
+    }
+
+    /// Returns the time at which the message before `offset` was stored, or 0.
+    async fn time_before(&self, partition: &TopicName, offset: u64) -> u64 {
+        if offset == 0 { 0 } else { self.stored_ms(partition, offset - 1).await.unwrap_or(0) }
+    }
+
+    pub(super) async fn topic_statistics(&self) -> Outcome<Command> {
+        let mut queues = Vec::new();
+        for partition in self.looked_up().await? {
+            let bounds = self.rocket.ask(&partition, Work::Bounds).await?.bounds()?;
+            let last_ms = self.time_before(&partition, bounds.end).await;
+            queues.push((
+                partition,
+                json!({ "minOffset": bounds.start, "maxOffset": bounds.end, "lastUpdateTimestamp": last_ms }),
+            ));
+        }
+        Ok(success().with_body(format!(r#"{{"offsetTable":{},"topicPutTps":0.0}}"#, by_queue(&queues))))
+    }
+
+    pub(super) async fn groups_of_topic(&self) -> Outcome<Command> {
+        let mut groups = BTreeSet::new();
+        for partition in self.looked_up().await? {
+            groups.extend(self.rocket.ask(&partition, Work::Groups).await?.names()?);
+        }
+        Ok(with_json(&json!({ "groupList": groups })))
+    }
+
+    pub(super) async fn group_settings(&self) -> Outcome<Command> {
+        let group = self.text("group")?;
+        self.client.check_member(group).await?;
+        let settings = self.rocket.group_settings(&self.client.namespace, group).await?;
+        Ok(with_json(
+            &json!({ "groupName": group, "consumeEnable": true, "retryMaxTimes": settings.retries_max, "consumeMessageOrderly": settings.is_ordered }),
+        ))
+    }
+
+    pub(super) async fn group_progress(&self) -> Outcome<Command> {
+        let group = self.text("consumerGroup")?;
+        self.client.check_member(group).await?;
+        let topics = match self.command.field("topic").filter(|name| !name.is_empty()) {
+            Some(name) => vec![self.client.topic(name)?],
+            None => self.topics_with(group).await?,
+        };
+        let mut queues = Vec::new();
+        for topic in topics {
+            self.client.check_consumer(&topic, group).await?;
+            for partition in self.rocket.describe(&topic).await?.all_partitions() {
+                let offset = match self
+                    .rocket
+                    .ask_for(&partition, group, GroupWork::Offset { starts_young: false })
+                    .await
+                {
+                    Err(failure) if failure.kind == Kind::NotFound => 0,
+                    reply => reply?.offset()?,
+                };
+                let end = self.rocket.ask(&partition, Work::Bounds).await?.bounds()?.end;
+                let last_ms = self.time_before(&partition, offset).await;
+                queues.push((partition, json!({ "brokerOffset": end, "consumerOffset": offset, "pullOffset": offset, "lastTimestamp": last_ms })));
+            }
+        }
+        Ok(success().with_body(format!(r#"{{"consumeTps":0.0,"offsetTable":{}}}"#, by_queue(&queues))))
+    }
+
+    pub(super) async fn consumer_connections(&self) -> Outcome<Command> {
+        let members = self.members(self.text("consumerGroup")?).await?;
+        let Some(first) = members.first() else {
+            return Ok(refusal(response::GROUP_OFFLINE, "the group has no consumer that is connected"));
+        };
+        let connections = members.iter().map(|member| {
+            json!({ "clientId": member.client, "clientAddr": member.address, "language": if member.language.is_empty() { "OTHER" } else { &member.language }, "version": member.version })
+        });
+        let subscriptions = first.filters.iter().map(|(topic, (filter, version))| {
+            let tags = Vec::from_iter(filter.text.split("||").map(str::trim).filter(|tag| !filter.is_sql && *tag != "*"));
+            let kind = if filter.is_sql { "SQL92" } else { "TAG" };
+            (topic.clone(), json!({ "topic": topic, "subString": filter.text, "expressionType": kind, "subVersion": version, "tagsSet": tags }))
+        });
+        Ok(with_json(&json!({
+            "connectionSet": Vec::from_iter(connections), "subscriptionTable": Map::from_iter(subscriptions),
+            "consumeType": first.consume_type, "messageModel": first.model, "consumeFromWhere": first.start,
+        })))
+    }
+
+    /// Passes the request on to the consumer that it names.
+    pub(super) async fn consumer_status(&self) -> Outcome<Command> {
+        let (group, client) = (self.text("consumerGroup")?, self.text("clientId")?);
+        self.client.check_member(group).await?;
+        let asked = Command::default()
+            .with("consumerGroup", group)
+            .with("clientId", client)
+            .with("jstackEnable", false);
+        let request = clients::Request { code: code::CONSUMER_STATUS, fields: asked.fields };
+        let call = ClientCall::Request {
+            namespace: self.client.namespace.to_string(),
+            client: client.to_owned(),
+            request,
+        };
+        let status = self.rocket.call_a_client(call, Default::default()).await;
+        Ok(success()
+            .with_body(status.ok_or_else(|| {
+                Kind::Invalid.because("the consumer is not connected, or has not answered")
+            })?))
+    }
+
+    pub(super) async fn find_by_id(&self) -> Outcome<Response> {
+        let (topic, physical) = (self.topic()?, Physical::decode(self.required("offset")?));
+        self.client.check_reader(&topic).await?;
+        if physical.source
+            != if names::group_of_retries(&topic).is_some() { Source::Retries } else { Source::Topic }
+        {
+            return Err(Kind::NotFound.because("the id is not that of a message in this topic; a held message gets its id when it is released"));
+        }
+        let ((queue, offset), turn) = (physical.queue_and_offset(), self.shared.receiver.turn().await);
+        let read =
+            self.rocket.ask(&self.rocket.partition_of(&topic, queue).await?, Work::Read { offset }).await?;
+        Ok(Response { command: success().with_body(read.payload), turn: Some(turn) })
+    }
+
+    pub(super) async fn find_by_key(&self) -> Outcome<Response> {
+        let topic = self.topic()?;
+        self.client.check_reader(&topic).await?;
+        let search = Search {
+            key: self.text("key")?.to_owned(),
+            from_ms: self.unsigned("beginTimestamp")?.unwrap_or(0),
+            to_ms: self.unsigned("endTimestamp")?.unwrap_or(u64::MAX),
+            count_max: self.unsigned("maxNum")?.unwrap_or(1).clamp(1, FOUND_MAX) as usize,
+        };
+        let (mut found, turn) = (BytesMut::new(), self.shared.receiver.turn().await);
+        for partition in self.rocket.describe(&topic).await?.all_partitions() {
+            if found.len() < FOUND_BYTES_MAX {
+                found.extend_from_slice(
+                    &self.rocket.ask(&partition, Work::Search(search.clone())).await?.payload,
+                );
+            }
+        }
+        let command = if found.is_empty() {
+            refusal(response::NOT_FOUND, "no message has the key")
+        } else {
+            success().with_body(found)
+        };
+        let command = command
+            .with("indexLastUpdateTimestamp", self.rocket.service.clock.unix_ms())
+            .with("indexLastUpdatePhyoffset", 0);
+        Ok(Response { command, turn: Some(turn) })
+    }
+}

@@ -1,0 +1,97 @@
+//! Serves the requests on a subscription whose consumers are not connected to the topic, because they read by index.
+
+use std::cmp::Ordering;
+
+use magnetar_proto::ids::Position;
+
+use super::durability::AckWaiter;
+use super::subscribing::cursor_at;
+use super::{Context, Subscriptions};
+use crate::base::Base;
+use crate::error::TopicError;
+use crate::request::{Acks, StartPosition};
+
+/// The move that brings a subscription to a position.
+pub(crate) enum Way {
+    /// All entries up to this one must be acknowledged.
+    Forward(Position),
+    Back,
+    Nowhere,
+}
+
+impl Subscriptions {
+    /// Records a use of the subscription, and returns its first unacknowledged position if it exists.
+    pub(crate) async fn use_without_consumer(
+        &mut self,
+        name: &str,
+        base: &mut Base,
+    ) -> Result<Option<Position>, TopicError> {
+        self.record_use(name).await?;
+        Ok(self.by_name.get_mut(name).map(|subscription| {
+            subscription.note_active(base.now_ms());
+            subscription.first_position(base.log.ledgers())
+        }))
+    }
+
+    pub(crate) fn unacknowledged(
+        &self,
+        name: &str,
+        positions: &[Position],
+    ) -> Result<Vec<Option<Vec<u64>>>, TopicError> {
+        let cursor = &self.find(name)?.cursor;
+        Ok(positions
+            .iter()
+            .map(|position| {
+                (!cursor.is_acked(*position)).then(|| cursor.ack_set_of(*position).unwrap_or_default())
+            })
+            .collect())
+    }
+
+    /// Returns `None` if the subscription does not exist.
+    pub(crate) fn way_to(&self, name: &str, target: &StartPosition, base: &Base) -> Option<Way> {
+        let list = base.log.ledgers();
+        let last_acknowledged = |mark| list.previous(list.next_after(mark));
+        let current = last_acknowledged(self.by_name.get(name)?.cursor.mark_delete());
+        let wanted = last_acknowledged(cursor_at(base, target, None).mark_delete());
+        Some(match (wanted.cmp(&current), wanted) {
+            (Ordering::Greater, Some(last)) => Way::Forward(last),
+            (Ordering::Less, _) => Way::Back,
+            _ => Way::Nowhere,
+        })
+    }
+
+    pub(crate) fn acknowledge_without_consumer(
+        &mut self,
+        name: &str,
+        acks: Acks,
+        waiter: AckWaiter,
+        cx: &Context<'_>,
+    ) -> Result<(), TopicError> {
+        let subscription = self.find_mut(name)?;
+        let (mut messages, mut is_refused) = (0, false);
+        for acked in acks.entries.into_iter().filter(|acked| cx.topic.is_readable(acked.position)) {
+            let newly = if acks.cumulative {
+                Some(subscription.skip_through(acked.position, cx.ledgers()))
+            } else {
+                subscription.ack_one(acked, cx).map(u64::from)
+            };
+            is_refused |= newly.is_none();
+            messages += newly.unwrap_or(0);
+        }
+        subscription.counters.acked.add(messages, 0);
+        subscription.counters.last_acked_ms = cx.now_ms;
+        subscription.note_active(cx.now_ms);
+        subscription.due = true;
+        let durability = subscription
+            .durability
+            .as_mut()
+            .ok_or_else(|| TopicError::NotAllowed(format!("subscription '{name}' is not durable")))?;
+        durability.changed(Some(waiter), cx.now);
+        if is_refused {
+            return Err(TopicError::NotAllowed(
+                "the subscription has too many partly acknowledged batches".into(),
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! Draws RocketMQ's producers and consumer groups.
+
+use magnetar_proto::pulsar::api::command_subscribe::SubType;
+
+use super::Generator;
+use crate::plan::{
+    Action, Batching, CompactionPlan, ConsumeMode, ProducerClient, ProducerPlan, Stage, SubscriptionPlan,
+    TopicId, TopicKind,
+};
+
+impl Generator {
+    pub(super) fn add_rocketmq(&mut self) {
+        for topic in 0..self.plan.topics.len() {
+            // A send would auto-create a deleted topic with other partitions, and an offset would outlive its topic.
+            if self.plan.topics[topic].kind != TopicKind::Regular
+                || self.plan.is_recreated(topic)
+                || !self.dice.percent(50)
+            {
+                continue;
+            }
+            if !self.has_exclusive_producer(topic) {
+                for _ in 0..self.dice.between(1..=2) {
+                    self.add(
+                        Stage::Turbulence,
+                        self.client_start(),
+                        Action::Produce(self.rocketmq_producer(topic)),
+                    );
+                }
+            }
+            if self.can_have_group(topic) {
+                self.add_reader(Action::Subscribe(self.group(topic)));
+            }
+        }
+    }
+
+    /// A group reads by offset, so it sees the compacted log, chunks as they are stored, and no delivery time of Pulsar's.
+    fn can_have_group(&self, topic: TopicId) -> bool {
+        let plan = &self.plan.topics[topic];
+        let is_special = |client| {
+            matches!(client, ProducerClient::Pulsar(client)
+                if matches!(client.batching, Batching::Delayed | Batching::CppWithDelays | Batching::Chunks))
+        };
+        plan.compaction == CompactionPlan::None
+            && !plan.has_dead_letters
+            && !self
+                .plan
+                .producers()
+                .any(|(_, producer)| producer.topic == topic && is_special(producer.client))
+    }
+
+    fn rocketmq_producer(&self, topic: TopicId) -> ProducerPlan {
+        ProducerPlan {
+            topic,
+            partition: self.dice.index(self.plan.topics[topic].partition_indexes().len()) as u32,
+            client: ProducerClient::RocketMq { held_percent: self.dice.pick(&[0, 30, 100]) },
+            messages: self.dice.pick(&[10, 60, 200]),
+            payload_bytes_max: self.dice.pick(&[10, 300, 5_000]),
+            tombstone_percent: 0,
+            mishap_percent: self.dice.pick(&[0, 5, 25]),
+        }
+    }
+
+    fn group(&self, topic: TopicId) -> SubscriptionPlan {
+        let mode = self.dice.pick(&[ConsumeMode::Pull, ConsumeMode::Pop]);
+        SubscriptionPlan {
+            kind: SubType::Shared,
+            consumers: if mode == ConsumeMode::Pull { 1 } else { self.dice.between(1..=3) as u32 },
+            transactions: None,
+            rocketmq: Some(mode),
+            ..self.subscription(topic)
+        }
+    }
+}
