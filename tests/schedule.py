@@ -44,11 +44,13 @@ LONG = (
     "journeys::every_action",
     "journeys::offloaded",
     "journeys::prometheus",
+    "jms::",
     "kafka::",
     "limits::etcd_limits::",
     "limits::idle_topics::",
     "package::",
     "pulsar::scalable::",
+    "rocketmq::",
     "rust::delivery::ten_thousand",
     "unit ",
 )

@@ -1,0 +1,106 @@
+"""Producers and consumers on three brokers. MAGNETAR_CHAOS_ROUNDS asks for more kills than two."""
+
+import contextlib
+import itertools
+import json
+import os
+import random
+import threading
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+
+from site_of_rocketmq import Client, Refused, Stage, wait_for
+
+KINDS = ("plain", "delayed", "committed", "rolled-back", "asked-committed", "asked-rolled-back")
+
+
+def is_committed(body):
+    return "rolled-back" not in body
+
+
+class Cluster(unittest.TestCase):
+    def setUp(self):
+        self.on = on = self.enterContext(Stage())
+        etcd = on.etcd()
+        on.bookie(etcd, "b0")
+        quorums = "--ensemble 1 --write-quorum 1 --ack-quorum 1"
+        self.line = f"broker {etcd} --bind 127.0.0.1 --broker-port 0 --http-port 0 --rocketmq-port 0 --lease 3 {quorums}"
+        self.brokers = [on.serve(self.line) for _ in range(3)]
+        on.connect(self.brokers[0])
+        self.clients = [self.enterContext(Client(broker)) for broker in self.brokers]
+        self.clients[0].create("t")
+
+    def owner_of(self, topic):
+        owner = self.on.run(f"admin topics lookup {topic}")
+        return next(broker for broker in self.brokers if broker.told["broker"] in owner)
+
+    def test_members_locks_offsets_and_check_backs_are_the_same_at_every_broker(self):
+        first, second, third = self.clients
+        for client in self.clients:
+            client.join(consumers=["g"])
+        self.assertEqual(len(json.loads(first.request(38, consumerGroup="g")[1])["consumerIdList"]), 3)
+        wait_for(lambda: first.join(consumers=["g"]) or any(code == 40 for code, *_ in first.asked))
+        self.assertEqual([client.send("t", "x")["queueOffset"] for client in self.clients], ["0", "1", "2"])
+        second.commit("t", 2)
+        self.assertEqual((first.lock("t", "ada"), second.lock("t", "bob"), third.offset("t")), (True, False, 2))
+        for client in self.clients:
+            first.send_half("t", "half", first_check=1)
+            ((_, fields), *_) = wait_for(client.check_backs)
+            client.decide(fields, False)
+            client.request(35, producerGroup="p")
+        self.on.admin("namespaces unload public/default")
+        self.assertEqual((second.lock("t", "bob"), third.lock("t", "ada"), first.bodies("t")), (False, True, ["x"] * 3))
+
+    def test_kills_lose_no_acknowledged_message_and_show_no_rolled_back_one(self):
+        acknowledged, stop, numbers = [], threading.Event(), itertools.count()
+
+        def answer_check_backs(client):
+            for body, fields in client.check_backs():
+                client.decide(fields, is_committed(body))
+
+        def send(client):
+            kind = random.choice(KINDS)
+            body = f"{kind}-{next(numbers)}"
+            if kind == "plain":
+                client.send("t", body)
+            elif kind == "delayed":
+                client.send("t", body, TIMER_DELAY_MS=random.randrange(1, 3_000))
+            else:
+                half = client.send_half("t", body, first_check=1)
+            acknowledged.append(body)
+            if kind in ("committed", "rolled-back"):
+                client.decide(half, is_committed(body))
+            answer_check_backs(client)
+
+        def produce():
+            while not stop.is_set():
+                with contextlib.suppress(OSError, Refused), Client(random.choice(self.brokers)) as client:
+                    for _ in range(20):
+                        send(client)
+
+        def progress():
+            wanted = len(acknowledged) + 100
+            wait_for(lambda: len(acknowledged) >= wanted)
+
+        rounds = int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", "2"))
+        with ThreadPoolExecutor() as pool:
+            producers = [pool.submit(produce) for _ in range(3)]
+            try:
+                progress()
+                for topic in itertools.islice(itertools.cycle(["t-partition-0", "__rocketmq_half", "__rocketmq_delayed"]), rounds):
+                    owner = self.owner_of(topic)
+                    owner.kill()
+                    self.brokers = [broker for broker in self.brokers if broker is not owner] + [self.on.serve(self.line)]
+                    self.on.connect(self.brokers[0])
+                    progress()
+            finally:
+                stop.set()
+        for producer in producers:
+            producer.result()
+        client, expected = self.enterContext(Client(self.brokers[0])), set(filter(is_committed, acknowledged))
+        wait_for(lambda: answer_check_backs(client) or expected <= set(client.bodies("t")), lambda: expected - set(client.bodies("t")), 120)
+        stored = client.bodies("t")
+        self.assertEqual([body for body in stored if not is_committed(body)], [])
+        plain = [body for body in stored if body.startswith("plain")]
+        self.assertEqual(len(plain), len(set(plain)))
+        print(f"{rounds} kills, {len(acknowledged)} acknowledged, {len(stored) - len(set(stored))} stored twice")

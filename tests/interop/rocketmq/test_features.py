@@ -1,0 +1,207 @@
+"""RocketMQ together with the other protocols, permissions, restarts, deletion and backups."""
+
+import json
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+
+import confluent_kafka as rdkafka
+import pulsar
+from site_of_rocketmq import NO_PERMISSION, NO_TOPIC, SOON, STANDALONE, Client, Refused, Stage, receive, wait_for
+
+
+class Features(unittest.TestCase):
+    maxDiff = None
+
+    def start(self, flags="", on=None):
+        on = (on or self.enterContext(Stage())).broker(f"{STANDALONE} {flags}")
+        return on, self.enterContext(Client(on.process))
+
+    def restart(self, on):
+        on.process.kill()
+        on.process.wait()
+        return self.start(on=on)[1]
+
+    def refusal(self, act):
+        with self.assertRaises(Refused) as caught:
+            act()
+        return caught.exception
+
+    def test_every_protocol_reads_what_the_others_wrote(self):
+        on, client = self.start("--kafka-port 0")
+        client.create("t")
+        pulsars = on.client.subscribe("t", "s")
+        client.send("t", "rocket", TAGS="a", KEYS="k", colour="red")
+        on.send("t", ["p0", "p1"], lambda number: {"properties": {"n": str(number)}}, batch=2, compression_type=pulsar.CompressionType.LZ4)
+        kafka = {"bootstrap.servers": on.process.told["kafka"]}
+        producer = rdkafka.Producer(kafka)
+        producer.produce("t", "kafka", headers={"n": "2"})
+        self.assertEqual(producer.flush(SOON), 0)
+        expected = ["rocket", "p0", "p1", "kafka"]
+        self.assertEqual([(message.offset, message.body) for message in client.messages("t")], list(enumerate(expected)))
+        self.assertEqual(client.bodies("t", subscription="n >= 1", expressionType="SQL92"), ["p1", "kafka"])
+        self.assertEqual(client.bodies("t", subscription="a || b"), ["rocket"])
+        received = receive(pulsars, 4)
+        self.assertEqual(([message.data().decode() for message in received], received[0].properties()["colour"]), (expected, "red"))
+        consumer = rdkafka.Consumer(kafka | {"group.id": "k"})
+        self.addCleanup(consumer.close)
+        consumer.assign([rdkafka.TopicPartition("t", 0, 0)])
+        self.assertEqual([record.value().decode() for record in consumer.consume(4, SOON)], expected)
+
+    def test_a_group_is_a_subscription_with_a_backlog_and_a_diagnosis(self):
+        on, client = self.start()
+        client.create("t")
+        for number in range(5):
+            client.send("t", number)
+        client.commit("t", 2)
+        wait_for(lambda: on.admin("topics stats t-partition-0")["subscriptions"].get("g", {}).get("msgBacklog") == 3)
+        client.pull("t", 2)
+        self.assertTrue(client.lock("t", "ada"))
+        because = json.loads(on.text("/admin/v2/persistent/public/default/t-partition-0/subscription/g/why"))["because"]
+        self.assertRegex(because, "RocketMQ group is consuming, and has 3 entries.*ada")
+        self.assertIn("magnetar_rocketmq_connections{} 1", on.text("/metrics/"))
+        self.assertIn(">g<", on.text("/console/topic?topic=t-partition-0"))
+
+    def test_offsets_acknowledgements_and_held_messages_survive_a_kill(self):
+        on, client = self.start()
+        client.create("t")
+        for number in range(3):
+            client.send("t", number)
+        client.commit("t", 2)
+        self.assertEqual(len(client.pop("t", "poppers")), 3)
+        client.acknowledge("t", 1, "poppers")
+        committed, rolled_back = client.send_half("t", "committed"), client.send_half("t", "rolled back")
+        client.send_half("t", "asked about", first_check=1)
+        wait_for(lambda: on.admin("topics stats t-partition-0")["subscriptions"].get("g", {}).get("msgBacklog") == 1)
+        client.send("t", "delayed", TIMER_DELAY_SEC=3)
+        client = self.restart(on)
+        self.assertEqual((client.offset("t"), [message.body for message in client.pop("t", "poppers")][:2]), (2, ["0", "2"]))
+        wait_for(lambda: "delayed" in client.bodies("t"))
+        client.decide(rolled_back, False)
+        for commits in (True, True, False):
+            client.decide(committed, commits)
+        client.decide(rolled_back, True)
+        ((body, fields), *_) = wait_for(client.check_backs)
+        client.decide(fields, True)
+        self.assertEqual((body, client.bodies("t", offset=3)), ("asked about", ["delayed", "committed", "asked about"]))
+
+    def test_racing_decisions_release_a_half_message_once(self):
+        on, client = self.start()
+        client.create("t")
+        halves = [client.send_half("t", number) for number in range(50)]
+        client.send("t", "not held up")
+        clients = [self.enterContext(Client(on.process)) for _ in range(4)]
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda racer: [racer.decide(half, True) for half in halves], clients))
+        self.assertEqual(client.bodies("t"), ["not held up", *map(str, range(50))])
+
+    def test_a_held_message_does_not_reach_a_new_topic_of_the_same_name(self):
+        on, client = self.start()
+        client.create("t")
+        half = client.send_half("t", "for the old topic")
+        on.admin("topics delete-partitioned-topic t --force")
+        wait_for(lambda: client.request(105, accepted=(0, NO_TOPIC), topic="t")[1] == b"")
+        client.create("t")
+        client.decide(half, True)
+        client.send("t", "new")
+        self.assertEqual(client.bodies("t"), ["new"])
+
+    def test_a_deleted_namespace_leaves_no_held_message_and_no_group(self):
+        on, _ = self.start()
+        client = self.enterContext(Client(on.process, AccessKey="public/shop"))
+        for _ in range(2):
+            on.admin("namespaces create public/shop")
+            client.create("t")
+            self.assertEqual(client.bodies("t"), [])
+            self.refusal(lambda: client.request(352, group="g"))
+            client.request(200, {"groupName": "g", "retryMaxTimes": 3})
+            client.send("t", "soon", TIMER_DELAY_MS=200)
+            client.send("t", "late", TIMER_DELAY_SEC=3600)
+            self.assertEqual(wait_for(lambda: client.bodies("t")), ["soon"])
+            on.admin("namespaces delete public/shop --force")
+
+    def test_a_restored_backup_has_offsets_groups_and_delayed_messages(self):
+        store = f"--object-store {self.enterContext(Stage()).folder}"
+        old, client = self.start(store)
+        client.create("t")
+        client.request(200, {"groupName": "g", "retryMaxTimes": 3})
+        for number in range(3):
+            client.send("t", number)
+        client.commit("t", 2)
+        wait_for(lambda: old.admin("topics stats t-partition-0")["subscriptions"].get("g", {}).get("msgBacklog") == 1)
+        client.send("t", "delayed", TIMER_DELIVER_MS=int(time.time() * 1000) + 4_000)
+        client.send_half("t", "half", first_check=1)
+        old.run("backup create")
+        new, client = self.start(store)
+        new.run("backup restore latest")
+        # The delayed message is released although no client has used its namespace.
+        wait_for(lambda: "delayed" in new.payloads("t"))
+        self.assertEqual((client.offset("t"), json.loads(client.request(352, group="g")[1])["retryMaxTimes"]), (2, 3))
+        ((_, fields), *_) = wait_for(client.check_backs)
+        client.decide(fields, True)
+        self.assertEqual(client.bodies("t", offset=3), ["delayed", "half"])
+
+    def test_bad_input_is_refused_and_the_connection_stays_usable(self):
+        _, client = self.start()
+        client.create("t")
+        for code, act in (
+            (13, lambda: client.send("t", "x", TIMER_DELAY_SEC=400 * 86_400)),
+            (13, lambda: client.send("t", "x", large="x" * 40_000)),
+            (17, lambda: client.send("t", "x", queue=1)),
+            (23, lambda: client.pull("t", subscription="a >", expressionType="SQL92")),
+            (1, lambda: client.send("__rocketmq_delayed", "x")),
+            (3, lambda: client.request(9_999)),
+        ):
+            self.assertEqual(self.refusal(act).code, code)
+        self.assertEqual((client.send("t", "fine")["queueOffset"], client.bodies("t")), ("0", ["fine"]))
+
+    def test_each_request_needs_its_permission(self):
+        on = self.enterContext(Stage())
+        roles = {"writer": "produce", "reader": "consume", "stranger": None, "shop": None}
+        (on.folder / "keys").write_text("".join(f"key-{role} secret-{role} {role} shop/eu\n" for role in roles))
+        on.secured("--rocketmq-port 0 --rocketmq-keys keys")
+        for role, actions in roles.items():
+            if actions:
+                on.admin(f"namespaces grant-permission shop/eu --role {role} --actions {actions}")
+        signing = {role: self.enterContext(Client(on.process, f"secret-{role}", AccessKey=f"key-{role}")) for role in roles}
+        with_token = {role: self.enterContext(Client(on.process, AccessKey="shop/eu", SecurityToken=on.token_of(role))) for role in roles}
+        owner = signing["shop"]
+        owner.create("t")
+        owner.send("t", "x", KEYS="k")
+        with_topic = {"topic": "t", "queueId": 0}
+        for allowed, act in (
+            ("writer reader", lambda client: client.request(105, topic="t")),
+            ("writer reader", lambda client: client.request(30, **with_topic)),
+            ("writer reader", lambda client: client.request(206)),
+            ("writer", lambda client: client.send("t", "x")),
+            ("writer", lambda client: client.send("t", "x", TIMER_DELAY_SEC=60)),
+            ("writer", lambda client: client.send_half("t", "x")),
+            ("writer", lambda client: client.decide(owner.send_half("t", "x"), True)),
+            ("writer", lambda client: client.request(370, recallHandle=owner.send("t", "x", TIMER_DELAY_SEC=60)["recallHandle"])),
+            ("reader", lambda client: client.pull("t")),
+            ("reader", lambda client: client.pop("t", "poppers")),
+            ("reader", lambda client: client.acknowledge("t", 0, "poppers")),
+            ("reader", lambda client: client.commit("t", 1)),
+            ("reader", lambda client: client.offset("t")),
+            ("reader", lambda client: client.lock("t", "c")),
+            ("reader", lambda client: client.join(consumers=["g"])),
+            ("reader", lambda client: client.send("%RETRY%g", "x")),
+            ("reader", lambda client: client.request(36, group="g", offset=0, originTopic="t", delayLevel=18)),
+            ("reader", lambda client: client.request(12, topic="t", key="k", maxNum=1, beginTimestamp=0, endTimestamp=2**62)),
+            ("reader", lambda client: client.request(33, topic="t", offset=0)),
+            ("reader", lambda client: client.request(222, topic="t", group="g", timestamp=0)),
+            ("", lambda client: client.create("other")),
+            ("", lambda client: client.request(215, topic="other")),
+            ("", lambda client: client.request(200, {"groupName": "h"})),
+            ("", lambda client: client.request(401, {"topic": "t", "consumerGroup": "h", "mode": "POP"})),
+            ("", lambda client: client.request(207, groupName="h")),
+        ):
+            for role, client in [*signing.items(), *with_token.items()]:
+                with self.subTest(role=role, line=act.__code__.co_firstlineno):
+                    if role in ["shop", *allowed.split()]:
+                        act(client)
+                    else:
+                        self.assertEqual(self.refusal(lambda: act(client)).code, NO_PERMISSION)  # noqa: B023
+        for credentials in ({}, {"secret": "wrong", "AccessKey": "key-shop"}, {"AccessKey": "key-shop"}, {"AccessKey": "shop/eu", "SecurityToken": "x"}):
+            with Client(on.process, **credentials) as client:
+                self.assertIn("authentication", self.refusal(lambda: client.send("t", "x")).remark)  # noqa: B023
