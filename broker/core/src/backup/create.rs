@@ -123,9 +123,15 @@ impl Topics {
                 .map_err(|error| error.about(&topic))?;
             Ok::<_, BackupError>(exists.then_some((number, topic)))
         };
-        let copied: Vec<_> =
-            stream::iter((first..).zip(new)).map(copy).buffer_unordered(CONCURRENCY).try_collect().await?;
-        self.copied.extend(copied.into_iter().flatten());
+        // A broker's own topic may hold messages back for other topics. If it is copied first, a message that moves on
+        // meanwhile is in both copies, and never in neither.
+        let waves: (Vec<_>, Vec<_>) =
+            (first..).zip(new).partition(|(_, topic)| topic.local().starts_with("__"));
+        for wave in <[_; 2]>::from(waves) {
+            let copied: Vec<_> =
+                stream::iter(wave).map(copy).buffer_unordered(CONCURRENCY).try_collect().await?;
+            self.copied.extend(copied.into_iter().flatten());
+        }
         Ok(())
     }
 }
