@@ -107,8 +107,9 @@ impl SubscriptionFilters {
     /// Returns whether the subscription wants none of the entry's messages.
     pub async fn reject(&self, converter: &Converter, entry: &PeekedEntry) -> Result<bool, TopicError> {
         let Some(filters) = self.0.clone() else { return Ok(false) };
+        let place = (entry.position, None);
         let rejects = move |bytes: &bytes::Bytes, expansion: &mut magnetar_broker_message::Expansion| {
-            filters.judge(bytes, expansion).is_rejected
+            filters.judge(bytes, place, expansion).is_rejected
         };
         converter.run(entry.headers_and_payload.clone(), rejects).await
     }

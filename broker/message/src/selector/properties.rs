@@ -3,12 +3,14 @@
 use std::borrow::Cow;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::api::{KeyValue, SingleMessageMetadata};
 
 use super::{Dialect, Selector, Value};
 
 /// The suffix of the property in which the JMS client states the type of another property.
 const TYPE_SUFFIX: &str = "_jsmtype";
+const JMS_ID: &str = "JMSMessageId";
 const DEFAULT_PRIORITY: i64 = 4;
 
 /// Returns a property. Of several with the same name, the last one counts.
@@ -17,6 +19,11 @@ pub fn find<'a>(properties: &'a [KeyValue], name: &str) -> Option<&'a str> {
 }
 
 impl Selector {
+    /// Returns whether the selector refers to JMS's message id, which needs [`add_jms_id`].
+    pub fn needs_jms_id(&self) -> bool {
+        self.dialect == Dialect::Jms && self.names.iter().any(|name| name == "JMSMessageID")
+    }
+
     /// Returns whether the selector selects a message.
     pub fn selects(&self, message: &SingleMessageMetadata) -> bool {
         match self.dialect {
@@ -24,6 +31,19 @@ impl Selector {
             Dialect::Jms => self.matches(|name| jms_value(message, name)),
         }
     }
+}
+
+/// Gives a message the id that the JMS client derives from its place, unless the message carries an id.
+pub fn add_jms_id(
+    message: &mut SingleMessageMetadata,
+    position: Position,
+    partition: Option<i32>,
+    index_in_batch: Option<usize>,
+) {
+    let index = index_in_batch.map(|index| format!(":{index}")).unwrap_or_default();
+    let value =
+        format!("ID:{}:{}:{}{index}", position.ledger_id.0, position.entry_id.0, partition.unwrap_or(-1));
+    message.properties.insert(0, KeyValue { key: JMS_ID.into(), value });
 }
 
 fn text(text: &str) -> Value<'_> {
@@ -37,7 +57,7 @@ fn jms_value<'a>(message: &'a SingleMessageMetadata, name: &str) -> Option<Value
         Some(Value::Integer(property(name).and_then(|text| text.parse().ok()).unwrap_or(default)))
     };
     match name {
-        "JMSMessageID" => property("JMSMessageId").map(text),
+        "JMSMessageID" => property(JMS_ID).map(text),
         "JMSCorrelationID" => {
             let bytes = BASE64_STANDARD.decode(property(name)?).ok()?;
             Some(Value::Text(String::from_utf8_lossy(&bytes).into_owned().into()))

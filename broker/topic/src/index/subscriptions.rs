@@ -1,6 +1,6 @@
 //! Keeps the progress of consumers that read by index in a durable subscription, to which no consumer is connected.
 //!
-//! Such a subscription has a backlog, holds messages back from retention, and is part of backups, like any other.
+//! Such a subscription has a backlog, keeps its messages from being trimmed, and is part of backups, like any other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -20,8 +20,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_message::contents::{for_each_message, open_within, single_message_metadata};
-use magnetar_broker_message::selector::properties::find;
+use magnetar_broker_message::selector::properties::{add_jms_id, find};
 use magnetar_broker_message::selector::{Dialect, Selector};
+use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::api::SingleMessageMetadata;
 
 use crate::error::TopicError;
@@ -39,6 +40,8 @@ const JMS_NO_LOCAL: &str = "jms.filter.JMSConnectionID";
 const JMS_CONNECTION: &str = "JMSConnectionID";
 
 type Arguments = BTreeMap<String, String>;
+/// An entry's position, and the number of its partition.
+type Place = (Position, Option<i32>);
 
 /// The selectors of a consumer or of a subscription. The default selects every message.
 #[derive(Debug, Default, PartialEq)]
@@ -125,10 +128,20 @@ impl Filters {
         })
     }
 
-    pub(crate) fn judge(&self, headers_and_payload: &Bytes, expansion: &mut Expansion) -> Verdict {
+    pub(crate) fn judge(
+        &self,
+        headers_and_payload: &Bytes,
+        (position, partition): Place,
+        expansion: &mut Expansion,
+    ) -> Verdict {
         let mut verdict = Verdict { is_rejected: true, wanted: vec![Vec::new(); self.wishes.len()] };
-        let mut index = 0;
-        let mut add = |message: SingleMessageMetadata| {
+        let mut selectors =
+            self.wishes.iter().map(Arc::as_ref).chain([&self.own]).flat_map(|wish| &wish.selectors);
+        let (needs_id, mut index) = (selectors.any(Selector::needs_jms_id), 0);
+        let mut add = |mut message: SingleMessageMetadata, is_batched: bool| {
+            if needs_id {
+                add_jms_id(&mut message, position, partition, is_batched.then_some(index));
+            }
             if self.meets_conditions(&message) && self.own.wants(&message) {
                 verdict.is_rejected = false;
                 for (words, _) in
@@ -142,9 +155,9 @@ impl Filters {
         };
         let inspected = open_within(headers_and_payload, expansion).ok().and_then(|(metadata, payload)| {
             if metadata.num_messages_in_batch.is_some() {
-                return for_each_message(&metadata, &payload, expansion, |message, _| add(message));
+                return for_each_message(&metadata, &payload, expansion, |message, _| add(message, true));
             }
-            add(single_message_metadata(&metadata));
+            add(single_message_metadata(&metadata), false);
             Some(())
         });
         if inspected.is_some() { verdict } else { Verdict { is_rejected: false, wanted: Vec::new() } }
@@ -164,14 +177,18 @@ impl Filters {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
+    use magnetar_proto::ids::{EntryId, LedgerId};
     use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata};
     use magnetar_proto::pulsar::{batch, entry};
 
     use super::*;
 
     fn rejects(arguments: &BTreeMap<String, String>, entry: &Bytes) -> bool {
-        Filters::new(arguments, true, Vec::new())
-            .is_some_and(|filters| filters.judge(entry, &mut Expansion::largest()).is_rejected)
+        Filters::new(arguments, true, Vec::new()).is_some_and(|filters| {
+            filters
+                .judge(entry, (Position::new(LedgerId(1), EntryId(0)), None), &mut Expansion::largest())
+                .is_rejected
+        })
     }
 
     fn arguments<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {

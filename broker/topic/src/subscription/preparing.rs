@@ -172,7 +172,7 @@ impl Subscription {
             let can_wait = cx.topic.log.is_stored();
             let mut expansion =
                 Expansion::new(if can_wait { Expansion::INLINE_BYTES } else { NON_PERSISTENT_BYTES });
-            let verdict = filters.judge(&entry.bytes, &mut expansion);
+            let verdict = filters.judge(&entry.bytes, (entry.position, cx.topic.partition), &mut expansion);
             (!can_wait || !expansion.needs_retry()).then_some(verdict)
         })?;
         Some(Prepared { entry, verdict: Some(verdict) })
@@ -180,8 +180,8 @@ impl Subscription {
 
     fn start_job(&self, first: &Entry, filters: Option<Arc<Filters>>, cx: &Context<'_>) -> Job<Results> {
         let entries = self.upcoming(first, cx);
-        let converter = cx.topic.converter().clone();
-        Job::spawn(&self.name, cx, async move { run(&converter, &entries, filters).await })
+        let (converter, partition) = (cx.topic.converter().clone(), cx.topic.partition);
+        Job::spawn(&self.name, cx, async move { run(&converter, &entries, filters, partition).await })
     }
 
     /// Returns `first` and the entries in memory that will probably be sent after it.
@@ -204,11 +204,14 @@ async fn run(
     converter: &Converter,
     entries: &[Entry],
     filters: Option<Arc<Filters>>,
+    partition: Option<i32>,
 ) -> Result<Results, TopicError> {
     let converted = converter.convert(entries, Form::Pulsar, pending()).await?;
     let Some(filters) = filters else { return Ok((converted, None)) };
     let used = Arc::clone(&filters);
-    let judge = move |entry: &Entry, expansion: &mut Expansion| used.judge(&entry.bytes, expansion);
+    let judge = move |entry: &Entry, expansion: &mut Expansion| {
+        used.judge(&entry.bytes, (entry.position, partition), expansion)
+    };
     let judged = converter.run_some(&mut VecDeque::from(converted.clone()), judge).await?;
     let by_position = judged.into_iter().map(|(entry, verdict)| (entry.position, verdict)).collect();
     Ok((converted, Some(Verdicts { filters, by_position })))
