@@ -49,9 +49,9 @@ impl Default for Settings {
     }
 }
 
-/// The settings by their metadata keys, each with the time at which it was read.
+/// The settings by their metadata keys, each with the count of policy changes and the time at which it was read.
 #[derive(Default)]
-pub(crate) struct Cache(Mutex<HashMap<String, (Arc<Settings>, Duration)>>);
+pub(crate) struct Cache(Mutex<HashMap<String, (Arc<Settings>, u64, Duration)>>);
 
 impl Rocket {
     /// Returns a group's settings. The last known ones stay in force while the metadata store is unavailable.
@@ -61,9 +61,13 @@ impl Rocket {
         group: &str,
     ) -> Outcome<Arc<Settings>> {
         let key = routing_key(namespace, KIND, group);
+        // The deletion of a namespace counts as a change of policies.
+        let changes = self.service.policies.changes().count();
         let known = match self.state.groups.0.lock().get(&key).cloned() {
-            Some((known, at)) if self.now() < at + AGE_MAX => return Ok(known),
-            known => known.map(|(known, _)| known),
+            Some((known, at_changes, at)) if at_changes == changes && self.now() < at + AGE_MAX => {
+                return Ok(known);
+            }
+            known => known.map(|(known, ..)| known),
         };
         let read = self.within(METADATA_TIMEOUT, self.read_settings(&key)).await;
         let read = read
@@ -74,7 +78,7 @@ impl Rocket {
         if cache.len() >= CACHED_GROUPS_MAX {
             cache.clear();
         }
-        cache.insert(key, (Arc::clone(&settings), self.now()));
+        cache.insert(key, (Arc::clone(&settings), changes, self.now()));
         Ok(settings)
     }
 

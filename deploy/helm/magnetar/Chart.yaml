@@ -5,4 +5,4 @@ type: application
 version: 0.1.0
 appVersion: 0.1.0
 kubeVersion: ">=1.27.0-0"
-keywords: [messaging, pulsar, kafka, amqp]
+keywords: [messaging, pulsar, kafka, amqp, rocketmq]

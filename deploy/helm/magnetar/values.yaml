@@ -34,6 +34,8 @@ listeners:
   kafka: false
   # Serves AMQP 0-9-1 on port 5672, and with TLS on port 5671.
   amqp: false
+  # Serves RocketMQ's clients on port 9876, and with TLS on port 9877.
+  rocketmq: false
 
 tls:
   enabled: false

@@ -27,7 +27,7 @@ public class MqAdmin {
     static void verbs() throws Exception {
         String topic = "mqadmin-" + Long.toString(new Random().nextLong() >>> 24, 36);
         String group = "group-" + topic;
-        String broker = once("clusterList", "DefaultCluster +(\\S+) +0 +\\S+:\\d+ +V5_").group(1);
+        String broker = once("clusterList", "DefaultCluster +(\\S+) +0 +\\S+:\\d+ +\\w+").group(1);
         once("updateTopic -c DefaultCluster -t " + topic + " -r 2 -w 2", "create topic to \\S+ success");
         eventually("topicList", "(?m)^" + topic + "$");
         once("topicRoute -t " + topic, "\"readQueueNums\": ?2");

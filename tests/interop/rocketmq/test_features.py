@@ -113,7 +113,7 @@ class Features(unittest.TestCase):
             on.admin("namespaces create public/shop")
             client.create("t")
             self.assertEqual(client.bodies("t"), [])
-            self.refusal(lambda: client.request(352, group="g"))
+            self.assertEqual(json.loads(client.request(352, group="g")[1])["retryMaxTimes"], 16)
             client.request(200, {"groupName": "g", "retryMaxTimes": 3})
             client.send("t", "soon", TIMER_DELAY_MS=200)
             client.send("t", "late", TIMER_DELAY_SEC=3600)

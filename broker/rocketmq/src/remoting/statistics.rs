@@ -20,7 +20,7 @@ const FOUND_MAX: u64 = 64;
 const FOUND_BYTES_MAX: usize = 4 << 20;
 
 /// The broker's statistics that `clusterList` requires. Magnetar's own are in its metrics.
-const ZERO_STATISTICS: [&str; 14] = [
+const ZERO_STATISTICS: [&str; 13] = [
     "sendThreadPoolQueueSize",
     "pullThreadPoolQueueSize",
     "ackThreadPoolQueueSize",
@@ -34,7 +34,6 @@ const ZERO_STATISTICS: [&str; 14] = [
     "timerCongestNum",
     "timerEnqueueTps",
     "timerDequeueTps",
-    "earliestMessageTimeStamp",
 ];
 
 /// Writes a map whose keys are queues. It is not JSON, because each key is an object.
@@ -61,6 +60,7 @@ impl Request<'_> {
             ("brokerVersionDesc", "Magnetar".to_owned()),
             ("brokerVersion", VERSION.to_string()),
             ("brokerActive", true.to_string()),
+            ("earliestMessageTimeStamp", self.rocket.service.clock.unix_ms().to_string()),
         ];
         table.extend(facts.map(|(name, value)| (name.to_owned(), json!(value))));
         with_json(&json!({ "table": table }))

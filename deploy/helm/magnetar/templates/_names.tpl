@@ -85,6 +85,12 @@ A port is "offered" if clients can use it. With tls.required, the plaintext HTTP
 {{- if and .Values.listeners.amqp $tls -}}
   {{- $ports = append $ports (dict "name" "amqp-tls" "port" 5671 "flag" "amqp-tls-port" "offered" true) -}}
 {{- end -}}
+{{- if and .Values.listeners.rocketmq $plain -}}
+  {{- $ports = append $ports (dict "name" "rocketmq" "port" 9876 "flag" "rocketmq-port" "offered" true) -}}
+{{- end -}}
+{{- if and .Values.listeners.rocketmq $tls -}}
+  {{- $ports = append $ports (dict "name" "rocketmq-tls" "port" 9877 "flag" "rocketmq-tls-port" "offered" true) -}}
+{{- end -}}
 {{- toJson $ports -}}
 {{- end -}}
 

@@ -4,8 +4,8 @@ use magnetar_proto::pulsar::api::command_subscribe::SubType;
 
 use super::Generator;
 use crate::plan::{
-    Action, Batching, CompactionPlan, ConsumeMode, ProducerClient, ProducerPlan, Stage, SubscriptionPlan,
-    TopicId, TopicKind,
+    Action, Batching, CompactionPlan, ConsumeMode, ProducerClient, ProducerPlan, RetentionPlan, Stage,
+    SubscriptionPlan, TopicId, TopicKind,
 };
 
 impl Generator {
@@ -33,7 +33,7 @@ impl Generator {
         }
     }
 
-    /// A group reads by offset, so it sees the compacted log, chunks as they are stored, and no delivery time of Pulsar's.
+    /// A group reads by offset, so it skips what has expired or was compacted, and knows neither chunks nor delivery times.
     fn can_have_group(&self, topic: TopicId) -> bool {
         let plan = &self.plan.topics[topic];
         let is_special = |client| {
@@ -41,6 +41,7 @@ impl Generator {
                 if matches!(client.batching, Batching::Delayed | Batching::CppWithDelays | Batching::Chunks))
         };
         plan.compaction == CompactionPlan::None
+            && matches!(plan.retention, RetentionPlan::None | RetentionPlan::Unlimited)
             && !plan.has_dead_letters
             && !self
                 .plan
