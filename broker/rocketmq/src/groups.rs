@@ -49,9 +49,12 @@ impl Default for Settings {
     }
 }
 
-/// The settings by their metadata keys, each with the count of policy changes and the time at which it was read.
+/// A group's settings, with the count of policy changes and the time at which they were read.
+type Known = (Arc<Settings>, u64, Duration);
+
+/// The settings by their metadata keys.
 #[derive(Default)]
-pub(crate) struct Cache(Mutex<HashMap<String, (Arc<Settings>, u64, Duration)>>);
+pub(crate) struct Cache(Mutex<HashMap<String, Known>>);
 
 impl Rocket {
     /// Returns a group's settings. The last known ones stay in force while the metadata store is unavailable.

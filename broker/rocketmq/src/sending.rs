@@ -260,8 +260,8 @@ async fn append(rocket: &Rocket, partition: &TopicName, entry: bytes::Bytes, id:
     Ok(Receipt { physical: Physical::in_queue(partition, offset), offset, id, recall_handle: None })
 }
 
-/// Returns the time at which a message is due, if that is later than now. A relative delay is removed, so that a copy of
-/// the message is not delayed again.
+/// Returns the time at which a message is due, if that is later than now. A relative timer is removed, so that a copy of
+/// the message is not delayed again. Consumers expect the delay level to stay.
 fn take_due_ms(message: &mut Message, now_ms: u64) -> Outcome<Option<u64>> {
     let properties = &mut message.properties;
     let number = |name: &str, text: Option<String>| {
@@ -271,7 +271,8 @@ fn take_due_ms(message: &mut Message, now_ms: u64) -> Outcome<Option<u64>> {
             Kind::IllegalMessage.because(format_args!("the property {name} must be a whole number"))
         })
     };
-    let level = number(DELAY_LEVEL, properties.remove(DELAY_LEVEL))?.filter(|level| *level > 0);
+    let level =
+        number(DELAY_LEVEL, properties.get(DELAY_LEVEL).map(str::to_owned))?.filter(|level| *level > 0);
     let delays = [
         level.map(|level| level_delay(level.min(LEVELS.len() as u64) as u32).as_millis() as u64),
         number(DELAY_SECONDS, properties.remove(DELAY_SECONDS))?.map(|seconds| seconds.saturating_mul(1_000)),

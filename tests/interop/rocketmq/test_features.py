@@ -141,6 +141,18 @@ class Features(unittest.TestCase):
         client.decide(fields, True)
         self.assertEqual(client.bodies("t", offset=3), ["delayed", "half"])
 
+    def test_a_held_message_is_neither_evicted_nor_accepted_beyond_its_topics_size_limit(self):
+        on, client = self.start()
+        client.create("t")
+        on.text("/admin/v2/namespaces/public/default/backlogQuota", {"limitSize": 10_000, "policy": "consumer_backlog_eviction"})
+        halves = [client.send_half("t", "x" * 1_000) for _ in range(30)]
+        on.admin("topics unload __rocketmq_half")
+        for half in halves:
+            client.decide(half, True)
+        self.assertEqual(len(client.bodies("t")), 30)
+        on.text("/admin/v2/persistent/public/default/t/maxMessageSize", 1_000)
+        self.assertEqual(self.refusal(lambda: client.send("t", "x" * 5_000, TIMER_DELAY_SEC=60)).code, 13)
+
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()
         client.create("t")

@@ -83,6 +83,10 @@ pub(crate) fn policies() -> Map<String, Value> {
         ("subscription_expiration_time_minutes".into(), json!(0)),
         ("subscription_types_enabled".into(), json!(["Shared"])),
         ("compaction_threshold".into(), json!(0)),
+        (
+            "backlog_quota_map".into(),
+            json!({ "destination_storage": { "limitSize": -1 }, "message_age": { "limitTime": -1 } }),
+        ),
     ])
 }
 
@@ -115,7 +119,14 @@ impl Rocket {
             .properties
             .extend(own.into_iter().flatten().map(|(key, value)| KeyValue { key: key.into(), value }));
         metadata.deliver_at_time = Some(due_ms.cast_signed());
-        let reply = self.call(&topic, Work::Append, entry::build(&metadata, &body)).await?;
+        let entry = entry::build(&metadata, &body);
+        // The queue would refuse the message only at its release, long after the producer has its receipt.
+        if self.service.policies.of(target).await?.message_bytes_max.is_some_and(|max| entry.len() > max) {
+            return Err(
+                Kind::TooLarge.because("the message is larger than the topic's maxMessageSize policy allows")
+            );
+        }
+        let reply = self.call(&topic, Work::Append, entry).await?;
         if let Answer::Stored { place, .. } = reply.answer { Ok(place) } else { reply.unexpected() }
     }
 
