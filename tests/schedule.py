@@ -44,6 +44,7 @@ LONG = (
     "journeys::every_action",
     "journeys::offloaded",
     "journeys::prometheus",
+    "journeys::replicated",
     "jms::",
     "kafka::",
     "limits::etcd_limits::",

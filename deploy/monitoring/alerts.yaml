@@ -105,3 +105,10 @@ groups:
         annotations:
           summary: "The objects of ledger {{ $labels.ledger }} of {{ $labels.topic }} are missing or damaged"
           description: "Its readers wait. Put the objects back, or skip its messages with: magnetar admin topics give-up-ledger TOPIC --ledger ID"
+      - alert: MagnetarReplicationStalled
+        expr: magnetar_replication_stalled_links > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.instance }} cannot replicate {{ $value }} topics to another cluster"
+          description: "The backlog waits. Find the cause with: magnetar admin topics why TOPIC pulsar.repl.CLUSTER"

@@ -21,6 +21,11 @@ fn messages_are_edited_and_dead_letters_replayed() -> Result<()> {
 }
 
 #[test]
+fn replicated_messages_arrive_once_and_in_order() -> Result<()> {
+    run("replication", Ok(()))
+}
+
+#[test]
 fn why_names_the_cause_that_was_staged() -> Result<()> {
     run("why", Ok(()))
 }

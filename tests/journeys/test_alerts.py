@@ -83,6 +83,13 @@ class Alerts(unittest.TestCase):
         on.send("full", ["x" * 10_000] * 2)
         on.text(f"{TOPICS}/full/backlogQuota", {"limitSize": 1_000, "policy": "producer_exception"})
         self.expect("TopicsOverQuota")
+        nowhere = f"127.0.0.1:{on.closed_port()}"
+        on.admin(f"clusters create far --url http://{nowhere} --broker-url pulsar://{nowhere}")
+        on.admin("tenants create two --allowed-clusters standalone,far")
+        on.admin("namespaces create two/sites")
+        on.admin("namespaces set-clusters two/sites --clusters standalone,far")
+        on.send("two/sites/t", ["x"])
+        self.expect("ReplicationStalled")
 
     def stage_slowness(self):
         producer = self.on.client.create_producer("slow", send_timeout_millis=0, block_if_queue_full=True)

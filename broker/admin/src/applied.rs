@@ -67,6 +67,7 @@ pub(super) async fn broker_default(service: &BrokerService, property: &str) -> A
     let mut value = property_in(service, policies, property)?.unwrap_or_default();
     // The following values have no dynamic setting, so their defaults are filled in here.
     match property {
+        "replicatorDispatchRate" => value = unlimited_dispatch_rate(),
         "topicDispatchRate" | "subscriptionDispatchRate" => {
             add_missing(&mut value, unlimited_dispatch_rate())
         }
@@ -97,7 +98,7 @@ pub(super) async fn broker_default(service: &BrokerService, property: &str) -> A
     Ok(Some(value).filter(|value| !value.is_null()))
 }
 
-pub(super) fn unlimited_dispatch_rate() -> Value {
+fn unlimited_dispatch_rate() -> Value {
     json!({
         "dispatchThrottlingRateInMsg": 0,
         "dispatchThrottlingRateInByte": 0,

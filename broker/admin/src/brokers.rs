@@ -138,7 +138,7 @@ async fn runtime_configuration(service: Service) -> AdminResult<Json<BTreeMap<St
         ("enableNonPersistentTopics", &true),
         ("enablePackagesManagement", &false),
         ("enablePersistentTopics", &true),
-        ("enableReplicatedSubscriptions", &false),
+        ("enableReplicatedSubscriptions", &true),
         ("forceDeleteNamespaceAllowed", &true),
         ("forceDeleteTenantAllowed", &true),
         ("functionsWorkerEnabled", &false),

@@ -43,7 +43,7 @@ async fn create(
     body: Body,
 ) -> AdminResult<NoContent> {
     let policies = initial_policies(&service, body.optional_json()?.unwrap_or_default())?;
-    check_clusters(&service, &json!(policies.replication_clusters)).await?;
+    check_clusters(&service, &name, &json!(policies.replication_clusters), false).await?;
     // A policy set at creation requires the same permissions as setting it through its own path.
     if policies.others.contains_key(RESOURCE_GROUP) {
         service.access.check(&caller, &Permission::Superuser).await?;

@@ -184,9 +184,6 @@ async fn read(
     params: Params,
 ) -> AdminResult<Response> {
     let is_applied = params.flag("applied");
-    if is_applied && path == "replicatorDispatchRate" && matches!(level, Level::Topic(_)) {
-        return Ok(Json(applied::unlimited_dispatch_rate()).into_response());
-    }
     if unsupported::policy(&path).is_some() {
         return Ok(or_no_content(level.unset(&path)));
     }
@@ -254,8 +251,8 @@ async fn write(
     }
     if *kind == Kind::Clusters {
         match &level {
-            Level::Namespace(_) => check_clusters(&service, &value).await?,
-            Level::Topic(_) => drop(check_replication(&value, Some(&service.config.cluster))?),
+            Level::Namespace(namespace) => check_clusters(&service, namespace, &value, false).await?,
+            Level::Topic(topic) => check_clusters(&service, topic.namespace(), &value, true).await?,
         }
     }
     level.set(&service, property, value).await
@@ -430,22 +427,33 @@ fn place<'a>(
     if BY_CLUSTER.contains(&property) { (object_at(record, property), cluster) } else { (record, property) }
 }
 
-/// Parses a list of replication clusters. Returns 501 if it would require geo-replication: more than one
-/// cluster, or a cluster other than `own`.
-fn check_replication(clusters: &Value, own: Option<&str>) -> AdminResult<Vec<String>> {
-    let names: Vec<String> = serde_json::from_value(clusters.clone()).unwrap_or_default();
-    let is_remote = own.is_some_and(|own| names.iter().any(|name| name != own));
-    if names.len() > 1 || is_remote {
-        Err(not_implemented("replication to other clusters"))
-    } else {
-        Ok(names)
+/// Validates a list of replication clusters. A namespace may name one other cluster; a peer then serves the namespace, and
+/// otherwise this cluster continues to. Any longer list sends messages away, so the tenant must be allowed each cluster.
+pub(super) async fn check_clusters(
+    service: &BrokerService,
+    namespace: &NamespaceName,
+    clusters: &Value,
+    is_of_topic: bool,
+) -> AdminResult<()> {
+    let (names, own): (Vec<String>, _) =
+        (serde_json::from_value(clusters.clone()).unwrap_or_default(), &service.config.cluster);
+    service.store.check_clusters(&names).await?;
+    if is_of_topic && !names.is_empty() && !names.contains(own) {
+        return Err(AdminError::precondition(format!(
+            "the replication clusters of a topic must include this cluster, {own}"
+        )));
     }
-}
-
-/// Validates a namespace's replication clusters: at most one, which must exist. It may be another cluster; a
-/// peer then serves the namespace, and otherwise this cluster continues to.
-pub(super) async fn check_clusters(service: &BrokerService, clusters: &Value) -> AdminResult<()> {
-    Ok(service.store.check_clusters(&check_replication(clusters, None)?).await?)
+    if names.len() < 2 {
+        return Ok(());
+    }
+    let tenant = namespace.tenant();
+    let allowed = service.store.tenant(tenant).await?.map(|info| info.allowed_clusters).unwrap_or_default();
+    match names.iter().find(|name| *name != own && !allowed.contains(name)) {
+        Some(name) => Err(AdminError::precondition(format!(
+            "tenant {tenant} may not use cluster {name}; a superuser can add it to the tenant's allowed clusters"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the value as JSON, or 204 if it is unset.

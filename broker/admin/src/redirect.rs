@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{OriginalUri, Request, State};
+use axum::http::Method;
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -20,7 +21,7 @@ use super::fan_out;
 const WHOLE_TOPIC_PATHS: &[&str] =
     &["", "properties", "internal-info", "stats", "why", "timeline", "messages/page", "messages/copy"];
 /// Path suffixes after a subscription name that any broker serves for a whole partitioned topic.
-const WHOLE_SUBSCRIPTION_PATHS: &[&str] = &["replicatedSubscriptionStatus", "why", "replayDeadLetters"];
+const WHOLE_SUBSCRIPTION_PATHS: &[&str] = &["why", "replayDeadLetters"];
 
 /// The target of a redirect response. It is stored in the response's extensions so that `forwarding` can
 /// follow it.
@@ -66,7 +67,7 @@ pub(super) async fn to_owner(
         return next.run(request).await;
     }
     let Some((topic, rest)) = topic_of(scheme, request.uri().path()) else { return next.run(request).await };
-    let answer = match destination(&service, &topic, &rest, &uri).await {
+    let answer = match destination(&service, &topic, &rest, request.method(), &uri).await {
         Ok(Destination::Local) => return next.run(request).await,
         Ok(Destination::Other(response)) => Ok(response),
         Ok(Destination::Partitions) => fan_out::to_partitions(&service, &topic, &rest, request).await,
@@ -88,6 +89,7 @@ async fn destination(
     service: &BrokerService,
     topic: &TopicName,
     rest: &str,
+    method: &Method,
     uri: &Uri,
 ) -> AdminResult<Destination> {
     if service.store.namespace(topic.namespace()).await?.is_none() {
@@ -97,6 +99,7 @@ async fn destination(
         // The empty suffix is handled locally, where the handler rejects creating or deleting a partitioned
         // topic as a plain one.
         let is_ours = WHOLE_TOPIC_PATHS.contains(&rest)
+            || (method == Method::GET && rest.ends_with("/replicatedSubscriptionStatus"))
             || rest.split('/').nth(2).is_some_and(|call| WHOLE_SUBSCRIPTION_PATHS.contains(&call));
         return Ok(if is_ours { Destination::Local } else { Destination::Partitions });
     }

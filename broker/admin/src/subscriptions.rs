@@ -5,13 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::Json;
+use axum::http::Method;
 use axum::response::NoContent;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::partitions;
+use magnetar_broker_core::service::peers::topic_path;
 use magnetar_broker_topic::{Handle, SeekTarget, StartPosition, TopicError};
 use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::encode;
 
-use super::error::{AdminError, AdminResult, not_implemented};
+use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Params, Subscription, Topic, check_new_subscription};
 use super::message_id::{MessageId, MessageIds, start_in_batch};
 use super::routes::Requirement::{Consume, ConsumeAll};
@@ -131,17 +134,31 @@ async fn set_properties(
     on_each(&service, &topic, Selection::Named(name), set_properties).await
 }
 
-/// Returns the replication status of a subscription for each partition, which is always false.
+/// Returns whether a subscription is replicated. All partitions have the same status, so only the first used one is read.
 async fn is_replicated(
     service: Service,
     Topic(topic): Topic,
     Subscription(name): Subscription,
 ) -> AdminResult<Json<BTreeMap<String, bool>>> {
     let topics = targets::used(&service, &topic).await?;
-    if topics.first() == Some(&topic) {
-        targets::load(&service, &topic).await?.subscription_properties(&name, None).await?;
-    }
-    Ok(Json(topics.iter().map(|topic| (topic.to_string(), false)).collect()))
+    let Some(first) = topics.first() else { return Ok(Json(BTreeMap::new())) };
+    let is_replicated = match service.remote_owner(first).await?.filter(|_| *first != topic) {
+        None => targets::load(&service, first).await?.replicated(&name, None).await?,
+        Some(owner) => {
+            let path =
+                format!("{}/subscription/{}/replicatedSubscriptionStatus", topic_path(first), encode(&name));
+            let answer = service.call_broker(&owner, Method::GET, &path, "").await?;
+            if answer.status == 404 {
+                return Err(AdminError::not_found(format!("subscription {name}")));
+            }
+            answer
+                .json::<BTreeMap<String, bool>>()
+                .map_err(AdminError::internal)?
+                .into_values()
+                .any(|status| status)
+        }
+    };
+    Ok(Json(topics.iter().map(|topic| (topic.to_string(), is_replicated)).collect()))
 }
 
 async fn set_replicated(
@@ -150,8 +167,11 @@ async fn set_replicated(
     Subscription(name): Subscription,
     body: Body,
 ) -> AdminResult<NoContent> {
-    let Json(_) = is_replicated(service, Topic(topic), Subscription(name)).await?;
-    if body.json()? { Err(not_implemented("replication to other clusters")) } else { Ok(NoContent) }
+    let wanted: bool = body.json()?;
+    let set = move |topic: Handle, name: String| async move {
+        topic.replicated(&name, Some(wanted)).await.map(drop)
+    };
+    on_each(&service, &topic, Selection::Named(name), set).await
 }
 
 async fn remove(

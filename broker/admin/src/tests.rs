@@ -265,10 +265,7 @@ async fn permissions_are_granted_read_and_revoked() {
 async fn unsupported_policies_read_as_unset_and_cannot_be_set() {
     let admin = Admin::start().await;
     for of in ["/admin/v2/namespaces/public/default", "/admin/v2/persistent/public/default/t"] {
-        for (policy, status, reason) in [
-            ("offloadPolicies", 412, "--object-store"),
-            ("replicatorDispatchRate", 501, "is not part of Magnetar"),
-        ] {
+        for (policy, status, reason) in [("offloadPolicies", 412, "--object-store")] {
             let path = format!("{of}/{policy}");
             let refused = admin.call("POST", &path, "{}").await;
             assert_eq!(refused.status, status, "{path}");
@@ -488,7 +485,7 @@ async fn unsupported_features_return_a_reason_for_any_body_size() {
     }
     let clusters = "/admin/v2/namespaces/public/default/replication";
     assert_eq!(admin.status("PUT", "/admin/v2/clusters/other", json!({})).await, 204);
-    assert_eq!(admin.status("POST", clusters, json!(["standalone", "other"])).await, 501);
+    assert_eq!(admin.status("POST", clusters, json!(["standalone", "other"])).await, 412);
     assert_eq!(admin.status("POST", clusters, json!(["nowhere"])).await, 412);
     assert_eq!(admin.status("POST", clusters, json!(["standalone"])).await, 204);
 }

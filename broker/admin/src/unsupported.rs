@@ -28,11 +28,8 @@ const PATHS: [(&str, &str); 12] = [
 ];
 
 /// Policies of unimplemented features, each with the name of its feature.
-const POLICIES: [(&str, &str); 3] = [
-    ("migration", "migration between clusters"),
-    ("replicatorDispatchRate", "replication to other clusters"),
-    ("shadowTopics", "replication to shadow topics"),
-];
+const POLICIES: [(&str, &str); 2] =
+    [("migration", "migration between clusters"), ("shadowTopics", "replication to shadow topics")];
 
 /// Returns the unimplemented feature that the policy at `path` belongs to, if any. Such a policy can be read
 /// and removed, but never set.

@@ -17,6 +17,7 @@ pub mod coordinator;
 pub mod deletion;
 pub mod namespace;
 pub mod protocol;
+pub mod replication;
 pub mod scalable;
 pub mod service;
 pub mod session;

@@ -21,6 +21,7 @@ use super::request::{AddProducer, Name, Origin, ProducerReady, SeekTarget, Subsc
 use super::subscription::{Context, CursorWriteDone, Subscriptions};
 use super::timer::Timer;
 use super::upkeep::{TopicParts, Upkeep};
+use crate::replication::is_replicator;
 use crate::transactions;
 
 /// Rate-limited log of topics that closed because of a failure. Such a topic is reloaded on demand.
@@ -262,6 +263,14 @@ impl Topic {
     /// Does the work that follows each batch of events: dispatches entries, starts due cursor writes and
     /// trims ledgers.
     async fn settle(&mut self) {
+        if self.needs_replicators()
+            && let Err(error) = Box::pin(self.tend_replicators()).await
+        {
+            // Without its subscription, a replicator would lose the entries that are trimmed next.
+            return self
+                .base
+                .fail(&format!("could not change the subscriptions of the replicators: {error}"));
+        }
         Box::pin(self.publishing.admit_waiting(&mut self.base)).await;
         if self.base.transactions.is_some() || self.base.is_sealing {
             self.maintain_transactions().await;
@@ -307,7 +316,8 @@ impl Topic {
         }
         self.base.recover_producers().await?;
         self.base.log.make_writable().await?;
-        if self.publishing.begins_deduplication(&self.base) {
+        let is_replicator = request.name.as_deref().is_some_and(is_replicator) && self.base.log.is_stored();
+        if self.publishing.begins_deduplication(is_replicator, &self.base) {
             self.finish_appends().await;
             if !self.publishing.is_settled() {
                 return Err(TopicError::NotReady(
@@ -315,7 +325,7 @@ impl Topic {
                 ));
             }
         }
-        self.publishing.settle_deduplication(&mut self.base).await?;
+        self.publishing.settle_deduplication(is_replicator, &mut self.base).await?;
         self.publishing.add_producer(request, origin, &mut self.base).await
     }
 

@@ -91,7 +91,9 @@ impl Handle {
             let breach = topic.upkeep.breach();
             let (subscriptions, cx) = topic.parts();
             match &subscription {
-                Some(name) => subscriptions.why(name, &cx, breach),
+                Some(name) => {
+                    subscriptions.why(name, &cx, breach).map(|why| cx.topic.explain_link(name, why))
+                }
                 None => topic.publishing.why(&topic.base, breach),
             }
         })

@@ -51,6 +51,8 @@ pub(super) struct Base {
     pub(super) terminated: bool,
     /// Whether a terminated topic's log still accepts the markers of its open transactions.
     pub(super) is_sealing: bool,
+    /// The names of the subscriptions that replicate the topic to other clusters.
+    pub(super) replicators: Box<[Name]>,
     /// Position from which a terminated topic contains only chunks of incomplete messages, whose last chunk
     /// never arrived.
     pub(super) cut_off: Option<Position>,
@@ -70,6 +72,8 @@ pub(super) struct PendingWork {
     /// Whether the backlog age must be checked, because a subscription was created or moved back and may have
     /// old entries.
     pub(super) age_check: bool,
+    /// Whether the replicators or the replicated subscriptions have changed.
+    pub(super) replication: bool,
 }
 
 impl Base {

@@ -39,6 +39,7 @@ mod policy_changes;
 mod publishing;
 mod pulsar_codes;
 mod rates;
+pub mod replication;
 mod request;
 mod segment;
 mod snapshot;

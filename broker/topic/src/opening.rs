@@ -150,6 +150,7 @@ pub async fn open_if(
         terminated: is_sealing || log.stored().is_ok_and(|ml| ml.terminated().is_some()),
         is_sealing,
         transactions: None,
+        replicators: Box::default(),
         unstable_from: None,
         meters: env.elsewhere.meters().filter(|_| name.namespace().tenant() != "pulsar"),
         cut_off: None,
@@ -182,6 +183,7 @@ pub async fn open_if(
     Box::pin(topic.recover_index()).await?;
     Box::pin(topic.base.locate_open_transactions()).await?;
     topic.end_restored_transactions();
+    Box::pin(topic.recover_replicators()).await?;
     topic.publish_bounds();
     Box::pin(topic.base.find_cut_off()).await;
     topic.write_gauges(None);

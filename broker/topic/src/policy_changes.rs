@@ -32,6 +32,7 @@ impl Topic {
         base.env.config.isolation = policies.isolation.clone();
         let other_dead_letters = base.policies.dead_letters != policies.dead_letters;
         base.policies = policies;
+        base.plan_replicators();
         base.due.trim = true;
         self.set_rates();
         if let Some(deduplication) = self.publishing.deduplication_mut() {

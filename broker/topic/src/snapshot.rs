@@ -22,6 +22,7 @@ impl Topic {
         };
         self.publishing.describe(&mut stats, self.base.now());
         self.subscriptions.describe(&mut stats, &self.base);
+        self.base.describe_links(&mut stats);
         self.base.transactions.iter().for_each(|transactions| transactions.table.describe(&mut stats));
         let now = self.base.now();
         if let Some(index) = &mut self.base.index {

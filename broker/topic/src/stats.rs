@@ -53,7 +53,7 @@ pub struct TopicStats {
     pub last_publish_time_stamp: u64,
     pub publishers: Vec<PublisherStats>,
     pub subscriptions: BTreeMap<String, SubscriptionStats>,
-    /// Geo-replication stats by cluster. The map is always empty, because geo-replication is not implemented.
+    /// Geo-replication stats by cluster.
     pub replication: BTreeMap<String, serde_json::Value>,
     pub compaction: CompactionStats,
     /// Kafka offsets and consumers. Present only if Kafka clients have used the topic.

@@ -1,4 +1,4 @@
-//! Exports the metrics that the protocols keep themselves.
+//! Exports the metrics that the protocols and the replicators keep themselves.
 
 use std::sync::Arc;
 
@@ -12,20 +12,22 @@ use prometheus_client::registry::Registry;
 type Labels = Vec<(&'static str, String)>;
 
 pub(super) async fn register(registry: &mut Registry, service: &Arc<BrokerService>) {
+    let mut metrics = service.replication.metrics();
     for monitoring in service.protocols.iter().filter_map(|protocol| protocol.monitoring()) {
-        for Metric { name, help, values } in monitoring.metrics(service).await {
-            // The encoder adds the suffix to a counter's name.
-            if let Some(name) = name.strip_suffix("_total") {
-                let family = Family::<Labels, Counter>::default();
-                values.iter().for_each(|(labels, value)| _ = family.get_or_create(labels).inc_by(*value));
-                registry.register(name, help, family);
-            } else {
-                let family = Family::<Labels, Gauge>::default();
-                values
-                    .iter()
-                    .for_each(|(labels, value)| _ = family.get_or_create(labels).set(value.cast_signed()));
-                registry.register(name, help, family);
-            }
+        metrics.extend(monitoring.metrics(service).await);
+    }
+    for Metric { name, help, values } in metrics {
+        // The encoder adds the suffix to a counter's name.
+        if let Some(name) = name.strip_suffix("_total") {
+            let family = Family::<Labels, Counter>::default();
+            values.iter().for_each(|(labels, value)| _ = family.get_or_create(labels).inc_by(*value));
+            registry.register(name, help, family);
+        } else {
+            let family = Family::<Labels, Gauge>::default();
+            values
+                .iter()
+                .for_each(|(labels, value)| _ = family.get_or_create(labels).set(value.cast_signed()));
+            registry.register(name, help, family);
         }
     }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use magnetar_broker_topic::is_internal_cursor;
 use magnetar_broker_topic::policies::Action;
+use magnetar_broker_topic::replication::is_replicator;
 use magnetar_common::identity::Roles;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
@@ -39,7 +40,17 @@ pub enum Subscriptions {
     All,
 }
 
+/// The name of the subscription whose permission is the permission to replicate into a namespace.
+const REPLICATION: &str = "pulsar.repl";
+
 impl Permission {
+    /// Returns the permission that a replicator needs in addition to that of a producer. It is a case of `Consume`,
+    /// because this enum is released and cannot gain a variant.
+    #[doc(hidden)]
+    pub fn replicate(topic: TopicName) -> Permission {
+        Permission::Consume(Scope::Topic(topic), Subscriptions::Named(REPLICATION.into()))
+    }
+
     /// Returns the tenant to which the permission applies, unless it applies to the whole cluster.
     pub fn tenant(&self) -> Option<&str> {
         match self {
@@ -75,12 +86,17 @@ impl Permission {
             Scope::Topic(topic) => (topic.namespace(), Some(topic)),
         };
         let grants = policies.grants(namespace).await?;
+        if matches!(subscriptions, Subscriptions::Named(name) if name == REPLICATION) {
+            return Ok(grants.list(role, REPLICATION) || grants.administrators.contains(role));
+        }
         let may_subscribe = match subscriptions {
             Subscriptions::None => true,
             // Internal cursors are excluded, because deleting the compaction cursor deletes the compacted
             // data.
             Subscriptions::Named(name) => {
-                !is_internal_cursor(name) && grants.allow_subscription(role, Some(name))
+                !is_internal_cursor(name)
+                    && !is_replicator(name)
+                    && grants.allow_subscription(role, Some(name))
             }
             Subscriptions::All => grants.allow_subscription(role, None),
         };
@@ -104,6 +120,12 @@ impl fmt::Display for Permission {
             Self::Lookup(scope) => write!(f, "use {scope}"),
             Self::Produce(scope) => write!(f, "produce to {scope}"),
             Self::Consume(scope, Subscriptions::None) => write!(f, "consume from {scope}"),
+            Self::Consume(scope, Subscriptions::Named(name)) if name == REPLICATION => {
+                write!(
+                    f,
+                    "replicate to {scope}, which needs the permission for the subscription {REPLICATION}"
+                )
+            }
             Self::Consume(scope, Subscriptions::Named(name)) => {
                 write!(f, "consume from {scope} with subscription {name:?}")
             }

@@ -24,4 +24,4 @@ pub use batch_writer::BatchWriter;
 pub use consumer::{Consumer, ConsumerOptions};
 pub use error::ClientError;
 pub use producer::{EntrySchema, Producer, ProducerEvent, ProducerOptions, Stored};
-pub(crate) use relay::Relay;
+pub(crate) use relay::{ForeignCluster, ForeignProducer, Relay};

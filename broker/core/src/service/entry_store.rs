@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_log::offload::Tier;
+use magnetar_broker_topic::replication::{LinkStatus, Replicators};
 use magnetar_broker_topic::transactions::{
     Claim, Coordinators, Participant, Status, TransactionError, TransactionId, TransactionInfo,
 };
@@ -61,6 +62,27 @@ impl EntryStore {
     }
 }
 
+impl Replicators for EntryStore {
+    fn cluster(&self) -> String {
+        self.service
+            .get()
+            .and_then(Weak::upgrade)
+            .map(|service| service.config.cluster.clone())
+            .unwrap_or_default()
+    }
+
+    fn wake(&self, topic: &str) {
+        if let Some((service, topic)) = self.service.get().and_then(Weak::upgrade).zip(topic.parse().ok()) {
+            crate::replication::wake(&service, &topic);
+        }
+    }
+
+    fn status(&self, topic: &str, cluster: &str) -> LinkStatus {
+        let found = self.service.get().and_then(Weak::upgrade).zip(topic.parse().ok());
+        found.and_then(|(service, topic)| service.replication.status(&topic, cluster)).unwrap_or_default()
+    }
+}
+
 impl StoreElsewhere for EntryStore {
     fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>> {
         let (reply, outcome) = oneshot::channel();
@@ -76,6 +98,10 @@ impl StoreElsewhere for EntryStore {
 
     fn tier(&self) -> Option<Arc<Tier>> {
         self.tier.clone()
+    }
+
+    fn replicators(&self) -> Option<&dyn Replicators> {
+        Some(self)
     }
 
     fn coordinators(&self) -> Option<&dyn Coordinators> {

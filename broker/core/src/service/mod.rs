@@ -91,6 +91,9 @@ pub struct BrokerService {
     /// The connections to the topics of other brokers.
     pub(crate) relay: Relay,
     census: census::CensusCache,
+    /// The links to other clusters.
+    #[doc(hidden)]
+    pub replication: crate::replication::Links,
     #[doc(hidden)]
     pub meters: Arc<Meters>,
     #[doc(hidden)]
@@ -153,6 +156,7 @@ impl BrokerService {
             searches: Default::default(),
             relay: Relay::default(),
             census: Default::default(),
+            replication: Default::default(),
             meters: Arc::default(),
             history: Default::default(),
             group_lag: Default::default(),

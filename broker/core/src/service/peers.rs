@@ -21,7 +21,7 @@ use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use magnetar_common::Environment;
 use magnetar_common::bundles::BundleRange;
-use magnetar_common::identity::CredentialsFrom;
+use magnetar_common::identity::{Credentials, CredentialsFrom};
 use magnetar_common::net::Stream;
 use magnetar_common::net::tls::TlsClient;
 use magnetar_common::topic_name::{NamespaceName, TopicName, encode};
@@ -93,7 +93,9 @@ pub const ORIGINAL_PRINCIPAL: &str = "x-original-principal";
 #[derive(Clone)]
 pub struct PeerClient {
     pub(crate) environment: Environment,
-    pub(crate) credentials: CredentialsFrom,
+    credentials: CredentialsFrom,
+    /// Credentials that are given directly. They take precedence.
+    fixed: Option<Credentials>,
     connector: Connector,
     pool: Client<Connector, Body>,
 }
@@ -113,7 +115,31 @@ impl PeerClient {
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
             .http1_preserve_header_case(true)
             .build(connector.clone());
-        PeerClient { environment, credentials, connector, pool }
+        PeerClient { environment, credentials, fixed: None, connector, pool }
+    }
+
+    pub(crate) fn with_credentials(self, fixed: Option<Credentials>) -> Self {
+        PeerClient { fixed, ..self }
+    }
+
+    /// Returns the current credentials. They are one small file, so reading them is not worth a thread.
+    pub(crate) fn credentials(&self) -> io::Result<Credentials> {
+        self.fixed.clone().map_or_else(|| self.credentials.read().map_err(io::Error::other), Ok)
+    }
+
+    /// Calls a URL of another cluster, and follows its redirects.
+    pub(crate) async fn call_url(
+        &self,
+        mut url: String,
+        method: Method,
+        body: Bytes,
+    ) -> io::Result<PeerAnswer> {
+        for _ in 0..REDIRECTS_MAX {
+            let answer = self.exchange(&url, None, method.clone(), body.clone()).await?;
+            let Some(next) = answer.location else { return Ok(answer) };
+            url = next;
+        }
+        Err(io::Error::other("the request was redirected too often"))
     }
 
     pub(crate) fn uses_tls(&self) -> bool {
@@ -150,8 +176,7 @@ impl PeerClient {
         }
         let headers = request.headers_mut();
         headers.insert(header::HOST, broker.parse().map_err(io::Error::other)?);
-        // The credentials are one small file, so reading them is not worth a thread.
-        if let Some(own) = self.credentials.read().map_err(io::Error::other)?.header() {
+        if let Some(own) = self.credentials()?.header() {
             headers.insert(header::AUTHORIZATION, own);
         }
         if let Some(role) = caller.and_then(Caller::principal) {

@@ -146,7 +146,10 @@ impl Maintenance {
 }
 
 /// Inspects every topic of a namespace that this broker owns and has not loaded.
-async fn inspect_namespace(service: &BrokerService, namespace: &NamespaceName) -> Result<(), StoreError> {
+async fn inspect_namespace(
+    service: &Arc<BrokerService>,
+    namespace: &NamespaceName,
+) -> Result<(), StoreError> {
     let Some(shared) = service.store.policies_in_force(namespace).await? else { return Ok(()) };
     let Ok(Value::Object(shared)) = serde_json::to_value(shared) else { return Ok(()) };
     let own = namespaces::own_policies(service, namespace).await?;
@@ -176,7 +179,7 @@ fn is_owned_and_unloaded(service: &BrokerService, topic: &TopicName) -> bool {
 
 /// Inspects one topic's records. `visited` is the topic's state at the end of a maintenance visit, if one has
 /// just ended.
-async fn inspect_topic(service: &BrokerService, topic: &TopicName, visited: Option<VisitResult>) {
+async fn inspect_topic(service: &Arc<BrokerService>, topic: &TopicName, visited: Option<VisitResult>) {
     if topic.domain() != magnetar_common::topic_name::Domain::Persistent
         || !is_owned_and_unloaded(service, topic)
     {
@@ -196,7 +199,7 @@ async fn inspect_topic(service: &BrokerService, topic: &TopicName, visited: Opti
 
 /// Records the topic's statistics and the time at which its next maintenance is due.
 async fn note(
-    service: &BrokerService,
+    service: &Arc<BrokerService>,
     topic: &TopicName,
     records: &TopicRecords,
     policies: &TopicPolicies,
@@ -225,6 +228,9 @@ async fn note(
                 return service.unloaded.forget(topic);
             }
         };
+    if stored.needs_replicators(policies, &service.config.cluster) {
+        crate::replication::wake(service, topic);
+    }
     let oldest_ms = visited.as_ref().and_then(|visited| visited.at_rest.oldest_ms);
     let unused_ms = service.unloaded.unused_ms(topic).unwrap_or(now_ms);
     let compaction_ms =

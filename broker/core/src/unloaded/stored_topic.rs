@@ -1,10 +1,12 @@
 //! Derives an unloaded topic's statistics and next maintenance time from its metadata records.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use magnetar_broker_log::cursor::{Cursor, CursorError, StoredCursor};
 use magnetar_broker_log::managed_ledger::{MarkDelete, MlError, Retention, StoredLedgers};
 use magnetar_broker_topic::policies::{Keeps, QuotaAction, TopicPolicies};
+use magnetar_broker_topic::replication::{self, is_replicator};
 use magnetar_broker_topic::{COMPACTION_CURSOR, CompactionSummary, is_internal_cursor};
 use magnetar_common::metadata::{SharedMetadata, Value};
 
@@ -26,6 +28,8 @@ pub(super) struct StoredTopic {
     /// The last use of the subscription that has been unused longest, in ms since the Unix epoch. A cursor
     /// without this time counts as 0, so that a maintenance visit starts its timer.
     longest_unused_ms: Option<u64>,
+    /// The clusters for which the topic has a replicator's subscription.
+    replicated_to: BTreeSet<String>,
 }
 
 /// The time at which an unloaded topic must be loaded for maintenance.
@@ -58,10 +62,30 @@ impl StoredTopic {
     ) -> Result<StoredTopic, RecordError> {
         let ledgers = StoredLedgers::read(metadata, name, &record.bytes).await?;
         let state = |cursor: &StoredCursor| Ok((cursor.name.clone(), cursor.state(ledgers.list())?));
-        let subscriptions = cursors.iter().filter(|cursor| !is_internal_cursor(&cursor.name));
+        let subscriptions =
+            cursors.iter().filter(|cursor| !is_internal_cursor(&cursor.name) && !is_replicator(&cursor.name));
+        let replicated_to = cursors.iter().filter_map(|cursor| {
+            let cluster = cursor.name.strip_prefix(replication::PREFIX)?;
+            cursor.properties().contains_key(replication::OWN_PROPERTY).then(|| cluster.to_owned())
+        });
+        let replicated_to = replicated_to.collect();
         let longest_unused_ms = subscriptions.map(|cursor| cursor.unused_since_ms().unwrap_or(0)).min();
         let cursors = cursors.iter().map(state).collect::<Result<_, CursorError>>()?;
-        Ok(StoredTopic { ledgers, cursors, longest_unused_ms })
+        Ok(StoredTopic { ledgers, cursors, longest_unused_ms, replicated_to })
+    }
+
+    /// Returns whether the topic must be loaded because a replicator may have a backlog, or its clusters have changed.
+    pub(super) fn needs_replicators(&self, policies: &TopicPolicies, own_cluster: &str) -> bool {
+        let (wanted, list) = (
+            BTreeSet::from_iter(policies.remote_clusters(own_cluster).map(str::to_owned)),
+            self.ledgers.list(),
+        );
+        let has_backlog = |(name, cursor): (&str, &Cursor)| {
+            name.strip_prefix(replication::PREFIX).is_some_and(|cluster| wanted.contains(cluster))
+                && list.count_after(cursor.mark_delete()) > 0
+        };
+        wanted != self.replicated_to
+            || (!wanted.is_empty() && (!self.has_complete_records() || self.subscriptions().any(has_backlog)))
     }
 
     fn has_complete_records(&self) -> bool {

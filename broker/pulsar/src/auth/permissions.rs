@@ -3,6 +3,7 @@
 
 use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
 use magnetar_broker_core::transactions::is_state_topic;
+use magnetar_broker_topic::replication::is_replicator;
 use magnetar_proto::pulsar::{Command, api};
 
 use crate::connection::commands::Request;
@@ -43,10 +44,16 @@ impl Request {
             scope => Ok(vec![Permission::Lookup(scope)]),
         };
         Ok(match self {
-            Self::Producer(command) => match command.initial_subscription_name() {
-                "" => vec![Permission::Produce(topic(&command.topic)?)],
-                first => vec![Permission::Produce(topic(&command.topic)?), consume(&command.topic, first)?],
-            },
+            Self::Producer(command) => {
+                let mut needed = vec![Permission::Produce(topic(&command.topic)?)];
+                if !command.initial_subscription_name().is_empty() {
+                    needed.push(consume(&command.topic, command.initial_subscription_name())?);
+                }
+                if is_replicator(command.producer_name()) {
+                    needed.push(Permission::replicate(command.topic.parse()?));
+                }
+                needed
+            }
             Self::GetOrCreateSchema(command) => vec![Permission::Produce(topic(&command.topic)?)],
             Self::Subscribe(command) => vec![consume(&command.topic, &command.subscription)?],
             Self::ScalableTopicSubscribe(command) => vec![consume(&command.topic, &command.subscription)?],

@@ -50,7 +50,16 @@ impl Context {
             let welcome = self.welcome_consumer(command.request_id, id.clone(), topic.clone());
             let request = Subscribe { welcome, ..self.subscribe(&command, create_missing) };
             match topic.subscribe(request).await {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    // The consumer has its response already. It asks again when it reconnects.
+                    if command.replicate_subscription_state()
+                        && command.durable()
+                        && let Err(error) = topic.replicated(&command.subscription, Some(true)).await
+                    {
+                        tracing::debug!(topic = %name, %error, "could not mark a subscription as replicated");
+                    }
+                    return Ok(());
+                }
                 Err(error) if !probed && self.holder_is_gone(&topic, &error).await => probed = true,
                 Err(error) => {
                     *entered = None;

@@ -173,6 +173,13 @@ impl Dispatcher {
         each!(self, d => d.offer(entry))
     }
 
+    /// Passes the turn of a Shared subscription on, so that messages that arrive one by one go to different consumers.
+    pub(crate) fn end_turn(&mut self) {
+        if let Self::Shared(shared) = self {
+            shared.end_turn();
+        }
+    }
+
     /// Offers an entry that only `consumers` may receive. Returns `None` if none of them can take it now, although
     /// another consumer could take another entry. Only a Shared subscription chooses among its consumers; for the other
     /// types, the list must have all consumers that can receive the entry, or none.

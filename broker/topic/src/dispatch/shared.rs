@@ -144,6 +144,10 @@ impl Shared {
         Some(self.pool.assign(consumer, entry, entry.tag))
     }
 
+    pub(super) fn end_turn(&mut self) {
+        self.turn = self.turn.map(|(current, _)| (current, 0));
+    }
+
     /// Returns the current consumer until its turn ends, and then the next available consumer with the
     /// highest priority.
     fn pick(&mut self, may_receive: impl Fn(ConsumerId) -> bool) -> Option<ConsumerId> {

@@ -61,6 +61,8 @@ pub struct DeadLetterPolicies {
     pub(super) cleanup: Cleanup,
     /// The offload policy, which is here for the same reason. Most topics have none.
     pub(super) offload: Option<Box<OffloadPolicy>>,
+    /// The replication policies, which are here for the same reason.
+    pub(super) replication: Option<Box<super::replication::Replication>>,
 }
 
 impl DeadLetterPolicies {
@@ -78,6 +80,7 @@ impl DeadLetterPolicies {
                 .filter_map(|(name, value)| Some((name.clone(), parse(value)?)))
                 .collect(),
             cleanup: Cleanup::new(topic),
+            replication: super::replication::read(namespace, topic),
             offload: Some(super::offload::read(namespace, topic))
                 .filter(|policy| *policy != OffloadPolicy::MANUAL)
                 .map(Box::new),

@@ -62,6 +62,12 @@ impl Grants {
         has(&self.namespace_auth) || topic.is_some_and(|topic| on(topic) || on(&topic.whole()))
     }
 
+    /// Returns whether the role is listed for the subscription `name`.
+    #[doc(hidden)]
+    pub fn list(&self, role: &str, name: &str) -> bool {
+        self.subscription_auth_roles.get(name).is_some_and(|roles| roles.iter().any(|known| known == role))
+    }
+
     /// Returns whether a role with consume permission may use the named subscription, or every subscription
     /// if `name` is `None`.
     pub fn allow_subscription(&self, role: &str, name: Option<&str>) -> bool {

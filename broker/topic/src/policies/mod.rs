@@ -14,6 +14,7 @@ mod kind;
 pub mod offload;
 mod rate;
 mod read;
+mod replication;
 mod source;
 mod table;
 mod values;

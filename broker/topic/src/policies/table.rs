@@ -18,6 +18,7 @@ use super::kind::Kind;
 use super::offload::{DELETION_LAG, OFFLOAD_POLICIES, THRESHOLD_BYTES, THRESHOLD_SECONDS};
 use super::rate::Rate;
 use super::read::{self, Records};
+use super::replication;
 use super::values::{AgeQuota, Inactive, QuotaAction, ResourceGroup, StorageQuota};
 
 /// The storage property, value type and admin API paths of one policy.
@@ -152,7 +153,8 @@ policies! {
     }
 
     not read by topics {
-        "replication_clusters", Clusters, "replication", "replication";
+        replication::CLUSTERS, Clusters, "replication", "replication";
+        replication::RATE, Rate, replication::RATE, replication::RATE;
         "allowed_clusters", List, "allowedClusters", "";
         "autoTopicCreationOverride", Object, "autoTopicCreation", "";
         "max_topics_per_namespace", Count, "maxTopicsPerNamespace", "";
@@ -177,6 +179,9 @@ impl TopicPolicies {
     pub fn of(mut self, topic: &TopicName) -> Self {
         if crate::offloading::stays_on_bookies(topic) {
             self.dead_letters.offload = None;
+        }
+        if replication::stays_local(topic) {
+            self.dead_letters.replication = None;
         }
         match topic.form() {
             Form::Segment => TopicPolicies { inactive: None, subscription_expiry: None, ..self },
@@ -210,6 +215,22 @@ impl TopicPolicies {
     pub fn offload(&self) -> &OffloadPolicy {
         static MANUAL: OffloadPolicy = OffloadPolicy::MANUAL;
         self.dead_letters.offload.as_deref().unwrap_or(&MANUAL)
+    }
+
+    /// Returns the clusters to which the cluster `own` replicates the topic.
+    #[doc(hidden)]
+    pub fn remote_clusters<'a>(&'a self, own: &'a str) -> impl Iterator<Item = &'a str> {
+        let clusters = self.dead_letters.replication.as_ref().map(|replication| &replication.clusters);
+        let clusters = clusters.filter(|clusters| clusters.iter().any(|cluster| cluster == own));
+        clusters.into_iter().flatten().map(String::as_str).filter(move |cluster| *cluster != own)
+    }
+
+    /// Returns the dispatch rate limit of one subscription, which may be a replicator's.
+    pub(crate) fn dispatch_rate_of(&self, subscription: &str) -> Rate {
+        match &self.dead_letters.replication {
+            Some(replication) if crate::replication::is_replicator(subscription) => replication.rate,
+            _ => self.subscription_dispatch_rate,
+        }
     }
 
     /// Returns whether the topic is compacted automatically.

@@ -32,6 +32,7 @@ use crate::index::SequenceError;
 use crate::log::Log;
 use crate::mailbox::Reply;
 use crate::meters::{Latencies, Step};
+use crate::replication;
 use crate::request::{ProducerKey, Publish};
 use crate::transactions::{FirstEntry, Outcome, ProducerEpoch, TransactionId};
 use crate::upkeep::millis;
@@ -193,7 +194,8 @@ impl Publishing {
             // Only the broker may stamp an entry. The checksum makes sure that no second stamp comes first.
             publish.headers_and_payload = with_checksum(unstamped);
         }
-        let checked = check(&publish, producer.encryption, base)
+        let deduplication = self.deduplication.as_ref().filter(|known| known.covers(&producer.name));
+        let checked = check(&publish, &producer.name, producer.encryption, base)
             .and_then(|checked| Ok((check_membership(&membership, &publish, &checked, base)?, checked)));
         let (transaction, ValidatedMessage { summary, batch, repeats }) = match checked {
             Ok(checked) => checked,
@@ -202,7 +204,7 @@ impl Publishing {
             Err(TopicError::Terminated) if publish.format == Format::Pulsar => return,
             Err(error) => {
                 let last = publish.highest_sequence_id.unwrap_or(0).max(publish.sequence_id);
-                if self.deduplication.is_some() && publish.format == Format::Pulsar {
+                if deduplication.is_some() && publish.format == Format::Pulsar {
                     return self.interrupt(publish.key, Interruption::Refused { sequence_id: last, error });
                 }
                 return producer.client.refuse(publish.key.producer_id, last, &error);
@@ -210,7 +212,7 @@ impl Publishing {
         };
         let send =
             SendInfo { producer: &producer.name, sequence_id: publish.sequence_id, client: producer.traits };
-        let verdict = match &self.deduplication {
+        let verdict = match deduplication {
             _ if repeats.is_some() => Verdict::Duplicate,
             Some(known) => known.sequences.classify(&send, &publish.headers_and_payload, &summary),
             None => Verdict::Store(publish.headers_and_payload.clone(), None),
@@ -479,7 +481,12 @@ struct ValidatedMessage {
 }
 
 /// Validates a message against the topic's state and policies, and parses its metadata.
-fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<ValidatedMessage, TopicError> {
+fn check(
+    publish: &Publish,
+    producer: &str,
+    encryption: Encryption,
+    base: &Base,
+) -> Result<ValidatedMessage, TopicError> {
     if base.terminated {
         return Err(TopicError::Terminated);
     }
@@ -508,6 +515,16 @@ fn check(publish: &Publish, encryption: Encryption, base: &Base) -> Result<Valid
     let summary = summary.map_err(|error| TopicError::Invalid(error.to_string()))?;
     if summary.marker_type.is_some_and(|kind| TRANSACTION_MARKERS.contains(&kind)) {
         return Err(TopicError::NotAllowed("only a broker may write the marker of a transaction".into()));
+    }
+    if summary.marker_type.is_some_and(|kind| replication::MARKERS.contains(&kind)) {
+        // Such a marker moves the subscriptions of others.
+        return if replication::is_replicator(producer) {
+            Ok(ValidatedMessage { summary, batch: None, repeats: None })
+        } else {
+            Err(TopicError::NotAllowed(
+                "only a replicator may write the marker of a replicated subscription".into(),
+            ))
+        };
     }
     encryption.check_entry(summary.is_encrypted, &base.policies)?;
     let size = publish.headers_and_payload.len();

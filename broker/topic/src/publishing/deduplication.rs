@@ -18,6 +18,7 @@ use super::identity::Identity;
 use super::sequences::Sequences;
 use crate::base::Base;
 use crate::error::TopicError;
+use crate::replication::is_replicator;
 use crate::request::Name;
 use crate::subscription::{Durability, take_up_cursor};
 
@@ -40,9 +41,11 @@ const VERIFY_ENTRIES_MAX: usize = 100_000;
 const VERIFY_BYTES_MAX: usize = 64 << 20;
 const VERIFY_PAGE_ENTRIES: usize = 64;
 
-/// A topic's deduplication table and its cursor. It exists only while deduplication is enabled.
+/// A topic's deduplication table and its cursor. It exists while deduplication is enabled, or other clusters replicate to the topic.
 pub(crate) struct Deduplication {
     pub(super) sequences: Sequences,
+    /// Whether the policy is enabled. Otherwise only replicated entries are deduplicated.
+    is_for_all: bool,
     cursor: Cursor,
     durability: Durability,
     /// Number of entries that became durable since the last snapshot. `snapshot_at` is the deadline that the
@@ -88,8 +91,13 @@ impl Deduplication {
         self.up_to = Some(up_to);
     }
 
+    /// Returns whether the entries of this producer are deduplicated.
+    pub(super) fn covers(&self, producer: &str) -> bool {
+        self.is_for_all || is_replicator(producer)
+    }
+
     pub(crate) fn stored(&self, producer: &str) -> Option<u64> {
-        self.sequences.stored(producer)
+        self.sequences.stored(producer).filter(|_| self.is_for_all)
     }
 
     /// Deletes the cursor durably. After an error the cursor may still exist, and the call can be retried.
@@ -115,7 +123,7 @@ impl Deduplication {
 
 impl Publishing {
     /// Rebuilds the table from an earlier owner's cursor and the log. Deletes the cursor instead if
-    /// deduplication has been disabled.
+    /// deduplication has been disabled and no other cluster has replicated to the topic.
     pub(crate) async fn recover_deduplication(
         &mut self,
         store: CursorStore,
@@ -123,12 +131,10 @@ impl Publishing {
         base: &mut Base,
     ) -> Result<(), TopicError> {
         let mut durability = Durability::new(store, cursor.mark_delete());
-        if !base.policies.deduplication {
-            return durability.delete().await;
-        }
+
         let now_ms = base.now_ms();
         let (mut sequences, is_unversioned) = Sequences::restore(cursor.properties(), now_ms);
-        if is_unversioned {
+        if is_unversioned && base.policies.deduplication {
             let reader = base.log.stored()?.reader();
             verify(&mut sequences, cursor.mark_delete(), base.log.ledgers(), reader, &base.name).await;
         }
@@ -150,11 +156,16 @@ impl Publishing {
                 sequences.replay(&entry.bytes, &entry.summary, now_ms);
             }
         }
+        let is_for_all = base.policies.deduplication;
+        if !is_for_all && !sequences.keep_only_clusters() {
+            return durability.delete().await;
+        }
         let snapshot_after = base.policies.deduplication_snapshot.unwrap_or(SNAPSHOT_AFTER);
         let snapshot_at = (entries > 0).then(|| base.now() + snapshot_after);
         let up_to = list.last_confirmed();
         self.deduplication = Some(Deduplication {
             sequences,
+            is_for_all,
             cursor,
             durability,
             entries,
@@ -165,15 +176,29 @@ impl Publishing {
         Ok(())
     }
 
-    /// Returns whether deduplication is enabled but not started yet. The caller must then finish the
-    /// in-flight appends first, because the new table would not track them.
-    pub(crate) fn begins_deduplication(&self, base: &Base) -> bool {
-        base.policies.deduplication && self.deduplication.is_none()
+    /// Returns whether a joining producer starts deduplication. The caller must then finish the in-flight appends
+    /// first, because the new table would not track them.
+    pub(crate) fn begins_deduplication(&self, is_replicator: bool, base: &Base) -> bool {
+        match &self.deduplication {
+            None => base.policies.deduplication || is_replicator,
+            Some(running) => base.policies.deduplication && !running.is_for_all,
+        }
     }
 
     /// Starts or stops deduplication to match the policy. Runs before a producer is accepted.
-    pub(crate) async fn settle_deduplication(&mut self, base: &mut Base) -> Result<(), TopicError> {
-        match (base.policies.deduplication, self.deduplication.take()) {
+    pub(crate) async fn settle_deduplication(
+        &mut self,
+        is_replicator: bool,
+        base: &mut Base,
+    ) -> Result<(), TopicError> {
+        let is_for_all = base.policies.deduplication;
+        let has_clusters = self.deduplication.as_mut().is_some_and(|running| {
+            running.is_for_all = is_for_all;
+            !is_for_all && running.sequences.keep_only_clusters()
+        });
+        let has_replicator =
+            is_replicator || self.producers.iter_mut().any(|producer| self::is_replicator(&producer.name));
+        match (is_for_all || has_clusters || has_replicator, self.deduplication.take()) {
             (true, Some(running)) => self.deduplication = Some(running),
             (true, None) => {
                 let cursor = Cursor::new(base.log.ledgers().latest());
@@ -185,12 +210,17 @@ impl Publishing {
                 let store = match store.await {
                     Err(CursorError::Exists(_)) => {
                         let (store, cursor, _) = take_up_cursor(base, CURSOR).await?;
-                        return self.recover_deduplication(store, cursor, base).await;
+                        self.recover_deduplication(store, cursor, base).await?;
+                        // A table that nothing needed was deleted, but the replicator needs one.
+                        let retry =
+                            || TopicError::NotReady("deduplication has not started yet; retry".into());
+                        return self.deduplication.as_ref().map(drop).ok_or_else(retry);
                     }
                     created => created.map_err(failed)?,
                 };
                 self.deduplication = Some(Deduplication {
                     sequences: Sequences::default(),
+                    is_for_all: base.policies.deduplication,
                     cursor,
                     durability: Durability::new(store, mark),
                     entries: 0,

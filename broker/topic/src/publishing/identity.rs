@@ -13,12 +13,7 @@ use magnetar_proto::pulsar::entry::{self, MAGIC_CHECKSUM};
 use magnetar_proto::pulsar::message::Summary;
 use prost::Message;
 
-/// Prefix of the producer names that Apache Pulsar's geo-replicators use.
-const REPLICATOR_PREFIX: &str = "pulsar.repl.";
-
-/// The message property, with the value `ledger:entry`, that a replicator appends to each entry that it
-/// sends.
-const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
+use crate::replication::{SOURCE_POSITION, is_replicator};
 
 /// Maximum size of replicated metadata that is decoded. Decoding can take twenty times the size in memory.
 const METADATA_BYTES_MAX: usize = 1 << 20;
@@ -97,7 +92,7 @@ impl Identity {
     /// producer's name and sequence id.
     pub(super) fn describes_send(&self, producer: &str, sequence_id: u64, summary: &Summary) -> bool {
         match self.place {
-            Place::Replicated { .. } => producer.starts_with(REPLICATOR_PREFIX),
+            Place::Replicated { .. } => is_replicator(producer),
             _ => self.sender == producer && summary.sequence_id == sequence_id,
         }
     }

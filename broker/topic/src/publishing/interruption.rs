@@ -29,7 +29,12 @@ impl Handle {
     /// calls of [`Handle::publish`].
     pub fn note_refused_send(&self, key: ProducerKey) {
         self.send(Message::Request(Box::new(move |topic| {
-            if topic.publishing.deduplication.is_some() {
+            let Publishing { deduplication, producers, .. } = &topic.publishing;
+            if deduplication
+                .as_ref()
+                .zip(producers.get(key))
+                .is_some_and(|(known, producer)| known.covers(&producer.name))
+            {
                 topic.publishing.interrupt(key, Interruption::Reported);
             }
             std::future::ready(()).boxed()

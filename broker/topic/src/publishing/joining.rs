@@ -27,7 +27,10 @@ impl Publishing {
             return Err(encryption_required());
         }
         let full = base.policies.producers_max.is_some_and(|max| self.producers.len() >= max as usize);
-        if full && self.producers.get(request.key).is_none() {
+        if full
+            && !request.name.as_deref().is_some_and(crate::replication::is_replicator)
+            && self.producers.get(request.key).is_none()
+        {
             let message =
                 "the topic has as many producers as its policies allow; close one, or raise maxProducers"
                     .to_owned();

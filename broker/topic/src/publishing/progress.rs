@@ -7,10 +7,7 @@ use prost::Message;
 
 use super::gaps::Gaps;
 use super::identity::{Identity, Place};
-
-/// Number of source ledgers remembered per source cluster. A replicator resends its unacknowledged entries,
-/// which can span a ledger rollover in the source.
-const SOURCE_LEDGERS_KEPT: usize = 2;
+use crate::replication::SOURCE_LEDGERS_KEPT;
 
 /// The deduplication state of one sender. Snapshots store it in this protobuf encoding.
 #[derive(Clone, PartialEq, Message)]
@@ -140,6 +137,11 @@ impl Progress {
                     && entry.publish_ms <= seen.publish_ms_max
             }),
         }
+    }
+
+    /// Returns whether the sender is another cluster.
+    pub(super) fn is_cluster(&self) -> bool {
+        !self.source_ledgers.is_empty()
     }
 
     /// Records the sender's next entry in the log.

@@ -14,6 +14,7 @@ use crate::compaction;
 use crate::delivery::{ReadAhead, RunRequest, Runs, Source, after, expired_before_ms};
 use crate::dispatch::{ConsumerId, EntryInfo, Offer, Routing, STICKY_RANGE, Want};
 use crate::rates::Throttle;
+use crate::replication;
 use crate::request::SubscriptionType;
 
 /// Size of the replay set at which no more due delayed entries are moved into it. They use less memory in the
@@ -117,6 +118,7 @@ impl Subscription {
                 break;
             }
         }
+        self.dispatcher.end_turn();
         self.reads.release(self.read_position);
         if let Some(preparation) = &mut self.preparation {
             preparation.release();
@@ -371,7 +373,8 @@ impl Subscription {
         if self.cursor.is_acked(position) {
             return Outcome::Handled;
         }
-        if entry.summary.marker_type.is_some() || cx.topic.is_aborted(position) {
+        let is_wanted = |kind| replication::MARKERS.contains(&kind) && replication::is_replicator(&self.name);
+        if entry.summary.marker_type.is_some_and(|kind| !is_wanted(kind)) || cx.topic.is_aborted(position) {
             self.ack_entry(position, cx);
             return Outcome::Handled;
         }

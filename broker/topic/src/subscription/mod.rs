@@ -123,7 +123,7 @@ impl Subscriptions {
         let (limits, list) = (base.dispatch_limits(), base.log.ledgers());
         for subscription in self.by_name.values_mut() {
             subscription.dispatcher.set_limits(limits);
-            subscription.throttle.set(base.policies.subscription_dispatch_rate);
+            subscription.throttle.set(base.policies.dispatch_rate_of(&subscription.name));
             if other_dead_letters {
                 subscription.recall_dead_letters(list);
             }
@@ -152,6 +152,24 @@ impl Subscriptions {
 
     pub(super) fn has_consumers(&self, name: &str) -> bool {
         self.by_name.get(name).is_some_and(|subscription| !subscription.consumers.is_empty())
+    }
+
+    /// Returns whether a subscription is missing, or has a backlog and no consumer.
+    pub(super) fn is_unserved(&self, name: &str, list: &LedgerList) -> bool {
+        self.by_name.get(name).is_none_or(|found| found.consumers.is_empty() && found.backlog(list) > 0)
+    }
+
+    /// Returns the durable subscriptions that have a property, each with its first unacknowledged position.
+    pub(super) fn with_property<'a>(
+        &'a self,
+        property: &'a str,
+        list: &'a LedgerList,
+    ) -> impl Iterator<Item = (&'a Name, Position)> {
+        let marked = self
+            .by_name
+            .values()
+            .filter(move |s| s.durability.is_some() && s.properties.contains_key(property));
+        marked.map(|subscription| (&subscription.name, subscription.first_position(list)))
     }
 
     pub(super) fn mark_delete(&self, name: &str) -> Option<MarkDelete> {

@@ -240,9 +240,10 @@ impl Subscription {
     }
 
     /// Returns the time since which the subscription has had no consumer, in ms since 1970. Returns `None` if
-    /// it has a consumer or is not durable.
+    /// it has a consumer, is not durable, or is a replicator's, which never expires.
     pub(super) fn unused_since_ms(&self) -> Option<u64> {
-        self.durability.as_ref().filter(|_| self.consumers.is_empty()).map(Durability::last_active_ms)
+        let is_unused = self.consumers.is_empty() && !crate::replication::is_replicator(&self.name);
+        self.durability.as_ref().filter(|_| is_unused).map(Durability::last_active_ms)
     }
 
     /// Records the current time as the subscription's last activity, when a consumer joins or leaves.

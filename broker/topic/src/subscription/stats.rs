@@ -212,6 +212,7 @@ fn subscription_stats(
         non_contiguous_deleted_messages_ranges: subscription.cursor.ranges(0).1,
         delayed_message_index_size_in_bytes: subscription.delayed.bytes() as u64,
         subscription_properties: subscription.properties.clone(),
+        is_replicated: subscription.properties.contains_key(crate::replication::REPLICATED_PROPERTY),
         ..SubscriptionStats::default()
     }
 }

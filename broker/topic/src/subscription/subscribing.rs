@@ -25,6 +25,7 @@ use crate::delivery::{Finder, Reads};
 use crate::dispatch::{ConsumerId, ConsumerSpec, JoinError};
 use crate::error::{Holder, TopicError};
 use crate::rates::{Allowance, Throttle};
+use crate::replication::is_replicator;
 use crate::request::{
     ConsumerKey, InitialPosition, KeySharedPolicy, Name, StartPosition, Subscribe, SubscriptionType,
 };
@@ -78,7 +79,7 @@ impl Subscriptions {
     /// Enforces the subscribe rate limit for the requesting consumer.
     fn may_subscribe(&mut self, request: &Subscribe, base: &Base) -> Result<(), TopicError> {
         let (rate, now) = (base.policies.subscribe_rate, base.now());
-        if !rate.is_limited() {
+        if !rate.is_limited() || is_replicator(&request.subscription) {
             return Ok(());
         }
         if self.subscribing.len() >= CONSUMERS_REMEMBERED {
@@ -116,6 +117,11 @@ impl Subscriptions {
             return Ok(());
         }
         check_subscription_name(name)?;
+        if is_replicator(name) {
+            return Err(TopicError::NotAllowed(format!(
+                "the subscription name '{name}' is reserved for replication"
+            )));
+        }
         let initial = match request.initial_position {
             InitialPosition::Latest => StartPosition::Latest,
             InitialPosition::Earliest => StartPosition::Earliest,
@@ -176,7 +182,9 @@ impl Subscriptions {
         kind: SubscriptionType,
         base: &mut Base,
     ) -> Result<(), TopicError> {
-        self.check_subscription_limit(0, base)?;
+        if !is_replicator(name) {
+            self.check_subscription_limit(0, base)?;
+        }
         self.check_hard_limit()?;
         let cursor = Cursor::new(mark);
         let (env, config, ml) = (&base.env.managed_ledgers, &base.env.config, base.log.stored()?.name());
@@ -230,7 +238,7 @@ impl Subscriptions {
         }
         let key_shared = KeySharedPolicy::default();
         let mut throttle = Throttle::default();
-        throttle.set(base.policies.subscription_dispatch_rate);
+        throttle.set(base.policies.dispatch_rate_of(name));
         let subscription = Subscription {
             began_at: Some(cursor.mark_delete()),
             name: name.clone(),
@@ -268,7 +276,7 @@ impl Subscriptions {
     fn join(&mut self, name: &Name, request: Subscribe, wish: Wish, base: &Base) -> Result<(), TopicError> {
         let (now, now_ms) = (base.now(), base.now_ms());
         let consumers = self.consumers.len() + self.outside.consumers;
-        if base.policies.consumers_max.is_some_and(|max| consumers >= max as usize) {
+        if base.policies.consumers_max.is_some_and(|max| consumers >= max as usize) && !is_replicator(name) {
             return Err(busy(
                 "the topic has as many consumers as its policies allow; raise maxConsumers",
                 None,
@@ -382,7 +390,10 @@ fn check(request: &Subscribe, base: &Base) -> Result<(), TopicError> {
         return refused("read_compacted needs an Exclusive or Failover subscription".into());
     }
     let types = &base.policies.subscription_types;
-    if !types.is_empty() && !types.iter().any(|allowed| allowed == request.kind.name()) {
+    if !types.is_empty()
+        && !is_replicator(&request.subscription)
+        && !types.iter().any(|allowed| allowed == request.kind.name())
+    {
         return refused(format!(
             "subscriptions of type {} are disabled by the subscriptionTypesEnabled policy",
             request.kind.name()

@@ -41,6 +41,9 @@ pub(super) const POLICIES: &[Verb] = policies! {
         option("bookkeeper-write-quorum", Some('w'), "Number of replicas of each entry").required(),
         option("bookkeeper-ack-quorum", Some('a'), "Number of replicas that must be durable before an entry is acknowledged").required()
     ], persistence;
+    "clusters", "replication", "the clusters between which the namespace's topics are replicated", [
+        option("clusters", Some('c'), "Names of the clusters, including this one, comma-separated").required().many()
+    ], |values| Ok(Some(json!(values.all("clusters"))));
     "deduplication", "deduplication", "whether message deduplication is enabled", [
         flag("enable", Some('e'), "Enable deduplication; without this flag, it is disabled")
     ], |values| Ok(Some(json!(values.find("enable").is_some())));

@@ -31,6 +31,17 @@ pub(super) const VERBS: &[Verb] = &[
         "Create a subscription",
     )
     .body(position),
+    post(
+        "set-replicated-subscription-status",
+        "/{topic}/subscription/{subscription}/replicatedSubscriptionStatus",
+        &[
+            TOPIC,
+            SUBSCRIPTION,
+            flag("enable", Some('e'), "Replicate the position; without this flag, it stays local"),
+        ],
+        "Set whether a subscription's position follows it to the other clusters",
+    )
+    .body(|values| Ok(Some(values.find("enable").is_some().into()))),
     delete(
         "unsubscribe",
         "/{topic}/subscription/{subscription}",

@@ -6,6 +6,7 @@
 
 mod connection;
 mod consumer;
+mod foreign;
 mod output;
 mod producer;
 mod socket;
@@ -24,6 +25,7 @@ use parking_lot::Mutex;
 
 use self::connection::Connection;
 pub(super) use self::consumer::RemoteConsumer;
+pub(crate) use self::foreign::{ForeignCluster, ForeignProducer};
 pub(super) use self::producer::RemoteProducer;
 use super::ClientError;
 use crate::namespace::{Located, LookupOptions, Owner, StoreError};

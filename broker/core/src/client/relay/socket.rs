@@ -76,6 +76,11 @@ async fn connect<'a>(
         protocol_version: Some(PROTOCOL_VERSION),
         auth_method_name: login.auth_method_name,
         auth_data: login.auth_data,
+        // Apache Pulsar then deduplicates replicated entries by their source position. Other producers are not affected.
+        feature_flags: Some(api::FeatureFlags {
+            supports_repl_dedup_by_lid_and_eid: Some(true),
+            ..Default::default()
+        }),
         ..Default::default()
     }));
     let written = vectored::write_all(&mut writer, &mut output.slices()).await;
@@ -96,7 +101,7 @@ async fn connect<'a>(
 fn login(peers: &PeerClient) -> Result<api::AuthData, ClientError> {
     let unreadable =
         |error| TopicError::NotAllowed(format!("cannot read this broker's credentials: {error}"));
-    let credentials = peers.credentials.read().map_err(unreadable)?;
+    let credentials = peers.credentials().map_err(unreadable)?;
     let (method, data) = credentials.method();
     Ok(api::AuthData { auth_method_name: Some(method.into()), auth_data: Some(Bytes::copy_from_slice(data)) })
 }
@@ -142,6 +147,19 @@ async fn read(
             Command::Success(api::CommandSuccess { request_id, .. })
             | Command::ProducerSuccess(api::CommandProducerSuccess { request_id, .. }) => {
                 connection.on_response(request_id, Ok(command));
+            }
+            Command::LookupTopicResponse(api::CommandLookupTopicResponse { request_id, .. })
+            | Command::PartitionMetadataResponse(api::CommandPartitionedTopicMetadataResponse {
+                request_id,
+                ..
+            })
+            | Command::GetOrCreateSchemaResponse(api::CommandGetOrCreateSchemaResponse {
+                request_id, ..
+            }) => {
+                connection.on_response(request_id, Ok(command));
+            }
+            Command::GetSchemaResponse(ref response) => {
+                connection.on_response(response.request_id, Ok(command))
             }
             Command::Error(error) => {
                 connection.on_response(error.request_id, Err(wire::request_error(error)))

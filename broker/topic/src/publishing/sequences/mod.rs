@@ -208,12 +208,21 @@ impl Sequences {
         }
     }
 
+    /// Forgets the producers that have nothing in flight. Returns whether any source cluster is known.
+    pub(super) fn keep_only_clusters(&mut self) -> bool {
+        self.senders.retain(|_, sender| sender.in_flight > 0 || sender.pushed.is_cluster());
+        self.senders.values().any(|sender| sender.pushed.is_cluster())
+    }
+
     /// Evicts disconnected producers that have been idle for too long, and then the longest idle ones beyond
     /// the limit.
     pub(super) fn evict_idle(&mut self, now_ms: u64, is_connected: impl Fn(&Name) -> bool) {
         let is_idle = |name: &Name, sender: &Sender| sender.in_flight == 0 && !is_connected(name);
         self.senders.retain(|name, sender| {
-            now_ms.saturating_sub(sender.active_ms) < FORGET_AFTER_MS || !is_idle(name, sender)
+            // A link can be down for days, and then resends the entries whose receipts it has missed.
+            now_ms.saturating_sub(sender.active_ms) < FORGET_AFTER_MS
+                || !is_idle(name, sender)
+                || sender.pushed.is_cluster()
         });
         let Some(excess) = self.senders.len().checked_sub(PRODUCERS_MAX).filter(|excess| *excess > 0) else {
             return;

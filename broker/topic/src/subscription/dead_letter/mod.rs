@@ -25,6 +25,7 @@ pub(super) use queue::DeadLetterQueue;
 
 use super::Context;
 use super::state::Subscription;
+use crate::replication::is_replicator;
 use crate::request::Name;
 use crate::transactions::Coordinators;
 
@@ -39,6 +40,12 @@ pub trait StoreElsewhere: Send + Sync + 'static {
     /// because [`TopicEnv`](crate::TopicEnv) is released and cannot get another field.
     #[doc(hidden)]
     fn coordinators(&self) -> Option<&dyn Coordinators> {
+        None
+    }
+
+    /// Returns the broker's replicators. Without them, topics are not replicated.
+    #[doc(hidden)]
+    fn replicators(&self) -> Option<&dyn crate::replication::Replicators> {
         None
     }
 
@@ -102,7 +109,8 @@ impl Subscription {
             return Verdict::DeadLettered;
         }
         let redeliveries = self.dispatcher.redeliveries(position);
-        if redeliveries == 0 || self.read_compacted || self.durability.is_none() {
+        if redeliveries == 0 || is_replicator(&self.name) || self.read_compacted || self.durability.is_none()
+        {
             return Verdict::Deliver;
         }
         let limit = cx.topic.policies.dead_letters.of(&cx.topic.name, &self.name);

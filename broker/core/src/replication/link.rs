@@ -1,0 +1,448 @@
+//! Replicates one topic to one cluster: sends the topic's own entries, and acts on the markers that came from there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_topic::replication::{self, LinkStatus, PREFIX, SOURCE_LEDGERS_KEPT, SOURCE_POSITION};
+use magnetar_broker_topic::{
+    Acked, Acks, Delivery, Handle, InitialPosition, StartPosition, SubscriptionType, Timer, TopicError,
+    check_subscription_name, is_internal_cursor,
+};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto::ids::{LedgerId, Position};
+use magnetar_proto::pulsar::api::{CommandSend, KeyValue, MessageMetadata};
+use magnetar_proto::pulsar::entry;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{Notify, watch};
+
+use super::Shared;
+use super::markers::Marker;
+use super::remote::Remote;
+use super::window::Window;
+use crate::client::{Consumer, ConsumerOptions, ForeignProducer};
+use crate::service::BrokerService;
+
+/// The delay before a failed link starts again. It doubles with each failure.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
+/// Time for which a link waits for the remote cluster, and after which a link without work disconnects.
+const PATIENCE: Duration = Duration::from_secs(30);
+const SCHEMAS_MAX: usize = 1_000;
+const PERMITS: u32 = 10_000;
+/// Memory that an entry without a receipt takes in addition to its bytes.
+const ENTRY_COST_BYTES: usize = 128;
+/// Maximum size of metadata that is decoded. Decoding can take twenty times the size in memory.
+const METADATA_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of characters of a reason, which may quote the remote cluster.
+const REASON_CHARS_MAX: usize = 500;
+
+static STALLS: FailureLog = FailureLog::new("replicate topics to other clusters");
+
+/// The reason why a link must start again.
+pub(super) struct Stall(String);
+
+pub(super) fn stall(reason: impl Display) -> Stall {
+    Stall(
+        reason
+            .to_string()
+            .chars()
+            .filter(|character| !character.is_control())
+            .take(REASON_CHARS_MAX)
+            .collect(),
+    )
+}
+
+impl<E: std::error::Error> From<E> for Stall {
+    fn from(error: E) -> Self {
+        stall(error)
+    }
+}
+
+struct Link {
+    service: Arc<BrokerService>,
+    name: TopicName,
+    topic: Handle,
+    shared: Arc<Shared>,
+    cluster: String,
+    work: watch::Receiver<()>,
+    /// The ledgers from which entries were sent since the subscription was last known to be durable.
+    ledgers: BTreeSet<LedgerId>,
+    /// The last request that the link has tried to answer. A second attempt could hold up the updates behind it.
+    answered: Option<Position>,
+}
+
+/// The state of a link from one start to its next failure or pause.
+struct Session {
+    consumer: Consumer,
+    flight: Arc<Flight>,
+    outlet: Option<Outlet>,
+}
+
+/// The window is shared with the connection's task, so that a receipt frees memory although the link is waiting for some.
+#[derive(Default)]
+struct Flight {
+    window: Mutex<Window>,
+    changed: Notify,
+}
+
+struct Outlet {
+    producer: ForeignProducer,
+    /// The remote version of each local schema version that was sent.
+    schemas: BTreeMap<Bytes, Option<Bytes>>,
+    /// The producer's connection lives as long as its cluster's client.
+    _remote: Arc<Remote>,
+}
+
+/// Runs until it is aborted.
+pub(super) async fn run(
+    service: Arc<BrokerService>,
+    name: TopicName,
+    topic: Handle,
+    shared: Arc<Shared>,
+    cluster: String,
+) {
+    let work = shared.work.subscribe();
+    let mut link =
+        Link { service, name, topic, shared, cluster, work, ledgers: BTreeSet::new(), answered: None };
+    let mut delay = RETRY_DELAY_MIN;
+    loop {
+        let mut session = None;
+        let outcome = Box::pin(link.serve(&mut session)).await;
+        link.report(|status| status.connection = None);
+        let Err(Stall(reason)) = outcome else {
+            drop(session);
+            delay = RETRY_DELAY_MIN;
+            drop(link.work.changed().await);
+            continue;
+        };
+        let had_worked = session.as_mut().is_some_and(|session| {
+            session.outlet = None;
+            session.flight.window.lock().receipts() > 0
+        });
+        // A move of the remote topic ends a working link, which is no stall unless the next attempt fails too.
+        if had_worked {
+            delay = RETRY_DELAY_MIN;
+        } else {
+            if delay == RETRY_DELAY_MAX {
+                STALLS.failed(
+                    link.service.clock.now(),
+                    link.name.as_str(),
+                    &format!("cluster {}: {reason}", link.cluster),
+                );
+            }
+            link.report(|status| status.failure = Some(reason));
+        }
+        if link.shared.snapshots.lock().on_failure() {
+            link.shared.needs_ticks.notify_one();
+        }
+        // The consumer stays meanwhile, so that the topic is not unloaded.
+        link.service.clock.sleep(delay).await;
+        delay = RETRY_DELAY_MAX.min(2 * delay);
+    }
+}
+
+fn cumulative(position: Position) -> Acks {
+    Acks { cumulative: true, entries: vec![Acked { position, remaining: Vec::new(), batch_size: None }] }
+}
+
+impl Session {
+    /// Acknowledges what the remote topic has stored. Fails if it has refused anything.
+    fn settle(&self) -> Result<(), Stall> {
+        let mut window = self.flight.window.lock();
+        window
+            .take_confirmed()
+            .into_iter()
+            .for_each(|position| self.consumer.acknowledge_unconfirmed(cumulative(position)));
+        window.failure().map_or(Ok(()), |reason| Err(stall(reason)))
+    }
+}
+
+impl Link {
+    fn report(&self, change: impl FnOnce(&mut LinkStatus)) {
+        if let Some(status) = self.shared.statuses.lock().get_mut(&self.cluster) {
+            change(status);
+        }
+    }
+
+    fn subscription(&self) -> String {
+        format!("{PREFIX}{}", self.cluster)
+    }
+
+    async fn in_time<T>(&self, work: impl Future<Output = Result<T, Stall>>) -> Result<T, Stall> {
+        tokio::select! {
+            biased;
+            done = work => done,
+            () = async { self.service.clock.sleep(PATIENCE).await } => Err(stall("the remote cluster does not respond")),
+        }
+    }
+
+    /// Returns when the link has had no work for a while.
+    async fn serve(&mut self, session: &mut Option<Session>) -> Result<(), Stall> {
+        let options = ConsumerOptions {
+            subscription: self.subscription(),
+            consumer_name: Some("replicator".into()),
+            kind: SubscriptionType::Exclusive,
+            initial_position: InitialPosition::Earliest,
+            is_durable: true,
+            start: None,
+        };
+        let consumer = Consumer::attach(&self.service, &self.name, self.topic.clone(), options).await?;
+        let session = session.insert(Session { consumer, flight: Arc::default(), outlet: None });
+        session.consumer.grant(PERMITS);
+        self.work.mark_changed();
+        let (mut timer, mut receipts, mut is_busy) = (Timer::new(self.service.clock.clone()), 0, false);
+        timer.set(Some(self.service.clock.now() + PATIENCE));
+        loop {
+            session.settle()?;
+            // One topic must leave room for the others on its connection.
+            let room =
+                session.outlet.as_ref().map_or(usize::MAX, |outlet| outlet.producer.budget().limit() / 4 * 3);
+            let has_room = session.flight.window.lock().bytes() < room;
+            tokio::select! {
+                biased;
+                () = session.flight.changed.notified() => {
+                    if session.flight.window.lock().failure().is_none() {
+                        self.report(|status| status.failure = None);
+                    }
+                }
+                () = timer.expired() => {
+                    let window = session.flight.window.lock();
+                    let has_receipts = std::mem::replace(&mut receipts, window.receipts()) != receipts;
+                    match (std::mem::take(&mut is_busy) || has_receipts, window.is_empty()) {
+                        (true, _) => timer.set(Some(self.service.clock.now() + PATIENCE)),
+                        (false, false) => return Err(stall("the remote topic sends no receipts; it may be terminated or over a limit")),
+                        (false, true) => break,
+                    }
+                }
+                _ = self.work.changed() => {
+                    let markers = self.shared.snapshots.lock().take(&self.cluster);
+                    for marker in markers {
+                        is_busy = true;
+                        self.send_marker(session, &marker, None).await?;
+                    }
+                }
+                delivery = session.consumer.receive(), if has_room => {
+                    is_busy = true;
+                    self.handle(session, delivery?).await?;
+                }
+            }
+        }
+        self.report(|status| status.failure = None);
+        Ok(())
+    }
+
+    async fn handle(
+        &mut self,
+        session: &mut Session,
+        Delivery { position, bytes, .. }: Delivery,
+    ) -> Result<(), Stall> {
+        let parts = entry::split(&bytes).ok().filter(|parts| parts.metadata.len() <= METADATA_BYTES_MAX);
+        let parts =
+            parts.and_then(|parts| Some((MessageMetadata::decode(parts.metadata).ok()?, parts.payload)));
+        let (metadata, payload) =
+            parts.ok_or_else(|| stall(format_args!("the entry {position} cannot be decoded")))?;
+        session.consumer.grant(metadata.num_messages_in_batch().max(1).cast_unsigned());
+        self.report(|status| status.reached_ms = Some(metadata.publish_time));
+        if let Some(kind) = metadata.marker_type {
+            let is_from_remote = metadata.replicated_from.as_ref() == Some(&self.cluster);
+            if let Some(marker) = Some(payload)
+                .filter(|payload| is_from_remote && payload.len() <= METADATA_BYTES_MAX)
+                .and_then(|payload| Marker::decode(kind, payload))
+            {
+                Box::pin(self.on_marker(session, marker, position)).await?;
+            }
+        } else {
+            if self.shared.snapshots.lock().on_message() {
+                self.shared.needs_ticks.notify_one();
+            }
+            if metadata.replicated_from.is_none()
+                && (metadata.replicate_to.is_empty() || metadata.replicate_to.contains(&self.cluster))
+            {
+                self.bound_repeats(session, position.ledger_id).await?;
+                return self.send(session, metadata, &payload, Some(position)).await;
+            }
+        }
+        session.flight.window.lock().pass(position);
+        Ok(())
+    }
+
+    /// Keeps the entries that a crash would make the link repeat within the ledgers that the remote topic remembers.
+    async fn bound_repeats(&mut self, session: &mut Session, ledger: LedgerId) -> Result<(), Stall> {
+        if self.ledgers.len() >= SOURCE_LEDGERS_KEPT && !self.ledgers.contains(&ledger) {
+            while !session.flight.window.lock().is_empty() {
+                self.in_time(session.flight.changed.notified().map(Ok)).await?;
+            }
+            session.settle()?;
+            self.topic
+                .acknowledge_for(&self.subscription(), Acks { cumulative: false, entries: Vec::new() })
+                .await?;
+            self.ledgers.clear();
+        }
+        self.ledgers.insert(ledger);
+        Ok(())
+    }
+
+    async fn on_marker(
+        &mut self,
+        session: &mut Session,
+        marker: Marker,
+        stored_at: Position,
+    ) -> Result<(), Stall> {
+        match marker {
+            Marker::Request { id } if self.answered < Some(stored_at) => {
+                self.answered = Some(stored_at);
+                self.send_marker(session, &Marker::Response { id, position: stored_at }, Some(stored_at))
+                    .await?;
+            }
+            Marker::Request { .. } => {}
+            Marker::Response { id, position } => {
+                if self.shared.snapshots.lock().on_response(&self.cluster, &id, position, stored_at) {
+                    self.shared.work.send_replace(());
+                }
+            }
+            Marker::Update { subscription, places } => {
+                // A position behind the marker itself was never given out by this topic.
+                if let Some(position) =
+                    places.get(&self.service.config.cluster).filter(|position| **position < stored_at)
+                {
+                    self.move_subscription(&subscription, *position).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn move_subscription(&self, name: &str, position: Position) -> Result<(), Stall> {
+        if is_internal_cursor(name)
+            || replication::is_replicator(name)
+            || check_subscription_name(name).is_err()
+        {
+            return Ok(());
+        }
+        let moved = async {
+            match self.topic.copy_subscription(name, StartPosition::Earliest, BTreeMap::new()).await {
+                Ok(()) | Err(TopicError::Exists(_)) => self.topic.replicated(name, Some(true)).await?,
+                Err(error) => return Err(error),
+            };
+            self.shared.snapshots.lock().on_moved(name, position);
+            self.topic.acknowledge_for(name, cumulative(position)).await
+        };
+        match moved.await {
+            // A limit on subscriptions must not hold up the messages.
+            Err(TopicError::NotAllowed(reason)) => {
+                tracing::debug!(topic = %self.name, subscription = name, reason, "could not move a replicated subscription");
+                Ok(())
+            }
+            outcome => Ok(outcome?),
+        }
+    }
+
+    async fn send_marker(
+        &self,
+        session: &mut Session,
+        marker: &Marker,
+        position: Option<Position>,
+    ) -> Result<(), Stall> {
+        let (kind, payload) = marker.encode(&self.service.config.cluster);
+        let metadata = MessageMetadata {
+            producer_name: "pulsar.marker".into(),
+            publish_time: self.service.clock.unix_ms(),
+            marker_type: Some(kind),
+            replicate_to: vec![self.cluster.clone()],
+            ..Default::default()
+        };
+        self.send(session, metadata, &payload, position).await
+    }
+
+    async fn send(
+        &self,
+        session: &mut Session,
+        mut metadata: MessageMetadata,
+        payload: &[u8],
+        position: Option<Position>,
+    ) -> Result<(), Stall> {
+        let outlet = match &mut session.outlet {
+            Some(outlet) => outlet,
+            empty => empty.insert(self.in_time(Box::pin(self.connect(&session.flight))).await?),
+        };
+        if let Some(local) =
+            metadata.schema_version.take().filter(|version| version.len() == size_of::<u64>())
+        {
+            if !outlet.schemas.contains_key(&local) {
+                // A producer can put any number of invented versions into its messages.
+                if outlet.schemas.len() >= SCHEMAS_MAX {
+                    outlet.schemas.clear();
+                }
+                let remote = self.in_time(Box::pin(self.register_schema(&outlet.producer, &local))).await?;
+                outlet.schemas.insert(local.clone(), remote);
+            }
+            metadata.schema_version.clone_from(&outlet.schemas[&local]);
+        }
+        let source = position.map_or("0:0".to_owned(), |at| format!("{}:{}", at.ledger_id.0, at.entry_id.0));
+        metadata.properties.retain(|property| property.key != SOURCE_POSITION);
+        metadata.properties.push(KeyValue { key: SOURCE_POSITION.into(), value: source });
+        metadata.replicated_from = Some(self.service.config.cluster.clone());
+        (metadata.txnid_most_bits, metadata.txnid_least_bits) = (None, None);
+        // A topic deduplicates only the entries that name a producer.
+        if metadata.producer_name.is_empty() {
+            metadata.producer_name = self.subscription();
+        }
+        let command = CommandSend {
+            sequence_id: metadata.sequence_id,
+            num_messages: metadata.num_messages_in_batch,
+            is_chunk: metadata.chunk_id.map(|_| true),
+            marker: metadata.marker_type.map(|_| true),
+            ..Default::default()
+        };
+        let entry = entry::build(&metadata, payload);
+        outlet.producer.check_size(&entry)?;
+        let (cost, budget) = (entry.len() + ENTRY_COST_BYTES, outlet.producer.budget());
+        let ticket = Arc::new(self.in_time(budget.acquire(cost).map(Ok)).await?);
+        let mut window = session.flight.window.lock();
+        if let Some(reason) = window.failure() {
+            return Err(stall(reason));
+        }
+        window.push(position, cost, Arc::clone(&ticket));
+        drop(window);
+        outlet.producer.send(command, entry, ticket);
+        Ok(())
+    }
+
+    async fn connect(&self, flight: &Arc<Flight>) -> Result<Outlet, Stall> {
+        let (service, flight) = (&self.service, Arc::clone(flight));
+        let remote = service.replication.remotes.get(service, &self.cluster).await?;
+        remote.prepare(service, &self.name).await?;
+        let listener = move |event| {
+            flight.window.lock().on_event(event);
+            flight.changed.notify_one();
+        };
+        let name = format!("{PREFIX}{}-->{}", service.config.cluster, self.cluster);
+        // The remote topic checks each entry by itself, if it requires encryption.
+        let producer = remote.brokers.open_producer(&self.name, name, true, listener).await?;
+        // A former owner would repeat entries that the remote topic no longer remembers.
+        if !service.ownership.is_owned(&self.name) {
+            return Err(stall("this broker no longer owns the topic"));
+        }
+        self.report(|status| {
+            status.connection = Some((producer.address().to_owned(), service.clock.unix_ms()))
+        });
+        Ok(Outlet { producer, schemas: BTreeMap::new(), _remote: remote })
+    }
+
+    /// Returns the remote version of a local schema. A version that this topic does not know is left out.
+    async fn register_schema(
+        &self,
+        producer: &ForeignProducer,
+        local: &[u8],
+    ) -> Result<Option<Bytes>, Stall> {
+        let Ok(version) = local.try_into().map(u64::from_be_bytes) else { return Ok(None) };
+        let Some(record) = self.service.schemas.version(&self.name, version).await? else { return Ok(None) };
+        Ok(producer.schema_version(record.schema).await?)
+    }
+}

@@ -1,0 +1,165 @@
+//! Turns the record of another cluster into a client for it, and creates the remote counterpart of a topic.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Method;
+use magnetar_common::identity::{Credentials, CredentialsFrom};
+use magnetar_common::net::tls::{TlsClient, TlsClientConfig, TlsIdentity, system_authorities};
+use magnetar_common::topic_name::TopicName;
+use serde_json::Value;
+use tokio::sync::Mutex;
+
+use super::link::{Stall, stall};
+use crate::client::ForeignCluster;
+use crate::namespace::ClusterData;
+use crate::service::BrokerService;
+use crate::service::peers::{PeerClient, topic_path};
+
+/// Time after which a change of a cluster's record takes effect for new connections.
+const RECORD_AGE_MAX: Duration = Duration::from_secs(2);
+/// The publish budget divided by this number is what one connection to another cluster has in flight.
+const BUDGET_DIVISOR: usize = 16;
+const EXISTS: u16 = 409;
+
+/// The clients by the names of their clusters, each with the time at which its record was read.
+#[derive(Default)]
+pub(super) struct Remotes(Mutex<HashMap<String, (Arc<Remote>, Duration)>>);
+
+pub(super) struct Remote {
+    record: ClusterData,
+    pub(super) brokers: ForeignCluster,
+}
+
+impl Remotes {
+    pub(super) async fn get(&self, service: &BrokerService, cluster: &str) -> Result<Arc<Remote>, Stall> {
+        // The lock lets the links of many topics share one read.
+        let mut known = self.0.lock().await;
+        let last = match known.get(cluster) {
+            Some((remote, read_at)) if service.clock.now() < *read_at + RECORD_AGE_MAX => {
+                return Ok(Arc::clone(remote));
+            }
+            last => last.map(|(remote, _)| Arc::clone(remote)),
+        };
+        let remote = match (service.store.cluster(cluster).await, last) {
+            (Ok(None), _) => {
+                known.remove(cluster);
+                return Err(stall("the cluster is not registered; use `magnetar admin clusters create`"));
+            }
+            (Ok(Some(record)), Some(last)) if last.record == record => last,
+            (Ok(Some(record)), _) => Arc::new(Remote::new(service, record)?),
+            (Err(error), last) => last.ok_or(error)?,
+        };
+        known.insert(cluster.to_owned(), (Arc::clone(&remote), service.clock.now()));
+        Ok(remote)
+    }
+}
+
+fn text<'a>(record: &'a ClusterData, name: &str) -> Option<&'a str> {
+    record.others.get(name).and_then(Value::as_str).filter(|text| !text.is_empty())
+}
+
+fn uses_tls(record: &ClusterData) -> bool {
+    record.others.get("brokerClientTlsEnabled") == Some(&Value::Bool(true))
+}
+
+/// Reads `authenticationParameters` as Pulsar's token plugin does. Without any, the client certificate counts.
+fn credentials(record: &ClusterData, has_certificate: bool) -> (CredentialsFrom, Option<Credentials>) {
+    match text(record, "authenticationParameters") {
+        None if has_certificate => (CredentialsFrom::Certificate, None),
+        None => (CredentialsFrom::Nowhere, None),
+        Some(given) => match given.strip_prefix("file:") {
+            Some(path) => (CredentialsFrom::TokenFile(path.strip_prefix("//").unwrap_or(path).into()), None),
+            None => (
+                CredentialsFrom::Nowhere,
+                Some(Credentials::Token(given.strip_prefix("token:").unwrap_or(given).into())),
+            ),
+        },
+    }
+}
+
+impl Remote {
+    fn new(service: &BrokerService, record: ClusterData) -> Result<Remote, Stall> {
+        if text(&record, "authenticationPlugin").is_some_and(|plugin| !plugin.ends_with("Token")) {
+            return Err(stall(
+                "the cluster's record names an unsupported authentication plugin; use a token or a client certificate",
+            ));
+        }
+        let path = |name| text(&record, name).map(PathBuf::from);
+        let identity = path("brokerClientCertificateFilePath").zip(path("brokerClientKeyFilePath"));
+        let (source, fixed) = credentials(&record, identity.is_some());
+        let (tls, url) = if uses_tls(&record) {
+            let ca = path("brokerClientTrustCertsFilePath").or_else(system_authorities);
+            let ca = ca.ok_or_else(|| stall("the cluster's record names no file of trusted certificates"))?;
+            let identity = identity.map(|(certificate, key)| TlsIdentity { certificate, key });
+            (Some(TlsClient::load(TlsClientConfig { ca, identity })?), &record.broker_service_url_tls)
+        } else {
+            (None, &record.broker_service_url)
+        };
+        let url =
+            url.as_deref().ok_or_else(|| stall("the cluster's record has no service URL of its brokers"))?;
+        let peers = PeerClient::new(service.environment.clone(), tls, source).with_credentials(fixed);
+        let listener = text(&record, "listenerName").map(str::to_owned);
+        let brokers =
+            ForeignCluster::new(peers, url, listener, service.config.publish_buffer_bytes / BUDGET_DIVISOR);
+        Ok(Remote { record, brokers })
+    }
+
+    /// Makes sure that the remote cluster has the topic, or the partitioned topic with this partition.
+    pub(super) async fn prepare(&self, service: &BrokerService, topic: &TopicName) -> Result<(), Stall> {
+        let whole = topic.without_partition();
+        let here = service
+            .store
+            .partitions(&whole)
+            .await?
+            .map(|record| record.partitions)
+            .filter(|_| topic.partition().is_some());
+        let there = self.brokers.partitions(if here.is_some() { &whole } else { topic }).await?;
+        match (here, there) {
+            (None, Some(0)) => Ok(()),
+            (None, Some(_)) => Err(stall("the remote topic is partitioned, and this one is not")),
+            (None, None) => {
+                // Without the permission to create it, the producer can still auto-create the topic.
+                drop(self.call(Method::PUT, topic_path(topic), String::new()).await);
+                Ok(())
+            }
+            (Some(_), Some(there)) if topic.partition() < Some(there) => Ok(()),
+            (Some(here), None | Some(0)) => {
+                let path = format!("{}/partitions?createLocalTopicOnly=true", topic_path(&whole));
+                self.call(Method::PUT, path, here.to_string()).await?;
+                let is_created = self.brokers.partitions(&whole).await? > topic.partition();
+                is_created
+                    .then_some(())
+                    .ok_or_else(|| stall("this topic is partitioned, and the remote one is not"))
+            }
+            (Some(here), Some(_)) => {
+                let path = format!("{}/partitions?updateLocalTopicOnly=true&force=false", topic_path(&whole));
+                self.call(Method::POST, path, here.to_string()).await
+            }
+        }
+    }
+
+    /// A conflict counts as success, because the link of another partition may have been faster.
+    async fn call(&self, method: Method, path: String, body: String) -> Result<(), Stall> {
+        let failed = |reason: &dyn std::fmt::Display| {
+            stall(format_args!("could not create the remote topic or its partitions: {reason}"))
+        };
+        let base =
+            if uses_tls(&self.record) { &self.record.service_url_tls } else { &self.record.service_url };
+        let base = base.as_deref().and_then(|urls| urls.split(',').next());
+        let url = format!(
+            "{}{path}",
+            base.ok_or_else(|| failed(&"the cluster's record has no URL of its REST API"))?
+                .trim_end_matches('/')
+        );
+        let answer =
+            self.brokers.peers.call_url(url, method, body.into()).await.map_err(|error| failed(&error))?;
+        if answer.is_success() || answer.status == EXISTS {
+            Ok(())
+        } else {
+            Err(failed(&String::from_utf8_lossy(&answer.body)))
+        }
+    }
+}

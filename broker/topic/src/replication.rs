@@ -1,0 +1,216 @@
+//! Keeps a subscription for each cluster to which the topic is replicated, and tells the broker when one has work.
+//!
+//! A replicator's subscription is an ordinary one, so its backlog is retained, limited, counted and backed up like any
+//! other. The broker consumes it. This module must never connect to another cluster.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use futures::FutureExt;
+use magnetar_proto::ids::Position;
+use serde_json::json;
+
+use crate::actor::Topic;
+use crate::base::Base;
+use crate::request::{Name, StartPosition};
+use crate::timestamp::iso8601;
+use crate::{Handle, TopicError, TopicStats, Why};
+
+/// The prefix of a replicator's subscription and of its producer, as in Pulsar.
+pub const PREFIX: &str = "pulsar.repl.";
+/// The property that marks a replicator's subscription. Another subscription with such a name is never deleted.
+pub const OWN_PROPERTY: &str = "magnetar.replicator";
+/// The property of a subscription whose position is replicated.
+pub(crate) const REPLICATED_PROPERTY: &str = "pulsar.replicated.subscription";
+/// The message property, with the value `ledger:entry`, that a replicator appends to each entry that it sends.
+pub const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
+/// Number of a source's latest ledgers whose entries a topic recognizes as duplicates.
+pub const SOURCE_LEDGERS_KEPT: usize = 2;
+/// The types of the markers with which clusters exchange the positions of subscriptions.
+pub const MARKERS: RangeInclusive<i32> = 10..=13;
+
+/// Returns whether a subscription or a producer has the name of a replicator.
+pub fn is_replicator(name: &str) -> bool {
+    name.starts_with(PREFIX)
+}
+
+/// The broker's replicators. No method may block.
+pub trait Replicators {
+    /// Returns the name of this broker's cluster.
+    fn cluster(&self) -> String;
+
+    /// Reports that a replicator of the topic has a backlog and no consumer, or that [`Handle::replication`] has changed.
+    fn wake(&self, topic: &str);
+
+    fn status(&self, topic: &str, cluster: &str) -> LinkStatus;
+}
+
+/// The state of the link that replicates one topic to one cluster.
+#[derive(Clone, Debug, Default)]
+pub struct LinkStatus {
+    /// The remote broker's address, and the time of the connection in ms since 1970.
+    pub connection: Option<(String, u64)>,
+    /// The reason why the last attempt failed, unless the link has made progress since.
+    pub failure: Option<String>,
+    /// The publish time of the entry that the link has read last.
+    pub reached_ms: Option<u64>,
+}
+
+/// What the broker must replicate of a topic.
+#[derive(Debug, Default)]
+pub struct Replication {
+    pub clusters: Vec<String>,
+    /// The replicated subscriptions, each with its first unacknowledged position.
+    pub subscriptions: Vec<(String, Position)>,
+}
+
+impl Handle {
+    #[doc(hidden)]
+    pub async fn replication(&self) -> Result<Replication, TopicError> {
+        self.run_sync(|topic| {
+            let clusters =
+                topic.base.replicators.iter().map(|name| name[PREFIX.len()..].to_owned()).collect();
+            let marked = topic.subscriptions.with_property(REPLICATED_PROPERTY, topic.base.log.ledgers());
+            Ok(Replication {
+                clusters,
+                subscriptions: marked.map(|(name, first)| (name.to_string(), first)).collect(),
+            })
+        })
+        .await
+    }
+
+    /// Returns whether a subscription's position is replicated, after changing that durably if `wanted` is given.
+    #[doc(hidden)]
+    pub async fn replicated(&self, subscription: &str, wanted: Option<bool>) -> Result<bool, TopicError> {
+        let name = subscription.to_owned();
+        self.run(move |topic| {
+            async move {
+                let mut properties = topic.subscriptions.properties(&name, None, &mut topic.base).await?;
+                let was_replicated = properties.remove(REPLICATED_PROPERTY).is_some();
+                let Some(wanted) = wanted.filter(|wanted| *wanted != was_replicated) else {
+                    return Ok(was_replicated);
+                };
+                if is_replicator(&name) {
+                    return Err(TopicError::NotAllowed(
+                        "a replicator's own subscription cannot be replicated".into(),
+                    ));
+                }
+                properties.extend(wanted.then(|| (REPLICATED_PROPERTY.to_owned(), "1".to_owned())));
+                topic.subscriptions.properties(&name, Some(properties), &mut topic.base).await?;
+                topic.base.due.replication |= !topic.base.replicators.is_empty();
+                Ok(wanted)
+            }
+            .boxed()
+        })
+        .await
+    }
+}
+
+impl Base {
+    /// Derives the names of the replicators' subscriptions from the policies.
+    pub(crate) fn plan_replicators(&mut self) {
+        let Some(own) = self.env.elsewhere.replicators().map(Replicators::cluster) else { return };
+        let names =
+            self.policies.remote_clusters(&own).map(|cluster| Name::from(format!("{PREFIX}{cluster}")));
+        let names = Box::from_iter(names);
+        self.due.replication |= names != self.replicators;
+        self.replicators = names;
+    }
+
+    fn link(&self, subscription: &str) -> Option<LinkStatus> {
+        let name = self.replicators.iter().find(|name| ***name == *subscription)?;
+        Some(self.env.elsewhere.replicators()?.status(&self.name, &name[PREFIX.len()..]))
+    }
+
+    /// Completes the diagnosis of a replicator's subscription with the state of its link.
+    pub(crate) fn explain_link(&self, subscription: &str, mut why: Why) -> Why {
+        let Some(link) = self.link(subscription) else { return why };
+        let cluster = &subscription[PREFIX.len()..];
+        if let Some(failure) = &link.failure {
+            (why.flowing, why.because) =
+                (false, format!("replication to cluster {cluster} has stalled: {failure}"));
+        } else if why.evidence["backlogEntries"] == 0 {
+            (why.flowing, why.because) = (true, format!("cluster {cluster} has every message"));
+        }
+        why.evidence["remoteBroker"] = json!(link.connection.map(|(address, _)| address));
+        why
+    }
+
+    /// Adds the replicators to statistics that have the subscriptions and the publishers already.
+    pub(crate) fn describe_links(&self, stats: &mut TopicStats) {
+        for name in &self.replicators {
+            let Some((link, own)) = self.link(name).zip(stats.subscriptions.get(&**name)) else { continue };
+            let inbound = format!("{name}-->");
+            let inbound =
+                stats.publishers.iter().find(|publisher| publisher.producer_name.starts_with(&inbound));
+            let behind_ms = link
+                .reached_ms
+                .filter(|_| own.msg_backlog > 0)
+                .map_or(0, |at| self.now_ms().saturating_sub(at));
+            let described = json!({
+                "connected": link.failure.is_none(),
+                "stalledBecause": link.failure,
+                "replicationBacklog": own.msg_backlog,
+                "replicationDelayInSeconds": behind_ms / 1_000,
+                "msgRateOut": own.msg_rate_out,
+                "msgThroughputOut": own.msg_throughput_out,
+                "msgOutCount": own.msg_out_counter,
+                "bytesOutCount": own.bytes_out_counter,
+                "msgRateExpired": own.msg_rate_expired,
+                "msgExpiredCount": own.total_msg_expired,
+                "msgRateIn": inbound.map_or(0.0, |publisher| publisher.msg_rate_in),
+                "msgThroughputIn": inbound.map_or(0.0, |publisher| publisher.msg_throughput_in),
+                "inboundConnection": inbound.map(|publisher| &publisher.address),
+                "inboundConnectedSince": inbound.map(|publisher| &publisher.connected_since),
+                "outboundConnection": link.connection.as_ref().map(|(address, _)| address),
+                "outboundConnectedSince": link.connection.as_ref().map(|(_, since_ms)| iso8601(*since_ms)),
+            });
+            stats.replication.insert(name[PREFIX.len()..].to_owned(), described);
+        }
+    }
+}
+
+impl Topic {
+    /// Returns whether [`Self::tend_replicators`] has work. This is cheap for a topic that is not replicated.
+    pub(super) fn needs_replicators(&self) -> bool {
+        let list = self.base.log.ledgers();
+        self.base.due.replication
+            || self.base.replicators.iter().any(|name| self.subscriptions.is_unserved(name, list))
+    }
+
+    /// Creates and deletes the replicators' subscriptions, and wakes the broker. It must run before the log is trimmed.
+    pub(super) async fn tend_replicators(&mut self) -> Result<(), TopicError> {
+        self.base.due.replication = false;
+        let wanted = self.base.replicators.clone();
+        let own = self
+            .subscriptions
+            .with_property(OWN_PROPERTY, self.base.log.ledgers())
+            .map(|(name, _)| name.clone());
+        for name in Vec::from_iter(own.filter(|name| is_replicator(name) && !wanted.contains(name))) {
+            self.subscriptions.delete(&name, &mut self.base).await?;
+        }
+        for name in &wanted {
+            if !self.subscriptions.contains(name) {
+                self.subscriptions
+                    .create(name, &StartPosition::Earliest, own_properties(), &mut self.base)
+                    .await?;
+            } else if self.subscriptions.properties(name, None, &mut self.base).await? != own_properties() {
+                // An operator has created the subscription, to choose where replication starts.
+                self.subscriptions.properties(name, Some(own_properties()), &mut self.base).await?;
+            }
+        }
+        self.base.env.elsewhere.replicators().into_iter().for_each(|broker| broker.wake(&self.base.name));
+        Ok(())
+    }
+
+    /// Runs [`Self::tend_replicators`] after a load, if the topic is or was replicated.
+    pub(super) async fn recover_replicators(&mut self) -> Result<(), TopicError> {
+        let was_replicated =
+            self.subscriptions.with_property(OWN_PROPERTY, self.base.log.ledgers()).next().is_some();
+        if self.base.due.replication || was_replicated { self.tend_replicators().await } else { Ok(()) }
+    }
+}
+
+fn own_properties() -> BTreeMap<String, String> {
+    BTreeMap::from([(OWN_PROPERTY.to_owned(), "1".to_owned())])
+}

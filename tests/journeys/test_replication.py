@@ -1,0 +1,277 @@
+"""Standalones that replicate to each other through relays that can be cut. MAGNETAR_CHAOS_ROUNDS asks for more faults."""
+
+import contextlib
+import itertools
+import json
+import os
+import queue
+import random
+import socket
+import threading
+import unittest
+
+import confluent_kafka as rdkafka
+import pulsar
+from stage import SOON, Stage, metric, receive, wait_for
+
+TOPIC = "shop/eu/t"
+
+
+class Relay:
+    """Forwards connections to a port. It can drop the responses, and close its connections."""
+
+    def __init__(self, port):
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.port, self.target = self.listener.getsockname()[1], port
+        self.sockets, self.is_down, self.is_mute = [], False, False
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                near = self.listener.accept()[0]
+                try:
+                    far = socket.create_connection(("127.0.0.1", self.target))
+                except OSError:
+                    near.close()
+                    continue
+                self.sockets += [near, far]
+                if self.is_down:
+                    self.cut()
+                for ends in ((near, far, False), (far, near, True)):
+                    threading.Thread(target=self.pump, args=ends, daemon=True).start()
+
+    def pump(self, source, sink, is_response):
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 16):
+                if not (is_response and self.is_mute):
+                    sink.sendall(data)
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+    def cut(self):
+        sockets, self.sockets = self.sockets, []
+        for end in sockets:
+            with contextlib.suppress(OSError):
+                end.shutdown(socket.SHUT_RDWR)
+            end.close()
+        self.is_mute = False
+
+    def close(self):
+        self.listener.shutdown(socket.SHUT_RDWR)
+        self.listener.close()
+        self.cut()
+
+
+class Site(Stage):
+    """A standalone that keeps its ports when it is started again. Other clusters reach it through `relay`."""
+
+    def __init__(self, name, flags=""):
+        super().__init__()
+        self.name, port = name, self.closed_port()
+        self.line = f"standalone --cluster {name} --bind 127.0.0.1 --broker-port {port} --http-port {self.closed_port()} {flags}"
+        self.relay = Relay(port)
+        self.callback(self.relay.close)
+
+    def start(self):
+        return self.connect(self.serve(self.line))
+
+    def restart(self):
+        self.process.kill()
+        self.process.wait()
+        self.process = self.serve(self.line)
+
+    def register(self, other, flags=""):
+        self.admin(f"clusters create {other.name} --url {other.http} --broker-url pulsar://127.0.0.1:{other.relay.port} {flags}")
+
+    def stored(self, topic=TOPIC):
+        done = self.attempt(f"client browse {topic} --output json")
+        return [json.loads(line)["payload"] for line in done.stdout.splitlines()]
+
+    def expect(self, values, topic=TOPIC):
+        wait_for(lambda: self.stored(topic) == values, lambda: (self.stored(topic)[-20:], (self.folder / "log").read_text()[-2000:]))
+
+    def why(self, cluster):
+        return json.loads(self.text(f"/admin/v2/persistent/{TOPIC}/subscription/pulsar.repl.{cluster}/why"))["because"]
+
+    def stalls(self, cluster, reason):
+        wait_for(lambda: reason in self.why(cluster), lambda: self.why(cluster))
+
+
+def numbered(prefix, count):
+    return [f"{prefix}{number}" for number in range(count)]
+
+
+class Replication(unittest.TestCase):
+    maxDiff = None
+
+    def sites(self, names="ab", flags=""):
+        sites = [self.enterContext(Site(name, flags)).start() for name in names]
+        for site, other in itertools.permutations(sites, 2):
+            site.register(other)
+        for site in sites:
+            site.admin(f"tenants create shop --allowed-clusters {','.join(names)}")
+            site.admin("namespaces create shop/eu")
+            site.admin("namespaces set-retention shop/eu --time -1 --size -1")
+        return sites
+
+    def link(self, *sites, names="ab"):
+        for site in sites:
+            site.admin(f"namespaces set-clusters shop/eu --clusters {','.join(names)}")
+
+    def test_three_clusters_get_each_message_once_and_in_the_order_of_its_origin(self):
+        sites = self.sites("abc")
+        self.link(*sites, names="abc")
+        for site in sites:
+            site.send(TOPIC, numbered(site.name, 100), batch=7)
+        sites[0].send(TOPIC, ["only here"], lambda _: {"disable_replication": True})
+        sites[0].send(TOPIC, ["only c"], lambda _: {"replication_clusters": ["c"]})
+        sites[0].send(TOPIC, ["last"])
+        for site, extra in zip(sites, (["only here", "only c", "last"], ["last"], ["only c", "last"])):
+            wait_for(lambda: len(site.stored()) >= 300 + len(extra))  # noqa: B023
+            for origin in "abc":
+                self.assertEqual([value for value in site.stored() if value[0] == origin], numbered(origin, 100))
+            self.assertEqual([value for value in site.stored() if value[0] not in "abc"], extra)
+        wait_for(lambda: sites[1].admin(f"topics stats {TOPIC}")["replication"]["a"]["replicationBacklog"] == 0)
+        self.assertEqual(sites[1].why("a"), "cluster a has every message")
+
+    def test_the_backlog_of_an_unloaded_topic_is_sent_and_a_removed_cluster_loses_its_subscription(self):
+        a, b = self.sites()
+        a.admin(f"topics create-partitioned-topic {TOPIC} --partitions 2")
+        a.send(f"{TOPIC}-partition-1", ["old"])
+        a.admin("namespaces unload shop/eu")
+        self.link(a)
+        b.expect(["old"])
+        a.admin(f"topics update-partitioned-topic {TOPIC} --partitions 3")
+        b.relay.is_down = True
+        b.relay.cut()
+        a.send(f"{TOPIC}-partition-2", ["new"])
+        a.restart()
+        b.relay.is_down = False
+        b.expect(["new"], f"{TOPIC}-partition-2")
+        self.link(a, names="a")
+        wait_for(lambda: a.admin(f"topics subscriptions {TOPIC}") == [])
+
+    def test_schemas_chunks_kafka_batches_and_only_committed_messages_arrive(self):
+        a, b = self.sites(flags="--kafka-port 0")
+        self.link(a)
+
+        class Old(pulsar.schema.Record):
+            name = pulsar.schema.String()
+
+        class New(pulsar.schema.Record):
+            name = pulsar.schema.String()
+            age = pulsar.schema.Integer()
+
+        b.client.create_producer("shop/eu/typed", schema=pulsar.schema.AvroSchema(Old)).close()
+        typed = b.client.subscribe("shop/eu/typed", "s", schema=pulsar.schema.AvroSchema(New))
+        a.send("shop/eu/typed", [New(name="Ada", age=36)], schema=pulsar.schema.AvroSchema(New))
+        (message,) = receive(typed, 1)
+        self.assertEqual((message.value().age, message.schema_version()), (36, "\0" * 7 + "\1"))
+        large, whole = os.urandom(12 << 20), b.client.subscribe("shop/eu/large", "s")
+        a.send("shop/eu/large", [large], chunking_enabled=True)
+        self.assertEqual(receive(whole, 1)[0].data(), large)
+        a.admin(f"topics create {TOPIC}")
+        producer = rdkafka.Producer({"bootstrap.servers": a.process.told["kafka"], "transactional.id": "shop/eu/x"})
+        producer.init_transactions(SOON)
+        for value, end in (("aborted", producer.abort_transaction), ("committed", producer.commit_transaction)):
+            producer.begin_transaction()
+            producer.produce(TOPIC, value)
+            producer.flush(SOON)
+            end(SOON)
+        b.expect(["committed"])
+
+    def test_a_stalled_link_says_why_and_goes_on_in_order(self):
+        a, b = self.sites()
+        b.admin(f"topics create-partitioned-topic {TOPIC} --partitions 2")
+        self.link(a)
+        a.send(TOPIC, ["first", "x" * 2_000, "y" * 2_000, "last"])
+        a.stalls("b", "remote topic is partitioned")
+        self.assertEqual(metric(a.text("/metrics/"), "magnetar_replication_stalled_links"), 1)
+        b.relay.is_down = True
+        b.relay.cut()
+        b.admin(f"topics delete-partitioned-topic {TOPIC}")
+        b.admin(f"topics create {TOPIC}")
+        b.text(f"/admin/v2/persistent/{TOPIC}/maxMessageSize", 1_000)
+        b.relay.is_down = False
+        a.stalls("b", "maxMessageSize")
+        self.assertEqual(b.stored(), ["first"])
+        a.admin(f"topics skip {TOPIC} -s pulsar.repl.b -n 1")
+        b.text(f"/admin/v2/persistent/{TOPIC}/maxMessageSize", 10_000)
+        b.expect(["first", "y" * 2_000, "last"])
+        wait_for(lambda: metric(a.text("/metrics/"), "magnetar_replication_stalled_links") == 0)
+
+    def test_a_consumer_fails_over_near_its_position(self):
+        a, b = self.sites()
+        self.link(a, b)
+        consumer = a.client.subscribe(TOPIC, "s", replicate_subscription_state_enabled=True)
+        a.send(TOPIC, numbered("early", 50))
+        for message in receive(consumer, 50):
+            consumer.acknowledge(message)
+        wait_for(lambda: "s" in b.admin(f"topics subscriptions {TOPIC}") and not b.payloads(f"{TOPIC} --subscription s"))
+        a.send(TOPIC, numbered("late", 5))
+        consumer.acknowledge(receive(consumer, 5)[3])
+        b.expect(numbered("early", 50) + numbered("late", 5))
+        a.process.kill()
+        self.assertEqual([message.data().decode() for message in receive(b.client.subscribe(TOPIC, "s"), 5)], numbered("late", 5))
+        self.assertTrue(b.admin(f"topics stats {TOPIC}")["subscriptions"]["s"]["isReplicated"])
+
+    def test_the_producers_of_a_target_are_not_deduplicated_and_a_recreated_source_is_no_duplicate(self):
+        a, b = self.sites()
+        self.link(a)
+        expected = []
+        for round_number in "12":
+            a.send(TOPIC, [f"remote {round_number}"], producer_name="p")
+            b.expect(expected := [*expected, f"remote {round_number}"])
+            b.send(TOPIC, ["local"], lambda _: {"sequence_id": 0}, producer_name="p")
+            b.expect(expected := [*expected, "local"])
+            a.admin(f"topics delete {TOPIC} --force")
+
+    def test_a_replicator_needs_a_permission_of_its_own(self):
+        a = self.enterContext(Site("a")).start()
+        b = self.enterContext(Site("b", "--auth-token-secret secret.key --superusers root"))
+        b.run("token keys . --algorithm HS256")
+        b.token, b.variables["MAGNETAR_TOKEN_FILE"] = b.token_of("root"), "root.jwt"
+        b.start().token_of("east")
+        a.register(b, f"--auth-parameters file://{b.folder}/east.jwt")
+        a.admin("tenants create shop --allowed-clusters a")
+        b.admin("tenants create shop --allowed-clusters b")
+        for site in (a, b):
+            site.admin("namespaces create shop/eu")
+        self.assertIn("may not use cluster b", a.attempt("admin namespaces set-clusters shop/eu --clusters a,b").stderr)
+        a.admin("tenants update shop --allowed-clusters a,b")
+        b.admin("namespaces grant-permission shop/eu --role east --actions produce,consume")
+        self.link(a)
+        a.send(TOPIC, ["x"])
+        a.stalls("b", "may not replicate")
+        b.admin("namespaces grant-subscription-permission shop/eu -s pulsar.repl --roles east")
+        b.expect(["x"])
+
+    def test_kills_cuts_and_lost_receipts_lose_and_duplicate_nothing(self):
+        a, b = self.sites()
+        self.link(a, b)
+        receipts = queue.SimpleQueue()
+        producers = [site.client.create_producer(TOPIC, send_timeout_millis=0, block_if_queue_full=True) for site in (a, b)]
+        numbers = itertools.count()
+
+        def send(count):
+            for number in itertools.islice(numbers, count):
+                producers[0].send_async(f"a{number}".encode(), lambda result, _id: receipts.put(result))
+            self.assertEqual({receipts.get(timeout=SOON) for _ in range(count)}, {pulsar.Result.Ok})
+
+        faults = [a.restart, b.restart, b.relay.cut, lambda: b.admin(f"topics unload {TOPIC}"), lambda: a.admin(f"topics unload {TOPIC}")]
+        rounds = int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", len(faults)))
+        for number, fault in zip(range(rounds), itertools.cycle(faults)):
+            producers[1].send(f"b{number}".encode())
+            send(random.randrange(1, 200))
+            if number % 2:
+                wait_for(lambda: a.backlog(TOPIC, "pulsar.repl.b") == 0)
+            b.relay.is_mute = True
+            send(random.randrange(1, 900))
+            fault()
+            b.relay.cut()
+        expected = numbered("a", next(numbers)), numbered("b", rounds)
+        for site, other in ((a, "b"), (b, "a")):
+            wait_for(lambda: site.backlog(TOPIC, f"pulsar.repl.{other}") == 0, lambda: site.why(other))  # noqa: B023
+        for site in (a, b):
+            self.assertEqual(tuple([value for value in site.stored() if value[0] == origin] for origin in "ab"), expected)
