@@ -97,7 +97,7 @@ class Features(Case):
     def test_a_full_backlog_refuses_publishers_and_still_serves_consumers(self):
         on, ch = self.start()
         queue = self.queue(ch)
-        on.admin(f"namespaces set-backlog-quota public/default --limit 10K --policy producer_exception")
+        on.admin("namespaces set-backlog-quota public/default --limit 10K --policy producer_exception")
         stored = []
 
         def is_refused():

@@ -19,8 +19,19 @@ import traceback
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
-from rocketmq import (ClientConfiguration, ConsumeResult, Credentials, FilterExpression, Message, MessageListener,
-                      Producer, PushConsumer, SimpleConsumer, TransactionChecker, TransactionResolution)
+from rocketmq import (
+    ClientConfiguration,
+    ConsumeResult,
+    Credentials,
+    FilterExpression,
+    Message,
+    MessageListener,
+    Producer,
+    PushConsumer,
+    SimpleConsumer,
+    TransactionChecker,
+    TransactionResolution,
+)
 from rocketmq.v5.util import Misc
 
 # The client would otherwise find its own address by connecting a UDP socket to a public address.
@@ -278,7 +289,7 @@ def run(name):
     start = time.monotonic()
     try:
         SCENARIOS[name]()
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001
         lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == __file__]
         print(f"FAIL {name}: {type(error).__name__}: {error} (lines {lines})\n", end="", flush=True)
         return False

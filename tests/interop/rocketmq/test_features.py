@@ -7,7 +7,17 @@ from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as rdkafka
 import pulsar
-from site_of_rocketmq import NO_PERMISSION, NO_TOPIC, SOON, STANDALONE, Client, Refused, Stage, receive, wait_for
+from site_of_rocketmq import (
+    NO_PERMISSION,
+    NO_TOPIC,
+    SOON,
+    STANDALONE,
+    Client,
+    Refused,
+    Stage,
+    receive,
+    wait_for,
+)
 
 
 class Features(unittest.TestCase):
@@ -216,4 +226,4 @@ class Features(unittest.TestCase):
                         self.assertEqual(self.refusal(lambda: act(client)).code, NO_PERMISSION)  # noqa: B023
         for credentials in ({}, {"secret": "wrong", "AccessKey": "key-shop"}, {"AccessKey": "key-shop"}, {"AccessKey": "shop/eu", "SecurityToken": "x"}):
             with Client(on.process, **credentials) as client:
-                self.assertIn("authentication", self.refusal(lambda: client.send("t", "x")).remark)  # noqa: B023
+                self.assertIn("authentication", self.refusal(lambda: client.send("t", "x")).remark)
