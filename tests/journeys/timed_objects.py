@@ -57,7 +57,7 @@ def latency(stage, s3):
     for name, store in (("SeaweedFS", s3.flag("latency")), ("a directory in memory", f"--object-store {memory}")):
         on, found = standalone(stage, store), {False: [], True: []}
 
-        def p99():
+        def p99(on=on):
             report = on.run(f"perf produce live --rate 1000 --no-batching --duration {TURN_SECONDS} --json")
             return json.loads(report.splitlines()[-1])["latency_ms"]["p99"]
 
