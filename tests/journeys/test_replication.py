@@ -163,6 +163,7 @@ class Replication(unittest.TestCase):
             name = pulsar.schema.String()
             age = pulsar.schema.Integer()
 
+        b.text("/admin/v2/namespaces/shop/eu/schemaCompatibilityStrategy", "ALWAYS_COMPATIBLE")
         b.client.create_producer("shop/eu/typed", schema=pulsar.schema.AvroSchema(Old)).close()
         typed = b.client.subscribe("shop/eu/typed", "s", schema=pulsar.schema.AvroSchema(New))
         a.send("shop/eu/typed", [New(name="Ada", age=36)], schema=pulsar.schema.AvroSchema(New))
