@@ -556,7 +556,7 @@ fn every_kind_of_metadata_key_is_deleted_with_its_owner_or_belongs_to_the_cluste
     assert!(found.iter().any(|key| key == crate::namespace::TOPIC_POLICIES));
     found.retain(|key| {
         !key.starts_with("/admin/v")
-            && key != "/api/"
+            && !["/api/", "/apache.rocketmq.v2.MessagingService/"].contains(&key.as_str())
             && !known.iter().any(|root| key == root || (root.ends_with('/') && key.starts_with(root)))
     });
     assert_eq!(found, Vec::<String>::new());

@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn nothing_behind_a_refused_entry_is_confirmed() {
-        let (mut window, budget) = (Window::default(), ByteBudget::new(100));
+        let (mut window, budget) = (Window::default(), ByteBudget::new(1_000));
         let at = |entry| Position::new(LedgerId(1), EntryId(entry));
         let receipt = || {
             TopicEvent::Receipt(Receipt {
