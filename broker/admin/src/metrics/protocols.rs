@@ -16,6 +16,10 @@ pub(super) async fn register(registry: &mut Registry, service: &Arc<BrokerServic
     for monitoring in service.protocols.iter().filter_map(|protocol| protocol.monitoring()) {
         metrics.extend(monitoring.metrics(service).await);
     }
+    add(registry, metrics);
+}
+
+pub(super) fn add(registry: &mut Registry, metrics: Vec<Metric>) {
     for Metric { name, help, values } in metrics {
         // The encoder adds the suffix to a counter's name.
         if let Some(name) = name.strip_suffix("_total") {

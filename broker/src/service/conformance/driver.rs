@@ -24,6 +24,9 @@ pub(super) type Outcome<T = ()> = Result<T, Failure>;
 /// A test client on one connection, with at most one producer or one consumer. Topics are named
 /// `tenant/namespace/topic`.
 pub(super) trait Driver: Sized {
+    /// Whether a connection logs in once. Otherwise each request carries the credentials.
+    const LOGS_IN_ONCE: bool = true;
+
     /// Returns the `host:port` on which the broker serves this protocol.
     fn address(broker: &Broker) -> String;
 

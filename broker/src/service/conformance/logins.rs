@@ -52,7 +52,9 @@ pub(super) async fn a_wrong_login_is_rejected<D: Driver>() {
     for token in [unknown_key.as_str(), &expired, "malformed"] {
         let mut client: D = site.connect().await;
         assert_eq!(client.login(token).await, Err(Failure::Unauthenticated), "{token}");
-        assert_eq!(open_and_publish(&mut client, ACME).await, Err(Failure::Closed), "{token}");
+        // A protocol that authenticates each request refuses the next one too, and keeps the connection.
+        let refusal = if D::LOGS_IN_ONCE { Failure::Closed } else { Failure::Unauthenticated };
+        assert_eq!(open_and_publish(&mut client, ACME).await, Err(refusal), "{token}");
     }
     let without_login = open_and_publish(&mut site.connect::<D>().await, ACME).await;
     assert!(matches!(without_login, Err(Failure::Closed | Failure::Unauthenticated)), "{without_login:?}");

@@ -68,6 +68,8 @@ impl RocketMq {
 }
 
 impl Driver for RocketMq {
+    const LOGS_IN_ONCE: bool = false;
+
     fn address(broker: &Broker) -> String {
         let [plain, _] = broker.rocketmq_addresses();
         plain.expect("a port for RocketMQ")

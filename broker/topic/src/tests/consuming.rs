@@ -294,7 +294,7 @@ async fn the_last_message_id_is_exact() {
     assert_eq!((last.position, last.batch_index), (Some(single), -1));
     producer.send_with("batch", batch_of(1));
     let batch = producer.receipts(1).await[0];
-    producer.send_with("marker", api::MessageMetadata { marker_type: Some(10), ..Default::default() });
+    producer.send_with("marker", api::MessageMetadata { marker_type: Some(1), ..Default::default() });
     producer.receipts(1).await;
     let last = topic.last_message_id(consumer.consumer(0)).await.unwrap();
     assert_eq!((last.position, last.batch_index), (Some(batch), 0));
