@@ -12,11 +12,9 @@ use prometheus_client::registry::Registry;
 type Labels = Vec<(&'static str, String)>;
 
 pub(super) async fn register(registry: &mut Registry, service: &Arc<BrokerService>) {
-    let mut metrics = service.replication.metrics();
     for monitoring in service.protocols.iter().filter_map(|protocol| protocol.monitoring()) {
-        metrics.extend(monitoring.metrics(service).await);
+        add(registry, monitoring.metrics(service).await);
     }
-    add(registry, metrics);
 }
 
 pub(super) fn add(registry: &mut Registry, metrics: Vec<Metric>) {
