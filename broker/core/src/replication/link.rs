@@ -32,7 +32,7 @@ use crate::service::BrokerService;
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
 /// Time for which a link waits for the remote cluster, and after which a link without work disconnects.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const SCHEMAS_MAX: usize = 1_000;
 const PERMITS: u32 = 10_000;
 /// Memory that an entry without a receipt takes in addition to its bytes.
@@ -178,7 +178,7 @@ impl Link {
         tokio::select! {
             biased;
             done = work => done,
-            () = async { self.service.clock.sleep(PATIENCE).await } => Err(stall("the remote cluster does not respond")),
+            () = async { self.service.clock.sleep(TIMEOUT).await } => Err(stall("the remote cluster does not respond")),
         }
     }
 
@@ -197,7 +197,7 @@ impl Link {
         session.consumer.grant(PERMITS);
         self.work.mark_changed();
         let (mut timer, mut receipts, mut is_busy) = (Timer::new(self.service.clock.clone()), 0, false);
-        timer.set(Some(self.service.clock.now() + PATIENCE));
+        timer.set(Some(self.service.clock.now() + TIMEOUT));
         loop {
             session.settle()?;
             // One topic must leave room for the others on its connection.
@@ -215,7 +215,7 @@ impl Link {
                     let window = session.flight.window.lock();
                     let has_receipts = std::mem::replace(&mut receipts, window.receipts()) != receipts;
                     match (std::mem::take(&mut is_busy) || has_receipts, window.is_empty()) {
-                        (true, _) => timer.set(Some(self.service.clock.now() + PATIENCE)),
+                        (true, _) => timer.set(Some(self.service.clock.now() + TIMEOUT)),
                         (false, false) => return Err(stall("the remote topic sends no receipts; it may be terminated or over a limit")),
                         (false, true) => break,
                     }

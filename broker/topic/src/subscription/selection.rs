@@ -1,4 +1,4 @@
-//! Keeps track of the entries that consumers with selectors have passed over. This module does no IO.
+//! Keeps track of the entries that consumers with selectors have skipped. This module does no IO.
 //!
 //! Consumers with the same selectors form a class. An entry that no class can take now is parked, so it neither holds
 //! up other entries nor is redelivered in a loop. It is read again only when a class that wants it has permits, or

@@ -84,7 +84,7 @@ pub(super) struct Subscription {
     /// The conversion and filter state. `None` until an entry has needed a background job.
     pub(super) preparation: Option<Box<Preparation>>,
     pub(super) known_filters: KnownFilters,
-    /// The consumers' selectors and the entries that they have passed over. `None` while no consumer has a selector.
+    /// The consumers' selectors and the entries that they have skipped. `None` while no consumer has a selector.
     pub(super) selection: Option<Box<Selection>>,
     pub(super) delayed: Delayed,
     /// The routing tags of the entries that were due for redelivery while open transactions had acknowledged all
