@@ -56,7 +56,7 @@ pub struct LinkStatus {
     pub reached_ms: Option<u64>,
 }
 
-/// What the broker must replicate of a topic.
+/// The clusters and the subscriptions for which the broker must replicate a topic.
 #[derive(Debug, Default)]
 pub struct Replication {
     pub clusters: Vec<String>,

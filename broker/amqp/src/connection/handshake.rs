@@ -30,7 +30,7 @@ const HANDSHAKE_BYTES_MAX: usize = 24 << 10;
 /// Time in which a client must finish the handshake after its login.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the client and the broker have agreed on.
+/// The settings on which the client and the broker have agreed.
 pub(super) struct Opened {
     /// The user name of the login. With a token or a certificate it means nothing.
     pub(super) user: String,

@@ -22,7 +22,7 @@ pub(crate) struct VirtualHost {
 /// The bindings that start at one exchange.
 #[derive(Default)]
 struct Source {
-    /// For each binding key, the destinations and the arguments of their bindings.
+    /// The destinations of each binding key, with the arguments of their bindings.
     by_key: BTreeMap<String, BTreeMap<Destination, Vec<Arguments>>>,
     patterns: Patterns,
 }

@@ -55,7 +55,7 @@ pub(super) struct Progress {
     consumed_until: Duration,
 }
 
-/// What a group's consumers have done lately.
+/// The recent activity of a group's consumers.
 pub(crate) struct Activity {
     pub(crate) is_consumed: bool,
     pub(crate) invisible: usize,

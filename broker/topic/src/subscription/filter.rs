@@ -94,7 +94,7 @@ pub(crate) struct Filters {
 pub(crate) struct Verdict {
     /// Whether the subscription wants none of the entry's messages.
     pub(crate) is_rejected: bool,
-    /// For each of the consumers' wishes, the bit set of the messages that it wants. The list is empty if the entry
+    /// Each of the consumers' wishes has a bit set of the messages that it wants. The list is empty if the entry
     /// could not be inspected.
     wanted: Vec<Vec<u64>>,
 }
