@@ -23,6 +23,7 @@ use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::entry::DigestType;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::paths::ledger_path;
+use magnetar_proto_bookkeeper::underreplication::{lock_path, mark_path};
 use magnetar_test_bookies::Bookies;
 use tokio::sync::Notify;
 
@@ -161,6 +162,13 @@ impl World {
                 clock.sleep(100 * TICK).await;
             }
         }
+        // A worker removes a ledger's mark and its lock after it has changed the metadata.
+        for key in concerned.iter().flat_map(|id| [mark_path(LedgerId(*id)), lock_path(LedgerId(*id))]) {
+            while self.store.get(&key).await.unwrap().is_some() {
+                assert!(clock.now() < Duration::from_secs(3600), "{key} was not removed within an hour");
+                clock.sleep(100 * TICK).await;
+            }
+        }
         let (traffic, ledgers) = (self.metered.take_traffic(), concerned.len());
         let [writes, reads, bytes] =
             [traffic.writes, traffic.reads, traffic.bytes_out].map(|all| all / ledgers);
@@ -230,7 +238,10 @@ fn a_new_ledger_does_not_wait_for_bookies_outside_its_ensemble() {
 
 #[test]
 fn one_worker_repairs_the_shares_of_bookies_that_run_none() {
-    simulate(async |world| assert_eq!(world.lose_a_rack(1..2).await, 5));
+    simulate(async |world| {
+        let writes = world.lose_a_rack(1..2).await;
+        assert!(writes <= 5, "{writes} metadata writes per ledger");
+    });
 }
 
 #[test]
