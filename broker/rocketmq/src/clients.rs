@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use magnetar_broker_core::access::{Caller, Permission, Scope};
 use magnetar_common::topic_name::NamespaceName;
+use magnetar_proto_rocketmq::fields::Fields;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -72,7 +73,7 @@ pub(crate) enum Notice {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) code: i32,
-    pub(crate) fields: BTreeMap<String, String>,
+    pub(crate) fields: Fields,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,9 +1,10 @@
 //! Parses and applies a consumer's filter: a list of tags, or a selector. No IO.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use magnetar_broker_message::selector::{self, Dialect, Selector, Value};
-use magnetar_proto_rocketmq::properties::{Properties, TAG};
+use magnetar_proto_rocketmq::properties::{self, Properties, TAG};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Kind, Outcome};
@@ -16,19 +17,23 @@ pub(crate) struct Expression {
 }
 
 pub(crate) enum Filter<'a> {
-    /// An empty list selects every message.
-    Tags(Vec<&'a str>),
+    /// An empty set selects every message.
+    Tags(BTreeSet<&'a str>),
     Sql(Selector),
 }
 
 impl Expression {
     /// `kind` is `TAG`, `SQL92` or missing.
     pub(crate) fn new(text: &str, kind: Option<&str>) -> Outcome<Expression> {
-        if text.len() > selector::LENGTH_MAX {
-            return Err(Kind::InvalidFilter
-                .because(format_args!("a filter must have at most {} bytes", selector::LENGTH_MAX)));
+        let is_sql = kind == Some("SQL92");
+        // One tag can be as long as all properties of a message.
+        let bytes_max = if is_sql { selector::LENGTH_MAX } else { properties::BYTES_MAX };
+        if text.len() > bytes_max {
+            return Err(
+                Kind::InvalidFilter.because(format_args!("a filter must have at most {bytes_max} bytes"))
+            );
         }
-        Ok(Expression { text: text.to_owned(), is_sql: kind == Some("SQL92") })
+        Ok(Expression { text: text.to_owned(), is_sql })
     }
 
     pub(crate) fn parse(&self) -> Outcome<Filter<'_>> {
@@ -47,7 +52,7 @@ impl Filter<'_> {
     pub(crate) fn selects(&self, properties: &Properties) -> bool {
         match self {
             Filter::Tags(tags) => {
-                tags.is_empty() || properties.get(TAG).is_some_and(|tag| tags.contains(&tag))
+                tags.is_empty() || properties.get(TAG).is_some_and(|tag| tags.contains(tag))
             }
             Filter::Sql(selector) => {
                 selector.matches(|name| properties.get(name).map(|text| Value::Text(Cow::Borrowed(text))))

@@ -1,11 +1,11 @@
 //! Encodes and decodes frames: `length u32 | kind u8 | header length u24 | header | body`.
 
-use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
+use crate::fields::Fields;
 use crate::{Malformed, take, text};
 
 /// The size of a frame's two lengths.
@@ -17,8 +17,6 @@ pub const VERSION: i32 = 513;
 
 const RESPONSE: i32 = 1;
 const ONE_WAY: i32 = 2;
-
-pub type Fields = BTreeMap<String, String>;
 
 /// A request or a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,7 +47,7 @@ struct ReceivedHeader {
     version: i32,
     language: Option<String>,
     remark: Option<String>,
-    ext_fields: Option<BTreeMap<String, Value>>,
+    ext_fields: Option<Fields>,
 }
 
 #[derive(Serialize)]
@@ -90,8 +88,8 @@ impl Command {
         Command { code, ..Command::default() }
     }
 
-    pub fn with(mut self, name: &str, value: impl ToString) -> Command {
-        self.fields.insert(name.to_owned(), value.to_string());
+    pub fn with(mut self, name: &str, value: impl Display) -> Command {
+        self.fields.insert(name, value);
         self
     }
 
@@ -117,7 +115,7 @@ impl Command {
     }
 
     pub fn field(&self, name: &str) -> Option<&str> {
-        self.fields.get(name).map(String::as_str)
+        self.fields.get(name)
     }
 
     /// Decodes a frame without its body. `head` has the length that [`sizes`] has returned.
@@ -129,12 +127,6 @@ impl Command {
         }
         let ReceivedHeader { code, opaque, flag, version, language, remark, ext_fields } =
             serde_json::from_slice(header).map_err(|_| Malformed("a header"))?;
-        let as_text = |(name, value)| match value {
-            Value::Null => None,
-            Value::String(text) => Some((name, text)),
-            other => Some((name, other.to_string())),
-        };
-        let fields = ext_fields.into_iter().flatten().filter_map(as_text).collect();
         Ok(Command {
             code,
             opaque,
@@ -142,7 +134,7 @@ impl Command {
             version,
             language: language.unwrap_or_default(),
             remark,
-            fields,
+            fields: ext_fields.unwrap_or_default(),
             ..Command::default()
         })
     }
@@ -155,11 +147,11 @@ impl Command {
             (header.try_get_i16()?.into(), header.try_get_u8()?, header.try_get_i16()?.into());
         let (opaque, flag) = (header.try_get_i32()?, header.try_get_i32()?);
         let remark = Some(text(&long_field(&mut header)?)?.to_owned()).filter(|remark| !remark.is_empty());
-        let (mut encoded, mut fields) = (long_field(&mut header)?, Fields::new());
+        let (mut encoded, mut fields) = (long_field(&mut header)?, Fields::default());
         while encoded.has_remaining() {
             let length = encoded.try_get_u16()?;
             let name = take(&mut encoded, length.into())?;
-            fields.insert(text(&name)?.to_owned(), text(&long_field(&mut encoded)?)?.to_owned());
+            fields.insert(text(&name)?, text(&long_field(&mut encoded)?)?);
         }
         Ok(Command { code, opaque, flag, version, is_binary: true, remark, fields, ..Command::default() })
     }
@@ -211,7 +203,7 @@ impl Command {
         out.put_u32(
             self.fields.iter().map(|(name, value)| 6 + name.len() + value.len()).sum::<usize>() as u32
         );
-        for (name, value) in &self.fields {
+        for (name, value) in self.fields.iter() {
             out.put_u16(name.len() as u16);
             out.put_slice(name.as_bytes());
             put_long(out, value);

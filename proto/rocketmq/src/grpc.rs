@@ -44,6 +44,7 @@ pub mod encoding {
 
 pub const SQL_FILTER: i32 = 2;
 pub const CRC32_DIGEST: i32 = 1;
+pub const MD5_DIGEST: i32 = 2;
 pub const READ_AND_WRITE: i32 = 4;
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -6,6 +6,7 @@
 //! This crate is internal: its interface may change in any release.
 
 pub mod codes;
+pub mod fields;
 pub mod frame;
 pub mod grpc;
 pub mod message;

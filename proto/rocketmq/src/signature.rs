@@ -18,8 +18,12 @@ fn verifies<'a>(secret: &[u8], parts: impl IntoIterator<Item = &'a [u8]>, signat
 
 /// Checks a remoting request, whose signature covers the values of its other fields and its body.
 pub fn is_signed(request: &Command, secret: &[u8]) -> bool {
-    let values =
-        request.fields.iter().filter(|(name, _)| *name != SIGNATURE).map(|(_, value)| value.as_bytes());
+    let values = request
+        .fields
+        .sorted()
+        .into_iter()
+        .filter(|(name, _)| *name != SIGNATURE)
+        .map(|(_, value)| value.as_bytes());
     let signature = request.field(SIGNATURE).and_then(|text| BASE64_STANDARD.decode(text).ok());
     signature.is_some_and(|signature| verifies(secret, values.chain([&request.body[..]]), &signature))
 }

@@ -18,6 +18,11 @@ public class Load {
     public static void main(String[] args) throws Exception {
         // A client without a name server address would ask a public host for one.
         System.setProperty("rocketmq.namesrv.domain", "127.0.0.1:1");
+        // The client's threads would keep the process alive after a failed start.
+        Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> {
+            error.printStackTrace();
+            Runtime.getRuntime().halt(1);
+        });
         String topic = args[1];
         int rate = Integer.parseInt(args[2]);
         byte[] body = new byte[1024];

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use magnetar_common::text::hex;
 use magnetar_proto::checksum::crc32;
 use magnetar_proto_rocketmq::grpc::{self as api, encoding, message_type};
 use magnetar_proto_rocketmq::message::{Message, Place};
 use magnetar_proto_rocketmq::properties::{
     DUE_AT_MS, FIRST_CHECK_SECONDS, FIRST_TOPIC, ID, KEYS, ORDER_KEY, PRODUCER_GROUP, TAG,
 };
+use md5::{Digest, Md5};
 
 use crate::entries::Codec;
 
@@ -62,6 +64,14 @@ pub(super) fn from_api(given: api::Message) -> (Message, Option<Codec>, bool) {
     )
 }
 
+/// Clients disagree about the leading zeros of a CRC, so a body whose CRC has one gets the slower MD5.
+fn digest(body: &[u8]) -> api::Digest {
+    match crc32(body) {
+        crc @ 0x1000_0000.. => api::Digest { kind: api::CRC32_DIGEST, checksum: format!("{crc:X}") },
+        _ => api::Digest { kind: api::MD5_DIGEST, checksum: hex(&Md5::digest(body)).to_uppercase() },
+    }
+}
+
 pub(super) fn to_api(topic: Option<api::Resource>, place: &Place, message: Message) -> api::Message {
     let Message { born_ms, born_host, stored_ms, retries, mut properties, body, .. } = message;
     let (order_key, due_ms) =
@@ -85,7 +95,7 @@ pub(super) fn to_api(topic: Option<api::Resource>, place: &Place, message: Messa
             .remove(FIRST_TOPIC)
             .map(|topic| api::DeadLetter { topic, message_id: message_id.clone() }),
         message_id,
-        body_digest: Some(api::Digest { kind: api::CRC32_DIGEST, checksum: format!("{:X}", crc32(&body)) }),
+        body_digest: Some(digest(&body)),
         body_encoding: encoding::IDENTITY,
         message_type: kinds.into_iter().find(|(is, _)| *is).map_or(message_type::NORMAL, |(_, kind)| kind),
         born_at: timestamp(born_ms),

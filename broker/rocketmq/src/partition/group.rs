@@ -42,6 +42,8 @@ pub(super) struct Group {
 pub(super) struct Progress {
     /// The subscription's offset when it was last read, if it existed.
     pub(super) stored: Option<u64>,
+    /// The time of the subscription's creation or last reset when it was last read, in ms since 1970.
+    set_at_ms: Option<u64>,
     /// The offset that consumers have committed, and whether it is still to be stored.
     committed: Option<u64>,
     is_dirty: bool,
@@ -75,11 +77,14 @@ impl Progress {
     }
 
     /// Takes note of the subscription's offset. Returns whether something else has moved it.
-    fn compare(&mut self, current: Option<u64>) -> bool {
+    fn compare(&mut self, current: Option<u64>, set_at_ms: Option<u64>) -> bool {
+        let was_reset =
+            std::mem::replace(&mut self.set_at_ms, set_at_ms).is_some_and(|known| Some(known) != set_at_ms);
         let before = std::mem::replace(&mut self.stored, current);
         match (before, current) {
             (Some(_), None) => (self.committed, self.is_dirty, self.flights) = (None, false, None),
-            // The acknowledgements of popped messages move the subscription forward.
+            // The acknowledgements of popped messages move the subscription forward too, so its offset does not reveal a reset.
+            (_, Some(current)) if was_reset && self.flights.is_some() => self.move_to(current),
             (Some(before), Some(current))
                 if current < before || (current > before && self.flights.is_none()) =>
             {
@@ -206,11 +211,12 @@ impl Group {
     /// Compares the group with its subscription, and stores its offset if that has changed.
     pub(super) async fn store(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
         let _turn = self.storing.lock().await;
+        let set_at_ms = partition.topic.subscription_set_at_ms(&self.name).await?;
         let current = partition.topic.subscription_index(&self.name).await?;
         let due = {
             let mut progress = self.progress.lock();
             progress.checked_at = Some(rocket.now());
-            if progress.compare(current) {
+            if progress.compare(current, set_at_ms) {
                 self.changed.notify_waiters();
             }
             progress.take_due()
@@ -379,12 +385,21 @@ mod tests {
     #[test]
     fn a_commit_does_not_undo_a_move_of_which_the_consumer_has_not_learnt() {
         let mut progress = Progress::default();
-        assert!(!progress.compare(Some(10)));
+        assert!(!progress.compare(Some(10), Some(1)));
         progress.commit(12);
-        assert!(progress.compare(Some(3)), "an operator has reset the subscription");
+        assert!(progress.compare(Some(3), Some(2)), "an operator has reset the subscription");
         progress.commit(14);
         assert_eq!((progress.take_due(), progress.moved_to.take()), (None, Some(3)));
         progress.commit(4);
         assert_eq!((progress.take_due(), progress.take_due()), (Some((4, true)), None));
+    }
+
+    #[test]
+    fn a_popping_group_follows_a_reset_to_an_offset_beyond_the_last_known_one() {
+        let mut progress = Progress { flights: Some(Flights::new(100)), ..Progress::default() };
+        assert!(!progress.compare(Some(5), Some(1)));
+        assert!(!progress.compare(Some(7), Some(1)), "the group's own acknowledgements are no reset");
+        assert!(progress.compare(Some(10), Some(2)));
+        assert_eq!((progress.take_due(), progress.committed), (None, Some(10)));
     }
 }

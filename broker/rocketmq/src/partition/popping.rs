@@ -42,7 +42,7 @@ struct Flight {
 }
 
 impl Flights {
-    fn new(next: u64) -> Flights {
+    pub(super) fn new(next: u64) -> Flights {
         Flights { next, by_offset: BTreeMap::new(), by_time: BTreeSet::new(), is_ordered: false }
     }
 

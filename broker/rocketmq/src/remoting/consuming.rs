@@ -25,6 +25,8 @@ const HAS_FILTER: u64 = 4;
 
 /// Maximum size of the bodies in a pull's response, unless it has only one message.
 const PULL_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of messages in a pull's response, as in RocketMQ.
+const PULL_COUNT_MAX: usize = 32;
 const CLIENT_ID_BYTES_MAX: usize = 512;
 /// Maximum size of a connection's heartbeat, which the broker keeps in memory.
 const HEARTBEAT_BYTES_MAX: usize = 256 << 10;
@@ -229,7 +231,7 @@ impl Request<'_> {
         let pull = Pull {
             // A negative offset is outside every queue.
             offset: self.unsigned("queueOffset")?.unwrap_or(u64::MAX),
-            count_max: self.count_max()?,
+            count_max: self.count_max()?.min(PULL_COUNT_MAX),
             bytes_max: self
                 .unsigned("maxMsgBytes")?
                 .filter(|bytes| *bytes > 0)
