@@ -105,6 +105,13 @@ groups:
         annotations:
           summary: "The objects of ledger {{ $labels.ledger }} of {{ $labels.topic }} are missing or damaged"
           description: "Its readers wait. Put the objects back, or skip its messages with: magnetar admin topics give-up-ledger TOPIC --ledger ID"
+      - alert: MagnetarMirrorStalled
+        expr: magnetar_mirror_stalls > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.instance }} cannot copy all topics of a Kafka mirror"
+          description: "Find the cause with: magnetar migrate status --namespace NAMESPACE"
       - alert: MagnetarReplicationStalled
         expr: magnetar_replication_stalled_links > 0
         for: 5m

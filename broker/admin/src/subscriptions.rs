@@ -10,9 +10,11 @@ use axum::response::NoContent;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::partitions;
 use magnetar_broker_core::service::peers::topic_path;
-use magnetar_broker_topic::{Handle, SeekTarget, StartPosition, TopicError};
+use magnetar_broker_topic::{Handle, SeekTarget, SourcePosition, StartPosition, TopicError};
 use magnetar_common::topic_name::TopicName;
 use magnetar_common::topic_name::encode;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Params, Subscription, Topic, check_new_subscription};
@@ -44,6 +46,7 @@ pub(super) fn routes() -> Routes {
             "/{tenant}/{namespace}/{topic}/all_subscription/expireMessages/{count}",
             post(ConsumeAll, expire_all),
         )
+        .route("/{tenant}/{namespace}/{topic}/followSource", post(ConsumeAll, follow_source))
         .nest("/{tenant}/{namespace}/{topic}/subscription/{subscription}", subscription_routes)
 }
 
@@ -172,6 +175,25 @@ async fn set_replicated(
         topic.replicated(&name, Some(wanted)).await.map(drop)
     };
     on_each(&service, &topic, Selection::Named(name), set).await
+}
+
+#[derive(Deserialize)]
+struct SourcePositions {
+    cluster: String,
+    /// The mark-delete position of each subscription in that cluster.
+    subscriptions: BTreeMap<String, SourcePosition>,
+}
+
+/// Moves the subscriptions of one partition to their positions in the cluster that replicates it here. The caller repeats the
+/// request until it is complete.
+async fn follow_source(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Value>> {
+    let SourcePositions { cluster, subscriptions } = body.json()?;
+    let (topic, mut is_complete) = (targets::load(&service, &topic).await?, true);
+    for (name, position) in subscriptions {
+        check_new_subscription(&name)?;
+        is_complete &= topic.follow_source(&name, &cluster, position).await?;
+    }
+    Ok(Json(json!({ "isComplete": is_complete, "lastSourcePosition": topic.last_from(&cluster).await? })))
 }
 
 async fn remove(

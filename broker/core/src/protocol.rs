@@ -87,6 +87,11 @@ pub trait Monitoring: Send + Sync {
     ) -> BoxFuture<'a, ()>;
 
     fn metrics<'a>(&'a self, service: &'a Arc<BrokerService>) -> BoxFuture<'a, Vec<Metric>>;
+
+    /// Returns the few metrics that alerts need. Unlike the others, they are also part of the summary.
+    fn summary_metrics(&self) -> Vec<Metric> {
+        Vec::new()
+    }
 }
 
 /// A metric with its current values. It is a counter if its name ends with `_total`, and otherwise a gauge.

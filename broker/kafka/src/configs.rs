@@ -24,14 +24,14 @@ use super::error::{KafkaError, error_fields};
 use super::settings::{self, Configs, EffectiveConfigs, KNOWN_SETTINGS, Kind, ProduceSettings};
 
 /// Kafka's resource type codes for a topic and a broker.
-const TOPIC: i8 = 2;
+pub(super) const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
 /// Kafka's `config_source` codes, which state whether a value comes from the topic, the broker or the
 /// default.
-const SOURCE_TOPIC: i8 = 1;
+pub(super) const SOURCE_TOPIC: i8 = 1;
 const SOURCE_BROKER: i8 = 4;
-const SOURCE_DEFAULT: i8 = 5;
+pub(super) const SOURCE_DEFAULT: i8 = 5;
 
 /// Kafka's operation codes in IncrementalAlterConfigs.
 const SET: i8 = 0;

@@ -28,7 +28,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum length of a group id. The key of every stored offset repeats the group id, so Kafka's limit of 32
 /// KiB would multiply the size of a commit.
-const GROUP_BYTES_MAX: usize = 1_024;
+pub(super) const GROUP_BYTES_MAX: usize = 1_024;
 
 pub(super) struct Context {
     pub(super) handler: Arc<KafkaHandler>,

@@ -20,6 +20,7 @@ mod group_requests;
 mod groups;
 mod login;
 mod metadata;
+mod mirror;
 mod nodes;
 mod offsets;
 mod produce;

@@ -9,8 +9,8 @@ use futures::future::{BoxFuture, join_all};
 use magnetar_broker_core::config::{BrokerConfig, KafkaPort};
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
-    ConnectionHandler, Deleted, Greeting, Group, Groups, GroupsError, Port, Protocol, Registration,
-    TopicGroups, Transport,
+    ConnectionHandler, Deleted, Greeting, Group, Groups, GroupsError, HttpServices, Monitoring, Port,
+    Protocol, Registration, TopicGroups, Transport,
 };
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::ConsumerUsage;
@@ -29,7 +29,7 @@ use crate::groups::{CommittedOffset, Description, GroupName, Partition, SHARDS, 
 /// The Kafka protocol implementation of one broker.
 #[derive(Default)]
 pub struct KafkaProtocol {
-    state: Arc<State>,
+    pub(crate) state: Arc<State>,
     /// This broker's Kafka node id and addresses. Set by `register`.
     node: OnceLock<Node>,
 }
@@ -37,8 +37,12 @@ pub struct KafkaProtocol {
 impl KafkaProtocol {
     pub const NAME: &str = "kafka";
 
-    fn on(&self, service: &Arc<BrokerService>) -> Kafka {
+    pub(crate) fn on(&self, service: &Arc<BrokerService>) -> Kafka {
         Kafka { service: Arc::clone(service), state: Arc::clone(&self.state) }
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.node.get().is_some()
     }
 }
 
@@ -98,7 +102,8 @@ impl Protocol for KafkaProtocol {
     }
 
     fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
-        self.state.coordinators.keep_running(service, stop).boxed()
+        let mirrors = crate::mirror::run(self.on(service), stop);
+        futures::future::join(self.state.coordinators.keep_running(service, stop), mirrors).map(drop).boxed()
     }
 
     fn greeting(&self) -> &dyn Greeting {
@@ -106,6 +111,14 @@ impl Protocol for KafkaProtocol {
     }
 
     fn groups(&self) -> Option<&dyn Groups> {
+        Some(self)
+    }
+
+    fn http(&self) -> Option<&dyn HttpServices> {
+        Some(self)
+    }
+
+    fn monitoring(&self) -> Option<&dyn Monitoring> {
         Some(self)
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use magnetar_broker_core::namespace::{LoadError, StoreError};
-use magnetar_broker_core::service::partitions;
+use magnetar_broker_core::service::{BrokerService, partitions};
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::kafka::frame::Header;
@@ -22,7 +22,7 @@ use magnetar_proto::kafka::messages::delete_topics_response::{
     DeletableTopicResult, DeleteTopicsResponseData,
 };
 use magnetar_proto::kafka::{Code, id_of, text, uuid};
-use serde_json::{Map, json};
+use serde_json::{Map, Value, json};
 
 use super::configs::rows;
 use super::context::{Context, Operation};
@@ -30,28 +30,41 @@ use super::error::{KafkaError, error_fields};
 use super::settings::{self, Configs};
 use super::state::TopicDescription;
 
+/// Creates a topic. It is always partitioned, so that partitions can be added later. `own` is the object of its
+/// [`OWN_PROPERTY`], without the id and the settings. Returns the topic's id, or `None` if it already exists.
+pub(crate) async fn create_topic(
+    service: &BrokerService,
+    topic: &TopicName,
+    partitions: u32,
+    configs: &Configs,
+    mut own: Value,
+) -> Result<Option<u128>, KafkaError> {
+    // The top bits are fixed because Kafka reserves small ids, and its tools mistake an id whose base64
+    // form starts with a dash for a flag.
+    let id =
+        u128::from(service.random.next_u64() >> 2 | 1 << 61) << 64 | u128::from(service.random.next_u64());
+    own["id"] = json!(format!("{id:032x}"));
+    let mut policies = Map::from_iter([(OWN_PROPERTY.into(), own)]);
+    settings::create(&mut policies, service.policies.of(topic).await?.retention, configs)?;
+    match service
+        .store
+        .create_with_policies(topic, partitions, &policies, service.config.max_partitions)
+        .await
+    {
+        Ok(()) => Ok(Some(id)),
+        Err(StoreError::Exists(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
 impl Context {
-    /// Creates a topic. It is always partitioned, so that partitions can be added later. Returns its id, or
-    /// `None` if the topic already exists.
     async fn create(
         &self,
         topic: &TopicName,
         partitions: u32,
         configs: &Configs,
     ) -> Result<Option<u128>, KafkaError> {
-        let service = &self.service;
-        // The top bits are fixed because Kafka reserves small ids, and its tools mistake an id whose base64
-        // form starts with a dash for a flag.
-        let id = u128::from(service.random.next_u64() >> 2 | 1 << 61) << 64
-            | u128::from(service.random.next_u64());
-        let mut own = Map::from_iter([(OWN_PROPERTY.into(), json!({ "id": format!("{id:032x}") }))]);
-        settings::create(&mut own, service.policies.of(topic).await?.retention, configs)?;
-        match service.store.create_with_policies(topic, partitions, &own, service.config.max_partitions).await
-        {
-            Ok(()) => Ok(Some(id)),
-            Err(StoreError::Exists(_)) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        create_topic(&self.service, topic, partitions, configs, json!({})).await
     }
 
     /// Creates a topic on first use, if its namespace allows automatic creation. The caller must already have

@@ -1,6 +1,6 @@
-//! Builds the marker that ends a transaction in a topic, and converts it to Kafka's control batch.
+//! Builds the markers that end a transaction or stand for unused offsets, and converts them to Kafka's control batches.
 //!
-//! A marker is one of Pulsar's, with the transaction's id in its metadata. Its payload is empty, or holds the
+//! A transaction's marker is one of Pulsar's, with the transaction's id in its metadata. Its payload is empty, or holds the
 //! producer id (`i64`) and the epoch (`i16`) of a Kafka producer.
 
 use std::ops::RangeInclusive;
@@ -16,6 +16,9 @@ use crate::{Entry, Format};
 
 const COMMIT: i32 = 21;
 const ABORT: i32 = 22;
+
+/// The marker type of offsets that have no message. It is part of the stored format, and a client must not publish it.
+pub const GAP: i32 = 1_001;
 
 /// The marker types that Pulsar reserves for transactions. A client must not publish them.
 pub const TRANSACTION_MARKERS: RangeInclusive<i32> = 20..=ABORT;
@@ -35,6 +38,17 @@ pub fn build(id: (u64, u64), is_committed: bool, producer: Option<(i64, i16)>, n
         payload.put_i16(epoch);
     }
     entry::build(&metadata, &payload)
+}
+
+/// Builds the marker that takes up `offsets` offsets of a topic.
+pub fn build_gap(offsets: u32, now_ms: u64) -> Bytes {
+    let metadata = MessageMetadata {
+        publish_time: now_ms,
+        marker_type: Some(GAP),
+        num_messages_in_batch: Some(offsets.cast_signed()),
+        ..MessageMetadata::default()
+    };
+    entry::build(&metadata, &[])
 }
 
 /// Returns the control batch for a transaction's marker, or `None` for any other entry.

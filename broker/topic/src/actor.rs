@@ -307,6 +307,11 @@ impl Topic {
         if self.base.terminated {
             return Err(TopicError::Terminated);
         }
+        if self.base.policies.is_mirror() {
+            let reason =
+                "the topic mirrors a Kafka topic, and accepts no messages before `magnetar migrate finish`";
+            return Err(TopicError::NotAllowed(reason.into()));
+        }
         if let Some(breach) = self.upkeep.breach() {
             return Err(breach);
         }

@@ -25,6 +25,7 @@ mod departed;
 pub mod dispatch;
 mod error;
 mod event;
+mod following;
 mod gauges;
 mod handle;
 mod in_process;
@@ -67,12 +68,13 @@ pub use converter::Converter;
 pub use delivery::{Backlog, History, TailBudget};
 pub use departed::Departed;
 pub use error::{Holder, TopicError};
+pub use following::SourcePosition;
 pub use gauges::Gauges;
 pub use handle::Handle;
 pub use in_process::{InProcess, TopicEvent, client_with_callback};
 pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Isolation, Read, SequenceError};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if};
-pub use publishing::{ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};
+pub use publishing::{Copies, ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};
 pub use rates::{PublishQuota, ResourceGroups};
 pub use request::{
     AccessMode, Acked, Acks, AddProducer, CloseReason, ConsumerKey, InitialPosition, KeySharedPolicy,

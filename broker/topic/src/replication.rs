@@ -39,8 +39,9 @@ pub trait Replicators {
     /// Returns the name of this broker's cluster.
     fn cluster(&self) -> String;
 
-    /// Reports that a replicator of the topic has a backlog and no consumer, or that [`Handle::replication`] has changed.
-    fn wake(&self, topic: &str);
+    /// Reports that [`Handle::replication`] has changed, or else that a replicator of the topic has a backlog and no consumer.
+    /// The second report is repeated after every event of the topic, so it must not cause a request to the topic by itself.
+    fn wake(&self, topic: &str, has_changed: bool);
 
     fn status(&self, topic: &str, cluster: &str) -> LinkStatus;
 }
@@ -180,7 +181,7 @@ impl Topic {
 
     /// Creates and deletes the replicators' subscriptions, and wakes the broker. It must run before the log is trimmed.
     pub(super) async fn tend_replicators(&mut self) -> Result<(), TopicError> {
-        self.base.due.replication = false;
+        let has_changed = std::mem::take(&mut self.base.due.replication);
         let wanted = self.base.replicators.clone();
         let own = self
             .subscriptions
@@ -199,7 +200,12 @@ impl Topic {
                 self.subscriptions.properties(name, Some(own_properties()), &mut self.base).await?;
             }
         }
-        self.base.env.elsewhere.replicators().into_iter().for_each(|broker| broker.wake(&self.base.name));
+        self.base
+            .env
+            .elsewhere
+            .replicators()
+            .into_iter()
+            .for_each(|broker| broker.wake(&self.base.name, has_changed));
         Ok(())
     }
 

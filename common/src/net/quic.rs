@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select_ok;
+use quinn::congestion::BbrConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{Endpoint, RecvStream, SendStream, TransportConfig};
+use quinn::{ConnectionId, Endpoint, RecvStream, SendStream, TransportConfig, VarInt};
+use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use super::tls::{TlsClient, TlsServer, server_name};
@@ -23,8 +25,16 @@ const UNAUTHENTICATED_LIMITS: (u32, u32) = (1, 32 << 10);
 /// Maximum number of streams, and receive window in bytes, for an authenticated peer. Sixteen streams may be
 /// left unread before the others stall.
 const AUTHENTICATED_LIMITS: (u32, u32) = (1024, 16 * STREAM_BYTES);
+/// A server may open no stream, and is limited only by the window of each stream.
+const CLIENT_LIMITS: (u32, u32) = (0, u32::MAX);
 /// Receive window of one stream, in bytes.
 const STREAM_BYTES: u32 = 512 << 10;
+/// The prefix of the first connection id of a link between clusters. A server chooses its windows before the handshake, and
+/// sees only this id by then. Any client may use it, because the connection's window bounds the memory either way.
+const LINK_PREFIX: &[u8] = b"mag-link";
+/// Time without a packet after which a link is closed. A broker that has restarted cannot reset a QUIC connection.
+const LINK_IDLE_TIMEOUT_MS: u32 = 4_000;
+const LINK_KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of handshakes that wait to be accepted.
 const BACKLOG: usize = 1024;
 /// Interval of keep-alive packets, which is a third of the idle timeout.
@@ -80,7 +90,11 @@ impl Listener {
 impl Incoming {
     /// Completes the QUIC handshake. The caller must apply its own timeout.
     pub async fn handshake(self) -> io::Result<Accepted> {
-        let connection = self.incoming.accept_with(Arc::new(server_settings(&self.tls).await?))?.await?;
+        let mut settings = server_settings(&self.tls).await?;
+        if self.incoming.orig_dst_cid().starts_with(LINK_PREFIX) {
+            settings.transport_config(for_link(transport(UNAUTHENTICATED_LIMITS)));
+        }
+        let connection = self.incoming.accept_with(Arc::new(settings))?.await?;
         let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer>>().ok());
         let link = Link::encrypted(&connection.remote_address().to_string(), &chain.unwrap_or_default());
         Ok(Accepted { connection, link })
@@ -112,11 +126,26 @@ impl Accepted {
 impl Dialled {
     /// Connects to `host:port`. The server's certificate must be valid for that host.
     pub async fn connect(address: &str, tls: &TlsClient) -> io::Result<Self> {
-        let mut crypto = Arc::unwrap_or_clone(tls.0.current());
-        crypto.alpn_protocols = vec![PROTOCOL.to_vec()];
-        let crypto = QuicClientConfig::try_from(crypto).map_err(io::Error::other)?;
-        let mut settings = quinn::ClientConfig::new(Arc::new(crypto));
-        settings.transport_config(transport((0, u32::MAX)));
+        Self::dial(address, client_settings(tls)?).await
+    }
+
+    /// Connects like [`Self::connect`], for one stream that carries much data over a long distance.
+    #[doc(hidden)]
+    pub async fn connect_link(address: &str, tls: &TlsClient) -> io::Result<Self> {
+        let mut id = [0; 20];
+        ring::default_provider()
+            .secure_random
+            .fill(&mut id)
+            .map_err(|_| io::Error::other("the system has no random numbers"))?;
+        id[..LINK_PREFIX.len()].copy_from_slice(LINK_PREFIX);
+        let mut settings = client_settings(tls)?;
+        settings
+            .transport_config(for_link(transport(CLIENT_LIMITS)))
+            .initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&id)));
+        Self::dial(address, settings).await
+    }
+
+    async fn dial(address: &str, settings: quinn::ClientConfig) -> io::Result<Self> {
         let (settings, name) = (&settings, &server_name(address)?);
         // All resolved addresses are tried concurrently, because a UDP address without a listener gives no
         // error.
@@ -152,6 +181,15 @@ impl Dialled {
     }
 }
 
+fn client_settings(tls: &TlsClient) -> io::Result<quinn::ClientConfig> {
+    let mut crypto = Arc::unwrap_or_clone(tls.0.current());
+    crypto.alpn_protocols = vec![PROTOCOL.to_vec()];
+    let crypto = QuicClientConfig::try_from(crypto).map_err(io::Error::other)?;
+    let mut settings = quinn::ClientConfig::new(Arc::new(crypto));
+    settings.transport_config(Arc::new(transport(CLIENT_LIMITS)));
+    Ok(settings)
+}
+
 fn wildcard_address_for(server: SocketAddr) -> SocketAddr {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -162,13 +200,13 @@ async fn server_settings(tls: &Arc<TlsServer>) -> io::Result<quinn::ServerConfig
     let crypto = QuicServerConfig::try_from(tls.current().await?).map_err(io::Error::other)?;
     let mut settings = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     settings
-        .transport_config(transport(UNAUTHENTICATED_LIMITS))
+        .transport_config(Arc::new(transport(UNAUTHENTICATED_LIMITS)))
         .max_incoming(BACKLOG)
         .incoming_buffer_size(UNAUTHENTICATED_LIMITS.1.into());
     Ok(settings)
 }
 
-fn transport((streams, bytes): (u32, u32)) -> Arc<TransportConfig> {
+fn transport((streams, bytes): (u32, u32)) -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(streams.into())
@@ -177,6 +215,16 @@ fn transport((streams, bytes): (u32, u32)) -> Arc<TransportConfig> {
         .receive_window(bytes.into())
         .stream_receive_window(STREAM_BYTES.into())
         .keep_alive_interval(Some(KEEPALIVE_INTERVAL));
+    transport
+}
+
+/// Lets one stream use the connection's whole window, and keeps random loss from being taken for congestion.
+fn for_link(mut transport: TransportConfig) -> Arc<TransportConfig> {
+    transport
+        .stream_receive_window(AUTHENTICATED_LIMITS.1.into())
+        .congestion_controller_factory(Arc::new(BbrConfig::default()))
+        .max_idle_timeout(Some(VarInt::from_u32(LINK_IDLE_TIMEOUT_MS).into()))
+        .keep_alive_interval(Some(LINK_KEEPALIVE_INTERVAL));
     Arc::new(transport)
 }
 

@@ -16,19 +16,19 @@ use magnetar_proto_base::checksum::crc32c;
 /// Size of the batch header, which precedes the records.
 pub const HEADER_BYTES: usize = 61;
 
-const LENGTH_AT: usize = 8;
-const LEADER_EPOCH_AT: usize = 12;
-const MAGIC_AT: usize = 16;
-const CHECKSUM_AT: usize = 17;
-const ATTRIBUTES_AT: usize = 21;
+pub(super) const LENGTH_AT: usize = 8;
+pub(super) const LEADER_EPOCH_AT: usize = 12;
+pub(super) const MAGIC_AT: usize = 16;
+pub(super) const CHECKSUM_AT: usize = 17;
+pub(super) const ATTRIBUTES_AT: usize = 21;
 const MAX_TIMESTAMP_AT: usize = 35;
-const PRODUCER_ID_AT: usize = 43;
+pub(super) const PRODUCER_ID_AT: usize = 43;
 const COUNT_AT: usize = 57;
 
-const MAGIC: u8 = 2;
+pub(super) const MAGIC: u8 = 2;
 const CODEC: i16 = 0b111;
 const APPEND_TIME: i16 = 1 << 3;
-const TRANSACTIONAL: i16 = 1 << 4;
+pub(super) const TRANSACTIONAL: i16 = 1 << 4;
 const CONTROL: i16 = 1 << 5;
 
 /// Maximum number of records in a batch. Readers allocate memory in proportion to the count.
@@ -259,7 +259,7 @@ pub(super) fn place(offset: i64, batch: &Bytes, out: &mut BytesMut) -> Bytes {
     batch.slice(MAGIC_AT..)
 }
 
-fn sealed(mut batch: BytesMut) -> Bytes {
+pub(super) fn sealed(mut batch: BytesMut) -> Bytes {
     let (length, checksum) = (batch.len() - LEADER_EPOCH_AT, crc32c(&batch[ATTRIBUTES_AT..]));
     (&mut batch[LENGTH_AT..]).put_u32(length as u32);
     (&mut batch[CHECKSUM_AT..]).put_u32(checksum);

@@ -9,7 +9,11 @@
 
 mod api;
 pub mod batch;
+#[doc(hidden)]
+pub mod client;
 pub mod fetch;
+#[doc(hidden)]
+pub mod fetched;
 pub mod frame;
 pub mod produce;
 pub mod record;

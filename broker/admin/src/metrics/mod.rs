@@ -64,6 +64,9 @@ pub(crate) async fn scrape_summary(State(service): State<Arc<BrokerService>>) ->
 /// Registers the metrics that both endpoints have, and that do not depend on the number of topics.
 async fn register_broker(registry: &mut Registry, service: &Arc<BrokerService>) {
     protocols::add(registry, service.replication.metrics());
+    for monitoring in service.protocols.iter().filter_map(|protocol| protocol.monitoring()) {
+        protocols::add(registry, monitoring.summary_metrics());
+    }
     let (probe, ()) = tokio::join!(health::probe(service), transactions::register(registry, service));
     health::register(registry, service, probe);
     service.tier.iter().for_each(|tier| object_stores::register(registry, tier));

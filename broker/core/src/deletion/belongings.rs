@@ -12,7 +12,7 @@ use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use crate::namespace::{
-    Mode, ROUTING, SCHEMAS, StoreError, TIMED_TOPICS, TOPIC_POLICIES, Target, schemas_key,
+    MIRRORS, Mode, ROUTING, SCHEMAS, StoreError, TIMED_TOPICS, TOPIC_POLICIES, Target, schemas_key,
     topic_policies_key, topic_routing_key,
 };
 use crate::protocol::Deleted;
@@ -31,6 +31,8 @@ pub(super) enum Belonging {
     Routing,
     /// The records that name the topics in which a protocol has timed work. They outlive those topics.
     TimedTopics,
+    /// The records that name the system which a namespace mirrors.
+    Mirrors,
     /// The records that hold partition counts.
     PartitionedTopics,
     /// The load that operators expect of a namespace's bundles.
@@ -40,13 +42,14 @@ pub(super) enum Belonging {
 }
 
 impl Belonging {
-    pub(super) const ALL: [Belonging; 9] = [
+    pub(super) const ALL: [Belonging; 10] = [
         Belonging::Groups,
         Belonging::Grants,
         Belonging::Schemas,
         Belonging::TopicPolicies,
         Belonging::Routing,
         Belonging::TimedTopics,
+        Belonging::Mirrors,
         Belonging::PartitionedTopics,
         Belonging::ResourceQuotas,
         Belonging::TenantLimits,
@@ -60,6 +63,7 @@ impl Belonging {
             Belonging::TopicPolicies => Some(TOPIC_POLICIES),
             Belonging::Routing => Some(ROUTING),
             Belonging::TimedTopics => Some(TIMED_TOPICS),
+            Belonging::Mirrors => Some(MIRRORS),
             Belonging::PartitionedTopics => Some(layout::PARTITIONED_TOPICS),
             Belonging::ResourceQuotas => Some(layout::RESOURCE_QUOTAS),
             Belonging::Groups | Belonging::Grants | Belonging::TenantLimits => None,
@@ -128,7 +132,10 @@ impl BrokerService {
             }
             // The partitioned topic's record is removed together with the mark.
             Belonging::PartitionedTopics => Ok(()),
-            Belonging::TimedTopics | Belonging::ResourceQuotas | Belonging::TenantLimits => Ok(()),
+            Belonging::TimedTopics
+            | Belonging::Mirrors
+            | Belonging::ResourceQuotas
+            | Belonging::TenantLimits => Ok(()),
         }
     }
 
@@ -147,6 +154,7 @@ impl BrokerService {
             | Belonging::TopicPolicies
             | Belonging::Routing
             | Belonging::TimedTopics
+            | Belonging::Mirrors
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, namespace.as_str(), fence).await,
             // Grants are part of the namespace's record.
@@ -170,6 +178,7 @@ impl BrokerService {
             | Belonging::TopicPolicies
             | Belonging::Routing
             | Belonging::TimedTopics
+            | Belonging::Mirrors
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, tenant, fence).await,
             Belonging::Groups | Belonging::Grants => Ok(()),

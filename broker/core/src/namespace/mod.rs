@@ -63,7 +63,7 @@ pub use policy_watch::follow_policies;
 pub(crate) use policy_watch::refresh_policies;
 pub use records::PolicyChanges;
 pub use registry::{AutoCreate, TopicRegistry};
-pub use routing::{ROUTING, TIMED_TOPICS, routing_key, topic_routing_key};
+pub use routing::{MIRRORS, ROUTING, TIMED_TOPICS, routing_key, topic_routing_key};
 pub(crate) use scalable_topics::scalable_topic_of;
 pub(crate) use schemas::{SCHEMAS, parent as schemas_key};
 pub use schemas::{SchemaRecord, SchemaRegistry, version_bytes, version_of};

@@ -16,6 +16,10 @@ pub const ROUTING: &str = "/magnetar/routing";
 /// protocol lists them to load those topics although no client uses them.
 pub const TIMED_TOPICS: &str = "/magnetar/timed-topics";
 
+/// The parent key of the records that name the other system which a namespace mirrors, in the same layout. They are not
+/// backed up, because they name hosts and files of this cluster's operator.
+pub const MIRRORS: &str = "/magnetar/mirrors";
+
 /// Returns the key of a record that is deleted with its namespace.
 pub fn routing_key(namespace: &NamespaceName, kind: &str, name: &str) -> String {
     format!("{ROUTING}/{namespace}/{kind}/{}", encode(name))
@@ -27,7 +31,7 @@ pub fn topic_routing_key(topic: &TopicName) -> String {
 }
 
 impl NamespaceStore {
-    /// Writes or deletes a record below [`ROUTING`] or [`TIMED_TOPICS`], if its namespace exists and is not being deleted. Returns false if the
+    /// Writes or deletes a record below [`ROUTING`], [`TIMED_TOPICS`] or [`MIRRORS`], if its namespace exists and is not being deleted. Returns false if the
     /// caller must read the record again and retry.
     pub async fn write_routing(&self, namespace: &NamespaceName, op: Op) -> Result<bool, StoreError> {
         let parent = Target::Namespace(namespace.clone());

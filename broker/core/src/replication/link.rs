@@ -429,9 +429,7 @@ impl Link {
         if !service.ownership.is_owned(&self.name) {
             return Err(stall("this broker no longer owns the topic"));
         }
-        self.report(|status| {
-            status.connection = Some((producer.address().to_owned(), service.clock.unix_ms()))
-        });
+        self.report(|status| status.connection = Some((producer.address(), service.clock.unix_ms())));
         Ok(Outlet { producer, schemas: BTreeMap::new(), _remote: remote })
     }
 

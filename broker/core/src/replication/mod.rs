@@ -110,6 +110,15 @@ impl Links {
     }
 }
 
+/// Makes a topic's running links look for work, without a request to the topic. Starts the links if there are none.
+pub(crate) fn nudge(service: &Arc<BrokerService>, topic: &TopicName) {
+    let running = service.replication.topics.lock().get(topic).cloned();
+    match running {
+        Some(shared) => shared.work.send_replace(()),
+        None => wake(service, topic),
+    }
+}
+
 /// Makes a topic's links look for work. The topic is loaded if this broker owns it.
 pub(crate) fn wake(service: &Arc<BrokerService>, topic: &TopicName) {
     let mut topics = service.replication.topics.lock();

@@ -71,9 +71,13 @@ impl Replicators for EntryStore {
             .unwrap_or_default()
     }
 
-    fn wake(&self, topic: &str) {
+    fn wake(&self, topic: &str, has_changed: bool) {
         if let Some((service, topic)) = self.service.get().and_then(Weak::upgrade).zip(topic.parse().ok()) {
-            crate::replication::wake(&service, &topic);
+            if has_changed {
+                crate::replication::wake(&service, &topic)
+            } else {
+                crate::replication::nudge(&service, &topic)
+            }
         }
     }
 

@@ -23,6 +23,7 @@ use magnetar_common::Environment;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::identity::{Credentials, CredentialsFrom};
 use magnetar_common::net::Stream;
+use magnetar_common::net::quic::Dialled;
 use magnetar_common::net::tls::TlsClient;
 use magnetar_common::topic_name::{NamespaceName, TopicName, encode};
 use serde::de::DeserializeOwned;
@@ -35,6 +36,9 @@ use crate::namespace::{HandOver, Located, LookupOptions, Owner, Peers, StoreErro
 
 /// The timeout of one call. Unloading a bundle takes seconds when its bookies are slow.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Time after which UDP counts as blocked. It allows for one lost packet of the handshake.
+const QUIC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout after which an idle connection is closed. It is shorter than the idle timeouts of common firewalls
 /// and proxies.
@@ -96,6 +100,8 @@ pub struct PeerClient {
     credentials: CredentialsFrom,
     /// Credentials that are given directly. They take precedence.
     fixed: Option<Credentials>,
+    /// Whether a connection of the binary protocol tries QUIC first.
+    prefers_quic: bool,
     connector: Connector,
     pool: Client<Connector, Body>,
 }
@@ -115,11 +121,28 @@ impl PeerClient {
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
             .http1_preserve_header_case(true)
             .build(connector.clone());
-        PeerClient { environment, credentials, fixed: None, connector, pool }
+        PeerClient { environment, credentials, fixed: None, prefers_quic: false, connector, pool }
     }
 
     pub(crate) fn with_credentials(self, fixed: Option<Credentials>) -> Self {
         PeerClient { fixed, ..self }
+    }
+
+    pub(crate) fn preferring_quic(self, prefers_quic: bool) -> Self {
+        PeerClient { prefers_quic, ..self }
+    }
+
+    /// Opens a stream over QUIC. Returns `None` if this client does not use QUIC, or the broker does not answer to it.
+    pub(crate) async fn connect_quic(&self, address: &str) -> Option<Stream> {
+        let tls = self.connector.tls.as_ref().filter(|_| self.prefers_quic)?;
+        let opened = tokio::select! {
+            biased;
+            opened = Box::pin(async { Dialled::connect_link(address, tls).await?.open().await }) => opened,
+            () = self.environment.clock.sleep(QUIC_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
+        };
+        opened
+            .inspect_err(|error| tracing::debug!(address, %error, "could not connect over QUIC; using TCP"))
+            .ok()
     }
 
     /// Returns the current credentials. They are one small file, so reading them is not worth a thread.

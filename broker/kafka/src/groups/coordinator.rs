@@ -282,6 +282,25 @@ impl Coordinator {
         .await
     }
 
+    /// Runs [`Table::follow_offsets`] for each group. Returns the groups that differ from the source afterwards.
+    pub(crate) async fn follow_offsets(
+        &self,
+        groups: Vec<(GroupName, Vec<(Partition, CommittedOffset)>)>,
+    ) -> Result<Vec<GroupName>, Code> {
+        let seen = self.seen.count;
+        self.call(move |table| {
+            let mut different = Vec::new();
+            for (name, offsets) in groups {
+                table.purges.check(seen, &name, offsets.iter().map(|((topic, _), _)| topic))?;
+                if table.follow_offsets(&name, offsets)? > 0 {
+                    different.push(name);
+                }
+            }
+            Ok(different)
+        })
+        .await
+    }
+
     /// Returns the topics among `topics` that the member does not subscribe to yet.
     pub(crate) async fn new_topics(
         &self,

@@ -277,6 +277,33 @@ impl Table {
         })
     }
 
+    /// Moves a group without members forward to the offsets that it has in a mirror's source. Returns the number of offsets that
+    /// differ from the source's afterwards.
+    pub(super) fn follow_offsets(
+        &mut self,
+        name: &GroupName,
+        offsets: Vec<(Partition, CommittedOffset)>,
+    ) -> Result<usize, Code> {
+        self.check_name(name)?;
+        let (headroom, offsets) = (self.headroom(name), BTreeMap::from_iter(offsets));
+        self.change(name, |group, out| {
+            if !headroom.allows(group.commit_growth(&offsets)) {
+                return Err(Code::InvalidCommitOffsetSize);
+            }
+            let mut differences = 0;
+            for (partition, wanted) in offsets {
+                let known = group.offsets().get(&partition).filter(|known| known.topic_id == wanted.topic_id);
+                match known.map(|known| known.offset) {
+                    known if known < Some(wanted.offset) && group.is_empty() => {
+                        group.store_offset(name, partition, Some(wanted), out)
+                    }
+                    known => differences += usize::from(known != Some(wanted.offset)),
+                }
+            }
+            Ok(differences)
+        })
+    }
+
     /// Stores offsets that take effect when their transaction commits.
     pub(super) fn commit_pending(
         &mut self,

@@ -89,6 +89,14 @@ impl ManagedLedger {
         self.wait_durable(generation).await
     }
 
+    /// Durably makes `first` the first index of an indexed log that has never had an entry.
+    #[doc(hidden)]
+    pub async fn start_indexes_at(&mut self, first: u64) -> Result<(), MlError> {
+        assert_eq!(self.ledgers().next_index(), Some(0), "the indexes of a log must have no gap");
+        let generation = self.info.change(|record| record.list.index_from(first));
+        self.wait_durable(generation).await
+    }
+
     /// Returns the ledgers that have entries but no index range.
     pub fn uncounted(&self) -> Vec<LedgerId> {
         let list = self.ledgers();

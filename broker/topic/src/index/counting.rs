@@ -214,6 +214,15 @@ fn not_ready(error: MlError) -> TopicError {
 }
 
 impl Base {
+    /// Durably makes `first` the index of the first message of an indexed topic that has never had one.
+    pub(crate) async fn start_index_at(&mut self, first: u64) -> Result<(), TopicError> {
+        let (ml, index) = (self.log.stored_mut()?, self.index.as_mut().ok_or_else(TopicError::closed)?);
+        index.end = first;
+        index.move_start(ml, Some(first), Some(first));
+        let started = ml.start_indexes_at(first).await.map_err(not_ready);
+        started.inspect_err(|error| self.fail(&error.to_string()))
+    }
+
     /// Recovers the idempotent producers from the newest snapshot and the batches after it. Must run before
     /// the first producer is accepted.
     pub(crate) async fn recover_producers(&mut self) -> Result<(), TopicError> {

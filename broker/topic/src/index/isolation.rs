@@ -33,10 +33,13 @@ pub(super) struct Visible {
 }
 
 impl Visible {
-    /// Drops the entries from the end on, and replaces each run of aborted entries with a control batch at its last
+    /// Drops the entries from the end on, and replaces each gap and each run of aborted entries with a control batch at its last
     /// index, which moves the consumer past the run.
     pub(super) fn filter(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
         entries.truncate(entries.partition_point(|entry| entry.index < self.end));
+        for gap in entries.iter_mut().filter(|entry| entry.summary.marker_type == Some(marker::GAP)) {
+            *gap = marker::filler(gap);
+        }
         let Some(aborted) = &self.aborted else { return entries };
         let mut visible = Vec::with_capacity(entries.len());
         let mut entries = entries.into_iter().peekable();

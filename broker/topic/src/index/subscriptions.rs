@@ -46,6 +46,13 @@ impl Handle {
         }
     }
 
+    /// Returns a time that changes whenever the subscription is reset, or `None` if there is no such subscription.
+    #[doc(hidden)]
+    pub async fn subscription_set_at_ms(&self, subscription: &str) -> Result<Option<u64>, TopicError> {
+        let name = subscription.to_owned();
+        self.run_sync(move |topic| Ok(topic.subscriptions.set_at_ms(&name))).await
+    }
+
     /// Returns, for each entry, `None` if the subscription has acknowledged it, and otherwise the bit set of its
     /// unacknowledged messages. An empty set stands for all of them.
     pub async fn unacknowledged(

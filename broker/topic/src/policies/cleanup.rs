@@ -20,6 +20,10 @@ pub const OWN_PROPERTY: &str = "kafka";
 /// Name of the flag that is set when `compact` is removed from `cleanup.policy`.
 pub const WAS_COMPACTED: &str = "wasCompacted";
 
+/// The name, within [`OWN_PROPERTY`], of the source's topic id. Only a topic that mirrors another cluster's has it.
+#[doc(hidden)]
+pub const MIRROR_OF: &str = "mirrorOf";
+
 pub const NEVER: &str = "9223372036854775807";
 
 pub const CLEANUP: Setting = Setting { name: "cleanup.policy", default: "delete" };

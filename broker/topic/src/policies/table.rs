@@ -225,6 +225,12 @@ impl TopicPolicies {
         clusters.into_iter().flatten().map(String::as_str).filter(move |cluster| *cluster != own)
     }
 
+    /// Returns whether the topic is a read-only copy of a topic in another Kafka cluster.
+    #[doc(hidden)]
+    pub fn is_mirror(&self) -> bool {
+        self.dead_letters.is_mirror
+    }
+
     /// Returns the dispatch rate limit of one subscription, which may be a replicator's.
     pub(crate) fn dispatch_rate_of(&self, subscription: &str) -> Rate {
         match &self.dead_letters.replication {

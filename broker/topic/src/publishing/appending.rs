@@ -8,7 +8,7 @@ use bytes::Bytes;
 use bytes::BytesMut;
 use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
 use magnetar_broker_message::entry::with_checksum;
-use magnetar_broker_message::marker::TRANSACTION_MARKERS;
+use magnetar_broker_message::marker::{GAP, TRANSACTION_MARKERS};
 use magnetar_broker_message::{Entry, Format, conversion};
 use magnetar_common::budget::Ticket;
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
@@ -43,7 +43,7 @@ const NON_PERSISTENT_POSITION: Position = Position::new(LedgerId(0), EntryId(0))
 /// A published message or a marker that waits to become durable.
 pub(super) struct InFlight {
     position: Position,
-    /// The recipient of the receipt. A marker has none.
+    /// The recipient of the receipt. A marker and a mirror's entry have none.
     sender: Option<Sender>,
     format: Format,
     bytes: Bytes,
@@ -120,7 +120,7 @@ impl Publishing {
         self.gate.hold(self.throttle.is_limited() && self.deferred.back().is_some_and(is_ahead));
     }
 
-    fn may_publish(&self, now: Duration) -> bool {
+    pub(super) fn may_publish(&self, now: Duration) -> bool {
         !self.throttle.is_limited() || !self.throttle.allows(now).is_spent()
     }
 
@@ -513,8 +513,10 @@ fn check(
     }
     let summary = summarize_entry(&publish.headers_and_payload);
     let summary = summary.map_err(|error| TopicError::Invalid(error.to_string()))?;
-    if summary.marker_type.is_some_and(|kind| TRANSACTION_MARKERS.contains(&kind)) {
-        return Err(TopicError::NotAllowed("only a broker may write the marker of a transaction".into()));
+    if summary.marker_type.is_some_and(|kind| TRANSACTION_MARKERS.contains(&kind) || kind == GAP) {
+        return Err(TopicError::NotAllowed(
+            "only a broker may write the marker of a transaction or of a gap".into(),
+        ));
     }
     if summary.marker_type.is_some_and(|kind| replication::MARKERS.contains(&kind)) {
         // Such a marker moves the subscriptions of others.
@@ -570,6 +572,17 @@ impl InFlight {
             summary,
             kind: Kind::Marker(id, outcome),
         }
+    }
+
+    /// Returns an entry that a mirror has copied. It has no receipt.
+    pub(super) fn copied(
+        position: Position,
+        index: Option<u64>,
+        format: Format,
+        bytes: Bytes,
+        summary: Summary,
+    ) -> Self {
+        InFlight { position, sender: None, format, bytes, index, summary, kind: Kind::Entry(None, None) }
     }
 
     /// Sends the receipt for this message. A non-persistent topic reports the same dummy position for every

@@ -96,6 +96,10 @@ impl Deduplication {
         self.is_for_all || is_replicator(producer)
     }
 
+    pub(crate) fn last_from(&self, cluster: &str) -> Option<(u64, u64)> {
+        self.sequences.last_from(cluster)
+    }
+
     pub(crate) fn stored(&self, producer: &str) -> Option<u64> {
         self.sequences.stored(producer).filter(|_| self.is_for_all)
     }

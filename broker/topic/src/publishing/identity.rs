@@ -116,6 +116,14 @@ fn produced(summary: &Summary) -> Option<Place> {
     })
 }
 
+/// Returns the cluster from which an entry was replicated, and its ledger and entry there.
+pub(crate) fn source_of(stored: &Bytes) -> Option<(Bytes, (u64, u64))> {
+    match replicated(entry::split(stored).ok()?.metadata)? {
+        (cluster, Place::Replicated { ledger, entry }) => Some((cluster, (ledger, entry))),
+        _ => None,
+    }
+}
+
 fn replicated(metadata: Bytes) -> Option<(Bytes, Place)> {
     if metadata.len() > METADATA_BYTES_MAX {
         return None;

@@ -9,6 +9,7 @@ mod identity;
 mod interruption;
 mod joining;
 mod markers;
+mod mirroring;
 mod names;
 mod producers;
 mod progress;
@@ -23,6 +24,8 @@ use appending::InFlight;
 pub use appending::PUBLISH_COST_BYTES;
 pub(super) use deduplication::{CURSOR as DEDUPLICATION_CURSOR, Deduplication};
 pub use encryption::ENCRYPTION_REQUIRED;
+pub(super) use identity::source_of;
+pub use mirroring::Copies;
 pub use names::ProducerNames;
 use producers::{Producer, Producers};
 

@@ -144,6 +144,10 @@ impl Progress {
         !self.source_ledgers.is_empty()
     }
 
+    pub(super) fn last_source_position(&self) -> Option<(u64, u64)> {
+        self.source_ledgers.last().map(|last| (last.id, last.last_entry))
+    }
+
     /// Records the sender's next entry in the log.
     pub(super) fn record(&mut self, entry: &Identity) {
         let publish_ms = entry.publish_ms;

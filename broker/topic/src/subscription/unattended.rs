@@ -33,6 +33,10 @@ impl Subscriptions {
         }))
     }
 
+    pub(crate) fn set_at_ms(&self, name: &str) -> Option<u64> {
+        self.by_name.get(name).map(|subscription| subscription.set_at_ms)
+    }
+
     pub(crate) fn unacknowledged(
         &self,
         name: &str,

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use magnetar_broker_topic::{Attached, TopicEvent};
@@ -35,6 +35,7 @@ pub(super) struct Connection {
     pub(super) address: String,
     /// Entries are charged to this budget until they have a receipt.
     pub(super) budget: ByteBudget,
+    pub(super) is_quic: AtomicBool,
     /// The next id. Requests, producers and consumers share one sequence of ids.
     next_id: AtomicU64,
     state: Mutex<State>,
@@ -68,6 +69,7 @@ impl Connection {
         Connection {
             address,
             budget: ByteBudget::new(budget_bytes),
+            is_quic: AtomicBool::new(false),
             next_id: AtomicU64::new(0),
             state: Mutex::default(),
             queued: Notify::new(),

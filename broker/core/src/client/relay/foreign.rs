@@ -2,6 +2,7 @@
 //! credentials in that cluster's record, and must never send this broker's own.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use magnetar_broker_topic::{Attached, TopicError, TopicEvent};
@@ -17,6 +18,7 @@ use super::{Lane, Relay, Traffic};
 use crate::client::ClientError;
 use crate::service::peers::PeerClient;
 
+const QUIC_SCHEME: &str = "pulsar+quic://";
 const REDIRECTS_MAX: usize = 10;
 /// Number of bytes by which an entry may exceed the size of a message. Brokers leave twice as much for the metadata.
 const PADDING_BYTES: usize = 5 << 10;
@@ -52,6 +54,7 @@ impl ForeignCluster {
     /// `url` is a service URL with one or more hosts. Each connection holds `budget_bytes` of entries without a receipt.
     pub(crate) fn new(peers: PeerClient, url: &str, listener: Option<String>, budget_bytes: usize) -> Self {
         let addresses = url.split(',').map(|host| without_scheme(host.trim()).to_owned()).collect();
+        let peers = peers.preferring_quic(url.starts_with(QUIC_SCHEME));
         ForeignCluster { peers, addresses, listener, budget_bytes, pool: Relay::default() }
     }
 
@@ -176,8 +179,11 @@ impl ForeignCluster {
 }
 
 impl ForeignProducer {
-    pub(crate) fn address(&self) -> &str {
-        &self.member.connection.address
+    /// Returns the remote broker's address, with a scheme if the connection uses QUIC.
+    pub(crate) fn address(&self) -> String {
+        let connection = &self.member.connection;
+        let scheme = if connection.is_quic.load(Ordering::Relaxed) { QUIC_SCHEME } else { "" };
+        format!("{scheme}{}", connection.address)
     }
 
     pub(crate) fn budget(&self) -> &ByteBudget {

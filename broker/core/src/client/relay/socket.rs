@@ -67,7 +67,12 @@ async fn connect<'a>(
     silent_ticks: &'a AtomicU32,
 ) -> Result<(Reader<'a>, WriteHalf), ClientError> {
     let login = login(peers)?;
-    let stream = peers.connect(&connection.address).await.map_err(|error| connection.unreachable(error))?;
+    let quic = peers.connect_quic(&connection.address).await;
+    connection.is_quic.store(quic.is_some(), Ordering::Relaxed);
+    let stream = match quic {
+        Some(stream) => stream,
+        None => peers.connect(&connection.address).await.map_err(|error| connection.unreachable(error))?,
+    };
     let mut reader = Reader { connection, half: stream.reader, buffer: BytesMut::new(), silent_ticks };
     let mut writer = stream.writer;
     let mut output = Output::default();

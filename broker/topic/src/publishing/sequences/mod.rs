@@ -133,6 +133,10 @@ impl Sequences {
         self.senders.get(producer)?.stored.highest
     }
 
+    pub(super) fn last_from(&self, cluster: &str) -> Option<(u64, u64)> {
+        self.senders.get(cluster)?.stored.last_source_position()
+    }
+
     pub(super) fn has_in_flight(&self, producer: &str) -> bool {
         self.senders.get(producer).is_some_and(|sender| sender.in_flight > 0)
     }

@@ -1,0 +1,157 @@
+//! Compares a mirror with its source, for an operator.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use magnetar_broker_core::namespace::Owner;
+use magnetar_common::topic_name::NamespaceName;
+use serde::{Deserialize, Serialize};
+
+use super::source::{EARLIEST, Key, LATEST, Layout, Source};
+use super::topics::{self, Local};
+use super::{Progress, Stall, api, groups};
+use crate::state::Kafka;
+
+/// One line of a plan or a status. `magnetar migrate` prints it.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct TopicStatus {
+    topic: String,
+    partitions: usize,
+    /// Number of offsets that are still to be copied.
+    pub(super) lag: u64,
+    /// The sum of the partitions' ends in the source. It changes while producers write there.
+    source_end: u64,
+    /// The reason why the topic cannot be copied now.
+    pub(super) problem: Option<String>,
+    notes: Vec<String>,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Status {
+    pub(super) topics: Vec<TopicStatus>,
+    groups: BTreeSet<String>,
+    /// The problems that concern no single topic.
+    pub(super) problems: BTreeSet<String>,
+    #[serde(skip)]
+    pub(super) source_ends: BTreeMap<Key, u64>,
+}
+
+/// A broker's part of a mirror.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Part {
+    partitions: BTreeMap<String, Progress>,
+    failure: Option<String>,
+}
+
+pub(super) fn own_part(kafka: &Kafka, namespace: &NamespaceName) -> Part {
+    let Some(mirror) = kafka.state.mirrors.running.lock().get(namespace).cloned() else {
+        return Part::default();
+    };
+    let partitions = mirror
+        .partitions
+        .lock()
+        .iter()
+        .map(|(name, progress)| (name.to_string(), progress.clone()))
+        .collect();
+    Part { partitions, failure: mirror.failure.lock().clone() }
+}
+
+/// Lists what a mirror would copy. It changes nothing.
+pub(super) async fn plan(kafka: &Kafka, namespace: &NamespaceName, source: &Source) -> Result<Status, Stall> {
+    let layout = source.layout().await?;
+    let (starts, ends) =
+        (source.all_offsets(&layout, EARLIEST).await?, source.all_offsets(&layout, LATEST).await?);
+    let groups = groups::read(source, &layout).await?.into_iter().map(|found| found.group).collect();
+    let mut status = Status { groups, ..Status::default() };
+    for (name, settings) in topics::read_settings(source, &Vec::from_iter(layout.topics.keys())).await? {
+        let topic = &layout.topics[&name];
+        let sum = |offsets: &BTreeMap<Key, u64>| {
+            offsets.range((name.clone(), 0)..=(name.clone(), i32::MAX)).map(|(_, offset)| offset).sum::<u64>()
+        };
+        let mut row = TopicStatus {
+            partitions: topic.leaders.len(),
+            lag: sum(&ends).saturating_sub(sum(&starts)),
+            source_end: sum(&ends),
+            ..TopicStatus::default()
+        };
+        match (topics::local(kafka, namespace, &name, topic).await?, settings) {
+            (Local::Blocked(Stall(reason)), _) | (_, Err(Stall(reason))) => row.problem = Some(reason),
+            (Local::Promoted, _) => {
+                (row.lag, row.notes) =
+                    (0, vec!["an earlier mirror has promoted it, so it is not copied".into()])
+            }
+            _ if row.partitions > kafka.service.config.max_partitions as usize => {
+                row.problem = Some("it has more partitions than --max-partitions allows".into())
+            }
+            (_, Ok(settings)) => {
+                row.notes =
+                    settings.left_out.iter().map(|name| format!("the setting {name} is not copied")).collect()
+            }
+        }
+        status.topics.push(TopicStatus { topic: name, ..row });
+    }
+    Ok(status)
+}
+
+/// Compares the ends of all partitions on both sides.
+pub(super) async fn status(
+    kafka: &Kafka,
+    namespace: &NamespaceName,
+    source: &Source,
+    layout: &Layout,
+) -> Result<Status, Stall> {
+    let mut parts = Vec::<(Option<Owner>, Part)>::new();
+    let mut status = Status { source_ends: source.all_offsets(layout, LATEST).await?, ..Status::default() };
+    for (name, topic) in &layout.topics {
+        let mut row =
+            TopicStatus { topic: name.clone(), partitions: topic.leaders.len(), ..TopicStatus::default() };
+        let partitions = match topics::local(kafka, namespace, name, topic).await? {
+            Local::Promoted => continue,
+            Local::Mirror { partitions } => partitions,
+            Local::Missing => 0,
+            Local::Blocked(Stall(reason)) => {
+                row.problem = Some(reason);
+                0
+            }
+        };
+        for number in 0..topic.leaders.len() as u32 {
+            let mut progress = Progress::default();
+            if number < partitions {
+                let partition = topics::local_name(namespace, name)?.with_partition(number);
+                let owner = kafka.service.relay_target(&partition).await?;
+                if !parts.iter().any(|(known, _)| *known == owner) {
+                    let part = match &owner {
+                        Some(owner) => api::call(kafka, owner, namespace, "part", &()).await?,
+                        None => own_part(kafka, namespace),
+                    };
+                    parts.push((owner.clone(), part));
+                }
+                let part = parts.iter().find(|(known, _)| *known == owner);
+                progress = part
+                    .and_then(|(_, part)| part.partitions.get(partition.as_str()))
+                    .cloned()
+                    .unwrap_or_default();
+            }
+            let source_end = status.source_ends.get(&(name.clone(), number.cast_signed())).copied();
+            let obstacle = match (source_end, progress.end) {
+                (None, _) => Some("it has no leader in the source"),
+                (_, None) => Some("it is not being copied yet"),
+                _ => None,
+            };
+            let problem = progress
+                .stalled_because
+                .as_deref()
+                .or(obstacle)
+                .map(|reason| format!("partition {number}: {reason}"));
+            row.problem = row.problem.or(problem);
+            row.source_end += source_end.unwrap_or(0);
+            row.lag += source_end.unwrap_or(0).abs_diff(progress.end.unwrap_or(0));
+        }
+        status.topics.push(row);
+    }
+    let failures =
+        parts.into_iter().filter_map(|(_, part)| part.failure).chain(own_part(kafka, namespace).failure);
+    status.problems = failures.collect();
+    Ok(status)
+}

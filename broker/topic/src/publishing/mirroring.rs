@@ -1,0 +1,146 @@
+//! Appends the Kafka batches that a mirror has copied from another cluster, each at the offset that it has there.
+//!
+//! Offsets without a record are taken up by gap markers. A mirrored topic has no producers, so nothing else takes an offset.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
+use magnetar_broker_message::{Format, conversion, marker};
+use magnetar_proto::kafka::batch::Header;
+use magnetar_proto::pulsar::message::summarize_entry;
+
+use super::Publishing;
+use super::appending::{InFlight, store};
+use super::encryption::encryption_required;
+use crate::actor::Topic;
+use crate::base::Base;
+use crate::{BATCH_BYTES_MAX, Handle, TopicError};
+
+/// Maximum number of offsets of one gap marker. A Kafka batch has the same limit.
+const GAP_OFFSETS_MAX: u64 = 1 << 20;
+
+/// All records that the source has within a range of offsets.
+#[derive(Debug, Default)]
+pub struct Copies {
+    pub offsets: Range<u64>,
+    /// The batches with their first offsets, in ascending order. Each has a record for every offset, and names no producer.
+    pub batches: Vec<(u64, Bytes)>,
+}
+
+impl Handle {
+    /// Appends those of the copies that the topic lacks, as far as its log and its rate limit allow. Returns the offset that
+    /// the topic's end reaches when they are durable. A topic that has never had a message starts at the copies' first offset.
+    #[doc(hidden)]
+    pub async fn append_copies(&self, copies: Arc<Copies>) -> Result<u64, TopicError> {
+        self.run(move |topic| async move { topic.append_copies(&copies).await }.boxed()).await
+    }
+}
+
+fn next_index(base: &Base) -> Result<u64, TopicError> {
+    base.log.ledgers().next_index().filter(|_| base.index.is_some()).ok_or_else(TopicError::closed)
+}
+
+impl Topic {
+    async fn append_copies(&mut self, copies: &Copies) -> Result<u64, TopicError> {
+        let base = &mut self.base;
+        if !base.policies.is_mirror() {
+            return Err(TopicError::NotAllowed("the topic is not a mirror".into()));
+        }
+        let refusals = [
+            base.terminated.then_some(TopicError::Terminated),
+            base.policies.encryption_required.then(encryption_required),
+        ];
+        if let Some(error) = refusals.into_iter().flatten().next().or_else(|| self.upkeep.breach()) {
+            return Err(error);
+        }
+        if next_index(base)? == 0 && copies.offsets.start > 0 {
+            base.start_index_at(copies.offsets.start).await?;
+        }
+        let next = next_index(base)?;
+        if next < copies.offsets.start {
+            return Err(TopicError::NotReady(format!("the topic needs the records from offset {next} on")));
+        }
+        if next < copies.offsets.end {
+            base.recover_producers().await?;
+            base.log.make_writable().await?;
+            self.publishing.append_copies(copies, base)?;
+        }
+        next_index(base)
+    }
+}
+
+impl Publishing {
+    fn append_copies(&mut self, copies: &Copies, base: &mut Base) -> Result<(), TopicError> {
+        for (first, batch) in &copies.batches {
+            let header = Header::read(batch).map_err(|error| TopicError::Invalid(error.to_string()))?;
+            let next = next_index(base)?;
+            if first + u64::from(header.count) <= next {
+                continue;
+            }
+            if *first < next {
+                return Err(TopicError::NotReady(format!(
+                    "the topic has a part of the batch at offset {first} already"
+                )));
+            }
+            if batch.len() > BATCH_BYTES_MAX {
+                return Err(TopicError::NotAllowed(format!(
+                    "the record at offset {first} is larger than {BATCH_BYTES_MAX} bytes"
+                )));
+            }
+            if !(self.append_gap(*first, base)? && self.append_copy(batch.clone(), Some(&header), base)?) {
+                return Ok(());
+            }
+            assert_eq!(next_index(base)?, first + u64::from(header.count), "a copy must keep its offsets");
+        }
+        self.append_gap(copies.offsets.end, base).map(drop)
+    }
+
+    /// Takes up the offsets before `end`. Returns false if the rest must wait.
+    fn append_gap(&mut self, end: u64, base: &mut Base) -> Result<bool, TopicError> {
+        while let missing @ 1.. = end.saturating_sub(next_index(base)?) {
+            let gap = marker::build_gap(missing.min(GAP_OFFSETS_MAX) as u32, base.now_ms());
+            if !self.append_copy(gap, None, base)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Appends a batch, or a gap marker if there is no header. Returns false if the entry must wait.
+    fn append_copy(
+        &mut self,
+        bytes: Bytes,
+        header: Option<&Header>,
+        base: &mut Base,
+    ) -> Result<bool, TopicError> {
+        if !self.may_publish(base.now()) {
+            return Ok(false);
+        }
+        let (format, summary) = match header {
+            Some(header) => (Format::Kafka, conversion::summary(header, base.now_ms())),
+            None => (Format::Pulsar, summarize_entry(&bytes).expect("a marker has valid metadata")),
+        };
+        let (position, index) = match store(&bytes, &summary, header, None, base) {
+            Ok(stored) => stored,
+            Err(AppendRefused {
+                reason: AppendErrorKind::QueueFull | AppendErrorKind::NotWritable, ..
+            }) => return Ok(false),
+            Err(refused) => {
+                base.fail(&refused.to_string());
+                return Err(TopicError::closed());
+            }
+        };
+        if self.throttle.is_limited() {
+            self.throttle.spend(
+                header.map_or(0, |header| header.count.into()),
+                bytes.len() as u64,
+                base.now(),
+            );
+        }
+        self.in_flight.push_back(InFlight::copied(position, index, format, bytes, summary));
+        Ok(true)
+    }
+}
