@@ -39,6 +39,17 @@ pub(crate) struct Login {
 }
 
 impl Login {
+    /// Returns the credentials for a second cluster, which a command takes from flags of its own.
+    pub(crate) fn of_files(
+        token_file: Option<PathBuf>,
+        password: Option<(String, PathBuf)>,
+        tls_ca: Option<PathBuf>,
+        identity: Option<(PathBuf, PathBuf)>,
+    ) -> Login {
+        let ((user, password_file), (tls_cert, tls_key)) = (password.unzip(), identity.unzip());
+        Login { _context: None, token_file, user, password_file, tls_ca, tls_cert, tls_key }
+    }
+
     /// Returns these flags for saving in a context. File paths are made absolute so that they work from any
     /// directory.
     pub(crate) fn flags(&self) -> Result<Flags> {

@@ -17,6 +17,7 @@ mod doctor;
 mod env_vars;
 mod login;
 mod metadata;
+mod migration;
 mod object_stores;
 mod output;
 mod perf;

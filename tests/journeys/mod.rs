@@ -26,6 +26,18 @@ fn replicated_messages_arrive_once_and_in_order() -> Result<()> {
 }
 
 #[test]
+fn a_namespace_moves_in_with_its_messages_and_positions() -> Result<()> {
+    run("migration", Ok(()))
+}
+
+#[test]
+fn a_namespace_moves_in_from_apache_pulsar_and_its_clients_follow() -> Result<()> {
+    let server =
+        variable("MAGNETAR_PULSAR_SERVER").map_err(|_| "only `tests/run full` fetches Pulsar 5".to_owned());
+    run("apache_migration", server.map(drop))
+}
+
+#[test]
 fn why_names_the_cause_that_was_staged() -> Result<()> {
     run("why", Ok(()))
 }

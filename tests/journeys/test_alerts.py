@@ -89,7 +89,11 @@ class Alerts(unittest.TestCase):
         on.admin("namespaces create two/sites")
         on.admin("namespaces set-clusters two/sites --clusters standalone,far")
         on.send("two/sites/t", ["x"])
-        self.expect("ReplicationStalled")
+        on.admin("namespaces create two/mirror")
+        on.admin("topics create two/mirror/lagging")
+        on.run(f"migrate start --from kafka://{on.process.told['kafka']} --topics lagging --namespace two/mirror")
+        self.expect("ReplicationStalled", "MirrorStalled")
+        on.run("migrate failover --namespace two/mirror")
 
     def stage_slowness(self):
         producer = self.on.client.create_producer("slow", send_timeout_millis=0, block_if_queue_full=True)

@@ -10,6 +10,7 @@ import socket
 import threading
 import unittest
 
+import certificates
 import confluent_kafka as rdkafka
 import pulsar
 from stage import SOON, Stage, metric, receive, wait_for
@@ -247,6 +248,73 @@ class Replication(unittest.TestCase):
         a.stalls("b", "may not replicate")
         b.admin("namespaces grant-subscription-permission shop/eu -s pulsar.repl --roles east")
         b.expect(["x"])
+
+    def test_a_link_uses_quic_and_falls_back_to_tls(self):
+        a, b = (self.enterContext(Site(name)) for name in "ab")
+        port = b.closed_port()
+        line = b.line = f"{b.line} {certificates.create(b).replace('--broker-tls-port 0', f'--broker-tls-port {port}')}"
+        b.line += " --quic"
+        for site in (a.start(), b.start()):
+            site.admin(f"tenants create shop --allowed-clusters {site.name}")
+            site.admin("namespaces create shop/eu")
+        b.admin("namespaces set-retention shop/eu --time -1 --size -1")
+        urls = f"--url {b.process.told['https']} --broker-url pulsar+quic://127.0.0.1:{port}"
+        a.admin(f"clusters create b {urls} --tls-trust-certs-filepath {b.folder}/ca.pem")
+        a.admin("tenants update shop --allowed-clusters a,b")
+        self.link(a)
+        for count, scheme in ((1, "pulsar+quic://"), (2, "")):
+            a.send(TOPIC, ["x"])
+            b.expect(["x"] * count)
+            self.assertEqual(a.admin(f"topics stats {TOPIC}")["replication"]["b"]["outboundConnection"], f"{scheme}127.0.0.1:{port}")
+            b.line = line
+            b.restart()
+
+    def test_a_backlog_outlasts_an_outage_and_the_policy_for_inactive_topics_while_other_links_go_on(self):
+        a, b, c = self.sites("abc")
+        a.admin("namespaces remove-retention shop/eu")
+        rule = {"deleteWhileInactive": True, "maxInactiveDurationSeconds": 1, "inactiveTopicDeleteMode": "delete_when_subscriptions_caught_up"}
+        a.text("/admin/v2/namespaces/shop/eu/inactiveTopicPolicies", rule)
+        b.relay.is_down = True
+        self.link(a, names="abc")
+        a.send(TOPIC, numbered("m", 20))
+        c.expect(numbered("m", 20))
+        a.admin("namespaces create shop/local")
+        a.text("/admin/v2/namespaces/shop/local/inactiveTopicPolicies", rule)
+        a.send("shop/local/witness", ["x"])
+        wait_for(lambda: a.admin("topics list shop/local") == [])
+        b.relay.is_down = False
+        b.expect(numbered("m", 20))
+
+    def test_a_link_goes_on_after_a_full_quota_and_a_refused_schema_and_both_sides_trim(self):
+        a, b = self.sites()
+        self.link(a, b)
+        for site in (a, b):
+            site.admin("namespaces remove-retention shop/eu")
+        consumer = b.client.subscribe(TOPIC, "s")
+        a.send(TOPIC, ["x" * 5_000] * 2)
+        wait_for(lambda: b.backlog(TOPIC, "s") == 2)
+        b.text(f"/admin/v2/persistent/{TOPIC}/backlogQuota", {"limitSize": 1_000, "policy": "producer_exception"})
+        wait_for(lambda: "quota" in b.admin(f"topics why {TOPIC}")["because"])
+        a.send(TOPIC, numbered("m", 50))
+        a.stalls("b", "quota")
+        b.text(f"/admin/v2/persistent/{TOPIC}/backlogQuota", {"limitSize": 1_000_000, "policy": "producer_exception"})
+        consumer.acknowledge_cumulative(receive(consumer, 52)[-1])
+        for site in (a, b):
+            wait_for(lambda: not any(one["msgBacklog"] for one in site.admin(f"topics stats {TOPIC}")["subscriptions"].values()))  # noqa: B023
+            site.admin(f"topics unload {TOPIC}")
+            wait_for(lambda: site.admin(f"topics stats-internal {TOPIC}")["numberOfEntries"] == 0)  # noqa: B023
+
+        b.text("/admin/v2/namespaces/shop/eu/schemaCompatibilityStrategy", "ALWAYS_INCOMPATIBLE")
+        b.client.create_producer("shop/eu/typed", schema=pulsar.schema.StringSchema()).close()
+
+        class Person(pulsar.schema.Record):
+            name = pulsar.schema.String()
+
+        b.admin("topics create-subscription shop/eu/typed -s s")
+        a.send("shop/eu/typed", [Person(name="Ada")], schema=pulsar.schema.AvroSchema(Person))
+        wait_for(lambda: "schema" in (a.admin("topics stats shop/eu/typed")["replication"]["b"]["stalledBecause"] or ""))
+        b.text("/admin/v2/namespaces/shop/eu/schemaCompatibilityStrategy", "ALWAYS_COMPATIBLE")
+        wait_for(lambda: b.backlog("shop/eu/typed", "s") == 1)
 
     def test_kills_cuts_and_lost_receipts_lose_and_duplicate_nothing(self):
         a, b = self.sites()

@@ -48,6 +48,26 @@ pub(super) struct Call {
     pub(super) body: Option<Value>,
 }
 
+/// The error for a response that is no success.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct Refused {
+    status: u16,
+    message: String,
+}
+
+impl Refused {
+    /// Turns a refusal with this status into `None`.
+    pub(crate) fn tolerate<T>(status: u16, outcome: Result<T>) -> Result<Option<T>> {
+        match outcome {
+            Err(error) if error.downcast_ref::<Refused>().is_some_and(|refused| refused.status == status) => {
+                Ok(None)
+            }
+            outcome => outcome.map(Some),
+        }
+    }
+}
+
 /// A client for one broker's REST API, with its credentials.
 #[derive(Clone, Debug)]
 pub(crate) struct Rest {
@@ -80,6 +100,20 @@ impl Rest {
 
     pub(crate) fn post(&self, path: String, body: Value) -> Result<Value> {
         Ok(serde_json::from_str(&self.send(&Call { method: Method::Post, path, body: Some(body) })?)?)
+    }
+
+    /// Sends a POST request whose response has no content.
+    pub(crate) fn set(&self, path: String, body: Value) -> Result<()> {
+        self.send(&Call { method: Method::Post, path, body: Some(body) }).map(drop)
+    }
+
+    /// Creates something with a PUT request, unless it exists.
+    pub(crate) fn ensure(&self, path: String, body: Option<Value>) -> Result<()> {
+        Refused::tolerate(409, self.send(&Call { method: Method::Put, path, body })).map(drop)
+    }
+
+    pub(crate) fn remove(&self, path: String) -> Result<()> {
+        self.send(&Call { method: Method::Delete, path, body: None }).map(drop)
     }
 
     /// Sends a GET request without an overall timeout and returns a reader for the possibly endless response.
@@ -116,7 +150,9 @@ impl Rest {
                     );
                     url = location.to_owned();
                 }
-                (status, _) => bail!("{}", error_message(status, &read(response.into_body())?)),
+                (status, _) => {
+                    bail!(Refused { status, message: error_message(status, &read(response.into_body())?) })
+                }
             }
         }
         bail!("too many redirects: the brokers disagree about the owner; retry in a moment")

@@ -17,6 +17,7 @@ mod kafka;
 mod lines;
 mod memory;
 mod metadata;
+mod migrate;
 mod object_stores;
 mod perf;
 #[cfg(test)]
@@ -68,6 +69,8 @@ pub(crate) enum Command {
     Admin(admin::Args),
     /// Create, verify and restore backups, and export or import definitions
     Backup(backup::Args),
+    /// Move a namespace in from a running Apache Pulsar or Apache Kafka
+    Migrate(migrate::Args),
     /// Publish, consume, search and edit messages from the command line
     Client(client::Args),
     /// Measure throughput and latency
@@ -233,6 +236,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Broker(args) => broker::run(args).await,
         Command::Admin(args) => admin::run(args).await,
         Command::Backup(args) => backup::run(args).await,
+        Command::Migrate(args) => migrate::run(args).await,
         Command::Client(args) => client::run(args).await,
         Command::Perf(args) => perf::run(args).await,
         Command::Doctor(args) => return doctor::run(args).await,

@@ -116,3 +116,8 @@ fn transactional_copiers_of_both_protocols_copy_each_message_once_during_faults(
         variable("MAGNETAR_KAFKA").and(variable("MAGNETAR_JAVA")).and(etcd::program()).map(drop),
     )
 }
+
+#[test]
+fn a_mirror_keeps_the_records_and_offsets_of_apache_kafka() -> Result<()> {
+    run("mirror", variable("MAGNETAR_KAFKA_SERVER").and(etcd::program()).map(drop))
+}

@@ -29,7 +29,7 @@ const ARGS: &[Arg] = &[
 fn data(values: &Values) -> Result<Option<Value>> {
     let (url, broker_url) = (values.get("url")?, values.get("broker-url")?);
     let mut record = json!({"serviceUrl": url, "brokerServiceUrl": broker_url});
-    if broker_url.starts_with("pulsar+ssl://") {
+    if ["pulsar+ssl://", "pulsar+quic://"].iter().any(|scheme| broker_url.starts_with(scheme)) {
         (record["serviceUrlTls"], record["brokerServiceUrlTls"]) = (json!(url), json!(broker_url));
         record["brokerClientTlsEnabled"] = json!(true);
     }

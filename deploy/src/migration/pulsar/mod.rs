@@ -1,0 +1,338 @@
+//! Moves a namespace from a Pulsar cluster, by making that cluster replicate it here.
+//!
+//! This cluster retains every message until the migration ends, because a subscription may not exist here yet.
+
+mod policies;
+mod survey;
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, bail, ensure};
+use magnetar_broker_topic::SourcePosition;
+use magnetar_broker_topic::replication::PREFIX;
+use magnetar_common::text::count;
+use magnetar_common::topic_name::NamespaceName;
+use serde_json::{Value, json};
+
+use self::survey::{Partition, Survey};
+use super::{Attempt, Report, Source};
+use crate::admin::{Refused, Rest, encode, topic_path};
+
+/// The source's setting without which it redirects no client.
+const CHECK_SETTING: &str = "clusterMigrationCheckDurationSeconds";
+/// The lag up to which clients are redirected. Producers wait while the source sends the rest.
+const REDIRECT_LAG_MAX: u64 = 10_000;
+const URLS: [&str; 4] = ["serviceUrl", "serviceUrlTls", "brokerServiceUrl", "brokerServiceUrlTls"];
+
+/// One of the two clusters.
+struct Cluster {
+    rest: Rest,
+    name: String,
+    settings: Value,
+}
+
+pub(crate) struct PulsarSource {
+    source: Cluster,
+    target: Cluster,
+    namespace: NamespaceName,
+    redirects: bool,
+    compares: bool,
+    /// The source's state at an earlier check, which the copy must have reached before clients are redirected.
+    milestone: Option<Survey>,
+    has_redirected: bool,
+}
+
+impl Cluster {
+    fn connect(rest: Rest) -> Result<Cluster> {
+        let settings: Value = rest.get("/admin/v2/brokers/configuration/runtime")?;
+        let name = settings["clusterName"]
+            .as_str()
+            .context("the broker does not report the name of its cluster")?
+            .to_owned();
+        Ok(Cluster { rest, name, settings })
+    }
+
+    fn record_path(&self) -> String {
+        format!("/admin/v2/clusters/{}", encode(&self.name))
+    }
+}
+
+/// Returns the URLs in a cluster's record, without its credentials.
+fn urls_of(record: &Value) -> Value {
+    Value::Object(
+        URLS.iter()
+            .map(|name| ((*name).to_owned(), record[name].clone()))
+            .filter(|(_, url)| !url.is_null())
+            .collect(),
+    )
+}
+
+/// Adds a name to a JSON list. Returns false if the list has it already.
+fn include(list: &mut Value, name: &str) -> bool {
+    let mut names = list.as_array().cloned().unwrap_or_default();
+    let is_new = !names.contains(&json!(name));
+    names.extend(is_new.then(|| json!(name)));
+    *list = Value::Array(names);
+    is_new
+}
+
+impl PulsarSource {
+    pub(crate) fn connect(
+        source: Rest,
+        target: Rest,
+        namespace: NamespaceName,
+        redirects: bool,
+        compares: bool,
+    ) -> Result<Self> {
+        let source = Cluster::connect(source).context("cannot use the source that --from names")?;
+        let target = Cluster::connect(target)?;
+        ensure!(
+            source.name != target.name,
+            "both clusters are named {}; start Magnetar with another --cluster",
+            source.name
+        );
+        Ok(PulsarSource {
+            source,
+            target,
+            namespace,
+            redirects,
+            compares,
+            milestone: None,
+            has_redirected: false,
+        })
+    }
+
+    fn tenant_path(&self) -> String {
+        format!("/admin/v2/tenants/{}", encode(self.namespace.tenant()))
+    }
+
+    fn namespace_path(&self, rest: &str) -> String {
+        format!(
+            "/admin/v2/namespaces/{}/{}{rest}",
+            encode(self.namespace.tenant()),
+            encode(self.namespace.local())
+        )
+    }
+
+    fn source_policies(&self) -> Result<Value> {
+        self.source
+            .rest
+            .get(&self.namespace_path(""))
+            .with_context(|| format!("cannot read namespace {} in the source", self.namespace))
+    }
+
+    fn survey(&self) -> Result<Survey> {
+        Survey::take(&self.source.rest, &self.namespace, &self.target.name)
+    }
+
+    fn can_redirect(&self) -> bool {
+        let setting = &self.source.settings[CHECK_SETTING];
+        setting.as_u64().or_else(|| setting.as_str()?.parse().ok()) > Some(0)
+    }
+
+    fn describe(&self, survey: &Survey) -> Result<Report> {
+        let mut report = survey.report(|partition| {
+            (partition.link.as_ref().map_or(partition.entries, |link| link.backlog), None)
+        });
+        for topic in &mut report.topics {
+            let here = Refused::tolerate(
+                404,
+                self.target.rest.get::<Value>(&format!("{}/partitions", topic_path(&topic.topic)?)),
+            )?;
+            if here.is_some_and(|here| (here["partitions"] == 0) != (topic.partitions == 0)) {
+                topic.problem = Some("it exists here, and is partitioned on only one side".into());
+            }
+        }
+        report.groups =
+            survey.partitions().flat_map(|partition| partition.positions.keys().cloned()).collect();
+        report.notes.extend(policies::not_copied(&self.source_policies()?));
+        if Refused::tolerate(404, self.target.rest.text(&self.namespace_path("")))?.is_some() {
+            report
+                .notes
+                .push("the namespace exists here, and keeps its policies, except for its retention".into());
+        }
+        if !self.can_redirect() {
+            report
+                .notes
+                .push(format!("`finish --redirect` needs {CHECK_SETTING} above 0 in the source's brokers"));
+        }
+        Ok(report)
+    }
+
+    fn create_topics(&self, survey: &Survey) -> Result<()> {
+        for (name, topic) in &survey.topics {
+            match topic.partition_count {
+                0 => self.target.rest.ensure(topic_path(name)?, None),
+                count => {
+                    self.target.rest.ensure(format!("{}/partitions", topic_path(name)?), Some(json!(count)))
+                }
+            }
+            .with_context(|| format!("cannot create topic {name}"))?;
+        }
+        Ok(())
+    }
+
+    /// Copies the positions of a partition's subscriptions. Returns the source position of its last message here.
+    fn follow(&self, partition: &Partition) -> Result<Option<SourcePosition>> {
+        let body = json!({ "cluster": self.source.name, "subscriptions": partition.positions });
+        loop {
+            let response = self.target.rest.post(format!("{}/followSource", partition.path), body.clone());
+            let mut response =
+                response.with_context(|| format!("cannot move the subscriptions of {}", partition.name))?;
+            if response["isComplete"] == true {
+                return Ok(serde_json::from_value(response["lastSourcePosition"].take())?);
+            }
+        }
+    }
+
+    /// Copies the positions in a survey, and returns the reason if one of its last messages is not here.
+    fn follow_all(&self, survey: &Survey) -> Result<Option<String>> {
+        self.create_topics(survey)?;
+        let mut missing = None;
+        for partition in survey.partitions() {
+            if self.follow(partition)? < partition.last && self.compares {
+                missing = Some(format!(
+                    "the last message of {} is not here; see --skip-comparison",
+                    partition.name
+                ));
+            }
+        }
+        Ok(missing)
+    }
+
+    fn link_report(&self, survey: &Survey) -> Report {
+        survey.report(|partition| match &partition.link {
+            None => (
+                partition.entries,
+                Some("the source does not replicate it here; run `magnetar migrate start`"),
+            ),
+            Some(link) => (
+                link.backlog,
+                (!link.is_connected && link.backlog > 0)
+                    .then_some("the source's replicator is not connected; its log has the reason"),
+            ),
+        })
+    }
+
+    /// Turns the source's blue-green migration on for this namespace, once the copy is close behind.
+    fn redirect(&mut self, survey: Survey, lag: u64) -> Result<Attempt> {
+        ensure!(
+            self.can_redirect(),
+            "the source redirects no client, because its {CHECK_SETTING} is not above 0"
+        );
+        let milestone = self.milestone.take().unwrap_or(survey);
+        let lagging = (lag > REDIRECT_LAG_MAX).then(|| format!("{} entries are not copied yet", count(lag)));
+        if let Some(reason) = self.follow_all(&milestone)?.or(lagging) {
+            self.milestone = Some(milestone);
+            return Ok(Attempt::Waiting(reason));
+        }
+        let urls = urls_of(&self.source.rest.get(&self.target.record_path())?);
+        // Only the namespace is marked as migrated, and not the whole cluster.
+        self.source.rest.set(format!("{}/migrate?migrated=false", self.source.record_path()), urls)?;
+        self.source.rest.set(self.namespace_path("/migration"), json!(true))?;
+        self.has_redirected = true;
+        Ok(Attempt::Waiting("the source is redirecting its clients".into()))
+    }
+}
+
+impl Source for PulsarSource {
+    fn plan(&mut self) -> Result<Report> {
+        self.source_policies()?;
+        self.describe(&self.survey()?)
+    }
+
+    fn start(&mut self) -> Result<Report> {
+        let (source, target, name) = (&self.source.rest, &self.target.rest, &self.target.name);
+        let (mut policies, survey) = (self.source_policies()?, self.survey()?);
+        let mut report = self.describe(&survey)?;
+        if let Some(problem) = report.first_problem() {
+            bail!("{problem}");
+        }
+        let mut tenant: Value = source.get(&self.tenant_path())?;
+        target.ensure(
+            self.tenant_path(),
+            Some(json!({ "adminRoles": tenant["adminRoles"], "allowedClusters": [name] })),
+        )?;
+        target
+            .ensure(self.namespace_path(""), Some(policies::initial(&policies, &self.source.name, name)))?;
+        target.set(
+            self.namespace_path("/retention"),
+            json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 }),
+        )?;
+        self.follow_all(&survey)?;
+
+        // A record that exists is kept, because an operator may have given it credentials.
+        source.ensure(self.target.record_path(), Some(urls_of(&target.get(&self.target.record_path())?)))?;
+        if include(&mut tenant["allowedClusters"], name) {
+            source.set(self.tenant_path(), tenant)?;
+        }
+        // Pulsar's replicator would otherwise start at the end of the topic.
+        for partition in survey.partitions().filter(|partition| partition.link.is_none()) {
+            let earliest = json!({ "ledgerId": -1, "entryId": -1, "partitionIndex": -1 });
+            source.ensure(
+                format!("{}/subscription/{PREFIX}{}", partition.path, encode(name)),
+                Some(earliest),
+            )?;
+        }
+        let allowed = &mut policies["allowed_clusters"];
+        if allowed.as_array().is_some_and(|names| !names.is_empty()) && include(allowed, name) {
+            source.set(self.namespace_path("/allowedClusters"), allowed.take())?;
+        }
+        if include(&mut policies["replication_clusters"], name) {
+            source.set(self.namespace_path("/replication"), policies["replication_clusters"].take())?;
+            let known = BTreeSet::from_iter(survey.partitions().map(|partition| &partition.name));
+            let later = self.survey()?;
+            let late = later.partitions().filter(|partition| !known.contains(&partition.name));
+            report.problems.extend(late.map(|partition| {
+                format!(
+                    "{} was created during this command, so its first messages may not be copied",
+                    partition.name
+                )
+            }));
+        }
+        Ok(report)
+    }
+
+    fn status(&mut self) -> Result<Report> {
+        Ok(self.link_report(&self.survey()?))
+    }
+
+    fn try_finish(&mut self) -> Result<Attempt> {
+        let survey = self.survey()?;
+        let mut report = self.link_report(&survey);
+        if let Some(problem) = report.first_problem() {
+            return Ok(Attempt::Waiting(problem));
+        }
+        if self.redirects && !self.has_redirected {
+            return self.redirect(survey, report.lag());
+        }
+        let missing = self.follow_all(&survey)?;
+        let with = |clients: &str, is_connected: fn(&Partition) -> bool| {
+            survey
+                .partitions()
+                .find(|partition| is_connected(partition))
+                .map(|partition| format!("{} still has {clients} in the source", partition.name))
+        };
+        let consumers = with("consumers", |partition| partition.has_consumers).filter(|_| self.redirects);
+        let lagging =
+            (report.lag() > 0).then(|| format!("{} entries are not copied yet", count(report.lag())));
+        if let Some(reason) =
+            with("producers", |partition| partition.has_producers).or(lagging).or(missing).or(consumers)
+        {
+            return Ok(Attempt::Waiting(reason));
+        }
+        policies::apply_deferred(&self.source_policies()?, &self.target.rest, &self.namespace_path(""))?;
+        report.groups =
+            survey.partitions().flat_map(|partition| partition.positions.keys().cloned()).collect();
+        let clients = if self.redirects { "its clients were redirected here" } else { "clients can move" };
+        Ok(Attempt::Finished(report.concluded(&format!(
+            "the source has no message left to send, and its positions are here; {clients}"
+        ))))
+    }
+
+    fn fail_over(&mut self) -> Result<Report> {
+        bail!(
+            "only a Kafka mirror needs a failover; topics that Pulsar replicates accept messages at any time"
+        )
+    }
+}

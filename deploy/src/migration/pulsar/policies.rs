@@ -1,0 +1,86 @@
+//! Decides which policies of the source's namespace are copied, and when.
+
+use anyhow::Result;
+use serde_json::{Map, Value, json};
+
+use crate::admin::Rest;
+
+/// The policies that a new namespace gets at once, because clients depend on them.
+const IMMEDIATE: [&str; 21] = [
+    "auth_policies",
+    "autoSubscriptionCreationOverride",
+    "autoTopicCreationOverride",
+    "compaction_threshold",
+    "deduplicationEnabled",
+    "deduplicationSnapshotIntervalSeconds",
+    "delayed_delivery_policies",
+    "encryption_required",
+    "is_allow_auto_update_schema",
+    "max_consumers_per_subscription",
+    "max_consumers_per_topic",
+    "max_producers_per_topic",
+    "max_subscriptions_per_topic",
+    "max_topics_per_namespace",
+    "max_unacked_messages_per_consumer",
+    "max_unacked_messages_per_subscription",
+    "properties",
+    "schema_compatibility_strategy",
+    "schema_validation_enforced",
+    "subscription_auth_mode",
+    "subscription_types_enabled",
+];
+/// The policies that have a value for each cluster.
+const BY_CLUSTER: [&str; 3] = ["topicDispatchRate", "subscriptionDispatchRate", "clusterSubscribeRate"];
+/// The policies that would delete or hold up the copies, with their paths. They are set when the migration ends.
+const DEFERRED: [(&str, &str); 4] = [
+    ("retention_policies", "retention"),
+    ("message_ttl_in_seconds", "messageTTL"),
+    ("subscription_expiration_time_minutes", "subscriptionExpirationTime"),
+    ("inactive_topic_policies", "inactiveTopicPolicies"),
+];
+/// The policies that depend on the source's hardware or plugins, so that an operator must decide about them.
+const LEFT_OUT: [&str; 7] = [
+    "backlog_quota_map",
+    "entryFilters",
+    "offload_policies",
+    "persistence",
+    "publishMaxMessageRate",
+    "replicatorDispatchRate",
+    "resource_group_name",
+];
+
+fn is_set(value: &Value) -> bool {
+    !value.is_null() && value.as_object().is_none_or(|object| !object.is_empty())
+}
+
+pub(super) fn initial(policies: &Value, source: &str, target: &str) -> Value {
+    let immediate = IMMEDIATE.iter().map(|name| (name, policies[name].clone()));
+    let rates = BY_CLUSTER
+        .iter()
+        .filter(|name| is_set(&policies[**name][source]))
+        .map(|name| (name, json!({ target: policies[*name][source] })));
+    Value::Object(Map::from_iter(
+        immediate
+            .chain(rates)
+            .filter(|(_, value)| is_set(value))
+            .map(|(name, value)| ((*name).to_owned(), value)),
+    ))
+}
+
+pub(super) fn not_copied(policies: &Value) -> Vec<String> {
+    let left_out = LEFT_OUT
+        .iter()
+        .filter(|name| is_set(&policies[**name]))
+        .map(|name| format!("the policy {name} is not copied"));
+    let always = "topic-level policies, the brokers' defaults, functions, scalable topics and non-persistent topics are not copied";
+    left_out.chain([always.to_owned()]).collect()
+}
+
+/// Gives the namespace at `path` the source's retention in place of the unlimited one, and the other deferred policies.
+pub(super) fn apply_deferred(policies: &Value, target: &Rest, path: &str) -> Result<()> {
+    for (name, suffix) in DEFERRED.iter().filter(|(name, _)| is_set(&policies[name])) {
+        target.set(format!("{path}/{suffix}"), policies[name].clone())?;
+    }
+    let (retention, suffix) = DEFERRED[0];
+    if is_set(&policies[retention]) { Ok(()) } else { target.remove(format!("{path}/{suffix}")) }
+}

@@ -1,0 +1,246 @@
+"""Mirrors Apache Kafka, and Magnetar's own Kafka topics, with `magnetar migrate`. MAGNETAR_CHAOS_ROUNDS asks for more kills."""
+
+import itertools
+import json
+import os
+import shutil
+import subprocess
+import threading
+import unittest
+
+import confluent_kafka as rdkafka
+import pulsar
+from confluent_kafka.admin import ConfigResource, NewPartitions
+from site_of_kafka import SOON, Site, receive, take, values, wait_for
+from stage import metric
+
+ROUNDS = int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", 3))
+
+
+class Apache(Site):
+    """One broker of Apache Kafka, whose cleaner compacts at once. `secured` is a listener with SASL/PLAIN."""
+
+    def start(self):
+        self.bootstrap, self.secured, controller = (f"127.0.0.1:{self.closed_port()}" for _ in range(3))
+        settings = f"""process.roles=broker,controller
+            node.id=1
+            controller.quorum.voters=1@{controller}
+            listeners=PLAINTEXT://{self.bootstrap},SASL_PLAINTEXT://{self.secured},CONTROLLER://{controller}
+            controller.listener.names=CONTROLLER
+            listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT
+            sasl.enabled.mechanisms=PLAIN
+            listener.name.sasl_plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_ada="pass:word";
+            log.dirs=data
+            log.cleaner.backoff.ms=100
+            log.cleaner.dedupe.buffer.size=4000000
+            offsets.topic.num.partitions=1
+            offsets.topic.replication.factor=1
+            transaction.state.log.num.partitions=1
+            transaction.state.log.replication.factor=1
+            transaction.state.log.min.isr=1
+        """
+        (self.folder / "server.properties").write_text(settings)
+        java = f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx512m -cp '{os.environ['MAGNETAR_KAFKA_SERVER']}/dependency/*'"
+        self.run(f"{java} kafka.tools.StorageTool format -t MkU3OEVBNTcwNTJENDM2Qk -c server.properties", program=shutil.which("java"))
+        self.spawn(f"{java} kafka.Kafka server.properties", shutil.which("java"), subprocess.DEVNULL)
+        self.kafka_admin().list_topics(timeout=SOON)
+        return self
+
+
+def content(site, topic, partition=0):
+    return [(one.offset(), one.timestamp()[1], one.key(), one.value(), one.headers()) for one in site.read(topic, partition=partition)]
+
+
+def commit(site, group, topic, offset):
+    site.consumer(group).commit(offsets=[rdkafka.TopicPartition(topic, 0, offset)], asynchronous=False)
+
+
+def committed(site, group, topic):
+    consumer = site.consumer(group)
+    offset = consumer.committed([rdkafka.TopicPartition(topic, 0)], SOON)[0].offset
+    consumer.close()
+    return offset
+
+
+def delete_before(site, topic, offset):
+    next(iter(site.kafka_admin().delete_records([rdkafka.TopicPartition(topic, 0, offset)]).values())).result(SOON)
+
+
+def migrate(site, line):
+    return json.loads(site.run(f"migrate {line} --output json"))
+
+
+def is_copying(site):
+    status = site.attempt("migrate status --output json")
+    return status.returncode == 0 and not any(row["problem"] for row in json.loads(status.stdout)["topics"])
+
+
+def catch_up(site):
+    wait_for(lambda: "has caught up" in site.attempt("migrate status").stdout, lambda: site.attempt("migrate status"))
+
+
+class Writer:
+    """Writes numbered records, and aborts every third transaction."""
+
+    def __init__(self, site, topic, partitions):
+        self.producer = rdkafka.Producer(site.settings({"transactional_id": topic, "compression_type": "lz4"}))
+        self.producer.init_transactions(SOON)
+        self.topic, self.partitions, self.stopping, self.committed = topic, partitions, threading.Event(), []
+        self.thread = threading.Thread(target=self.write, daemon=True)
+        self.thread.start()
+        site.callback(self.stop)
+
+    def write(self):
+        for number in itertools.takewhile(lambda _: not self.stopping.wait(0.02), itertools.count()):
+            texts = [f"{number}.{index}" for index in range(12)]
+            self.producer.begin_transaction()
+            for index, text in enumerate(texts):
+                self.producer.produce(self.topic, text, partition=index % self.partitions, headers=[("h", b"\xff")])
+            self.producer.flush(SOON)
+            if number % 3 == 1:
+                self.producer.abort_transaction(SOON)
+            else:
+                self.producer.commit_transaction(SOON)
+                self.committed += texts
+
+    def writes_more(self):
+        count = len(self.committed)
+        wait_for(lambda: len(self.committed) > count + 30)
+
+    def stop(self):
+        self.stopping.set()
+        self.thread.join(SOON)
+
+
+class FromApache(unittest.TestCase):
+    maxDiff = None
+
+    @classmethod
+    def setUpClass(cls):
+        cls.source = cls.enterClassContext(Apache()).start()
+
+    def test_records_settings_and_groups_arrive_with_their_offsets_and_consumers_resume(self):
+        source, on = self.source, self.enterContext(Site()).broker()
+        source.create("orders", 1, retention_ms=86_400_000, max_message_bytes=2_000_000)
+        source.produce("orders", [f"order {number}" for number in range(100)], linger_ms=200, compression_type="zstd")
+        delete_before(source, "orders", 7)
+        commit(source, "lagging", "orders", 40)
+        source.create("table", cleanup_policy="compact", segment_ms=100, min_cleanable_dirty_ratio=0.01)
+        source.produce("table", [{"key": f"k{number % 7 or number}", "value": str(number)} for number in range(60)], linger_ms=200)
+        wait_for(lambda: (source.produce("table", [{"key": "roll", "value": "x"}]), len(source.read("table")) < 60)[1])
+        source.create("payments", 2)
+        writer = Writer(source, "payments", 2)
+        writer.writes_more()
+
+        (on.folder / "password").write_text("wrong\n")
+        flags = f"--from kafka://{source.secured} --topics 'orders|table|payments' --source-user ada --source-password-file password"
+        self.assertIn("SaslAuthenticationFailed", on.attempt(f"migrate plan {flags}").stderr)
+        (on.folder / "password").write_text("pass:word\n")
+        plan = migrate(on, f"plan {flags}")
+        self.assertEqual((plan["topics"][0]["topic"], plan["topics"][0]["lag"], plan["groups"]), ("orders", 93, ["lagging"]))
+        self.assertEqual(on.admin("topics list public/default"), [])
+        migrate(on, f"start {flags}")
+        wait_for(lambda: on.attempt("client browse payments").stdout)
+        self.assertEqual(on.produce("orders", ["too early"]), ["POLICY_VIOLATION"])
+        self.assertIn("not finished", on.attempt("migrate finish --timeout 1s").stderr)
+        on.kill_and_start()
+        source.kafka_admin().create_partitions([NewPartitions("orders", 2)])["orders"].result(SOON)
+        source.produce("orders", [{"value": "new partition", "partition": 1}])
+        wait_for(lambda: committed(on, "lagging", "orders") == 40)
+        writer.stop()
+        commit(source, "lagging", "orders", 55)
+        self.assertIn("clients can move", on.run("migrate finish"))
+
+        for topic, partition in (("orders", 0), ("orders", 1), ("payments", 0), ("payments", 1)):
+            self.assertEqual(content(on, topic, partition), content(source, topic, partition))
+            self.assertEqual(on.bounds(topic, partition), source.bounds(topic, partition))
+        self.assertEqual(*([row for row in content(site, "table") if row[2] != b"roll"] for site in (on, source)))
+        settings = next(iter(on.kafka_admin().describe_configs([ConfigResource("topic", "orders")]).values())).result(SOON)
+        self.assertEqual([settings[name].value for name in ("retention.ms", "max.message.bytes")], ["86400000", "2000000"])
+        self.assertEqual(on.produce("orders", [{"value": "order 100", "partition": 0}]), [100])
+        consumer = on.consumer("lagging")
+        consumer.assign([rdkafka.TopicPartition("orders", 0)])
+        self.assertEqual(values(take(consumer, 46)), [f"order {number}" for number in range(55, 101)])
+        reader = on.client.subscribe("payments", "s", initial_position=pulsar.InitialPosition.Earliest)
+        self.assertCountEqual([message.data().decode() for message in receive(reader, len(writer.committed))], writer.committed)
+
+    def test_a_cluster_copies_each_record_once_while_its_brokers_are_killed(self):
+        source, on = self.source, self.enterContext(Site())
+        etcd = on.etcd()
+        on.bookie(etcd, "b")
+        local = f"{etcd} --bind 127.0.0.1 --broker-port 0 --lease 3 --ensemble 1 --write-quorum 1 --ack-quorum 1"
+        lines = [f"broker {local} --kafka-port {on.closed_port()} --http-port {on.closed_port()}" for _ in range(2)]
+        brokers = [on.serve(line) for line in lines]
+        on.connect(brokers[0]).bootstrap = brokers[0].told["kafka"]
+        source.create("events", 6)
+        writer = Writer(source, "events", 6)
+        migrate(on, f"start --from kafka://{source.bootstrap} --topics events")
+        for number in range(ROUNDS):
+            wait_for(lambda: is_copying(on), lambda: on.attempt("migrate status"))
+            writer.writes_more()
+            brokers[number % 2].kill()
+            brokers[number % 2].wait()
+            brokers[number % 2] = on.serve(lines[number % 2])
+        writer.stop()
+        groups = [f"group {number}" for number in range(8)]
+        for number, group in enumerate(groups):
+            commit(source, group, "events", number + 1)
+        catch_up(on)
+        on.run("migrate promote")
+        for partition in range(6):
+            self.assertEqual(content(on, "events", partition), content(source, "events", partition))
+        self.assertEqual([committed(on, group, "events") for group in groups], list(range(1, 9)))
+
+
+class FromMagnetar(unittest.TestCase):
+    def test_a_source_that_has_lost_replaced_or_trimmed_records_stops_the_mirror_with_the_reason(self):
+        source, on = (self.enterContext(Site()).broker() for _ in range(2))
+        topics = ["shorter", "regrown", "recreated", "trimmed", "healthy"]
+        for topic in topics:
+            source.create(topic)
+            source.produce(topic, ["a"])
+        source.process.terminate()
+        source.process.wait()
+        shutil.copytree(source.folder / "data", source.folder / "earlier")
+        source.broker()
+        for topic in topics[:2]:
+            source.produce(topic, ["b"])
+        migrate(on, f"start --from kafka://{source.bootstrap}")
+        catch_up(on)
+        for site in (on, source):
+            site.process.terminate()
+            site.process.wait()
+        source.broker("standalone --data-dir earlier")
+        source.kafka_admin().delete_topics(["recreated"])["recreated"].result(SOON)
+        source.create("recreated")
+        for topic in topics[1:]:
+            source.produce(topic, ["x", "y", "z"])
+        delete_before(source, "trimmed", 3)
+        on.broker()
+
+        def problems():
+            return [row["problem"] or "" for topic in topics for row in migrate(on, "status")["topics"] if row["topic"] == topic]
+
+        reasons = ["has lost records", "another record at offset 1", "created again", "deleted the offsets 1 to 2", ""]
+        wait_for(lambda: all(reason in found and bool(reason) == bool(found) for reason, found in zip(reasons, problems(), strict=True)), problems)
+        self.assertIn("another record", on.admin("topics why regrown")["because"])
+        self.assertGreaterEqual(metric(on.text("/metrics/summary"), "magnetar_mirror_stalls"), 4)
+        self.assertIn("not finished", on.attempt("migrate finish --timeout 1s").stderr)
+        wait_for(lambda: on.bounds("healthy") == (0, 4))
+        source.process.kill()
+        self.assertIn("5 topics accept messages", on.run("migrate failover"))
+        self.assertEqual([values(on.read(topic)) for topic in topics], [["a", "b"], ["a", "b"], ["a"], ["a"], ["a", "x", "y", "z"]])
+        self.assertEqual(on.produce("regrown", ["c"]), [2])
+
+    def test_only_a_superuser_mirrors_and_a_deleted_namespace_ends_its_mirror(self):
+        source, on = self.enterContext(Site()).broker(), self.enterContext(Site()).secured()
+        source.create("t")
+        source.produce("t", ["a"])
+        on.token_of("shop")
+        line = f"migrate start --from kafka://{source.bootstrap} --namespace shop/eu"
+        self.assertIn("HTTP 403", on.attempt(line, MAGNETAR_TOKEN_FILE="shop.jwt").stderr)
+        on.run(line)
+        wait_for(lambda: on.attempt("client browse shop/eu/t").stdout)
+        on.admin("namespaces delete shop/eu --force")
+        on.admin("namespaces create shop/eu")
+        self.assertIn("mirrors no Kafka cluster", on.attempt("migrate status --namespace shop/eu").stderr)

@@ -1,0 +1,38 @@
+"""Moves a namespace from one standalone to another with `magnetar migrate`."""
+
+import unittest
+
+import moving
+from moving import TOPIC, numbered, texts
+from stage import Stage, receive, wait_for
+
+
+class Migration(unittest.TestCase):
+    def test_consumers_resume_at_their_positions_also_in_topics_that_were_created_meanwhile(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        moving.prepare(source, "old")
+        flags = moving.start(self, source, on)
+        late = source.client.subscribe("shop/eu/late", "s")
+        producer = source.client.create_producer("shop/eu/late")
+        producer.send(b"done")
+        late.acknowledge(late.receive())
+        late.close()
+        wait_for(lambda: on.attempt("client browse shop/eu/late").stdout)
+        on.send("shop/eu/late", ["local"])
+        producer.send(b"open")
+        self.assertIn("still has producers", on.attempt(f"migrate finish {flags} --timeout 1s").stderr)
+        producer.close()
+        self.assertIn("redirects no client", on.attempt(f"migrate finish {flags} --redirect").stderr)
+        self.assertIn("clients can move", on.run(f"migrate finish {flags}"))
+        self.assertEqual(texts(receive(on.client.subscribe(TOPIC, "lagging"), 70)), numbered(range(30, 100)))
+        self.assertEqual(texts(receive(on.client.subscribe("shop/eu/late", "s"), 2)), ["local", "open"])
+        moving.check_definitions_and_backlog(self, on)
+
+    def test_a_message_that_was_not_replicated_keeps_the_migration_from_finishing(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        self.assertIn("both clusters are named", on.attempt(f"migrate plan --from {on.http}").stderr)
+        moving.prepare(source, "old")
+        flags = moving.start(self, source, on)
+        source.send(TOPIC, ["only there"], lambda _: {"disable_replication": True})
+        wait_for(lambda: "the last message of" in on.attempt(f"migrate finish {flags} --timeout 1s").stderr)
+        self.assertIn("clients can move", on.run(f"migrate finish {flags} --skip-comparison"))
