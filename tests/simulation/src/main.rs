@@ -9,6 +9,7 @@ mod content;
 mod dice;
 mod history;
 mod plan;
+mod replication;
 mod run;
 mod scale;
 mod scenario;
@@ -56,6 +57,13 @@ enum Command {
     },
     /// Removes steps from a failing seed's plan while it still fails, and prints the shortest run.
     Shrink { seed: u64 },
+    /// Runs one seed with two clusters that replicate to each other.
+    Replicate {
+        seed: u64,
+        /// The log lines to print, for example `info`.
+        #[arg(long, default_value = "off")]
+        log: Targets,
+    },
     /// Runs a large cluster through a few events, and prints the load on the metadata store.
     Scale {
         /// The number of brokers and of namespaces. There are three times as many bookies.
@@ -78,6 +86,7 @@ fn main() -> ExitCode {
             search::search(from..from.saturating_add(seeds), time_limit, jobs.get(), keep_going)
         }
         Command::Scale { brokers, topics, log } => run::run_large(brokers.into(), topics, log),
+        Command::Replicate { seed, log } => run::run_replication(seed, log),
         Command::Shrink { seed } => search::shrink(seed),
     }
 }

@@ -15,11 +15,11 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::clients::{Context, Phase};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Site};
 use crate::history::History;
 use crate::plan::{Action, Plan, StepId};
 use crate::world::{self, Host, World, now, running_host};
-use crate::{scale, scenario, system_calls};
+use crate::{replication, scale, scenario, system_calls};
 
 /// The first word of the last line of a run that passed, and of one that failed. The rule follows the latter.
 pub(crate) const PASSED: &str = "passed";
@@ -67,6 +67,23 @@ pub(crate) fn run_large(brokers: usize, topics_per_namespace: usize, log: Target
     ExitCode::SUCCESS
 }
 
+/// Runs two clusters that replicate to each other, each with the machines and the faults of a seed's plan.
+pub(crate) fn run_replication(seed: u64, log: Targets) -> ExitCode {
+    let (plan, far_plan) = (Arc::new(Plan::generate(seed)), Arc::new(Plan::generate(!seed)));
+    simulate(seed, &plan, log, Duration::ZERO, move |home| async move {
+        let far = Context {
+            cluster: Cluster::start(&home.cluster.world, &home.cluster.clients, &far_plan, Site::FAR),
+            plan: far_plan,
+            history: Arc::clone(&home.history),
+            phase: home.phase.clone(),
+            resting_producers: Semaphore::new(0),
+        };
+        let (messages, skipped) = replication::run([home, Arc::new(far)]).await;
+        println!("{PASSED} seconds={} messages={messages} skipped_after_failover={skipped}", now().as_secs());
+    });
+    ExitCode::SUCCESS
+}
+
 /// Starts the plan's cluster and runs `clients` to its end. Returns the world and what the clients have recorded.
 fn simulate<F: Future<Output = ()> + Send>(
     seed: u64,
@@ -92,7 +109,7 @@ fn simulate<F: Future<Output = ()> + Send>(
         let (world, host) = (Arc::clone(&world), Arc::clone(&host));
         let (plan, history) = (Arc::clone(plan), Arc::clone(&history));
         async move {
-            let cluster = Cluster::start(&world, &host, &plan);
+            let cluster = Cluster::start(&world, &host, &plan, Site::HOME);
             let phase = watch::Sender::new(Phase::Turbulent);
             clients(Arc::new(Context {
                 plan,

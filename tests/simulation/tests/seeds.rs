@@ -39,3 +39,12 @@ fn a_larger_cluster_keeps_its_messages_and_rereplicates_them_after_it_loses_a_ra
     let last_phase = summary(&["scale", "--brokers", "8", "--topics", "4"]);
     assert!(last_phase.starts_with("| every topic is written and read |"), "{last_phase}");
 }
+
+#[test]
+fn two_clusters_replicate_each_message_once_under_faults() {
+    let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { 200 } else { 5 };
+    for seed in 0..seeds {
+        let result = summary(&["replicate", &seed.to_string()]);
+        assert!(result.starts_with("passed ") && !result.contains("messages=0 "), "seed {seed}: {result}");
+    }
+}

@@ -26,6 +26,20 @@ pub(crate) const KAFKA_PORT: u16 = 9092;
 pub(crate) const AMQP_PORT: u16 = 5672;
 pub(crate) const ROCKETMQ_PORT: u16 = 9876;
 
+/// The name and the addresses of a cluster.
+#[derive(Clone, Copy)]
+pub(crate) struct Site {
+    pub(crate) name: &'static str,
+    host_prefix: &'static str,
+    /// The first byte of the addresses of its hosts.
+    network: u8,
+}
+
+impl Site {
+    pub(crate) const HOME: Site = Site { name: CLUSTER_NAME, host_prefix: "", network: 10 };
+    pub(crate) const FAR: Site = Site { name: "far", host_prefix: "far-", network: 11 };
+}
+
 pub(crate) struct Cluster {
     pub(crate) world: Arc<World>,
     pub(crate) metadata: Arc<MetadataServer>,
@@ -39,6 +53,7 @@ pub(crate) struct Cluster {
 /// A host that runs one broker or one bookie.
 struct Server {
     node: Node,
+    cluster: &'static str,
     host: Arc<Host>,
     /// Asks the running process to shut down cleanly.
     terminate: Notify,
@@ -57,15 +72,27 @@ struct ServerState {
 
 impl Cluster {
     /// Starts all servers. The metadata store and the supervisors run within the calling process.
-    pub(crate) fn start(world: &Arc<World>, clients: &Arc<Host>, plan: &Arc<Plan>) -> Arc<Self> {
+    pub(crate) fn start(world: &Arc<World>, clients: &Arc<Host>, plan: &Arc<Plan>, site: Site) -> Arc<Self> {
         let server = |node, role: &str, subnet, index: usize| {
             let [.., high, low] = index.to_be_bytes();
-            let host = Host::new(format!("{role}-{index}"), Ipv4Addr::new(10, high, subnet, low));
-            Arc::new(Server { node, host, terminate: Notify::new(), state: Mutex::default() })
+            let host = Host::new(
+                format!("{}{role}-{index}", site.host_prefix),
+                Ipv4Addr::new(site.network, high, subnet, low),
+            );
+            Arc::new(Server {
+                node,
+                cluster: site.name,
+                host,
+                terminate: Notify::new(),
+                state: Mutex::default(),
+            })
         };
         let cluster = Arc::new(Self {
             world: Arc::clone(world),
-            metadata: MetadataServer::new(world, Host::new("metadata".into(), Ipv4Addr::new(10, 0, 3, 0))),
+            metadata: MetadataServer::new(
+                world,
+                Host::new(format!("{}metadata", site.host_prefix), Ipv4Addr::new(site.network, 0, 3, 0)),
+            ),
             clients: Arc::clone(clients),
             plan: Arc::clone(plan),
             objects: MemoryObjects::default(),
@@ -81,6 +108,10 @@ impl Cluster {
     /// Returns the address of a port on a random broker, as a service name with several addresses would.
     pub(crate) fn any_broker(&self, port: u16) -> String {
         SocketAddr::new(self.world.dice.pick(&self.brokers).host.address, port).to_string()
+    }
+
+    pub(crate) fn broker_hosts(&self) -> impl Iterator<Item = &Host> {
+        self.brokers.iter().map(|broker| &*broker.host)
     }
 
     /// Returns the names of the topics that each broker has in memory. No request lists those of a deleted namespace.

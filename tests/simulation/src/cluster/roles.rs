@@ -14,7 +14,7 @@ use magnetar_common::metadata::SharedMetadata;
 use magnetar_ledger::replication::{AutoRecovery, Settings};
 use magnetar_ledger::{Client, ClientConfig};
 
-use super::{AMQP_PORT, CLUSTER_NAME, HTTP_PORT, KAFKA_PORT, PULSAR_PORT, ROCKETMQ_PORT, Server};
+use super::{AMQP_PORT, HTTP_PORT, KAFKA_PORT, PULSAR_PORT, ROCKETMQ_PORT, Server};
 use crate::dice::Dice;
 use crate::plan::{ClusterPlan, Node, Plan};
 use crate::world::{sleep, within};
@@ -56,7 +56,7 @@ pub(super) async fn run(
 fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Box<dyn Error + Send + Sync>> {
     let [ensemble, write_quorum, ack_quorum] = plan.quorums;
     Ok(BrokerConfig {
-        cluster: CLUSTER_NAME.into(),
+        cluster: server.cluster.into(),
         membership: if plan.is_alone { Membership::Alone } else { Membership::Cluster { lease: plan.lease } },
         bind: server.host.address,
         broker_port: PULSAR_PORT,

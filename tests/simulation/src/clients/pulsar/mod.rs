@@ -3,6 +3,7 @@
 pub(crate) mod consumer;
 pub(crate) mod dead_letters;
 mod entries;
+pub(crate) mod plain;
 pub(crate) mod producer;
 pub(crate) mod reader;
 pub(crate) mod segments;

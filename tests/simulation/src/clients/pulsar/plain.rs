@@ -1,0 +1,134 @@
+//! A producer and a consumer of plain texts. They record nothing, so their caller checks the result.
+
+use std::time::Duration;
+
+use magnetar_proto::pulsar::api::command_ack::AckType;
+use magnetar_proto::pulsar::api::command_subscribe::InitialPosition;
+use magnetar_proto::pulsar::{Command, api, entry};
+
+use super::{Connection, unexpected};
+use crate::clients::{Context, Retry, in_time};
+use crate::dice::Dice;
+use crate::world::{sleep, within};
+
+/// The silence after which a consumer on a healthy cluster has reached the end of its topic.
+const END_SILENCE: Duration = Duration::from_secs(8);
+
+/// Sends `PREFIX0`, `PREFIX1` and so on during the turbulence, each at most once. Returns those that have a receipt.
+pub(crate) async fn produce(context: &Context, dice: &Dice, topic: &str, prefix: &str) -> Vec<String> {
+    let (mut stored, mut next) = (Vec::new(), 0);
+    while context.is_turbulent() {
+        let session = async {
+            let mut connection = Connection::to_owner(context, topic).await?;
+            match connection
+                .request(api::CommandProducer { topic: topic.into(), ..Default::default() })
+                .await?
+            {
+                Command::ProducerSuccess(_) => {}
+                other => return Err(unexpected(&other)),
+            }
+            // Each connection starts at sequence id 0 under the same name, which a link must not take for a repetition.
+            let mut sequence_id = 0;
+            while context.is_turbulent() {
+                let texts = Vec::from_iter(
+                    (next..next + dice.between(1..=8)).map(|number| format!("{prefix}{number}")),
+                );
+                next += texts.len() as u64;
+                for text in &texts {
+                    let publish_time = context.cluster.clients.unix_ms();
+                    let metadata = api::MessageMetadata {
+                        producer_name: "plain".into(),
+                        sequence_id,
+                        publish_time,
+                        ..Default::default()
+                    };
+                    connection.send_entry(
+                        api::CommandSend { sequence_id, ..Default::default() },
+                        &entry::build(&metadata, text.as_bytes()),
+                    );
+                    sequence_id += 1;
+                }
+                for text in texts {
+                    match in_time(connection.receive()).await?.command {
+                        Command::SendReceipt(_) => stored.push(text),
+                        other => return Err(unexpected(&other)),
+                    }
+                }
+                sleep(dice.millis(0..=1_000)).await;
+            }
+            Ok(())
+        };
+        if let Err(retry) = session.await {
+            retry.back_off(dice).await;
+        }
+    }
+    stored
+}
+
+async fn subscribe(
+    context: &Context,
+    topic: &str,
+    name: &str,
+    is_replicated: bool,
+) -> Result<Connection, Retry> {
+    let mut connection = Connection::to_owner(context, topic).await?;
+    let subscribe = api::CommandSubscribe {
+        topic: topic.into(),
+        subscription: name.into(),
+        initial_position: Some(InitialPosition::Earliest as i32),
+        replicate_subscription_state: Some(is_replicated),
+        ..Default::default()
+    };
+    connection.subscribe(subscribe).await?;
+    connection.send(api::CommandFlow { consumer_id: 0, message_permits: 1_000_000 });
+    Ok(connection)
+}
+
+async fn receive(connection: &mut Connection) -> Result<Option<(api::MessageIdData, String)>, Retry> {
+    let Some(frame) = within(END_SILENCE, connection.receive()).await.transpose()? else { return Ok(None) };
+    let Command::Message(command) = frame.command else { return Err(unexpected(&frame.command)) };
+    let payload = entry::split(&frame.payload.unwrap_or_default())?.payload;
+    Ok(Some((command.message_id, String::from_utf8_lossy(&payload).into_owned())))
+}
+
+/// Consumes a replicated subscription during the turbulence, and returns the texts that it has acknowledged.
+pub(crate) async fn consume(context: &Context, dice: &Dice, topic: &str, name: &str) -> Vec<String> {
+    let mut acknowledged = Vec::new();
+    while context.is_turbulent() {
+        let session = async {
+            let mut connection = subscribe(context, topic, name, true).await?;
+            while context.is_turbulent() {
+                let Some((id, text)) = receive(&mut connection).await? else { continue };
+                acknowledged.push(text);
+                connection.send(api::CommandAck {
+                    ack_type: AckType::Cumulative as i32,
+                    message_id: vec![id],
+                    ..Default::default()
+                });
+                sleep(dice.millis(0..=100)).await;
+            }
+            Ok::<_, Retry>(())
+        };
+        if let Err(retry) = session.await {
+            retry.back_off(dice).await;
+        }
+    }
+    acknowledged
+}
+
+/// Returns the texts that a subscription has not acknowledged. A new subscription starts at the earliest one.
+pub(crate) async fn backlog(context: &Context, topic: &str, name: &str) -> Vec<String> {
+    loop {
+        let read = async {
+            let (mut connection, mut texts) = (subscribe(context, topic, name, false).await?, Vec::new());
+            while let Some((_, text)) = receive(&mut connection).await? {
+                texts.push(text);
+            }
+            Ok::<_, Retry>(texts)
+        };
+        match read.await {
+            Ok(texts) => return texts,
+            Err(retry) => retry.back_off(&context.cluster.world.dice).await,
+        }
+    }
+}
