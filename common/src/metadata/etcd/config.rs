@@ -90,6 +90,10 @@ impl EtcdConfig {
     /// Parses `etcd://host:port,…` or Pulsar's `etcd:http://host:port,…`. Also accepts the prefix
     /// `metadata-store:`, and `;` between members. The default port is 2379.
     pub fn parse(url: &str) -> Result<Self, EtcdUrlError> {
+        if let Some((_credentials, members)) = url.rsplit_once('@') {
+            let reason = "it must not contain a user or a password".to_owned();
+            return Err(EtcdUrlError { url: format!("...@{members}"), reason });
+        }
         let refused = |reason: &str| EtcdUrlError { url: url.to_owned(), reason: reason.to_owned() };
         let rest = url.strip_prefix(BOOKKEEPER_PREFIX).unwrap_or(url);
         let plain = rest.strip_prefix(PLAIN_PREFIX);
@@ -120,7 +124,7 @@ fn endpoint(member: &str, plain: bool) -> Result<String, String> {
         _ => (address, DEFAULT_PORT),
     };
     let bracketed = host.starts_with('[') && host.ends_with(']');
-    if host.is_empty() || host.contains(['/', '@', '?', '#', ' ']) || (host.contains(':') && !bracketed) {
+    if host.is_empty() || host.contains(['/', '?', '#', ' ']) || (host.contains(':') && !bracketed) {
         return Err(format!("'{member}' is not of the form host:port"));
     }
     Ok(format!("{scheme}://{host}:{port}"))
@@ -162,6 +166,7 @@ mod tests {
         ] {
             let error = EtcdConfig::parse(url).map(|config| config.endpoints).expect_err(url).to_string();
             assert!(error.contains("etcd://host:2379") && !error.contains('\n'), "{error}");
+            assert!(!error.contains("secret"), "{error}");
         }
     }
 
