@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::unloaded::Figures;
-use magnetar_broker_topic::TopicStats;
+use magnetar_broker_topic::{TopicStats, replication};
 use magnetar_common::topic_name::TopicName;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -40,6 +40,14 @@ struct SubscriptionLabels {
     subscription: String,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct LinkLabels {
+    cluster: String,
+    namespace: String,
+    topic: String,
+    remote_cluster: String,
+}
+
 impl TopicLabels {
     fn new(cluster: &str, topic: &TopicName) -> Self {
         TopicLabels {
@@ -57,6 +65,11 @@ impl TopicLabels {
             subscription: name.to_owned(),
         }
     }
+
+    fn link(&self, remote_cluster: &str) -> LinkLabels {
+        let TopicLabels { cluster, namespace, topic } = self.clone();
+        LinkLabels { cluster, namespace, topic, remote_cluster: remote_cluster.to_owned() }
+    }
 }
 
 type Topics = Family<TopicLabels, Gauge>;
@@ -64,6 +77,7 @@ type TopicCounters = Family<TopicLabels, Counter>;
 type TopicRates = Family<TopicLabels, Rate>;
 type Subscriptions = Family<SubscriptionLabels, Gauge>;
 type SubscriptionRates = Family<SubscriptionLabels, Rate>;
+type Links = Family<LinkLabels, Gauge<f64, AtomicU64>>;
 
 /// A gauge that holds a per-second rate.
 type Rate = Gauge<f64, AtomicU64>;
@@ -130,6 +144,13 @@ families! {
     subscription_rate_out: SubscriptionRates = "pulsar_subscription_msg_rate_out", "Messages delivered per second";
     subscription_throughput_out: SubscriptionRates = "pulsar_subscription_msg_throughput_out", "Bytes delivered per second";
     subscription_rate_redeliver: SubscriptionRates = "pulsar_subscription_msg_rate_redeliver", "Messages redelivered per second";
+    link_backlog: Links = "pulsar_replication_backlog", "Entries that the remote cluster has not confirmed";
+    link_delay: Links = "pulsar_replication_delay_in_seconds", "Age of the entry that is being replicated, or 0 without a backlog";
+    link_rate_in: Links = "pulsar_replication_rate_in", "Messages received from the remote cluster per second";
+    link_rate_out: Links = "pulsar_replication_rate_out", "Messages read for the remote cluster per second";
+    link_rate_expired: Links = "pulsar_replication_rate_expired", "Messages per second that expire before they are replicated";
+    link_throughput_in: Links = "pulsar_replication_throughput_in", "Bytes received from the remote cluster per second";
+    link_throughput_out: Links = "pulsar_replication_throughput_out", "Bytes read for the remote cluster per second";
 }
 
 fn number(value: u64) -> i64 {
@@ -189,6 +210,9 @@ impl Families {
         let backlog = figures.subscriptions.iter().map(|subscription| subscription.backlog).sum();
         self.backlog.get_or_create(&labels).set(number(backlog));
         for subscription in &figures.subscriptions {
+            if let Some(remote) = subscription.name.strip_prefix(replication::PREFIX) {
+                self.link_backlog.get_or_create(&labels.link(remote)).set(subscription.backlog as f64);
+            }
             let labels = labels.subscription(&subscription.name);
             self.subscription_backlog.get_or_create(&labels).set(number(subscription.backlog));
         }
@@ -228,6 +252,23 @@ impl Families {
             self.subscription_rate_out.get_or_create(&labels).set(subscription.msg_rate_out);
             self.subscription_throughput_out.get_or_create(&labels).set(subscription.msg_throughput_out);
             self.subscription_rate_redeliver.get_or_create(&labels).set(subscription.msg_rate_redeliver);
+        }
+        for (remote, link) in &stats.replication {
+            self.link(&labels.link(remote), link);
+        }
+    }
+
+    fn link(&self, labels: &LinkLabels, stats: &serde_json::Value) {
+        for (family, field) in [
+            (&self.link_backlog, "replicationBacklog"),
+            (&self.link_delay, "replicationDelayInSeconds"),
+            (&self.link_rate_in, "msgRateIn"),
+            (&self.link_rate_out, "msgRateOut"),
+            (&self.link_rate_expired, "msgRateExpired"),
+            (&self.link_throughput_in, "msgThroughputIn"),
+            (&self.link_throughput_out, "msgThroughputOut"),
+        ] {
+            family.get_or_create(labels).set(stats[field].as_f64().unwrap_or_default());
         }
     }
 }
