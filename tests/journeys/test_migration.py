@@ -36,3 +36,13 @@ class Migration(unittest.TestCase):
         source.send(TOPIC, ["only there"], lambda _: {"disable_replication": True})
         wait_for(lambda: "the last message of" in on.attempt(f"migrate finish {flags} --timeout 1s").stderr)
         self.assertIn("clients can move", on.run(f"migrate finish {flags} --skip-comparison"))
+
+    def test_messages_that_the_source_has_received_from_a_third_cluster_keep_the_migration_from_finishing(self):
+        first, source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("first", "old", "new"))
+        moving.prepare(first, "first")
+        source.run(f"migrate finish {moving.start(self, first, source)}")
+        first.process.kill()
+        source.send(TOPIC, ["local"])
+        flags = f"--from {source.http} --namespace shop/eu"
+        self.assertIn("received from cluster first", on.run(f"migrate start {flags}"))
+        self.assertIn("received from cluster first", on.attempt(f"migrate finish {flags}").stderr)

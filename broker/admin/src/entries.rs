@@ -204,6 +204,9 @@ fn headers(position: Position, metadata: &MessageMetadata) -> HeaderMap {
         set("x-pulsar-num-batch-message", count.to_string());
         set("x-pulsar-batch-size", metadata.uncompressed_size().to_string());
     }
+    if let Some(cluster) = &metadata.replicated_from {
+        set("x-pulsar-replicated-from", cluster.clone());
+    }
     set("x-pulsar-is-encrypted", (!metadata.encryption_keys.is_empty()).to_string());
     set("x-pulsar-null-value", metadata.null_value().to_string());
     if let Some(kind) = metadata.marker_type {

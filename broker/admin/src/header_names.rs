@@ -28,6 +28,7 @@ const HEAD: &[u8] = b"HTTP/1.1 204 No Content\r\n\
     X-Pulsar-Is-Encrypted:\r\n\
     X-Pulsar-null-value:\r\n\
     X-Pulsar-marker-type:\r\n\
+    X-Pulsar-replicated-from:\r\n\
     X-Pulsar-txn-aborted:\r\n\
     X-Pulsar-PROPERTY:\r\n\r\n";
 

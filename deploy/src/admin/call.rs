@@ -102,6 +102,12 @@ impl Rest {
         Ok(serde_json::from_str(&self.send(&Call { method: Method::Post, path, body: Some(body) })?)?)
     }
 
+    /// Returns one header of the response to a GET request, without reading the body.
+    pub(crate) fn header(&self, path: String, name: &str) -> Result<Option<String>> {
+        let response = self.open(&Call { method: Method::Get, path, body: None }, Some(TIMEOUT))?;
+        Ok(response.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()))
+    }
+
     /// Sends a POST request whose response has no content.
     pub(crate) fn set(&self, path: String, body: Value) -> Result<()> {
         self.send(&Call { method: Method::Post, path, body: Some(body) }).map(drop)
@@ -118,21 +124,25 @@ impl Rest {
 
     /// Sends a GET request without an overall timeout and returns a reader for the possibly endless response.
     pub(crate) fn stream(&self, path: String) -> Result<impl BufRead + use<>> {
-        Ok(BufReader::new(self.open(&Call { method: Method::Get, path, body: None }, None)?.into_reader()))
+        Ok(BufReader::new(
+            self.open(&Call { method: Method::Get, path, body: None }, None)?.into_body().into_reader(),
+        ))
     }
 
     /// Works like [`Self::stream`], with a POST request.
     pub(crate) fn post_and_stream(&self, path: String) -> Result<impl BufRead + use<>> {
-        Ok(BufReader::new(self.open(&Call { method: Method::Post, path, body: None }, None)?.into_reader()))
+        Ok(BufReader::new(
+            self.open(&Call { method: Method::Post, path, body: None }, None)?.into_body().into_reader(),
+        ))
     }
 
     /// Sends a request and returns the body of a successful response. Blocks for at most two minutes per
     /// redirect hop.
     pub(super) fn send(&self, call: &Call) -> Result<String> {
-        read(self.open(call, Some(TIMEOUT))?)
+        read(self.open(call, Some(TIMEOUT))?.into_body())
     }
 
-    fn open(&self, call: &Call, overall_timeout: Option<Duration>) -> Result<ureq::Body> {
+    fn open(&self, call: &Call, overall_timeout: Option<Duration>) -> Result<Response<ureq::Body>> {
         let mut url = format!("{}{}", self.base, call.path);
         let authorization = self.login.credentials().read()?.header();
         for _ in 0..=REDIRECTS_MAX {
@@ -141,7 +151,7 @@ impl Rest {
                 .send_to(&agent, &url, authorization.clone())
                 .map_err(|error| transport_error(&url, &error))?;
             match (response.status().as_u16(), response.headers().get(header::LOCATION)) {
-                (200..=299, _) => return Ok(response.into_body()),
+                (200..=299, _) => return Ok(response),
                 (301 | 302 | 307 | 308, Some(location)) => {
                     let location = location.to_str()?;
                     ensure!(

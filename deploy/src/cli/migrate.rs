@@ -81,7 +81,7 @@ enum Verb {
         /// Make Pulsar send its connected clients here, with its blue-green migration; this terminates its topics
         #[arg(long)]
         redirect: bool,
-        /// Do not require that the last message of each Pulsar topic is here, because it has expired or is not replicated
+        /// Finish although messages of a Pulsar topic are not here, because they have expired, are not replicated, or came from a third cluster
         #[arg(long)]
         skip_comparison: bool,
     },

@@ -93,10 +93,15 @@ impl Source for KafkaSource {
 
     fn fail_over(&mut self) -> Result<Report> {
         let promoted = self.target.post(format!("{}/failover", self.path), Value::Null)?;
-        let conclusion = format!(
-            "{} topics accept messages now; they lack whatever the mirror had not copied",
-            promoted["promotedTopics"]
-        );
+        let conclusion = match promoted["promotedTopics"].as_u64() {
+            Some(0) => {
+                "the namespace has no mirrored topic, so no topic was changed; see --namespace".to_owned()
+            }
+            _ => format!(
+                "{} topics accept messages now; they lack whatever the mirror had not copied",
+                promoted["promotedTopics"]
+            ),
+        };
         Ok(Report::default().concluded(&conclusion))
     }
 }

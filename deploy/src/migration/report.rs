@@ -49,7 +49,10 @@ impl Report {
             .topics
             .iter()
             .filter_map(|topic| Some(format!("topic {}: {}", topic.topic, topic.problem.as_ref()?)));
-        of_topics.chain(self.problems.iter().cloned())
+        let of_topics = Vec::from_iter(of_topics);
+        let others =
+            Vec::from_iter(self.problems.iter().filter(|problem| !of_topics.contains(problem)).cloned());
+        of_topics.into_iter().chain(others)
     }
 
     pub(super) fn first_problem(&self) -> Option<String> {

@@ -14,7 +14,7 @@ from confluent_kafka.admin import ConfigResource, NewPartitions
 from site_of_kafka import SOON, Site, receive, take, values, wait_for
 from stage import metric
 
-ROUNDS = int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", 3))
+ROUNDS = int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", "3"))
 
 
 class Apache(Site):
@@ -231,6 +231,24 @@ class FromMagnetar(unittest.TestCase):
         self.assertIn("5 topics accept messages", on.run("migrate failover"))
         self.assertEqual([values(on.read(topic)) for topic in topics], [["a", "b"], ["a", "b"], ["a"], ["a"], ["a", "x", "y", "z"]])
         self.assertEqual(on.produce("regrown", ["c"]), [2])
+
+    def test_a_topic_that_is_no_longer_selected_keeps_the_mirror_from_finishing_and_a_deleted_one_returns(self):
+        source, on = (self.enterContext(Site()).broker() for _ in range(2))
+        for topic in "ab":
+            source.create(topic)
+            source.produce(topic, ["1"])
+        start = f"start --from kafka://{source.bootstrap}"
+        self.assertIn("(error: unclosed group) (HTTP 400)", on.attempt(f"migrate {start} --topics '(a'").stderr)
+        migrate(on, start)
+        catch_up(on)
+        migrate(on, f"{start} --topics a")
+        source.produce("b", ["2"])
+        self.assertIn("no longer selects", on.attempt("migrate finish --timeout 1s").stderr)
+        migrate(on, start)
+        catch_up(on)
+        on.admin("topics delete-partitioned-topic a --force")
+        on.run("migrate finish --timeout 60s")
+        self.assertEqual([values(on.read(topic)) for topic in "ab"], [["1"], ["1", "2"]])
 
     def test_only_a_superuser_mirrors_and_a_deleted_namespace_ends_its_mirror(self):
         source, on = self.enterContext(Site()).broker(), self.enterContext(Site()).secured()

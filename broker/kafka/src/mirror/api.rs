@@ -90,6 +90,14 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
         .map_err(|error| Failure(StatusCode::BAD_REQUEST, format!("the body is invalid: {error}")))
 }
 
+fn parse_settings(body: &[u8]) -> Result<Settings, Failure> {
+    let settings: Settings = parse(body)?;
+    match settings.selector() {
+        Ok(_) => Ok(settings),
+        Err(Stall(reason)) => Err(Failure(StatusCode::BAD_REQUEST, reason)),
+    }
+}
+
 async fn serve(
     kafka: &Kafka,
     is_on: bool,
@@ -123,10 +131,14 @@ async fn serve(
     let work = async {
         Ok(match (head.method.as_str(), verb) {
             ("POST", "plan") => json!(
-                status::plan(kafka, namespace, &Source::new(service.environment.clone(), parse(&body)?))
-                    .await?
+                status::plan(
+                    kafka,
+                    namespace,
+                    &Source::new(service.environment.clone(), parse_settings(&body)?)
+                )
+                .await?
             ),
-            ("POST", "start") => start(kafka, namespace, parse(&body)?).await?,
+            ("POST", "start") => start(kafka, namespace, parse_settings(&body)?).await?,
             ("GET", "status") => {
                 let source = source_of(kafka, namespace).await?;
                 json!(status::status(kafka, namespace, &source, &source.layout().await?).await?)
@@ -151,7 +163,9 @@ async fn source_of(kafka: &Kafka, namespace: &NamespaceName) -> Result<Source, F
     let missing = || {
         Failure(
             StatusCode::NOT_FOUND,
-            format!("namespace {namespace} mirrors no Kafka cluster; for a Pulsar cluster, give --from"),
+            format!(
+                "namespace {namespace} mirrors no Kafka cluster now; use `start` to mirror one, `failover` to open restored topics, or --from for a Pulsar cluster"
+            ),
         )
     };
     let record = kafka.service.metadata.get(&record_key(namespace)).await?.ok_or_else(missing)?;

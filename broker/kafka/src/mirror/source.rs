@@ -51,6 +51,22 @@ pub(super) struct Settings {
     password_file: Option<PathBuf>,
 }
 
+impl Settings {
+    /// Returns a function that says whether a topic's name is selected.
+    pub(super) fn selector(&self) -> Result<impl Fn(&str) -> bool + use<>, Stall> {
+        let pattern = self.topics.as_ref().map(|pattern| Regex::new(&format!("^(?:{pattern})$")));
+        let pattern = pattern.transpose().map_err(|error| {
+            // The last line has the cause. The others draw the pattern.
+            let text = error.to_string();
+            stall(format_args!(
+                "--topics is not a valid regular expression ({})",
+                text.lines().last().unwrap_or_default()
+            ))
+        })?;
+        Ok(move |name: &str| pattern.as_ref().is_none_or(|pattern| pattern.is_match(name)))
+    }
+}
+
 pub(super) struct Source {
     pub(super) settings: Settings,
     environment: Environment,
@@ -201,10 +217,7 @@ impl Source {
     }
 
     pub(super) async fn layout(&self) -> Result<Layout, Stall> {
-        let pattern = self.settings.topics.as_ref().map(|pattern| Regex::new(&format!("^(?:{pattern})$")));
-        let pattern = pattern
-            .transpose()
-            .map_err(|error| stall(format_args!("the pattern of topics is invalid: {error}")))?;
+        let selects = self.settings.selector()?;
         let request =
             MetadataRequestData { topics: None, allow_auto_topic_creation: false, ..Default::default() };
         let response = self.call_any(&request).await?;
@@ -222,7 +235,7 @@ impl Source {
             response.topics.into_iter().filter(|topic| !topic.is_internal && !topic.partitions.is_empty())
         {
             let name = topic.name.map(|name| name.to_string()).unwrap_or_default();
-            if pattern.as_ref().is_none_or(|pattern| pattern.is_match(&name)) {
+            if selects(&name) {
                 topic.partitions.sort_by_key(|partition| partition.partition_index);
                 let leaders = topic
                     .partitions

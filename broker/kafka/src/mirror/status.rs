@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use magnetar_broker_core::namespace::Owner;
-use magnetar_common::topic_name::NamespaceName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::source::{EARLIEST, Key, LATEST, Layout, Source};
@@ -84,6 +84,9 @@ pub(super) async fn plan(kafka: &Kafka, namespace: &NamespaceName, source: &Sour
             _ if row.partitions > kafka.service.config.max_partitions as usize => {
                 row.problem = Some("it has more partitions than --max-partitions allows".into())
             }
+            (Local::Mirror { .. }, _) => {
+                row.notes = vec!["it is a mirror already, and only `status` shows what is really left".into()]
+            }
             (_, Ok(settings)) => {
                 row.notes =
                     settings.left_out.iter().map(|name| format!("the setting {name} is not copied")).collect()
@@ -91,7 +94,25 @@ pub(super) async fn plan(kafka: &Kafka, namespace: &NamespaceName, source: &Sour
         }
         status.topics.push(TopicStatus { topic: name, ..row });
     }
+    status.topics.extend(deselected(kafka, namespace, source).await?);
     Ok(status)
+}
+
+/// Returns a line for each mirrored topic that the pattern no longer selects. Such a topic falls behind its source.
+async fn deselected(
+    kafka: &Kafka,
+    namespace: &NamespaceName,
+    source: &Source,
+) -> Result<Vec<TopicStatus>, Stall> {
+    let (mirrored, selects) = (topics::mirrored(kafka, namespace).await?, source.settings.selector()?);
+    let line = |topic: &TopicName| TopicStatus {
+        topic: topic.local().to_owned(),
+        problem: Some(
+            "it is a mirror that --topics no longer selects; select it again, or delete it here".into(),
+        ),
+        ..TopicStatus::default()
+    };
+    Ok(mirrored.iter().filter(|topic| !selects(topic.local())).map(line).collect())
 }
 
 /// Compares the ends of all partitions on both sides.
@@ -150,6 +171,7 @@ pub(super) async fn status(
         }
         status.topics.push(row);
     }
+    status.topics.extend(deselected(kafka, namespace, source).await?);
     let failures =
         parts.into_iter().filter_map(|(_, part)| part.failure).chain(own_part(kafka, namespace).failure);
     status.problems = failures.collect();

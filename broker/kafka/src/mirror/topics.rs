@@ -163,11 +163,16 @@ impl Keeper {
         if now >= self.interval_end {
             *self = Keeper { compared: BTreeMap::new(), interval_end: now + SETTINGS_INTERVAL };
         }
-        let changed = layout
-            .topics
-            .iter()
-            .filter(|(name, topic)| self.compared.get(*name) != Some(&topic.leaders.len()));
-        let names = Vec::from_iter(changed.map(|(name, _)| name));
+        let mut names = Vec::new();
+        for (name, topic) in &layout.topics {
+            // A deleted topic is created again at once, because a producer could otherwise take its name.
+            if self.compared.get(name) != Some(&topic.leaders.len())
+                || mirrored_id(&*kafka.service.policies.own(&local_name(&mirror.namespace, name)?).await?)
+                    .is_none()
+            {
+                names.push(name);
+            }
+        }
         let mut outcome = Ok(());
         for (name, found) in read_settings(&mirror.source, &names).await? {
             let topic = &layout.topics[&name];
@@ -220,21 +225,29 @@ async fn follow(
     Ok(())
 }
 
-/// Makes every mirrored topic of a namespace accept messages, and returns their number.
-pub(super) async fn promote_all(kafka: &Kafka, namespace: &NamespaceName) -> Result<usize, Stall> {
-    let (store, mut count) = (&kafka.service.store, 0);
+/// Lists the topics of a namespace that are mirrors.
+pub(super) async fn mirrored(kafka: &Kafka, namespace: &NamespaceName) -> Result<Vec<TopicName>, Stall> {
+    let (store, mut found) = (&kafka.service.store, Vec::new());
     for topic in store.partitioned_topics(Domain::Persistent, namespace).await? {
         if store.topic_policies(&topic).await?.as_ref().and_then(mirrored_id).is_some() {
-            let promote = |own: &mut Map<String, Value>| {
-                if let Some(Value::Object(own)) = own.get_mut(OWN_PROPERTY)
-                    && let Some(id) = own.remove(MIRROR_OF)
-                {
-                    own.insert(PROMOTED_FROM.into(), id);
-                }
-            };
-            store.update_topic_policies(&topic, promote).await?;
-            count += 1;
+            found.push(topic);
         }
     }
-    Ok(count)
+    Ok(found)
+}
+
+/// Makes every mirrored topic of a namespace accept messages, and returns their number.
+pub(super) async fn promote_all(kafka: &Kafka, namespace: &NamespaceName) -> Result<usize, Stall> {
+    let topics = mirrored(kafka, namespace).await?;
+    for topic in &topics {
+        let promote = |own: &mut Map<String, Value>| {
+            if let Some(Value::Object(own)) = own.get_mut(OWN_PROPERTY)
+                && let Some(id) = own.remove(MIRROR_OF)
+            {
+                own.insert(PROMOTED_FROM.into(), id);
+            }
+        };
+        kafka.service.store.update_topic_policies(topic, promote).await?;
+    }
+    Ok(topics.len())
 }

@@ -40,6 +40,7 @@ pub(crate) struct PulsarSource {
     /// The source's state at an earlier check, which the copy must have reached before clients are redirected.
     milestone: Option<Survey>,
     has_redirected: bool,
+    has_checked_origins: bool,
 }
 
 impl Cluster {
@@ -84,7 +85,9 @@ impl PulsarSource {
         redirects: bool,
         compares: bool,
     ) -> Result<Self> {
-        let source = Cluster::connect(source).context("cannot use the source that --from names")?;
+        let source = Cluster::connect(source).context(
+            "cannot use the source that --from names, for which the flags that start with --source- log in",
+        )?;
         let target = Cluster::connect(target)?;
         ensure!(
             source.name != target.name,
@@ -99,6 +102,7 @@ impl PulsarSource {
             compares,
             milestone: None,
             has_redirected: false,
+            has_checked_origins: false,
         })
     }
 
@@ -130,6 +134,19 @@ impl PulsarSource {
         setting.as_u64().or_else(|| setting.as_str()?.parse().ok()) > Some(0)
     }
 
+    /// Returns a warning if the source may hold messages of a third cluster, which it never passes on.
+    fn other_origin(&self, survey: &Survey) -> Result<Option<String>> {
+        for partition in survey.partitions() {
+            if let Some(origin) = partition.other_origin(&self.source.rest, &self.target.name)? {
+                return Ok(Some(format!(
+                    "the source does not pass on the messages of {} that it has received from cluster {origin}; migrate from that cluster too, and then finish with --skip-comparison",
+                    partition.name
+                )));
+            }
+        }
+        Ok(None)
+    }
+
     fn describe(&self, survey: &Survey) -> Result<Report> {
         let mut report = survey.report(|partition| {
             (partition.link.as_ref().map_or(partition.entries, |link| link.backlog), None)
@@ -145,6 +162,7 @@ impl PulsarSource {
         }
         report.groups =
             survey.partitions().flat_map(|partition| partition.positions.keys().cloned()).collect();
+        report.notes.extend(self.other_origin(survey)?);
         report.notes.extend(policies::not_copied(&self.source_policies()?));
         if Refused::tolerate(404, self.target.rest.text(&self.namespace_path("")))?.is_some() {
             report
@@ -302,6 +320,12 @@ impl Source for PulsarSource {
         let mut report = self.link_report(&survey);
         if let Some(problem) = report.first_problem() {
             return Ok(Attempt::Waiting(problem));
+        }
+        if self.compares
+            && !std::mem::replace(&mut self.has_checked_origins, true)
+            && let Some(warning) = self.other_origin(&survey)?
+        {
+            bail!("{warning}");
         }
         if self.redirects && !self.has_redirected {
             return self.redirect(survey, report.lag());

@@ -1,9 +1,9 @@
 //! Reads the topics of a namespace in the source: their ends, their subscriptions and their replicators.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
-use magnetar_broker_topic::replication::is_replicator;
+use magnetar_broker_topic::replication::{PREFIX, is_replicator};
 use magnetar_broker_topic::{SourcePosition, is_internal_cursor};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 use serde_json::Value;
@@ -39,6 +39,8 @@ pub(super) struct Partition {
     pub(super) has_producers: bool,
     pub(super) has_consumers: bool,
     is_compacted: bool,
+    /// The clusters to which the source replicates the partition, or from which a replicator is connected.
+    peers: BTreeSet<String>,
 }
 
 pub(super) struct Link {
@@ -80,6 +82,13 @@ impl Partition {
             .map(|(name, _)| ((*name).clone(), cursors.get(*name).copied().unwrap_or((-1, -1))))
             .collect();
         let link = &stats["replication"][target];
+        let producers = stats["publishers"].as_array().into_iter().flatten();
+        // A replicator's name is `pulsar.repl.SOURCE-->TARGET`.
+        let origins =
+            Vec::from_iter(producers.map(|producer| {
+                producer["producerName"].as_str()?.strip_prefix(PREFIX)?.split("-->").next()
+            }));
+        let remotes = stats["replication"].as_object().into_iter().flatten().map(|(name, _)| name.as_str());
         Ok(Partition {
             name: name.to_string(),
             path,
@@ -89,10 +98,29 @@ impl Partition {
             link: link["replicationBacklog"]
                 .as_u64()
                 .map(|backlog| Link { backlog, is_connected: link["connected"] == true }),
-            has_producers: has_items(&stats["publishers"]),
+            has_producers: origins.contains(&None),
+            peers: origins.into_iter().flatten().chain(remotes).map(str::to_owned).collect(),
             has_consumers: subscriptions.iter().any(|(_, stats)| has_items(&stats["consumers"])),
             is_compacted: internal["compactedLedger"]["entries"].as_i64() > Some(0),
         })
+    }
+
+    /// Returns a cluster other than the target from which the source may have received messages of this partition.
+    pub(super) fn other_origin(&self, source: &Rest, target: &str) -> Result<Option<String>> {
+        if self.entries == 0 {
+            return Ok(None);
+        }
+        let mut origins = self.peers.clone();
+        for end in ["earliest", "latest"] {
+            let path = format!("{}/examinemessage?initialPosition={end}&messagePosition=1", self.path);
+            // The topic may have been trimmed since the survey.
+            let origin = Refused::tolerate(
+                412,
+                Refused::tolerate(404, source.header(path, "x-pulsar-replicated-from")),
+            )?;
+            origins.extend(origin.flatten().flatten());
+        }
+        Ok(origins.into_iter().find(|origin| origin != target))
     }
 }
 
