@@ -60,7 +60,7 @@ fn the_largest_properties_are_the_ones_that_are_left_out() {
 prop_compose! {
     fn commands()(code: i16, opaque: i32, is_binary: bool, remark in proptest::option::of(".+"), fields in proptest::collection::btree_map(".*", ".*", 0..4), body: Vec<u8>) -> Command {
         let language = if is_binary { "" } else { "JAVA" }.to_owned();
-        Command { code: code.into(), opaque, flag: 1, version: frame::VERSION, language, is_binary, remark, fields, body: body.into() }
+        Command { code: code.into(), opaque, flag: 1, version: frame::VERSION, language, is_binary, remark, fields: fields.into_iter().collect(), body: body.into() }
     }
 }
 

@@ -15,11 +15,12 @@ import org.apache.rocketmq.tools.command.MQAdminStartup;
  * Runs mqadmin's verbs and checks their output. All verbs run in one JVM, which saves a second or two for each.
  *
  * <p>Usage: java -cp JARS MqAdmin.java NAMESERVER. The optional system properties are accessKey, secretKey,
- * securityToken, and verbose, which prints the output of every verb.
+ * securityToken, timeout in seconds, and verbose, which prints the output of every verb.
  */
 public class MqAdmin {
     static final PrintStream OUT = System.out;
-    static final long TIMEOUT_MS = 12_000;
+    /** A consumer first stores its offsets 10 s after its start, so the timeout must be well above that. */
+    static final long TIMEOUT_MS = Long.getLong("timeout", 60) * 1000;
     static String nameServer;
     static RPCHook credentials;
     static boolean passed = true;
