@@ -52,7 +52,8 @@ class Network:
             timeout = max(travelling[0][0] - time.monotonic(), 0) if travelling else None
             for end in select.select(self.ends, [], [], timeout)[0]:
                 due, other = time.monotonic() + ONE_WAY_SECONDS, self.ends[end == self.ends[0]]
-                with contextlib.suppress(BlockingIOError):
+                # The far end disappears with its namespace when the program ends.
+                with contextlib.suppress(OSError):
                     for _ in range(64):
                         packet = os.read(end, 1 << 16)
                         if random.random() >= self.loss:
