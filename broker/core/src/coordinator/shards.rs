@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magnetar_broker_topic::PublishQuota;
+use magnetar_common::runtime::chained;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
@@ -145,7 +146,7 @@ impl<M: StateMachine> Coordinators<M> {
         let state_topic = self.topic;
         let topic = shard.topic.clone();
         let loaded = coordinator.loaded.clone();
-        tokio::spawn(async move {
+        tokio::spawn(chained(async move {
             let name = &topic;
             let run = async move {
                 if if_missing == IfMissing::Create && service.topics.get(name).is_none() {
@@ -161,7 +162,7 @@ impl<M: StateMachine> Coordinators<M> {
             if let Err(error) = outcome {
                 tracing::warn!(%topic, %error, "a coordinator has failed; the broker that serves its shard restarts it");
             }
-        });
+        }));
         shard.started.notify_one();
         latest.insert(coordinator).clone()
     }

@@ -17,6 +17,7 @@ use magnetar_broker_topic::ConnectionId;
 use magnetar_broker_topic::transactions::{
     Claim, Decision, Outcome, Participant, Status, TransactionError, TransactionId, TransactionInfo,
 };
+use magnetar_common::runtime::chained;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
@@ -484,7 +485,7 @@ impl StateMachine for Table {
     }
 
     fn start_helpers(service: &Arc<BrokerService>, coordinator: &Coordinator<Self>) {
-        tokio::spawn(completion::run(Arc::clone(service), coordinator.clone()));
+        tokio::spawn(chained(completion::run(Arc::clone(service), coordinator.clone())));
     }
 
     fn restore(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), UnknownRecord> {

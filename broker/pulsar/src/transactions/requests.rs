@@ -1,7 +1,8 @@
 //! Handles the requests to a transaction coordinator, and the acknowledgements that are part of a transaction.
 
 use magnetar_broker_core::transactions::Local;
-use magnetar_broker_topic::transactions::{Outcome, Participant, TransactionError, TransactionId};
+use magnetar_broker_topic::transactions::{Claim, Outcome, Participant, TransactionError, TransactionId};
+use magnetar_common::runtime::chained;
 use magnetar_common::topic_name::{Domain, TopicName};
 use magnetar_proto::pulsar::Command;
 use magnetar_proto::pulsar::api::{self, ServerError, TxnAction};
@@ -67,10 +68,10 @@ impl TransactionRequest {
     }
 }
 
-/// Returns the full name of a topic that can take part in a transaction.
-fn persistent(name: &str) -> Result<String, TransactionError> {
+/// Parses the name of a topic that can take part in a transaction.
+fn persistent(name: &str) -> Result<TopicName, TransactionError> {
     match name.parse::<TopicName>() {
-        Ok(topic) if topic.domain() == Domain::Persistent => Ok(topic.to_string()),
+        Ok(topic) if topic.domain() == Domain::Persistent => Ok(topic),
         Ok(topic) => Err(TransactionError::NotAllowed(format!(
             "{topic} stores nothing, so it cannot take part in a transaction"
         ))),
@@ -81,19 +82,22 @@ fn persistent(name: &str) -> Result<String, TransactionError> {
 impl Context {
     pub(crate) fn on_transaction_request(&self, request_permit: RequestPermit, request: TransactionRequest) {
         let context = self.clone();
-        self.spawn(request_permit, async move {
-            match context.serve_transaction_request(&request).await {
-                // The Go client looks its coordinator up again only when the connection has closed.
-                Err(error)
-                    if error.is_transient()
-                        && context.is_go()
-                        && !matches!(request, TransactionRequest::Connect(_)) =>
-                {
-                    context.outbound.close();
+        self.spawn(
+            request_permit,
+            chained(async move {
+                match context.serve_transaction_request(&request).await {
+                    // The Go client looks its coordinator up again only when the connection has closed.
+                    Err(error)
+                        if error.is_transient()
+                            && context.is_go()
+                            && !matches!(request, TransactionRequest::Connect(_)) =>
+                    {
+                        context.outbound.close();
+                    }
+                    result => context.send(request.response(result.map_err(PulsarError::from))),
                 }
-                result => context.send(request.response(result.map_err(PulsarError::from))),
-            }
-        });
+            }),
+        );
     }
 
     fn is_go(&self) -> bool {
@@ -113,13 +117,20 @@ impl Context {
                 return coordinator.begin(self.role(), timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT)).await;
             }
             TransactionRequest::AddPartitions(command) => {
-                let topics = command.partitions.iter().map(|name| persistent(name).map(Participant::Topic));
-                coordinator.announce(id.number, self.role(), topics.collect::<Result<_, _>>()?).await?;
+                let topics = command.partitions.iter().map(|name| persistent(name));
+                let topics = topics.collect::<Result<Vec<_>, _>>()?;
+                let participants = topics.iter().map(|topic| Participant::Topic(topic.to_string()));
+                coordinator.announce(id.number, self.role(), participants.collect()).await?;
+                for topic in topics.iter().filter_map(|topic| self.service.topics.get(topic)) {
+                    topic.expect_transaction(self.outbound.id(), Claim::Id { id, role: self.role() });
+                }
             }
             TransactionRequest::AddSubscriptions(command) => {
                 let subscription = |named: &api::Subscription| {
-                    persistent(&named.topic)
-                        .map(|topic| Participant::Subscription { topic, name: named.subscription.clone() })
+                    persistent(&named.topic).map(|topic| Participant::Subscription {
+                        topic: topic.to_string(),
+                        name: named.subscription.clone(),
+                    })
                 };
                 let subscriptions =
                     command.subscription.iter().map(subscription).collect::<Result<_, _>>()?;

@@ -6,6 +6,7 @@ use super::Publishing;
 use super::appending::cost;
 use super::interruption::Interruption;
 use crate::base::Base;
+use crate::client::ConnectionId;
 use crate::error::TopicError;
 use crate::index::SequenceError;
 use crate::request::{ProducerKey, Publish};
@@ -105,7 +106,15 @@ impl Publishing {
                 }
             }
         }
+        if error.is_none() {
+            self.producers.transactional.insert(key.connection);
+        }
         self.retry_deferred(base);
+    }
+
+    /// Returns whether a producer of this connection has written in a transaction, and is still connected.
+    pub(crate) fn has_transactional_producer(&self, connection: ConnectionId) -> bool {
+        self.producers.transactional.contains(&connection)
     }
 }
 

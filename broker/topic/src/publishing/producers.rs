@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::ManagedLedger;
-use magnetar_common::collections::HashMap;
+use magnetar_common::collections::{HashMap, HashSet};
 
 use super::encryption::Encryption;
 use super::holding::Held;
@@ -81,6 +81,9 @@ pub(super) struct Producers {
     exclusive: Option<ProducerKey>,
     waiting: VecDeque<Producer>,
     joined: u64,
+    /// The connections whose connected producers have written in a transaction. A connection leaves with any of its
+    /// producers, and returns with its next transaction.
+    pub(super) transactional: HashSet<ConnectionId>,
     /// The persisted topic epoch, or `None` before the first exclusive producer.
     pub topic_epoch: Option<u64>,
 }
@@ -237,6 +240,7 @@ impl Producers {
     pub(super) fn take_all(&mut self) -> Vec<Producer> {
         self.exclusive = None;
         self.by_name.clear();
+        self.transactional.clear();
         self.connected.drain().map(|(_, p)| p).chain(self.waiting.drain(..)).collect()
     }
 
@@ -270,6 +274,7 @@ impl Producers {
             let at = self.waiting.iter().position(|w| w.key == key)?;
             return self.waiting.remove(at);
         };
+        self.transactional.remove(&key.connection);
         if self.by_name.get(&producer.name) == Some(&key) {
             self.by_name.remove(&producer.name);
         }

@@ -1,6 +1,7 @@
 //! Joins a transaction before the topic stores its first entry or acknowledgement. The requests wait meanwhile.
 
 use futures::FutureExt;
+use magnetar_common::runtime::chained;
 use tokio::sync::oneshot;
 
 use super::{
@@ -8,6 +9,7 @@ use super::{
 };
 use crate::actor::Topic;
 use crate::base::Base;
+use crate::client::ConnectionId;
 use crate::handle::Handle;
 use crate::mailbox::Message;
 use crate::request::{Acks, ConsumerKey, ProducerKey, Publish};
@@ -31,6 +33,16 @@ impl Handle {
         if !self.is_closed() {
             self.send(Message::PublishIn(Box::new((publish, claim))));
         }
+    }
+
+    /// Starts to join a transaction whose first entry a connection is about to send, so that the entry waits less. This
+    /// is only a hint. It is ignored unless the connection has a producer here that has used a transaction before.
+    #[doc(hidden)]
+    pub fn expect_transaction(&self, connection: ConnectionId, claim: Claim) {
+        self.send(Message::Request(Box::new(move |topic| {
+            topic.join_early(connection, &claim);
+            std::future::ready(()).boxed()
+        })));
     }
 
     /// Acknowledges messages as part of a transaction. The request is queued at once, and the future resolves when
@@ -105,7 +117,7 @@ impl Base {
             coordinators.map(|coordinators| coordinators.join(claim.clone(), joining.participant.clone()));
         self.transactions().joining.insert(claim.clone(), joining);
         let events = self.events.clone();
-        tokio::spawn(async move {
+        tokio::spawn(chained(async move {
             let result = match request {
                 Some(request) => request.await,
                 None => Err(TransactionError::NotAllowed(
@@ -114,11 +126,20 @@ impl Base {
             };
             // The result is dropped if the topic has closed meanwhile.
             events.send(Event::Joined(claim, result));
-        });
+        }));
     }
 }
 
 impl Topic {
+    fn join_early(&mut self, connection: ConnectionId, claim: &Claim) {
+        if self.publishing.has_transactional_producer(connection)
+            && !self.base.transactions().is_full()
+            && self.base.transactions().table.verified(claim).is_none()
+        {
+            self.base.join(claim, |topic| Participant::Topic(topic.to_owned()));
+        }
+    }
+
     fn ack_in(&mut self, key: ConsumerKey, acks: Acks, claim: Claim, reply: AckReply) {
         if let Err(error) = self.base.log.stored() {
             return drop(reply.send(Err(TransactionError::NotAllowed(error.to_string()))));

@@ -42,6 +42,49 @@ async fn an_outcome_that_overtakes_a_join_cancels_it_and_later_messages_keep_the
 }
 
 #[tokio::test]
+async fn an_expected_transaction_is_joined_before_its_first_message() {
+    let mut stage = Stage::start().await;
+    stage.write(1, "a").await;
+    stage.end(1, Committed).await;
+    stage.topic.expect_transaction(stage.producer.id, claim(2));
+    until("the topic has joined", async || !stage.topic.transaction_stats().await.unwrap().open.is_empty())
+        .await;
+    // A further join would get no response.
+    stage.decisions.is_slow.send_replace(true);
+    stage.write(2, "b").await;
+    stage.end(2, Committed).await;
+    assert_eq!(stage.read_all(false).await, ["a", "b"]);
+}
+
+#[tokio::test]
+async fn an_expected_transaction_takes_no_message_after_its_end() {
+    let mut stage = Stage::start().await;
+    stage.write(1, "a").await;
+    stage.end(1, Committed).await;
+    for (number, is_overtaken) in [(2, false), (3, true)] {
+        stage.decisions.is_slow.send_replace(is_overtaken);
+        stage.topic.expect_transaction(stage.producer.id, claim(number));
+        stage.topic.stats().await.unwrap();
+        stage.end(number, Committed).await;
+        stage.decisions.is_slow.send_replace(false);
+        stage.send_in(number, "late", Default::default());
+        expect_refusal(&mut stage.producer).await;
+    }
+    assert_eq!(stage.read_all(false).await, ["a"]);
+}
+
+#[tokio::test]
+async fn a_connection_without_a_producer_cannot_make_a_topic_join() {
+    let mut stage = Stage::start().await;
+    stage.write(1, "a").await;
+    stage.topic.connection_closed(stage.producer.id);
+    stage.topic.expect_transaction(stage.producer.id, claim(2));
+    stage.producer = Peer::producing(&stage.topic).await;
+    stage.write(3, "b").await;
+    assert_eq!(stage.topic.transaction_stats().await.unwrap().open.len(), 2);
+}
+
+#[tokio::test]
 async fn a_repeated_or_late_outcome_does_not_end_the_next_transaction() {
     let mut stage = Stage::start().await;
     stage.write(1, "a").await;
