@@ -47,12 +47,16 @@ struct SourceLogin {
     /// File with a token of a superuser of Pulsar
     #[arg(long, global = true, value_name = "FILE")]
     source_token_file: Option<PathBuf>,
-    /// User name for Kafka's SASL/PLAIN, or for Pulsar's password authentication
+    /// User name for Kafka's SASL login, or for Pulsar's password authentication
     #[arg(long, global = true, value_name = "NAME", requires = "source_password_file")]
     source_user: Option<String>,
     /// File with the password of --source-user
     #[arg(long, global = true, value_name = "FILE", requires = "source_user")]
     source_password_file: Option<PathBuf>,
+    /// Mechanism of Kafka's SASL login [default: PLAIN]
+    #[arg(long, global = true, value_name = "NAME", requires = "source_user", ignore_case = true,
+        value_parser = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])]
+    source_sasl_mechanism: Option<String>,
     /// PEM file with the CA certificates of the source [default: the system's trust store]
     #[arg(long, global = true, value_name = "FILE")]
     source_tls_ca: Option<PathBuf>,
@@ -109,6 +113,7 @@ fn perform(target: Rest, args: Args) -> Result<String> {
         match from.as_deref().map(|url| url.split_once("://").unwrap_or(("", url))) {
             Some(("http" | "https", _)) => {
                 ensure!(topics.is_none(), "--topics is for Kafka; Pulsar's namespaces move as a whole");
+                ensure!(login.source_sasl_mechanism.is_none(), "--source-sasl-mechanism is only for Kafka");
                 let password = login.source_user.zip(login.source_password_file);
                 let identity = login.source_tls_cert.zip(login.source_tls_key);
                 let login = Login::of_files(login.source_token_file, password, login.source_tls_ca, identity);
@@ -134,6 +139,7 @@ fn perform(target: Rest, args: Args) -> Result<String> {
                         "tlsKey": login.source_tls_key,
                         "user": login.source_user,
                         "passwordFile": login.source_password_file,
+                        "saslMechanism": login.source_sasl_mechanism.map(|name| name.to_uppercase()),
                     })
                 });
                 Box::new(KafkaSource::new(target, &namespace, settings))

@@ -18,7 +18,7 @@ ROUNDS = int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", "3"))
 
 
 class Apache(Site):
-    """One broker of Apache Kafka, whose cleaner compacts at once. `secured` is a listener with SASL/PLAIN."""
+    """One broker of Apache Kafka, whose cleaner compacts at once. `secured` is a listener with SASL."""
 
     def start(self):
         self.bootstrap, self.secured, controller = (f"127.0.0.1:{self.closed_port()}" for _ in range(3))
@@ -28,7 +28,9 @@ class Apache(Site):
             listeners=PLAINTEXT://{self.bootstrap},SASL_PLAINTEXT://{self.secured},CONTROLLER://{controller}
             controller.listener.names=CONTROLLER
             listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT
-            sasl.enabled.mechanisms=PLAIN
+            sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512
+            listener.name.sasl_plaintext.scram-sha-256.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
+            listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
             listener.name.sasl_plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_ada="pass:word";
             log.dirs=data
             log.cleaner.backoff.ms=100
@@ -41,7 +43,8 @@ class Apache(Site):
         """
         (self.folder / "server.properties").write_text(settings)
         java = f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx512m -cp '{os.environ['MAGNETAR_KAFKA_SERVER']}/dependency/*'"
-        self.run(f"{java} kafka.tools.StorageTool format -t MkU3OEVBNTcwNTJENDM2Qk -c server.properties", program=shutil.which("java"))
+        users = " ".join(f"--add-scram SCRAM-SHA-{bits}=[name=user{bits},password=secret]" for bits in (256, 512))
+        self.run(f"{java} kafka.tools.StorageTool format -t MkU3OEVBNTcwNTJENDM2Qk -c server.properties {users}", program=shutil.which("java"))
         self.spawn(f"{java} kafka.Kafka server.properties", shutil.which("java"), subprocess.DEVNULL)
         self.kafka_admin().list_topics(timeout=SOON)
         return self
@@ -163,6 +166,22 @@ class FromApache(unittest.TestCase):
         self.assertEqual(values(take(consumer, 46)), [f"order {number}" for number in range(55, 101)])
         reader = on.client.subscribe("payments", "s", initial_position=pulsar.InitialPosition.Earliest)
         self.assertCountEqual([message.data().decode() for message in receive(reader, len(writer.committed))], writer.committed)
+
+    def test_a_mirror_logs_in_with_scram_and_names_the_mechanisms_that_a_source_offers(self):
+        source, on = self.source, self.enterContext(Site()).broker()
+        source.create("guarded")
+        source.produce("guarded", ["a", "b"])
+        (on.folder / "right").write_text("secret\r\n")
+        (on.folder / "wrong").write_text("guess")
+        for bits in (256, 512):
+            flags = f"--topics guarded --source-user user{bits} --source-sasl-mechanism scram-sha-{bits} --source-password-file"
+            self.assertIn("SaslAuthenticationFailed", on.attempt(f"migrate plan --from kafka://{source.secured} {flags} wrong").stderr)
+            migrate(on, f"start --from kafka://{source.secured} {flags} right")
+        catch_up(on)
+        self.assertEqual(content(on, "guarded"), content(source, "guarded"))
+        plain = self.enterContext(Site()).secured()
+        refusal = on.attempt(f"migrate plan --from kafka://{plain.bootstrap} {flags} right").stderr
+        self.assertIn("offers the SASL mechanisms PLAIN, OAUTHBEARER, and not SCRAM-SHA-512", refusal)
 
     def test_a_cluster_copies_each_record_once_while_its_brokers_are_killed(self):
         source, on = self.source, self.enterContext(Site())

@@ -17,6 +17,7 @@ mod groups;
 mod monitoring;
 mod partition;
 mod records;
+mod scram;
 mod source;
 mod status;
 mod topics;

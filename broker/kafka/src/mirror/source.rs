@@ -11,6 +11,8 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::net::Stream;
 use magnetar_common::net::tls::{TlsClient, TlsClientConfig, TlsIdentity, system_authorities};
+use magnetar_common::random::SharedRandom;
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_proto::kafka::client::{self, ApiVersionsRequestData, Request};
 use magnetar_proto::kafka::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequestData, ListOffsetsTopic,
@@ -24,10 +26,12 @@ use regex::Regex;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::scram::{Hash, Login};
 use super::{Stall, stall};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 100 << 20;
+const NONCE_CHARS: usize = 32;
 
 /// The special timestamps of ListOffsets.
 pub(super) const LATEST: i64 = -1;
@@ -46,9 +50,23 @@ pub(super) struct Settings {
     tls_ca: Option<PathBuf>,
     tls_cert: Option<PathBuf>,
     tls_key: Option<PathBuf>,
-    /// The user for SASL/PLAIN.
+    /// The user for a SASL login.
     user: Option<String>,
     password_file: Option<PathBuf>,
+    /// The mechanism of the login. The default is PLAIN.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sasl_mechanism: Option<Mechanism>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Mechanism {
+    #[default]
+    #[serde(rename = "PLAIN")]
+    Plain,
+    #[serde(rename = "SCRAM-SHA-256")]
+    ScramSha256,
+    #[serde(rename = "SCRAM-SHA-512")]
+    ScramSha512,
 }
 
 impl Settings {
@@ -144,14 +162,44 @@ impl Connection {
         }
     }
 
-    async fn log_in(&mut self, user: &str, password_file: PathBuf) -> Result<(), Stall> {
+    async fn log_in(
+        &mut self,
+        mechanism: Mechanism,
+        user: &str,
+        password_file: PathBuf,
+        random: &SharedRandom,
+    ) -> Result<(), Stall> {
         let credentials = CredentialsFrom::PasswordFile(user.to_owned(), password_file).read()?;
-        let password = credentials.method().1.get(user.len() + 1..).unwrap_or_default();
-        let auth_bytes = Bytes::from([b"\0", user.as_bytes(), b"\0", password].concat());
-        let handshake = SaslHandshakeRequestData { mechanism: text("PLAIN"), ..Default::default() };
-        check(self.call(&handshake).await?.error_code, "a login with SASL/PLAIN")?;
-        let response = self.call(&SaslAuthenticateRequestData { auth_bytes, ..Default::default() }).await?;
-        check(response.error_code, "the login")
+        let password = credentials.method().1.get(user.len() + 1..).unwrap_or_default().to_vec();
+        let (name, hash) = match mechanism {
+            Mechanism::Plain => ("PLAIN", None),
+            Mechanism::ScramSha256 => ("SCRAM-SHA-256", Some(Hash::Sha256)),
+            Mechanism::ScramSha512 => ("SCRAM-SHA-512", Some(Hash::Sha512)),
+        };
+        let handshake =
+            self.call(&SaslHandshakeRequestData { mechanism: text(name), ..Default::default() }).await?;
+        if Code::from(handshake.error_code) == Code::UnsupportedSaslMechanism {
+            let offered =
+                Vec::from_iter(handshake.mechanisms.iter().map(|offered| offered.as_str())).join(", ");
+            return Err(stall(format_args!(
+                "it offers the SASL mechanisms {offered}, and not {name}; see --source-sasl-mechanism"
+            )));
+        }
+        check(handshake.error_code, &format!("a login with SASL/{name}"))?;
+        let Some(hash) = hash else {
+            return self.authenticate([b"\0", user.as_bytes(), b"\0", &password].concat()).await.map(drop);
+        };
+        let login = Login::new(hash, user, random.alphanumeric(NONCE_CHARS));
+        let challenge = self.authenticate(login.first_message()).await?;
+        let proof = spawn_blocking(move || login.prove(&challenge, &password)).await??;
+        Ok(proof.verify(&self.authenticate(proof.message.clone()).await?)?)
+    }
+
+    /// Sends one message of a SASL login, and returns the server's.
+    async fn authenticate(&mut self, message: impl Into<Bytes>) -> Result<Bytes, Stall> {
+        let request = SaslAuthenticateRequestData { auth_bytes: message.into(), ..Default::default() };
+        let response = self.call(&request).await?;
+        check(response.error_code, "the login").map(|()| response.auth_bytes)
     }
 }
 
@@ -180,7 +228,8 @@ impl Source {
         connection.versions =
             offered.api_keys.iter().map(|api| (api.api_key, api.min_version..=api.max_version)).collect();
         if let Some((user, password_file)) = settings.user.zip(settings.password_file) {
-            connection.log_in(&user, password_file).await?;
+            let mechanism = settings.sasl_mechanism.unwrap_or_default();
+            connection.log_in(mechanism, &user, password_file, &self.environment.random).await?;
         }
         Ok(connection)
     }

@@ -21,10 +21,22 @@ impl Http {
         self.response().await
     }
 
+    /// Asks for a WebSocket. After a success, the connection carries its frames.
+    pub(super) async fn upgrade(&mut self, path: &str) -> Outcome {
+        let headers = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\n\
+                       sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
+        let login = self.login_header();
+        self.wire.send(format!("GET {path} HTTP/1.1\r\nhost: broker\r\n{login}{headers}\r\n").as_bytes());
+        self.response().await.map(drop)
+    }
+
+    fn login_header(&self) -> String {
+        self.token.as_ref().map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default()
+    }
+
     fn encode(&self, method: &str, path: &str, body: &Value) -> Vec<u8> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let login = self.token.as_ref().map(|token| format!("authorization: Bearer {token}\r\n"));
-        let headers = format!("host: broker\r\n{}content-length: {}", login.unwrap_or_default(), body.len());
+        let headers = format!("host: broker\r\n{}content-length: {}", self.login_header(), body.len());
         format!("{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n{body}").into()
     }
 
@@ -52,7 +64,7 @@ impl Http {
         }
         let body = self.wire.read(body_bytes).await?;
         match status_line.split(' ').nth(1).expect("a status") {
-            "200" | "204" => Ok(serde_json::from_slice(&body).unwrap_or_default()),
+            "101" | "200" | "204" => Ok(serde_json::from_slice(&body).unwrap_or_default()),
             "401" => Err(Failure::Unauthenticated),
             "403" => Err(Failure::Forbidden),
             "503" => Err(Failure::Retriable),

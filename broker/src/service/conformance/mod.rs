@@ -1,4 +1,4 @@
-//! Runs the session conformance suite. Every case runs against every registered protocol, and against HTTP.
+//! Runs the session conformance suite. Every case runs against every registered protocol, and against HTTP and WebSockets.
 //!
 //! A new protocol implements [`driver::Driver`] and adds a line to the list below. The cases use only that
 //! trait, a whole broker on an in-memory network, and a manual clock.
@@ -13,6 +13,7 @@ mod pulsar;
 mod rocketmq;
 mod site;
 mod unreliable_store;
+mod websocket;
 
 use std::collections::BTreeSet;
 
@@ -68,6 +69,7 @@ suite! {
     amqp: amqp::Amqp,
     rocketmq: rocketmq::RocketMq,
     http: http::Http,
+    websocket: websocket::WebSocket,
 }
 
 #[test]
@@ -75,7 +77,7 @@ fn every_registered_protocol_is_in_the_suite() {
     let registered = protocols::all(Default::default(), Default::default())
         .into_iter()
         .map(|protocol| protocol.name())
-        .chain(["http"]);
+        .chain(["http", "websocket"]);
     assert_eq!(
         BTreeSet::from_iter(registered),
         BTreeSet::from_iter(COVERED.iter().copied()),
