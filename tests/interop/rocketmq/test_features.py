@@ -151,6 +151,42 @@ class Features(unittest.TestCase):
         client.decide(fields, True)
         self.assertEqual(client.bodies("t", offset=3), ["delayed", "half"])
 
+    def test_the_namespaces_limits_for_consumers_do_not_hold_up_releases(self):
+        on, client = self.start()
+        namespace = "/admin/v2/namespaces/public/default"
+        on.text(f"{namespace}/maxUnackedMessagesPerConsumer", 2)
+        for rate in ("dispatchRate", "subscriptionDispatchRate"):
+            on.text(f"{namespace}/{rate}", {"dispatchThrottlingRateInMsg": 1, "ratePeriodInSecond": 3600})
+        for topic in ("ended", "open"):
+            client.create(topic)
+        on.text("/admin/v2/persistent/public/default/ended/terminate/partitions", {})
+        for topic in ("ended", "ended", "ended", "open"):
+            client.send(topic, "delayed", TIMER_DELAY_MS=200)
+        self.assertEqual(wait_for(lambda: on.payloads("open")), ["delayed"])
+
+    def test_a_topic_with_a_held_message_is_not_deleted_as_inactive(self):
+        on, client = self.start()
+        on.admin("topics create awaited")
+        client.send("awaited", "delayed", TIMER_DELAY_SEC=3600)
+        rule = {"deleteWhileInactive": True, "maxInactiveDurationSeconds": 1}
+        on.text("/admin/v2/namespaces/public/default/inactiveTopicPolicies", rule)
+        applied = "/admin/v2/persistent/public/default/awaited/inactiveTopicPolicies?applied=true"
+        self.assertFalse(json.loads(on.text(applied))["deleteWhileInactive"])
+
+    def test_a_commit_lasts_although_its_queue_is_full(self):
+        on, client = self.start()
+        client.create("t")
+        on.admin("topics create-subscription t -s s")
+        client.send("t", "x" * 2_000)
+        half = client.send_half("t", "half")
+        on.text("/admin/v2/persistent/public/default/t/backlogQuota", {"limitSize": 1_000, "policy": "producer_exception"})
+        on.admin("topics unload t-partition-0")
+        self.refusal(lambda: client.send("t", "plain"))
+        client.decide(half, True)
+        client = self.restart(on)
+        on.admin("topics clear-backlog t -s s")
+        self.assertEqual(wait_for(lambda: client.bodies("t", offset=1)), ["half"])
+
     def test_a_held_message_is_neither_evicted_nor_accepted_beyond_its_topics_size_limit(self):
         on, client = self.start()
         client.create("t")

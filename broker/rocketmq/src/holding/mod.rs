@@ -41,6 +41,8 @@ const INCARNATION: &str = "rocketmq.incarnation";
 /// Interval between checks for holding logs that no broker has open.
 const WAKE_INTERVAL: Duration = Duration::from_secs(3);
 const PAGE_RECORDS: usize = 1_000;
+/// Maximum number of a log's messages that are due and wait for their queue or for a producer's decision.
+const DUE_MAX: u32 = 50_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Log {
@@ -73,12 +75,18 @@ pub(crate) struct Known(Mutex<(u64, BTreeSet<TopicName>)>);
 #[derive(Default)]
 pub(crate) struct Deciding(KeyedLocks<Position, ()>);
 
-/// Returns the policies of a holding log. They keep the namespace's policies from delivering or removing its entries early.
+/// Returns the policies of a holding log. They keep the namespace's policies from delivering or removing its entries
+/// early, and from throttling or rejecting its only consumer.
 pub(crate) fn policies() -> Map<String, Value> {
+    let unlimited_rate = json!({ "dispatchThrottlingRateInMsg": -1, "dispatchThrottlingRateInByte": -1 });
     Map::from_iter([
         ("retention_policies".into(), json!({ "retentionTimeInMinutes": 0, "retentionSizeInMB": 0 })),
         ("delayed_delivery_policies".into(), json!({ "active": true, "tickTime": 1_000 })),
-        ("inactive_topic_policies".into(), json!({ "deleteWhileInactive": false })),
+        never_inactive(),
+        ("max_unacked_messages_per_consumer".into(), json!(DUE_MAX)),
+        ("max_unacked_messages_per_subscription".into(), json!(DUE_MAX)),
+        ("topicDispatchRate".into(), unlimited_rate.clone()),
+        ("subscriptionDispatchRate".into(), unlimited_rate),
         ("message_ttl_in_seconds".into(), json!(0)),
         ("subscription_expiration_time_minutes".into(), json!(0)),
         ("subscription_types_enabled".into(), json!(["Shared"])),
@@ -88,6 +96,10 @@ pub(crate) fn policies() -> Map<String, Value> {
             json!({ "destination_storage": { "limitSize": -1 }, "message_age": { "limitTime": -1 } }),
         ),
     ])
+}
+
+fn never_inactive() -> (String, Value) {
+    ("inactive_topic_policies".into(), json!({ "deleteWhileInactive": false }))
 }
 
 /// Creates the subscription of a holding log, before anything is appended to it.
@@ -120,11 +132,17 @@ impl Rocket {
             .extend(own.into_iter().flatten().map(|(key, value)| KeyValue { key: key.into(), value }));
         metadata.deliver_at_time = Some(due_ms.cast_signed());
         let entry = entry::build(&metadata, &body);
+        let policies = self.service.policies.of(target).await?;
         // The queue would refuse the message only at its release, long after the producer has its receipt.
-        if self.service.policies.of(target).await?.message_bytes_max.is_some_and(|max| entry.len() > max) {
+        if policies.message_bytes_max.is_some_and(|max| entry.len() > max) {
             return Err(
                 Kind::TooLarge.because("the message is larger than the topic's maxMessageSize policy allows")
             );
+        }
+        // A topic looks unused while its messages are held, and they would be dropped with it.
+        if policies.inactive.is_some() && incarnation.is_some() {
+            let keep = |own: &mut Map<String, Value>| own.extend([never_inactive()]);
+            self.service.store.update_topic_policies(&target.without_partition(), keep).await?;
         }
         let reply = self.call(&topic, Work::Append, entry).await?;
         if let Answer::Stored { place, .. } = reply.answer { Ok(place) } else { reply.unexpected() }
@@ -233,6 +251,14 @@ impl HeldMessage {
         entry::build(&metadata, &self.payload)
     }
 
+    /// Moves a committed half message to the log of delayed messages, which retries its release until the queue takes it.
+    async fn release_later(&self, rocket: &Rocket) -> Outcome {
+        let log = Log::Delayed.topic(self.target.namespace());
+        rocket.announce_log(&log).await?;
+        let metadata = MessageMetadata { deliver_at_time: None, ..self.metadata.clone() };
+        rocket.call(&log, Work::Append, entry::build(&metadata, &self.payload)).await.map(drop)
+    }
+
     /// Appends the message to its queue, unless that was deleted since the message was sent.
     async fn release(&self, rocket: &Rocket) -> Outcome {
         let (topic, incarnation) =
@@ -290,8 +316,9 @@ pub(crate) async fn decide(
         if found.property(ID) != Some(&id) {
             return Err(Kind::Invalid.because("the held message has another id"));
         }
-        if releases {
-            found.release(&task).await?;
+        // A commit must last although the queue is full, because its producer does not wait for a response.
+        if releases && found.release(&task).await.is_err() {
+            Box::pin(found.release_later(&task)).await?;
         }
         acknowledge(&log, position).await.map(|()| true)
     };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_broker_core::client::{Consumer, ConsumerOptions};
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::{InitialPosition, SubscriptionType, Timer};
 use magnetar_proto::ids::Position;
@@ -35,6 +36,8 @@ const CHECK_DELAY_MAX: Duration = Duration::from_secs(30);
 const CHECKS_MAX: u32 = 15;
 /// Age at which a half message is given up although no producer of its group could be asked.
 const HALF_AGE_MS_MAX: u64 = 72 * 3_600_000;
+
+static RELEASE_FAILURES: FailureLog = FailureLog::new("release held messages of RocketMQ");
 
 /// The delay until a message must be looked at again, and the number of its check-backs so far.
 type Later = Option<(Duration, u32)>;
@@ -69,7 +72,7 @@ async fn consume(rocket: &Rocket, partition: &Partition, log: Log) -> Outcome<In
         let bytes = stored.as_ref().map_or(WORKING_BYTES_MAX / 16, Bytes::len);
         let outcome = handle(rocket, partition, log, position, stored, checks).await;
         let failed = |error| {
-            tracing::debug!(topic = %partition.name, %position, %error, "could not release a held message; retrying");
+            RELEASE_FAILURES.failed(rocket.now(), partition.name.as_str(), &error);
             Some((RETRY_DELAY, checks))
         };
         (position, bytes, outcome.unwrap_or_else(failed))
