@@ -176,6 +176,23 @@ class Backups(unittest.TestCase):
         self.assertEqual(backup(new, "import all.json")["created"], 0)
         self.assertEqual((self.definitions(new), new.payloads("shop/eu/typed")), (self.definitions(old), []))
 
+    def test_an_unused_default_namespace_takes_the_imported_permissions(self):
+        old, new = self.standalone(""), self.standalone("")
+        old.admin("namespaces grant-permission public/default --role reader --actions consume")
+        (new.folder / "all.json").write_text(old.run("backup export"))
+        self.assertEqual([backup(new, "import all.json")["created"] for _ in range(2)], [1, 0])
+        self.assertEqual(new.admin("namespaces permissions public/default"), {"reader": ["consume"]})
+
+    def test_a_restore_names_the_policies_that_the_new_system_cannot_follow(self):
+        store = f"--object-store {self.enterContext(Stage()).folder}"
+        old, new = self.standalone(f"{store} --bookies 2"), self.standalone(f"{store} --bookies 1")
+        quorums = dict.fromkeys(("bookkeeperEnsemble", "bookkeeperWriteQuorum", "bookkeeperAckQuorum"), 2)
+        old.text("/admin/v2/namespaces/public/default/persistence", quorums)
+        old.send("t", VALUES)
+        backup(old, "create")
+        self.assertIn("public/default needs 2 bookies, and this cluster has 1", new.run("backup restore latest"))
+        self.assertEqual(new.payloads("t"), VALUES)
+
     def test_the_next_backup_repairs_the_damage_that_verify_has_found(self):
         on = self.standalone("--object-store store")
         on.send("t", VALUES)

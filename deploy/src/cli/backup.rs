@@ -121,9 +121,11 @@ fn perform(rest: &Rest, args: Args) -> Result<String> {
         }
         Verb::Restore { id, namespace } => {
             (job("/restore", &[("id", Some(id)), ("namespace", namespace)])?, |backup| {
+                let warnings = backup["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
                 format!(
-                    "restored {}; keep the backup, because the topics read their restored messages from it",
-                    scope(backup)
+                    "restored {}; keep the backup, because the topics read their restored messages from it{}",
+                    scope(backup),
+                    String::from_iter(warnings.flat_map(|warning| ["\nwarning: ", warning]))
                 )
             })
         }

@@ -47,6 +47,9 @@ pub struct Manifest {
     pub new_bytes: u64,
     /// A ledger id above all those in the backup.
     pub(super) ledger_ids_below: u64,
+    /// The restored policies that this cluster cannot follow. Only the result of a restore has any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -36,6 +36,7 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
     let next_id = job.retrying(|| async { ledgers.reserve_id().await.map_err(BackupError::failed) }).await?;
     let progress = *job.progress.lock();
     let manifest = Manifest {
+        warnings: Vec::new(),
         format: FORMAT,
         id: id.clone(),
         cluster: service.config.cluster.clone(),

@@ -282,6 +282,7 @@ impl Definitions {
                     imported.count(false);
                     continue;
                 }
+                (Kind::Namespace, Existing::Keep) => is_unused_default(service, key, &bytes).await?,
                 (Kind::Cluster, _) | (_, Existing::Keep) => false,
                 (Kind::Tenant, _) => is_initial_tenant(service, key).await?,
                 _ => true,
@@ -377,6 +378,9 @@ fn rename_cluster(record: &mut Map<String, Value>, from: &str, to: &str) {
             Value::Array(names)
                 if ["allowedClusters", "allowed_clusters", "replication_clusters"].contains(&&**property) =>
             {
+                if from != to && names.contains(&to.into()) {
+                    names.retain(|name| name != from);
+                }
                 names.iter_mut().filter(|name| *name == from).for_each(|name| *name = to.into());
             }
             Value::Object(by_cluster) if BY_CLUSTER.contains(&&**property) => {
@@ -414,6 +418,18 @@ async fn is_initial_tenant(service: &BrokerService, key: &str) -> Result<bool, B
     let found = service.metadata.get(key).await?;
     let tenant = found.and_then(|found| serde_json::from_slice::<TenantInfo>(&found.bytes).ok());
     Ok(tenant.is_some_and(|tenant| tenant.admin_roles.is_empty()))
+}
+
+/// Returns whether a key is that of the namespace with which every cluster starts, the namespace has no topics yet, and
+/// its record differs from `wanted`.
+async fn is_unused_default(service: &BrokerService, key: &str, wanted: &[u8]) -> Result<bool, BackupError> {
+    let (store, namespace) = (&service.store, NamespaceName::default_namespace());
+    let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
+    Ok(key == layout::namespace(&namespace)
+        && service.metadata.get(key).await?.is_some_and(|found| parse(&found.bytes) != parse(wanted))
+        && store.stored_topics(&namespace).await?.is_empty()
+        && store.partitioned_topics(Domain::Persistent, &namespace).await?.is_empty()
+        && store.scalable_topics(&namespace).await?.is_empty())
 }
 
 /// Returns whether an imported topic would conflict with another kind of topic of the same name.

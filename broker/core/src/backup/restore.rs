@@ -4,18 +4,22 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::managed_ledger::Restored;
+use magnetar_broker_topic::policies::RESOURCE_GROUP;
+use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
-use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 use magnetar_proto::ids::LedgerId;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::catalog::{Contents, Manifest, RESTORED, contents_name};
-use super::definitions::{Existing, namespace_of_key, restore_topic};
+use super::definitions::{Definitions, Existing, namespace_of_key, restore_topic};
 use super::job::{BackupError, CONCURRENCY, Job, log_env};
 use super::peers::{PeerRequest, call_owner, groups_with};
+use crate::service::BrokerService;
 
 /// Maximum size of the offsets in one request, which stays below the limit of the admin API.
 const OFFSETS_BYTES_MAX: usize = 512 << 10;
+const WARNINGS_MAX: usize = 20;
 
 /// Restores a backup, or only one of its namespaces. Topics that an earlier attempt has restored are left as they are.
 pub async fn restore(job: &Job, id: &str, only: Option<NamespaceName>) -> Result<Manifest, BackupError> {
@@ -55,6 +59,7 @@ async fn restore_locked(job: &Job, id: &str, only: Option<&NamespaceName>) -> Re
         .definitions
         .write(service, if is_resumed { Existing::Keep } else { Existing::ReplaceNamespaces })
         .await?;
+    manifest.warnings = unmet_policies(service, &contents.definitions).await?;
     let id = &manifest.id;
     let restore = |(number, topic): (usize, TopicName)| async move {
         let attempt = || async {
@@ -74,6 +79,34 @@ async fn restore_locked(job: &Job, id: &str, only: Option<&NamespaceName>) -> Re
             taken.len()
         ))),
     }
+}
+
+/// Describes the first policies that need more than this cluster has.
+async fn unmet_policies(
+    service: &BrokerService,
+    definitions: &Definitions,
+) -> Result<Vec<String>, BackupError> {
+    let bookies = Bookies::read(&service.metadata).await?.writable().count() as u64;
+    let groups = service.metadata.children(layout::RESOURCE_GROUPS).await?;
+    let is_missing =
+        |group: &&str| !groups.iter().any(|known| decode(known).is_some_and(|known| known == *group));
+    let describe = |(key, property, value): (&str, &str, &Value)| {
+        let problem = match property {
+            "persistence" => value["bookkeeperEnsemble"].as_u64().filter(|wanted| *wanted > bookies).map(|wanted| {
+                format!(
+                    "needs {wanted} bookies, and this cluster has {bookies}; publishing waits until you add bookies or \
+                     remove the policy"
+                )
+            }),
+            RESOURCE_GROUP => value
+                .as_str()
+                .filter(is_missing)
+                .map(|group| format!("names the resource group {group:?}, which this cluster does not have")),
+            _ => None,
+        };
+        Some(format!("a policy in {key} {}", problem?))
+    };
+    Ok(definitions.policies().filter_map(describe).take(WARNINGS_MAX).collect())
 }
 
 /// Fails if a namespace of the backup has a topic that does not come from the backup. Returns whether an earlier attempt
