@@ -45,6 +45,7 @@ mod waiters;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -126,11 +127,17 @@ pub(crate) struct Engine<T> {
     metrics: Arc<Metrics>,
     mode: watch::Sender<Mode>,
     pub(crate) findings: Findings,
+    /// The time at which a rebalance last moved a ledger off this bookie.
+    last_move: Mutex<Option<Duration>>,
 }
 
 impl<T: Send + 'static> Engine<T> {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("the engine lock is not poisoned")
+    }
+
+    fn last_move(&self) -> MutexGuard<'_, Option<Duration>> {
+        self.last_move.lock().expect("the lock of the last move is not poisoned")
     }
 
     /// Waits for `bytes` of write cache capacity (see [`ENTRY_OVERHEAD_BYTES`]), which applies backpressure

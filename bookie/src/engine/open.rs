@@ -107,6 +107,7 @@ impl<T: Send + 'static> Engine<T> {
             metrics,
             mode,
             findings: Findings::default(),
+            last_move: Mutex::default(),
         });
         engine.enable_adoption();
         if engine.lock().incomplete {

@@ -37,6 +37,13 @@ const FREE_BYTES_MARGIN: u64 = 16 << 20;
 /// rewritten even if the configured threshold is lower.
 const LOW_SPACE_LIVE_RATIO: f64 = 0.95;
 
+/// Maximum compaction threshold during a rebalance. Its next moves take more ledgers out of the same logs, so an early
+/// rewrite would copy entries that are about to leave.
+const REBALANCE_LIVE_RATIO: f64 = 0.1;
+
+/// Time after the last move at which a rebalance counts as finished.
+const REBALANCE_QUIET_TIME: Duration = Duration::from_secs(15);
+
 /// An entry log counts as small if it is smaller than the write cache divided by this number. That is an
 /// eighth of the size of a busy bookie's logs, which are half the size of the cache.
 pub(crate) const SMALL_LOG_DIVISOR: u64 = 16;
@@ -100,14 +107,13 @@ impl<T: Send + 'static> Compactor<T> {
             // its segments.
             blocking(&self.engine, |engine| engine.flush_now()).await??;
         }
-        let live_ratio = self.settings.live_ratio.max(if is_low { LOW_SPACE_LIVE_RATIO } else { 0.0 });
         while self.settings.bytes_per_second > 0 && !self.stop.requested() {
             let free_bytes = blocking(&self.engine, |engine| engine.compaction_free_bytes()).await?;
             let free_bytes = free_bytes.unwrap_or(0);
             let free_bytes = free_bytes - FREE_BYTES_MARGIN.min(free_bytes / 4);
             let mut spaces = self.engine.log_spaces();
             spaces.retain(|space| !unreadable.contains(&space.log));
-            let victims = sparse(spaces.clone(), live_ratio, free_bytes);
+            let victims = sparse(spaces.clone(), self.live_ratio(is_low), free_bytes);
             let victims = if victims.is_empty() {
                 small(spaces, self.settings.small_bytes, free_bytes)
             } else {
@@ -145,6 +151,17 @@ impl<T: Send + 'static> Compactor<T> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the share of live bytes below which a log is rewritten now.
+    fn live_ratio(&self, is_low_on_space: bool) -> f64 {
+        if is_low_on_space {
+            self.settings.live_ratio.max(LOW_SPACE_LIVE_RATIO)
+        } else if self.engine.last_move().is_some_and(|at| self.clock.now() < at + REBALANCE_QUIET_TIME) {
+            self.settings.live_ratio.min(REBALANCE_LIVE_RATIO)
+        } else {
+            self.settings.live_ratio
+        }
     }
 
     /// Waits for the running flush to finish, unless space is low or the task is stopping. Call this before

@@ -111,6 +111,23 @@ async fn space_of_deleted_ledgers_comes_back_within_seconds_and_never_more_than_
     fixture.background.end().await;
 }
 
+#[tokio::test]
+async fn half_empty_logs_are_rewritten_only_after_the_last_move_of_a_rebalance() {
+    let fixture = Fixture::new(1 << 30);
+    let all = log_bytes(&fixture.storage);
+    fixture.forget(0..20);
+    for _ in 0..300 {
+        *fixture.store.engine.last_move() = Some(fixture.clock.now());
+        fixture.step().await;
+    }
+    assert_eq!(log_bytes(&fixture.storage), all);
+    while log_bytes(&fixture.storage) > live_bytes(20) * 5 / 4 {
+        fixture.step().await;
+        assert!(fixture.clock.now() < Duration::from_secs(90), "still {} bytes", log_bytes(&fixture.storage));
+    }
+    fixture.background.end().await;
+}
+
 /// Compaction must reclaim space even if the disk has less free space than the usual safety margin.
 #[tokio::test]
 async fn compaction_reclaims_space_on_a_nearly_full_disk() {

@@ -70,6 +70,7 @@ impl<T: Send + 'static> Collector<T> {
             if dropped.await.unwrap_or(0) == 0 {
                 return Ok(false);
             }
+            *self.engine.last_move() = Some(self.clock.now());
             self.freed.notify_one();
         }
         match self.metadata.delete(key, Expect::Version(notice.version)).await {

@@ -76,7 +76,9 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
         unavailable.is_empty(),
         "the ledgers of bookies that are not running were not moved ({unavailable}); run the command again when they are back, or when their ledgers are re-replicated"
     );
-    print_line(&verdict(&progress, args.tolerance));
+    if progress.failures == 0 {
+        print_line(&verdict(&progress, args.tolerance));
+    }
     for bookie in &progress.slow_to_drop {
         print_line(&format!(
             "bookie {bookie} did not drop its moved ledgers; it frees their space within two days"
