@@ -20,6 +20,9 @@ use super::store::{ObjectError, Store};
 /// Maximum memory for the parts of all uploads and verifications.
 const TRANSFER_BYTES_MAX: usize = 48 << 20;
 
+/// The work that an upload does without a pause, as time at the configured rate. A publish may have to wait for it.
+const UPLOAD_BURST: Duration = Duration::from_millis(2);
+
 /// Maximum number of unreadable ledgers that are reported.
 const UNREADABLE_MAX: usize = 20;
 
@@ -73,7 +76,7 @@ impl Tier {
             indexes: Cache::new(settings.cache_bytes / 16),
             fetches: ByteBudget::new(settings.cache_bytes / 2),
             transfers: ByteBudget::new(fitting(TRANSFER_BYTES_MAX)),
-            upload_rate: Mutex::new(RateLimiter::new(settings.upload_bytes_per_second, second, second / 20)),
+            upload_rate: Mutex::new(RateLimiter::new(settings.upload_bytes_per_second, second, UPLOAD_BURST)),
             unreadable: Mutex::default(),
         })
     }

@@ -20,7 +20,7 @@ use crate::managed_ledger::MlReader;
 const PART_BYTES: usize = 8 << 20;
 
 /// Size of one read from the bookies. Small reads keep the pauses of other requests short.
-const READ_BYTES: usize = 256 << 10;
+const READ_BYTES: usize = 64 << 10;
 
 /// The reader of the ledger that is uploaded.
 pub(crate) enum Source {
