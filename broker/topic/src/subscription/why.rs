@@ -227,6 +227,9 @@ impl Subscription {
             _ if cx.now_ms < self.counters.last_acked_ms + RECENT_ACK_MS => {
                 flowing("every message was delivered, and the consumers are acknowledging them")
             }
+            _ if self.selection.is_some() && !self.dispatcher.tracks_entries() => stalled(
+                "the remaining messages do not match the active consumer's selector, or are not acknowledged yet",
+            ),
             _ => stalled("every message was delivered, but some are not acknowledged yet"),
         })
     }
