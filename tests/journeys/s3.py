@@ -24,7 +24,7 @@ class S3:
         (on.folder / "keys").write_text(f"[default]\naws_access_key_id = {KEY}\naws_secret_access_key = {SECRET}\n")
         (on.folder / "s3").mkdir()
         flags = " ".join(f"-{role}.port={port} -{role}.port.grpc={on.closed_port()}" for role, port in ports.items())
-        on.spawn(
+        self.process = on.spawn(
             f"server -dir=s3 -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -s3 -s3.config=s3.json {flags} "
             "-s3.port.iceberg=0 -filer.localSocket=filer.sock -s3.localSocket=s3.sock -master.volumeSizeLimitMB=1024 "
             "-volume.max=64 -volume.minFreeSpace=1MiB",

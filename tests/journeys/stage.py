@@ -50,9 +50,9 @@ def scrape(process):
 class Stage(contextlib.ExitStack):
     """A folder, and the processes that run in it until it is closed."""
 
-    def __init__(self):
+    def __init__(self, parent=None):
         super().__init__()
-        self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(dir=parent)))
         self.variables = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "TMPDIR": str(self.folder)}
         self.token, self.ports = None, {}
 

@@ -1,6 +1,6 @@
 """Measures a link between two standalones over a long distance: the table of docs/benchmarks.md#geo-replication.
 
-usage: unshare -n timed_links.py    MAGNETAR_BIN names the binary.
+usage: unshare -n timed_links.py [lag] [latency] [throughput]    MAGNETAR_BIN names the binary.
 
 Each standalone has a network namespace of its own. This program carries the IP packets between the two, and delays and drops
 them, so TCP and QUIC meet the same network.
@@ -13,16 +13,18 @@ import json
 import os
 import random
 import select
-import statistics
 import struct
 import subprocess
+import sys
 import threading
 import time
 
 import certificates
 from stage import BINARY, Stage, metric, wait_for
+from turns import MEMORY, publish_p99, ratio, set_idle_priority
 
 ONE_WAY_SECONDS = 0.05
+TURNS, TURN_SECONDS = 11, 3
 NEAR, FAR = "10.99.0.1", "10.99.0.2"
 TUNSETIFF, TUN_WITHOUT_HEADER = 0x400454CA, 0x1001
 # The kernel's default buffers would limit TCP to less than the link's window at this distance.
@@ -40,7 +42,8 @@ class Network:
             fcntl.ioctl(end, TUNSETIFF, struct.pack("16sH", name, TUN_WITHOUT_HEADER))
         subprocess.run(["ip", "link", "set", "far", "netns", str(holder.pid)], check=True)
         self.configure(f"{SETTINGS}; ip address add {{address}}/24 dev {{device}}; ip link set {{device}} up txqueuelen 10000")
-        threading.Thread(target=self.carry, daemon=True).start()
+        self.carrier = threading.Thread(target=self.carry, daemon=True)
+        self.carrier.start()
 
     def configure(self, script):
         for prefix, device, address in (([], "near", NEAR), (["nsenter", *self.far.split()], "far", FAR)):
@@ -66,9 +69,10 @@ class Network:
 class Sites:
     def __init__(self, stage):
         self.network, self.a = Network(stage), stage.broker("standalone --cluster a")
-        self.b = stage.enter_context(Stage())
+        self.b = stage.enter_context(Stage(MEMORY))
         tls = certificates.create(self.b)
-        told = self.b.serve(f"{self.network.far} {BINARY} standalone --cluster tcp --bind {FAR} {tls} --quic", program="nsenter").told
+        self.far = self.b.serve(f"{self.network.far} {BINARY} standalone --cluster tcp --bind {FAR} {tls} --quic", program="nsenter")
+        told = self.far.told
         for cluster, scheme in (("tcp", "ssl"), ("quic", "quic")):
             url = told["quic"].replace("+quic", f"+{scheme}")
             self.a.admin(f"clusters create {cluster} --url {told['https']} --broker-url {url} --tls-trust-certs-filepath {self.b.folder}/ca.pem")
@@ -112,25 +116,40 @@ class Sites:
         return messages * 1024 / 1e6 * left / entries / (time.monotonic() - began), moving - mended
 
     def publish_ratio(self):
-        turns = [[self.produce(f"t/{name}/local", "--rate 1000 --no-batching --duration 3")["latency_ms"]["p99"] for name in ("tcp", "alone")] for _ in range(4)]
-        linked, alone = (statistics.median(column) for column in zip(*turns, strict=True))
-        return f"{linked / alone:.2f} times ({linked:.2f} against {alone:.2f} ms)"
+        turns = [[publish_p99(self.a, f"t/{name}/local", TURN_SECONDS) for name in ("tcp", "alone")] for _ in range(TURNS)]
+        return ratio(*map(list, zip(*turns, strict=True)))
 
 
-with Stage() as shared:
-    sites = Sites(shared)
+def lag(sites):
     for loss in (0, 0.02):
         sites.network.loss = loss
         for link in ("tcp", "quic"):
             print(f"| lag p99 at 200 msg/s, {link}, {loss:.0%} loss | {sites.lag_p99(link):.0f} ms |", flush=True)
-    sites.network.loss = 0
+
+
+def latency(sites):
+    """The remote cluster and the network stand for other machines, so they get only idle CPU time."""
+    set_idle_priority(sites.far.pid)
+    os.sched_setscheduler(sites.network.carrier.native_id, os.SCHED_IDLE, os.sched_param(0))
     print(f"| publish p99 with a link | {sites.publish_ratio()} |", flush=True)
     sites.network.loss = 1
     print(f"| publish p99 while the remote cluster is unreachable | {sites.publish_ratio()} |", flush=True)
-    sites.network.loss = 0
+    set_idle_priority(sites.far.pid, is_idle=False)
+    os.sched_setscheduler(sites.network.carrier.native_id, os.SCHED_OTHER, os.sched_param(0))
+
+
+def throughput(sites):
     # Larger packets keep this program from limiting TCP. QUIC does not use them.
     sites.network.configure("ip link set {device} mtu 9000")
     for link, messages in (("quic", 200_000), ("tcp", 500_000)):
         rate, pause = sites.throughput(link, messages)
         memory = metric(sites.a.text("/metrics/summary"), "process_resident_memory_bytes") / 1e6
         print(f"| one topic, {link} | {rate:.0f} MB/s, moving {pause:.1f} s after a cut, with {memory:.0f} MB of memory |", flush=True)
+
+
+with Stage() as shared:
+    both = Sites(shared)
+    for part in (lag, latency, throughput):
+        if part.__name__ in sys.argv or len(sys.argv) == 1:
+            both.network.loss = 0
+            part(both)

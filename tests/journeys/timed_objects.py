@@ -4,17 +4,16 @@ usage: timed_objects.py [read] [latency] [restore]    MAGNETAR_BIN names the bin
 """
 
 import json
-import statistics
+import os
 import sys
-import tempfile
 import time
 
 from s3 import S3
 from stage import Stage, wait_for
+from turns import MEMORY, publish_p99, ratio, set_idle_priority
 
 TOPICS = 1_000
-TURNS, TURN_SECONDS = 5, 4
-CALM_P99_MS = 3
+TURNS, TURN_SECONDS = 9, 3
 
 
 def standalone(stage, store):
@@ -52,25 +51,23 @@ def read(stage, s3):
 
 
 def latency(stage, s3):
-    """A directory in memory stands for a store that does not share the disk and the cores."""
-    memory = stage.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))
-    for name, store in (("SeaweedFS", s3.flag("latency")), ("a directory in memory", f"--object-store {memory}")):
-        on, found = standalone(stage, store), {False: [], True: []}
-
-        def p99(on=on):
-            report = on.run(f"perf produce live --rate 1000 --no-batching --duration {TURN_SECONDS} --json")
-            return json.loads(report.splitlines()[-1])["latency_ms"]["p99"]
-
+    """The first store stands for one on other machines. The second competes for the disk and the cores."""
+    distant = S3(stage.enter_context(Stage(MEMORY)))
+    distant.endpoint = f"http://127.0.0.1:{distant.port}"
+    set_idle_priority(distant.process.pid)
+    for name, store in (("in memory, at idle priority", distant), ("on the same disk", s3)):
+        on, during, without = standalone(stage, store.flag("latency")), [], []
         for turn in range(TURNS):
-            fill(on, f"old{turn}", 66_000 * (TURN_SECONDS + 1))
-            # The disk and the bookie need a while to recover from the fill.
-            wait_for(lambda: p99() < CALM_P99_MS, seconds=120)
-            found[False].append(p99())
+            fill(on, f"old{turn}", 66_000 * (TURN_SECONDS + 2))
+        # The disk and the bookie need a while to recover from the fill.
+        os.sync()
+        publish_p99(on, "live", 5 * TURN_SECONDS)
+        for turn in range(TURNS):
+            without.append(publish_p99(on, "live", TURN_SECONDS))
             finish = offload(on, f"old{turn}", keep_on_bookies=True)
-            found[True].append(p99())
+            during.append(publish_p99(on, "live", TURN_SECONDS))
             finish()
-        ratio = statistics.median(found[True]) / statistics.median(found[False])
-        print(f"| p99 while offloading to {name} | {ratio:.2f} times: {found[True]} against {found[False]} ms |", flush=True)
+        print(f"| p99 while offloading to SeaweedFS {name} | {ratio(during, without)} |", flush=True)
         on.close()
 
 

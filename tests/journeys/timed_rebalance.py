@@ -1,42 +1,67 @@
 """Measures a rebalance from three bookies to six under load: the table of docs/benchmarks.md#rebalancing.
 
-usage: timed_rebalance.py [RATE...]    MAGNETAR_BIN names the binary. Each rate is a value of --rate.
+usage: timed_rebalance.py [shared] [separate] [FLAG...]    MAGNETAR_BIN names the binary. The flags are those of `bookie rebalance`.
+
+With `shared`, all journals and entry logs are on one disk. With `separate`, the entry logs are in memory, which stands for
+disks of their own.
 """
 
 import json
-import statistics
+import os
+import subprocess
 import sys
+import time
+from collections.abc import Callable
 
-from stage import Stage
+from stage import Stage, metric, scrape
+from turns import MEMORY, publish_p99
 
-TURNS, TURN_SECONDS = 4, 3
+MESSAGES, BASELINE_SECONDS = 300_000, 20
+# Bookies rewrite their entry logs after the last move. They are done when none has freed space for this long.
+QUIET_SECONDS = 30
 
-with Stage() as on:
-    etcd = on.etcd()
-    for number in range(3):
-        on.bookie(etcd, f"b{number}")
+
+def p99_during(on: Stage, work: Callable[[], object]) -> tuple[float, float]:
+    """Returns the publish latency p99 in ms while `work` runs, and the number of seconds that it takes."""
+    producer = on.spawn("perf produce live --rate 1000 --no-batching --warmup 1 --json", stderr=subprocess.DEVNULL)
+    began = time.monotonic()
+    work()
+    producer.terminate()
+    return json.loads(producer.stdout.read())["latency_ms"]["p99"], time.monotonic() - began
+
+
+def wait_for_compaction(bookies: list[subprocess.Popen]) -> None:
+    freed = None
+    while freed != (freed := [metric(scrape(bookie), "bookie_gc_RECLAIMED") for bookie in bookies]):
+        time.sleep(QUIET_SECONDS)
+
+
+def measure(on: Stage, layout: str, flags: str) -> None:
+    etcd, memory = on.etcd(), on.enter_context(Stage(MEMORY))
+    for name in (f"b{number}" for number in range(6) if layout == "separate"):
+        (on.folder / name).mkdir()
+        (memory.folder / name).mkdir()
+        (on.folder / name / "ledgers").symlink_to(memory.folder / name)
+    old = [on.bookie(etcd, f"b{number}") for number in range(3)]
     on.broker(f"broker {etcd} --ledger-entries-max 100 --lease 20")
     on.admin("topics create-subscription old -s s")
-    on.run("perf produce old --messages 400000 --size 1024")
+    on.run(f"perf produce old --messages {MESSAGES} --size 1024")
     on.admin("topics unload old")
     on.process.terminate()
     on.process.wait()
     for number in range(3, 6):
         on.bookie(etcd, f"b{number}")
     on.broker(f"broker {etcd}")
+    os.sync()
+    publish_p99(on, "live", BASELINE_SECONDS // 2)
+    before = publish_p99(on, "live", BASELINE_SECONDS)
+    during, seconds = p99_during(on, lambda: on.run(f"bookie rebalance {etcd} {flags}"))
+    compacting, _ = p99_during(on, lambda: wait_for_compaction(old))
+    print(f"| {layout} | {before:.2f} | {during:.2f} | {during / before:.2f} | {seconds:.0f} s | {compacting:.2f} |", flush=True)
 
-    def p99():
-        report = on.run(f"perf produce live --rate 1000 --no-batching --warmup 1 --duration {TURN_SECONDS} --json")
-        return json.loads(report.splitlines()[-1])["latency_ms"]["p99"]
 
-    p99()
-    for rate in sys.argv[1:] or ["16MiB"]:
-        before, during = [], []
-        for _ in range(TURNS):
-            before.append(p99())
-            rebalance = on.spawn(f"bookie rebalance {etcd} --rate {rate}")
-            during.append(p99())
-            assert rebalance.poll() is None, "the rebalance must last for the whole turn"
-            rebalance.terminate()
-            rebalance.wait()
-        print(f"| {rate}/s | {statistics.median(during) / statistics.median(before):.2f} times: {during} against {before} ms |", flush=True)
+LAYOUTS = ("shared", "separate")
+print("| layout | p99 before, ms | during | ratio | duration | p99 while the old bookies compact |")
+for chosen in [word for word in sys.argv if word in LAYOUTS] or LAYOUTS:
+    with Stage() as stage:
+        measure(stage, chosen, " ".join(word for word in sys.argv[1:] if word not in LAYOUTS))
