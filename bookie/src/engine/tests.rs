@@ -466,7 +466,7 @@ fn flush_requests_of_already_taken_adds_do_not_disable_pacing() {
     let mut turn = engine.turn();
     turn.add(add(1, 0)).unwrap();
     turn.finish(engine.cache_permits.clone().try_acquire_many_owned(1 << 19).ok(), None);
-    let may_pause = || engine.flush.linger(std::time::Duration::ZERO);
+    let may_pause = || engine.flush.linger(Duration::ZERO);
     assert!(engine.step_journal() && !may_pause(), "half of the cache is full");
     assert!(engine.flush_now().unwrap() && may_pause());
 }

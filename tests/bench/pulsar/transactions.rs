@@ -19,6 +19,10 @@ Needs Maven and a JDK 25. Set MAGNETAR_BIN to use another magnetar binary.";
 const SINGLE: [&str; 2] = ["publish", "transaction"];
 const STREAMS: [&str; 3] = ["stream", "stream_in_transactions", "stream_with_async_commits"];
 
+/// Number of pairs of single loads in one JVM, for Magnetar and for Apache Pulsar. The disk's latency drifts by more
+/// than the ratio of Magnetar's two loads may, so they alternate often.
+const PAIRS: [usize; 2] = [8, 1];
+
 /// Number of unmeasured turns of each load. While the client's JVM compiles, it takes a core from the server.
 const WARM_UP_TURNS: usize = 2;
 
@@ -48,7 +52,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
 
     let mut results = [Results::new(), Results::new()];
     for side in [0, 1, 1, 0] {
-        measure([&ours, &theirs][side], seconds, &SINGLE, &mut results[side])?;
+        measure([&ours, &theirs][side], seconds, &SINGLE.repeat(PAIRS[side]), &mut results[side])?;
     }
     let [plain, waiting, pipelined] = STREAMS;
     measure(
