@@ -314,9 +314,11 @@ impl TopicName {
 
     /// Returns the partition index, or `None` if this is not a partition.
     pub fn partition(&self) -> Option<u32> {
-        let (base, digits) = self.full.rsplit_once(PARTITION_SUFFIX)?;
-        let canonical =
-            digits == "0" || (!digits.starts_with('0') && digits.bytes().all(|byte| byte.is_ascii_digit()));
+        // A search for the suffix would read the whole name of every topic that is not a partition.
+        let count = self.full.bytes().rev().take_while(u8::is_ascii_digit).count();
+        let (rest, digits) = self.full.split_at(self.full.len() - count);
+        let base = rest.strip_suffix(PARTITION_SUFFIX)?;
+        let canonical = digits == "0" || !digits.starts_with('0');
         let partition: u32 = if canonical { digits.parse().ok()? } else { return None };
         // Pulsar's Java brokers store the partition index in an i32.
         let partition = Some(partition).filter(|number| *number <= i32::MAX.unsigned_abs())?;

@@ -249,7 +249,8 @@ fn whole_topics<'a>(
 ) -> Vec<Row> {
     let (mut places, mut sums) = (HashMap::<&str, usize>::new(), Vec::<(&str, Usage)>::new());
     for (partition, usage) in partitions {
-        let name = partition.as_str().rsplit_once("-partition-").map_or(partition.as_str(), |(name, _)| name);
+        let name = partition.as_str().trim_end_matches(|last: char| last.is_ascii_digit());
+        let name = name.strip_suffix("-partition-").unwrap_or(name);
         let at = *places.entry(name).or_insert_with(|| {
             sums.push((name, Usage::default()));
             sums.len() - 1

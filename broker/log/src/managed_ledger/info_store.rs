@@ -89,6 +89,7 @@ impl InfoStore {
         }
     }
 
+    #[inline]
     pub(super) fn record(&self) -> &Record {
         &self.record
     }
