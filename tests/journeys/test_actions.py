@@ -91,7 +91,8 @@ class Actions(unittest.TestCase):
             (message,) = on.browse(f"shop/eu/{name}")
             self.assertEqual((message["payload"], message["key"], message["properties"]), (MARKUP, "k", {"a": "b=c"}))
             self.act("Purge", destroys=True)
-            self.assertEqual(on.browse(f"shop/eu/{name}"), [])
+            # A topic deletes its ledgers just after it has responded.
+            wait_for(lambda name=name: not on.browse(f"shop/eu/{name}"))
             self.act("Delete", destroys=True)
             self.assertNotIn(name, on.run("admin topics list shop/eu"))
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::calls::{Answer, Call, Reply};
+use crate::calls::{Answer, Call, Reply, Work};
 use crate::failure::{Kind, Outcome};
 use crate::{Rocket, RocketMqProtocol};
 
@@ -98,7 +98,8 @@ async fn run_caller(
     broker: Owner,
     mut queued: mpsc::UnboundedReceiver<(Packet, Bytes, Option<Answered>)>,
 ) {
-    let mut waiting = BTreeMap::<u64, Answered>::new();
+    // Each call that was sent waits with a flag for whether it is an append.
+    let mut waiting = BTreeMap::<u64, (Answered, bool)>::new();
     let exchange = async {
         let connected =
             rocket.within(CONNECT_TIMEOUT, rocket.service.open_tunnel(&broker, RocketMqProtocol::NAME)).await;
@@ -109,7 +110,9 @@ async fn run_caller(
                 Some(first) = queued.recv() => {
                     for (packet, payload, answered) in std::iter::once(first).chain(std::iter::from_fn(|| queued.try_recv().ok())) {
                         match (&packet, answered) {
-                            (Packet::Call(number, _), Some(answered)) => _ = waiting.insert(*number, answered),
+                            (Packet::Call(number, call), Some(answered)) => {
+                                waiting.insert(*number, (answered, matches!(call, Call::Partition(_, Work::Append))));
+                            }
                             (Packet::Cancel(number), _) => _ = waiting.remove(number),
                             _ => {}
                         }
@@ -120,7 +123,7 @@ async fn run_caller(
                 exchanged = wire.exchange() => exchanged?,
             }
             while let Some((Packet::Answer(number, outcome), payload)) = Packet::receive(&mut wire)? {
-                if let Some(answered) = waiting.remove(&number) {
+                if let Some((answered, _)) = waiting.remove(&number) {
                     let _ = answered.send(outcome.map(|answer| Reply { answer, payload }));
                 }
             }
@@ -128,6 +131,12 @@ async fn run_caller(
     };
     let Err::<Infallible, io::Error>(error) = exchange.await;
     rocket.state.tunnels.open.lock().remove(&broker.http_url);
+    // The other broker may have stored these messages, so only their producers may decide to send them again.
+    for (answered, _) in waiting.into_values().filter(|(_, is_append)| *is_append) {
+        let reason =
+            format_args!("broker {} did not confirm the message, and may have stored it", broker.http_url);
+        let _ = answered.send(Err(Kind::Unavailable.because(reason)));
+    }
     tracing::debug!(broker = broker.http_url, %error, "a RocketMQ tunnel has ended; its calls look their partitions up again");
 }
 

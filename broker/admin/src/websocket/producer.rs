@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
@@ -10,6 +11,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use magnetar_broker_core::client::{Producer, ProducerEvent, ProducerOptions};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::session::Charge;
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::TopicName;
@@ -19,7 +21,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::id::MessageId;
-use super::socket::{Closed, Socket};
+use super::socket::{Closed, Received, Socket};
 use super::{Endpoint, Partitioned, Upgrade, choice, reject};
 use crate::Service;
 use crate::error::{AdminError, AdminResult};
@@ -57,6 +59,14 @@ struct Message {
     deliver_after_ms: Option<i64>,
 }
 
+/// A message that waits for its outcome.
+struct InFlight {
+    context: Option<Value>,
+    partition: Option<u32>,
+    /// A large message stays charged to its tenant while its topic is throttled.
+    _charge: Option<Arc<Charge>>,
+}
+
 type KeyHash = fn(&str) -> u32;
 
 struct WebProducer {
@@ -68,8 +78,8 @@ struct WebProducer {
     /// The partition for the next message without a key, and the step by which it advances.
     turn: (usize, usize),
     next_tag: u64,
-    /// The context and the partition of each message without a response, by its tag.
-    in_flight: HashMap<u64, (Option<Value>, Option<u32>)>,
+    /// The messages without a response, by their tags.
+    in_flight: HashMap<u64, InFlight>,
 }
 
 fn java_hash(key: &str) -> u32 {
@@ -141,8 +151,7 @@ impl WebProducer {
                 biased;
                 event = self.events.recv() => self.on_event(event, &socket.service)?,
                 received = socket.receive(), if self.in_flight.len() < IN_FLIGHT_MAX => {
-                    let received = received?;
-                    let Err(rejection) = self.publish(&received.bytes, &socket.service).await else { continue };
+                    let Err(rejection) = self.publish(received?, &socket.service).await else { continue };
                     rejection
                 }
             };
@@ -160,8 +169,8 @@ fn failure(service: &BrokerService, cause: Cause, reason: impl ToString, context
 
 impl WebProducer {
     /// Sends one message to its partition. The error is the response for the client.
-    async fn publish(&mut self, text: &[u8], service: &BrokerService) -> Result<(), Value> {
-        let mut message: Message = serde_json::from_slice(text)
+    async fn publish(&mut self, received: Received, service: &BrokerService) -> Result<(), Value> {
+        let mut message: Message = serde_json::from_slice(&received.bytes)
             .map_err(|error| failure(service, Cause::InvalidJson, error, None))?;
         let context = message.context.take();
         if context.as_ref().is_some_and(|context| context.to_string().len() > TEXT_BYTES_MAX) {
@@ -175,7 +184,8 @@ impl WebProducer {
             .map_err(|(cause, reason)| failure(service, cause, reason, context.clone()))?;
         self.turn.0 = (self.turn.0 + self.turn.1) % self.producers.len();
         let (partition, producer) = &mut self.producers[chosen];
-        self.in_flight.insert(self.next_tag, (context, *partition));
+        self.in_flight
+            .insert(self.next_tag, InFlight { context, partition: *partition, _charge: received.charge });
         producer.send(self.next_tag, entry).await;
         self.next_tag += 1;
         Ok(())
@@ -215,7 +225,8 @@ impl WebProducer {
         let Some(ProducerEvent::Outcome { tag, result }) = event else {
             return Err(Closed::Failed("the topic has closed the producer; connect again".into()));
         };
-        let (context, partition) = self.in_flight.remove(&tag).expect("each message has one outcome");
+        let InFlight { context, partition, .. } =
+            self.in_flight.remove(&tag).expect("each message has one outcome");
         Ok(match result {
             Ok(stored) => {
                 let id =

@@ -57,7 +57,7 @@ impl From<Error> for Closed {
 /// A message from the client, with the charge for its memory.
 pub(super) struct Received {
     pub(super) bytes: Bytes,
-    _charge: Option<Arc<Charge>>,
+    pub(super) charge: Option<Arc<Charge>>,
 }
 
 pub(super) struct Socket {
@@ -109,7 +109,7 @@ impl Socket {
                 Message::Text(_) | Message::Binary(_) => {
                     return Ok(Received {
                         bytes: message.into_data(),
-                        _charge: self.stream.get_mut().finish(),
+                        charge: self.stream.get_mut().finish(),
                     });
                 }
                 Message::Close(_) => return Err(Closed::ByClient),

@@ -47,8 +47,6 @@ impl WebSocket {
 }
 
 impl Driver for WebSocket {
-    const LOGS_IN_ONCE: bool = false;
-
     fn address(broker: &Broker) -> String {
         Http::address(broker)
     }
