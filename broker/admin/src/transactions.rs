@@ -53,13 +53,34 @@ pub(super) fn routes() -> Routes {
         .route("/abortTransaction/{coordinator}/{number}", post(Login, abort))
         .route("/transactionCoordinator/replicas", post(Superuser, scale))
         .route("/transactionBufferStats/{tenant}/{namespace}/{topic}", get(Lookup, topic_stats))
-        .route("/transactionInBufferStats/{tenant}/{namespace}/{topic}/{coordinator}/{number}", get(Lookup, in_topic))
-        .route("/pendingAckStats/{tenant}/{namespace}/{topic}/{subscription}", get(Lookup, subscription_stats))
-        .route("/transactionInPendingAckStats/{tenant}/{namespace}/{topic}/{subscription}/{coordinator}/{number}", get(Lookup, in_subscription))
-        .route("/coordinatorInternalStats/{*rest}", without_log("use `topics stats-internal` on a partition of pulsar/system/transaction_coordinator_assign"))
-        .route("/transactionBufferInternalStats/{*rest}", without_log("a topic stores its transactions in its own log, so use `topics stats-internal`"))
-        .route("/pendingAckInternalStats/{*rest}", without_log("pending acknowledgements are stored in the cursor, so use `topics stats-internal`"))
-        .route("/positionStatsInPendingAck/{*rest}", without_log("`transactions pending-ack-stats` lists the pending acknowledgements"));
+        .route(
+            "/transactionInBufferStats/{tenant}/{namespace}/{topic}/{coordinator}/{number}",
+            get(Lookup, in_topic),
+        )
+        .route(
+            "/pendingAckStats/{tenant}/{namespace}/{topic}/{subscription}",
+            get(Lookup, subscription_stats),
+        )
+        .route(
+            "/transactionInPendingAckStats/{tenant}/{namespace}/{topic}/{subscription}/{coordinator}/{number}",
+            get(Lookup, in_subscription),
+        )
+        .route(
+            "/coordinatorInternalStats/{*rest}",
+            without_log("use `topics stats-internal` on a partition of pulsar/system/transaction_coordinator_assign"),
+        )
+        .route(
+            "/transactionBufferInternalStats/{*rest}",
+            without_log("a topic stores its transactions in its own log, so use `topics stats-internal`"),
+        )
+        .route(
+            "/pendingAckInternalStats/{*rest}",
+            without_log("pending acknowledgements are stored in the cursor, so use `topics stats-internal`"),
+        )
+        .route(
+            "/positionStatsInPendingAck/{*rest}",
+            without_log("`transactions pending-ack-stats` lists the pending acknowledgements"),
+        );
     Routes::new().nest("/admin/v3/transactions", routes).route(PEER_PATH, post(Broker, serve_peer))
 }
 

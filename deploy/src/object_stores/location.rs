@@ -99,9 +99,12 @@ impl Cloud {
         let credentials = match option("credentials").as_deref() {
             Some("env") => Credentials::Environment,
             Some("platform") => Credentials::Platform,
-            other => Credentials::File(other.and_then(|value| value.strip_prefix("file:")).context(
-                "name the source of its credentials with credentials=file:PATH, credentials=env or credentials=platform",
-            )?.into()),
+            other => Credentials::File(
+                other
+                    .and_then(|value| value.strip_prefix("file:"))
+                    .context("name the source of its credentials with credentials=file:PATH, credentials=env or credentials=platform")?
+                    .into(),
+            ),
         };
         let endpoint = option("endpoint").map(|url| url.trim_end_matches('/').to_owned());
         let is_url = |url: &String| {

@@ -55,14 +55,14 @@ pub(super) async fn start(
         let (metadata, env, client) = (metadata.clone(), env.clone(), client.clone());
         starting.spawn(async move {
             let emptied = |_: &BookieId| {
-let folder = folder.display();
-let otherwise = match count {
-1 => "start over with another --data-dir".to_owned(),
-_ => format!("remove {folder}, and the next start rebuilds it from the other bookies"),
-};
-format!("its directory {folder} is empty; mount its disk or restore its data. If the data is lost, {otherwise}")
-};
-let started = start::start(config, &metadata, &env, &client, emptied).await;
+                let folder = folder.display();
+                let otherwise = match count {
+                    1 => "start over with another --data-dir".to_owned(),
+                    _ => format!("remove {folder}, and the next start rebuilds it from the other bookies"),
+                };
+                format!("its directory {folder} is empty; mount its disk or restore its data. If the data is lost, {otherwise}")
+            };
+            let started = start::start(config, &metadata, &env, &client, emptied).await;
             started.with_context(|| format!("bookie {number}"))
         });
     }

@@ -81,45 +81,76 @@ impl Call {
         };
         match (method, path) {
             ("GET", ["overview"]) => self.overview().await,
-            ("GET", ["whoami"]) => Ok(Answer::Json(json!({ "name": self.caller.principal().unwrap_or("guest"), "tags": ["management"] }))),
-            ("GET", ["health", "checks", "alarms" | "local-alarms"]) => Ok(Answer::Json(json!({ "status": "ok" }))),
-            ("GET", ["aliveness-test", host]) => self.host(host).await.map(|_| Answer::Json(json!({ "status": "ok" }))),
+            ("GET", ["whoami"]) => Ok(Answer::Json(
+                json!({ "name": self.caller.principal().unwrap_or("guest"), "tags": ["management"] }),
+            )),
+            ("GET", ["health", "checks", "alarms" | "local-alarms"]) => {
+                Ok(Answer::Json(json!({ "status": "ok" })))
+            }
+            ("GET", ["aliveness-test", host]) => {
+                self.host(host).await.map(|_| Answer::Json(json!({ "status": "ok" })))
+            }
             ("GET", ["vhosts"]) => self.list_virtual_hosts().await,
             ("GET", ["vhosts", host]) => Ok(Answer::Json(views::virtual_host(&self.member(host).await?))),
-            ("PUT", ["vhosts", host]) => self.create_virtual_host(host).await.map(|is_created| Answer::Done { is_created }),
+            ("PUT", ["vhosts", host]) => {
+                self.create_virtual_host(host).await.map(|is_created| Answer::Done { is_created })
+            }
             ("GET", ["definitions", host @ ..]) if host.len() < 2 => self.export(host.first().copied()).await,
-            ("POST", ["definitions", host @ ..]) if host.len() < 2 => self.import(host.first().copied()).await,
+            ("POST", ["definitions", host @ ..]) if host.len() < 2 => {
+                self.import(host.first().copied()).await
+            }
             ("GET", ["queues", host @ ..]) if host.len() < 2 => self.list_queues(host.first().copied()).await,
-            ("GET", ["exchanges", host @ ..]) if host.len() < 2 => self.list(host.first().copied(), views::exchanges).await,
-            ("GET", ["bindings", host @ ..]) if host.len() < 2 => self.list(host.first().copied(), views::bindings).await,
+            ("GET", ["exchanges", host @ ..]) if host.len() < 2 => {
+                self.list(host.first().copied(), views::exchanges).await
+            }
+            ("GET", ["bindings", host @ ..]) if host.len() < 2 => {
+                self.list(host.first().copied(), views::bindings).await
+            }
             ("GET", ["queues", host, name]) => self.show_queue(host, name).await,
-            ("PUT", ["queues", host, name]) => objects::declare_queue(&self.host(host).await?, name, self.json()?).await,
+            ("PUT", ["queues", host, name]) => {
+                objects::declare_queue(&self.host(host).await?, name, self.json()?).await
+            }
             ("DELETE", ["queues", host, name]) => self.delete_queue(host, name).await,
             ("DELETE", ["queues", host, name, "contents"]) => self.purge(host, name).await,
             ("POST", ["queues", host, name, "get"]) => self.get_messages(host, name).await,
-            ("GET", ["queues", host, name, "bindings"]) => self.list_bindings(host, None, Some(destination("q", name))).await,
+            ("GET", ["queues", host, name, "bindings"]) => {
+                self.list_bindings(host, None, Some(destination("q", name))).await
+            }
             ("GET", ["exchanges", host, name]) => {
                 let host = self.member(host).await?;
                 Ok(Answer::Json(views::exchange(&host, &host.exchange(exchange_name(name)).await?.record)))
             }
-            ("PUT", ["exchanges", host, name]) => objects::declare_exchange(&self.host(host).await?, name, self.json()?).await,
+            ("PUT", ["exchanges", host, name]) => {
+                objects::declare_exchange(&self.host(host).await?, name, self.json()?).await
+            }
             ("DELETE", ["exchanges", host, name]) => {
                 let host = self.host(host).await?;
                 let existed = host.delete_exchange(exchange_name(name), self.flag("if-unused")).await?;
-                existed.then_some(Answer::Done { is_created: false }).ok_or_else(|| names::not_found("exchange", name, &host.namespace))
+                existed
+                    .then_some(Answer::Done { is_created: false })
+                    .ok_or_else(|| names::not_found("exchange", name, &host.namespace))
             }
             ("POST", ["exchanges", host, name, "publish"]) => self.publish(host, exchange_name(name)).await,
-            ("GET", ["exchanges", host, name, "bindings", "source"]) => self.list_bindings(host, Some(exchange_name(name)), None).await,
+            ("GET", ["exchanges", host, name, "bindings", "source"]) => {
+                self.list_bindings(host, Some(exchange_name(name)), None).await
+            }
             ("GET", ["bindings", host, "e", source, kind @ ("q" | "e"), name]) => {
                 self.list_bindings(host, Some(exchange_name(source)), Some(destination(kind, name))).await
             }
             ("POST", ["bindings", host, "e", source, kind @ ("q" | "e"), name]) => {
-                objects::bind(&self.host(host).await?, exchange_name(source), &destination(kind, name), self.json()?).await
+                objects::bind(
+                    &self.host(host).await?,
+                    exchange_name(source),
+                    &destination(kind, name),
+                    self.json()?,
+                )
+                .await
             }
             ("DELETE", ["bindings", host, "e", source, kind @ ("q" | "e"), name, key]) => {
                 self.unbind(host, source, &destination(kind, name), key).await
             }
-            _ => Err(Code::NotFound.because("Magnetar does not have this part of RabbitMQ's management API; see the manual's page on AMQP")),
+            _ => Err(Code::NotFound
+                .because("Magnetar does not have this part of RabbitMQ's management API; see the manual's page on AMQP")),
         }
     }
 

@@ -24,7 +24,14 @@ pub(super) const VERBS: &[Verb] = &[
     put(
         "create",
         "/namespaces/{namespace}",
-        &[NAMESPACE, option("bundles", Some('b'), "Number of bundles that the namespace's topics are divided into [default: chosen by the broker]")],
+        &[
+            NAMESPACE,
+            option(
+                "bundles",
+                Some('b'),
+                "Number of bundles that the namespace's topics are divided into [default: chosen by the broker]",
+            ),
+        ],
         "Create a namespace",
     )
     .body(bundles),
@@ -35,7 +42,12 @@ pub(super) const VERBS: &[Verb] = &[
         "Delete a namespace",
     )
     .query(&[("force", "force")]),
-    get("bundles", "/namespaces/{namespace}/bundles", &[NAMESPACE], "Show the boundaries of a namespace's bundles"),
+    get(
+        "bundles",
+        "/namespaces/{namespace}/bundles",
+        &[NAMESPACE],
+        "Show the boundaries of a namespace's bundles",
+    ),
     put(
         "unload",
         "/namespaces/{namespace}/unload",
@@ -43,17 +55,40 @@ pub(super) const VERBS: &[Verb] = &[
         "Unload all bundles of a namespace, or one bundle, so that other brokers can take them over",
     )
     .or("bundle", "/namespaces/{namespace}/{bundle}/unload"),
-    put("set-property", "/namespaces/{namespace}/property/{key}/{value}", &[NAMESPACE, PROPERTY_KEY, option("value", Some('v'), "Value of the property").required()], "Set a property of a namespace"),
-    get("get-properties", "/namespaces/{namespace}/properties", &[NAMESPACE], "Show the properties of a namespace"),
-    delete("remove-property", "/namespaces/{namespace}/property/{key}", &[NAMESPACE, PROPERTY_KEY], "Remove a property of a namespace"),
+    put(
+        "set-property",
+        "/namespaces/{namespace}/property/{key}/{value}",
+        &[NAMESPACE, PROPERTY_KEY, option("value", Some('v'), "Value of the property").required()],
+        "Set a property of a namespace",
+    ),
+    get(
+        "get-properties",
+        "/namespaces/{namespace}/properties",
+        &[NAMESPACE],
+        "Show the properties of a namespace",
+    ),
+    delete(
+        "remove-property",
+        "/namespaces/{namespace}/property/{key}",
+        &[NAMESPACE, PROPERTY_KEY],
+        "Remove a property of a namespace",
+    ),
     put(
         "split-bundle",
         "/namespaces/{namespace}/{bundle}/split",
         &[
             NAMESPACE,
             BUNDLE.required(),
-            flag("unload", Some('u'), "Unload both halves after the split, so that other brokers can take them over"),
-            option("split-algorithm-name", None, "Algorithm that chooses the split point, e.g. range_equally_divide"),
+            flag(
+                "unload",
+                Some('u'),
+                "Unload both halves after the split, so that other brokers can take them over",
+            ),
+            option(
+                "split-algorithm-name",
+                None,
+                "Algorithm that chooses the split point, e.g. range_equally_divide",
+            ),
         ],
         "Split a bundle",
     )

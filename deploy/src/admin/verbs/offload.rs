@@ -46,13 +46,31 @@ pub(super) const NAMESPACE_VERBS: &[Verb] = &[
 ];
 
 pub(super) const TOPIC_VERBS: &[Verb] = &[
-    post("set-offload-policies", OF_TOPIC, &[TOPIC, STORE, SIZE, TIME, LAG], "Set when a topic's closed ledgers move to an object store").body(policies),
+    post(
+        "set-offload-policies",
+        OF_TOPIC,
+        &[TOPIC, STORE, SIZE, TIME, LAG],
+        "Set when a topic's closed ledgers move to an object store",
+    )
+    .body(policies),
     get("get-offload-policies", OF_TOPIC, &[TOPIC], "Show a topic's own offload policies"),
-    delete("remove-offload-policies", OF_TOPIC, &[TOPIC], "Remove a topic's offload policies, so that its namespace's apply"),
+    delete(
+        "remove-offload-policies",
+        OF_TOPIC,
+        &[TOPIC],
+        "Remove a topic's offload policies, so that its namespace's apply",
+    ),
     put(
         "offload",
         "/{topic}/offload",
-        &[TOPIC, option("size-threshold", Some('s'), "Size of the newest closed ledgers that are not offloaded, e.g. 10G [default: 0]")],
+        &[
+            TOPIC,
+            option(
+                "size-threshold",
+                Some('s'),
+                "Size of the newest closed ledgers that are not offloaded, e.g. 10G [default: 0]",
+            ),
+        ],
         "Start to offload a topic's closed ledgers",
     )
     .body(|values| Ok(Some(json!({ "sizeThreshold": values.find("size-threshold").map_or(Ok(0), bytes)? })))),
@@ -60,7 +78,11 @@ pub(super) const TOPIC_VERBS: &[Verb] = &[
     delete(
         "give-up-ledger",
         "/{topic}/offload",
-        &[TOPIC, option("ledger", None, "Id of the ledger").required(), flag("force", None, "Remove the ledger even if no reader has found it missing or damaged")],
+        &[
+            TOPIC,
+            option("ledger", None, "Id of the ledger").required(),
+            flag("force", None, "Remove the ledger even if no reader has found it missing or damaged"),
+        ],
         "Remove an offloaded ledger whose objects are lost, so that subscriptions continue; its messages are gone",
     )
     .query(&[("ledger", "ledger"), ("force", "force")]),
