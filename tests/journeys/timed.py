@@ -74,6 +74,9 @@ def console(on):
     assert found["topics"][0]["name"].endswith("/busy") and found["total"]["topics"] > THOUSANDS_OF_TOPICS * 1000, found["total"]
     browser = on.enter_context(sync_playwright()).chromium.launch(executable_path=os.environ["MAGNETAR_CHROMIUM"])
     tabs = [browser.new_page(base_url=on.http) for _ in range(2)]
+    # A browser that has just started is slow for any page.
+    for _ in range(10):
+        tabs[0].goto("/console/topic?topic=busy")
     for path in ("", "topics?sort=size", "topics?match=idle77", "topic?topic=busy", "live?topic=busy"):
         times = []
         for _ in range(5):
