@@ -47,6 +47,13 @@ impl Disk {
         iter::once(&self.journal_dir).chain(&self.ledger_dirs).map(PathBuf::as_path)
     }
 
+    /// Returns whether all ledger directories are on the journal's device. Blocks on disk I/O.
+    pub(super) fn is_one_device(&self) -> bool {
+        let device = |dir| self.storage.identity(dir).ok().map(|identity| identity.device);
+        let journal_device = device(&self.journal_dir);
+        self.dirs().all(|dir| device(dir) == journal_device)
+    }
+
     fn log_path(&self, row: &LogRow) -> Option<PathBuf> {
         Some(self.ledger_dirs.get(row.dir as usize)?.join(format::file_name(row.log)))
     }

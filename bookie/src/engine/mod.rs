@@ -44,6 +44,7 @@ mod turn;
 mod waiters;
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -122,6 +123,10 @@ pub(crate) struct Engine<T> {
     journal: Journal<T>,
     cache_permits: Arc<Semaphore>,
     reads: Arc<ReadCache>,
+    /// Number of read-ahead jobs that are reading from the disk.
+    reads_ahead: AtomicUsize,
+    /// Whether all ledger directories are on the journal's device.
+    shares_journal_disk: bool,
     flush: FlushSignal,
     failed: watch::Sender<Option<FatalError>>,
     metrics: Arc<Metrics>,

@@ -94,6 +94,7 @@ impl<T: Send + 'static> Engine<T> {
         let journal =
             Journal::start(disk.storage.clone(), &disk.journal_dir, disk.instance, options, replayed, hooks)?;
         let engine = Arc::new(Engine {
+            shares_journal_disk: disk.is_one_device(),
             disk,
             dirs,
             presence,
@@ -102,6 +103,7 @@ impl<T: Send + 'static> Engine<T> {
             journal,
             cache_permits,
             reads: Arc::new(ReadCache::new(limits.read_cache_bytes)),
+            reads_ahead: Default::default(),
             flush: FlushSignal::new(FlushProgress::new(covered, checkpointer, pending)),
             failed,
             metrics,

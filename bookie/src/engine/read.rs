@@ -55,7 +55,7 @@ impl EntryLocation {
     /// the read cache. The first entry is read regardless of its size, and an error is returned if it is
     /// unreadable. Blocks on disk I/O.
     pub(crate) fn read(&self, count: u64, max_bytes: usize) -> Result<Vec<Bytes>, Unreadable> {
-        self.load(&self.extent(count, max_bytes)?, &Arc::default())
+        self.load(&self.extent(count, max_bytes)?, &Arc::default(), &|| false)
     }
 
     /// Returns the file extent of up to `count` consecutive entries starting with this one, within
@@ -65,9 +65,14 @@ impl EntryLocation {
     }
 
     /// Reads the entries in `extent`, stopping before the first damaged entry. Returns an error if the first
-    /// entry is unreadable. Blocks on disk I/O.
-    pub(super) fn load(&self, extent: &Extent, buffers: &Arc<BufferPool>) -> Result<Vec<Bytes>, Unreadable> {
-        let mut bodies = self.log.load(extent, buffers)?;
+    /// entry is unreadable. See [`Log::load`] for `should_yield`. Blocks on disk I/O.
+    pub(super) fn load(
+        &self,
+        extent: &Extent,
+        buffers: &Arc<BufferPool>,
+        should_yield: &dyn Fn() -> bool,
+    ) -> Result<Vec<Bytes>, Unreadable> {
+        let mut bodies = self.log.load(extent, buffers, should_yield)?;
         let sound = bodies.iter().zip(self.entry.0..);
         let sound = sound.take_while(|(body, entry)| is_entry(body, self.ledger, EntryId(*entry))).count();
         if sound == 0 {

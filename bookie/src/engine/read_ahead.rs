@@ -5,6 +5,7 @@
 //! reads its own span.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use magnetar_common::runtime::spawn_blocking;
 use tokio::runtime::Handle;
@@ -52,7 +53,7 @@ impl<T: Send + 'static> Engine<T> {
                 let filler = self.reads.keep(Span::new(key, extent.count(), extent.memory()));
                 self.read_ahead(place);
                 let span = filler.span().clone();
-                filler.fill(place.load(&extent, self.reads.buffers())?);
+                filler.fill(place.load(&extent, self.reads.buffers(), &|| false)?);
                 span
             }
         };
@@ -62,7 +63,7 @@ impl<T: Send + 'static> Engine<T> {
 
     /// Reads a single entry without adding it to the read cache. Only the OS page cache keeps it.
     fn read_alone(&self, place: &EntryLocation) -> Result<Arc<Span>, Unreadable> {
-        let bodies = place.load(&place.extent(1, 0)?, self.reads.buffers())?;
+        let bodies = place.load(&place.extent(1, 0)?, self.reads.buffers(), &|| false)?;
         Ok(Arc::new(Span::filled(place.key(), bodies)))
     }
 
@@ -76,12 +77,22 @@ impl<T: Send + 'static> Engine<T> {
         let Some(ahead) = self.reads.ahead(key.ledger, key.first) else { return };
         let (engine, reader) = (self.clone(), place.clone());
         drop(spawn_blocking(move || {
-            if let Some((place, extent, filler)) = engine.plan(ahead, &reader)
-                && let Ok(bodies) = place.load(&extent, engine.reads.buffers())
-            {
+            let Some((place, extent, filler)) = engine.plan(ahead, &reader) else { return };
+            engine.reads_ahead.fetch_add(1, Ordering::Relaxed);
+            let loaded = place.load(&extent, engine.reads.buffers(), &|| engine.should_read_ahead_yield());
+            engine.reads_ahead.fetch_sub(1, Ordering::Relaxed);
+            if let Ok(bodies) = loaded {
                 filler.fill(bodies);
             }
         }));
+    }
+
+    /// Returns whether a read-ahead should leave gaps for the syncs of a busy journal on the same disk. Several reads at
+    /// once mean that readers need the disk's bandwidth. A single one serves a slow reader, such as an offloader.
+    fn should_read_ahead_yield(&self) -> bool {
+        self.reads_ahead.load(Ordering::Relaxed) == 1
+            && self.shares_journal_disk
+            && !self.journal_pause().is_zero()
     }
 
     /// Determines the span for a read-ahead job, and starts the job for the following span. Returns `None` if

@@ -38,6 +38,9 @@ const SLOTS_AHEAD_BYTES: u64 = 32 << 10;
 /// saves.
 const DIRECT_BYTES_MIN: u64 = 64 << 10;
 
+/// Size of each piece of a read that yields to the journal. A journal sync waits for at most one such piece.
+const PIECE_BYTES: usize = 64 << 10;
+
 /// The byte range of consecutive entries in an entry log.
 pub(crate) struct Extent {
     start: u64,
@@ -107,9 +110,15 @@ impl Log {
     }
 
     /// Reads the entries of an extent, using a pooled buffer for a large read. Stops before the first damaged
-    /// entry, and returns an error if no entry could be read. Blocks on disk I/O.
-    pub(crate) fn load(&self, extent: &Extent, buffers: &Arc<BufferPool>) -> Result<Vec<Bytes>, Unreadable> {
-        let bytes = self.bytes_of(extent, buffers)?;
+    /// entry, and returns an error if no entry could be read. For as long as `should_yield` returns true, the
+    /// extent is read in small pieces. Blocks on disk I/O.
+    pub(crate) fn load(
+        &self,
+        extent: &Extent,
+        buffers: &Arc<BufferPool>,
+        should_yield: &dyn Fn() -> bool,
+    ) -> Result<Vec<Bytes>, Unreadable> {
+        let bytes = self.bytes_of(extent, buffers, should_yield)?;
         let mut bodies = Vec::with_capacity(extent.records.len());
         for &Range { start: offset, end } in &extent.records {
             let record = bytes.slice((offset - extent.start) as usize..(end - extent.start) as usize);
@@ -129,17 +138,24 @@ impl Log {
 
     /// Finds an extent with [`Log::extent`] and reads its entries with [`Log::load`].
     pub(crate) fn read(&self, slot_at: u64, count: u64, max_bytes: usize) -> Result<Vec<Bytes>, Unreadable> {
-        self.load(&self.extent(slot_at, count, max_bytes)?, &Arc::default())
+        self.load(&self.extent(slot_at, count, max_bytes)?, &Arc::default(), &|| false)
     }
 
-    fn bytes_of(&self, extent: &Extent, buffers: &Arc<BufferPool>) -> std::io::Result<Bytes> {
+    fn bytes_of(
+        &self,
+        extent: &Extent,
+        buffers: &Arc<BufferPool>,
+        should_yield: &dyn Fn() -> bool,
+    ) -> std::io::Result<Bytes> {
         let (start, end) = extent.aligned();
         if extent.end() - extent.start >= DIRECT_BYTES_MIN && end <= self.bytes {
             // Opening the file for direct I/O fails if the log has been deleted or too many files are open.
             // The read then falls back to the already open file.
             if let Ok(file) = self.storage.open_direct_at_once(&self.path) {
                 let mut buffer = buffers.take((end - start) as usize);
-                file.read_exact_at(buffer.bytes_mut(), start)?;
+                read_in_pieces(buffer.bytes_mut(), should_yield, |piece, offset| {
+                    file.read_exact_at(piece, start + offset)
+                })?;
                 let within = (extent.start - start) as usize..(extent.end() - start) as usize;
                 return Ok(Bytes::from_owner(buffer).slice(within));
             }
@@ -148,6 +164,20 @@ impl Log {
         self.file.read_exact_at(&mut bytes, extent.start)?;
         Ok(bytes.into())
     }
+}
+
+/// Fills `buffer` by calling `read` with each piece and its offset. Once `should_yield` returns false, the rest is one piece.
+fn read_in_pieces(
+    buffer: &mut [u8],
+    should_yield: &dyn Fn() -> bool,
+    mut read: impl FnMut(&mut [u8], u64) -> std::io::Result<()>,
+) -> std::io::Result<()> {
+    let mut done = 0;
+    while buffer.len() - done > PIECE_BYTES && should_yield() {
+        read(&mut buffer[done..done + PIECE_BYTES], done as u64)?;
+        done += PIECE_BYTES;
+    }
+    read(&mut buffer[done..], done as u64)
 }
 
 /// Returns the range of slot bytes to prefetch if `read` crosses a multiple of [`SLOTS_AHEAD_BYTES`]. The
@@ -161,6 +191,23 @@ fn slots_ahead(read: Range<u64>, end: u64) -> Option<Range<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_read_uses_small_pieces_only_while_it_should_yield() {
+        let file = Vec::from_iter((0..4 * PIECE_BYTES + ALIGNMENT).map(|at| (at % 251) as u8));
+        for (yields, pieces) in [(0, 1), (2, 3), (9, 5)] {
+            let (mut buffer, reads) = (vec![0; file.len()], std::cell::Cell::new(0));
+            let read = |piece: &mut [u8], offset: u64| {
+                assert!(offset.is_multiple_of(ALIGNMENT as u64) && piece.len().is_multiple_of(ALIGNMENT));
+                piece.copy_from_slice(&file[offset as usize..][..piece.len()]);
+                reads.set(reads.get() + 1);
+                Ok(())
+            };
+            read_in_pieces(&mut buffer, &|| reads.get() < yields, read).unwrap();
+            assert!(buffer == file);
+            assert_eq!(reads.get(), pieces);
+        }
+    }
 
     #[test]
     fn slots_are_prefetched_periodically_ahead_of_the_reader() {

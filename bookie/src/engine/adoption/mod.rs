@@ -55,12 +55,9 @@ impl Unflushed {
 
 impl<T: Send + 'static> Engine<T> {
     /// Makes the journal report its entries if all data directories are on one device. With ledger disks of
-    /// their own, adoption would put every entry on the journal's disk. Blocks on disk I/O.
+    /// their own, adoption would put every entry on the journal's disk.
     pub(super) fn enable_adoption(&self) {
-        let device = |dir| self.disk.storage.identity(dir).ok().map(|identity| identity.device);
-        let journal_device = device(&self.disk.journal_dir);
-        let is_shared = self.disk.dirs().all(|dir| device(dir) == journal_device);
-        if is_shared && self.limits.segment_bytes <= SEGMENT_BYTES_MAX {
+        if self.shares_journal_disk && self.limits.segment_bytes <= SEGMENT_BYTES_MAX {
             self.journal.queue.placements.enable(Thresholds::of(&self.limits).batch_bytes_min);
         }
     }
