@@ -3,6 +3,7 @@
 usage: timed_objects.py [read] [latency] [restore]    MAGNETAR_BIN names the binary.
 """
 
+import itertools
 import json
 import os
 import sys
@@ -10,10 +11,10 @@ import time
 
 from s3 import S3
 from stage import Stage, wait_for
-from turns import MEMORY, publish_p99, ratio, set_idle_priority
+from turns import MEMORY, RATES, publish_p99, ratio, set_idle_priority
 
 TOPICS = 1_000
-TURNS, TURN_SECONDS = 9, 3
+TURNS, TURN_SECONDS = 5, 8
 
 
 def standalone(stage, store):
@@ -55,19 +56,20 @@ def latency(stage, s3):
     distant = S3(stage.enter_context(Stage(MEMORY)))
     distant.endpoint = f"http://127.0.0.1:{distant.port}"
     set_idle_priority(distant.process.pid)
-    for name, store in (("in memory, at idle priority", distant), ("on the same disk", s3)):
-        on, during, without = standalone(stage, store.flag("latency")), [], []
+    stores = (("in memory, at idle priority", distant), ("on the same disk", s3))
+    for (name, store), rate in itertools.product(stores, RATES):
+        on, during, without = standalone(stage, store.flag(f"latency{rate}")), [], []
         for turn in range(TURNS):
             fill(on, f"old{turn}", 66_000 * (TURN_SECONDS + 2))
         # The disk and the bookie need a while to recover from the fill.
         os.sync()
-        publish_p99(on, "live", 5 * TURN_SECONDS)
+        publish_p99(on, "live", 2 * TURN_SECONDS, rate)
         for turn in range(TURNS):
-            without.append(publish_p99(on, "live", TURN_SECONDS))
+            without.append(publish_p99(on, "live", TURN_SECONDS, rate))
             finish = offload(on, f"old{turn}", keep_on_bookies=True)
-            during.append(publish_p99(on, "live", TURN_SECONDS))
+            during.append(publish_p99(on, "live", TURN_SECONDS, rate))
             finish()
-        print(f"| p99 while offloading to SeaweedFS {name} | {ratio(during, without)} |", flush=True)
+        print(f"| p99 at {rate} msg/s while offloading to SeaweedFS {name} | {ratio(during, without)} |", flush=True)
         on.close()
 
 

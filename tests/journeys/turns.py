@@ -9,11 +9,13 @@ import statistics
 from stage import Stage
 
 MEMORY = "/dev/shm"
+# A light and a heavy load, in messages per second.
+RATES = (1_000, 10_000)
 
 
-def publish_p99(on: Stage, topic: str, seconds: int) -> float:
-    """Publishes 1,000 unbatched messages per second, and returns the 99th percentile of their latency in ms."""
-    report = on.run(f"perf produce {topic} --rate 1000 --no-batching --warmup 1 --duration {seconds} --json")
+def publish_p99(on: Stage, topic: str, seconds: int, rate: int = RATES[0]) -> float:
+    """Publishes `rate` unbatched messages per second, and returns the 99th percentile of their latency in ms."""
+    report = on.run(f"perf produce {topic} --rate {rate} --no-batching --warmup 1 --duration {seconds} --json")
     return json.loads(report.splitlines()[-1])["latency_ms"]["p99"]
 
 
