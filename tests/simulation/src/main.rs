@@ -9,12 +9,12 @@ mod content;
 mod dice;
 mod history;
 mod plan;
-mod replication;
 mod run;
 mod scale;
 mod scenario;
 mod search;
 mod system_calls;
+mod two_sites;
 mod world;
 
 use std::num::NonZeroUsize;
@@ -64,6 +64,13 @@ enum Command {
         #[arg(long, default_value = "off")]
         log: Targets,
     },
+    /// Runs one seed with a cluster that mirrors a Kafka topic of another one.
+    Mirror {
+        seed: u64,
+        /// The log lines to print, for example `info`.
+        #[arg(long, default_value = "off")]
+        log: Targets,
+    },
     /// Runs a large cluster through a few events, and prints the load on the metadata store.
     Scale {
         /// The number of brokers and of namespaces. There are three times as many bookies.
@@ -86,7 +93,8 @@ fn main() -> ExitCode {
             search::search(from..from.saturating_add(seeds), time_limit, jobs.get(), keep_going)
         }
         Command::Scale { brokers, topics, log } => run::run_large(brokers.into(), topics, log),
-        Command::Replicate { seed, log } => run::run_replication(seed, log),
+        Command::Replicate { seed, log } => run::run_two_sites(seed, log, two_sites::replication::run),
+        Command::Mirror { seed, log } => run::run_two_sites(seed, log, two_sites::mirror::run),
         Command::Shrink { seed } => search::shrink(seed),
     }
 }

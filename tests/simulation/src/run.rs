@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, Site};
 use crate::history::History;
 use crate::plan::{Action, Plan, StepId};
 use crate::world::{self, Host, World, now, running_host};
-use crate::{replication, scale, scenario, system_calls};
+use crate::{scale, scenario, system_calls};
 
 /// The first word of the last line of a run that passed, and of one that failed. The rule follows the latter.
 pub(crate) const PASSED: &str = "passed";
@@ -67,8 +67,12 @@ pub(crate) fn run_large(brokers: usize, topics_per_namespace: usize, log: Target
     ExitCode::SUCCESS
 }
 
-/// Runs two clusters that replicate to each other, each with the machines and the faults of a seed's plan.
-pub(crate) fn run_replication(seed: u64, log: Targets) -> ExitCode {
+/// Runs a scenario with two clusters, each with the machines and the faults of a seed's plan, and prints its figures.
+pub(crate) fn run_two_sites<F: Future<Output = String> + Send + 'static>(
+    seed: u64,
+    log: Targets,
+    scenario: fn([Arc<Context>; 2]) -> F,
+) -> ExitCode {
     let (plan, far_plan) = (Arc::new(Plan::generate(seed)), Arc::new(Plan::generate(!seed)));
     simulate(seed, &plan, log, Duration::ZERO, move |home| async move {
         let far = Context {
@@ -78,8 +82,8 @@ pub(crate) fn run_replication(seed: u64, log: Targets) -> ExitCode {
             phase: home.phase.clone(),
             resting_producers: Semaphore::new(0),
         };
-        let (messages, skipped) = replication::run([home, Arc::new(far)]).await;
-        println!("{PASSED} seconds={} messages={messages} skipped_after_failover={skipped}", now().as_secs());
+        let figures = scenario([home, Arc::new(far)]).await;
+        println!("{PASSED} seconds={} {figures}", now().as_secs());
     });
     ExitCode::SUCCESS
 }

@@ -40,11 +40,20 @@ fn a_larger_cluster_keeps_its_messages_and_rereplicates_them_after_it_loses_a_ra
     assert!(last_phase.starts_with("| every topic is written and read |"), "{last_phase}");
 }
 
-#[test]
-fn two_clusters_replicate_each_message_once_under_faults() {
+fn run_two_sites(scenario: &str) {
     let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { 200 } else { 5 };
     for seed in 0..seeds {
-        let result = summary(&["replicate", &seed.to_string()]);
+        let result = summary(&[scenario, &seed.to_string()]);
         assert!(result.starts_with("passed ") && !result.contains("messages=0 "), "seed {seed}: {result}");
     }
+}
+
+#[test]
+fn two_clusters_replicate_each_message_once_under_faults() {
+    run_two_sites("replicate");
+}
+
+#[test]
+fn a_kafka_mirror_keeps_the_offsets_of_records_and_groups_under_faults() {
+    run_two_sites("mirror");
 }

@@ -6,8 +6,6 @@ use kacrab_protocol::generated::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequestData, ListOffsetsTopic,
 };
 use kacrab_protocol::generated::list_offsets_response::ListOffsetsResponseData;
-use kacrab_protocol::generated::offset_fetch_request::{OffsetFetchRequestData, OffsetFetchRequestTopic};
-use kacrab_protocol::generated::offset_fetch_response::OffsetFetchResponseData;
 use magnetar_proto::kafka::{Api, Code, text};
 use magnetar_test_history::{Change, Event, Outcome, Position, Register, Rule, Scope, Session};
 
@@ -168,22 +166,7 @@ impl Fetcher<'_> {
 
     async fn committed_offset(&self, coordinator: &mut Connection) -> Result<Option<i64>, Retry> {
         let began = now();
-        let topic = OffsetFetchRequestTopic {
-            name: text(self.topic_name()),
-            partition_indexes: vec![self.partition as i32],
-            ..Default::default()
-        };
-        let request = OffsetFetchRequestData {
-            group_id: text(group_name(self.step)),
-            topics: Some(vec![topic]),
-            ..Default::default()
-        };
-        let (write, read) = (OffsetFetchRequestData::write, OffsetFetchResponseData::read);
-        let response = coordinator.request(Api::OffsetFetch, &request, write, read).await?;
-        succeeded(response.error_code)?;
-        let partition = only(only(response.topics)?.partitions)?;
-        succeeded(partition.error_code)?;
-        let value = Some(partition.committed_offset).filter(|offset| *offset >= 0);
+        let value = coordinator.committed_offset(self.step, &self.topic_name(), self.partition).await?;
         self.context.history.record(Event::Read { register: self.register(), value, began });
         Ok(value)
     }

@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod classic_member;
 pub(crate) mod consumer;
 pub(crate) mod member;
+pub(crate) mod plain;
 pub(crate) mod producer;
 mod records;
 pub(crate) mod transactor;
@@ -17,6 +18,8 @@ use kacrab_protocol::generated::offset_commit_request::{
     OffsetCommitRequestData, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kacrab_protocol::generated::offset_commit_response::OffsetCommitResponseData;
+use kacrab_protocol::generated::offset_fetch_request::{OffsetFetchRequestData, OffsetFetchRequestTopic};
+use kacrab_protocol::generated::offset_fetch_response::OffsetFetchResponseData;
 use kacrab_protocol::version::response_header_version;
 use magnetar_proto::kafka::{Api, ProtocolError, Text, text};
 
@@ -77,11 +80,19 @@ impl Connection {
 
     async fn to_leader(context: &Context, topic: TopicId, partition: u32) -> Result<Self, Retry> {
         let plan = &context.plan.topics[topic];
-        let topic = &plan.path();
+        // An auto-created topic has one partition, so it must not take the place of any other kind.
+        Self::to_leader_of(context, &plan.path(), partition, plan.partitions == 1).await
+    }
+
+    async fn to_leader_of(
+        context: &Context,
+        topic: &str,
+        partition: u32,
+        may_create: bool,
+    ) -> Result<Self, Retry> {
         let request = MetadataRequestData {
             topics: Some(vec![MetadataRequestTopic { name: Some(text(topic)), ..Default::default() }]),
-            // An auto-created topic has one partition, so it must not take the place of any other kind.
-            allow_auto_topic_creation: plan.partitions == 1,
+            allow_auto_topic_creation: may_create,
             ..Default::default()
         };
         let mut connection = Self::to_any_broker(context).await?;
@@ -137,6 +148,31 @@ impl Connection {
         let (write, read) = (OffsetCommitRequestData::write, OffsetCommitResponseData::read);
         let response = self.request(Api::OffsetCommit, &request, write, read).await?;
         Ok(only(only(response.topics)?.partitions)?.error_code)
+    }
+
+    /// Returns a group's committed offset, if it has one.
+    async fn committed_offset(
+        &mut self,
+        group: StepId,
+        topic: &str,
+        partition: u32,
+    ) -> Result<Option<i64>, Retry> {
+        let topic = OffsetFetchRequestTopic {
+            name: text(topic),
+            partition_indexes: vec![partition as i32],
+            ..Default::default()
+        };
+        let request = OffsetFetchRequestData {
+            group_id: text(group_name(group)),
+            topics: Some(vec![topic]),
+            ..Default::default()
+        };
+        let (write, read) = (OffsetFetchRequestData::write, OffsetFetchResponseData::read);
+        let response = self.request(Api::OffsetFetch, &request, write, read).await?;
+        succeeded(response.error_code)?;
+        let partition = only(only(response.topics)?.partitions)?;
+        succeeded(partition.error_code)?;
+        Ok(Some(partition.committed_offset).filter(|offset| *offset >= 0))
     }
 
     fn send<T>(&mut self, kind: impl Into<Kind>, request: &T, write: Write<T>) {

@@ -1,49 +1,38 @@
-//! Runs two clusters that replicate to each other, while both suffer faults and the link between them is cut.
-//!
-//! A violated guarantee panics, which fails the run.
+//! Runs two clusters that replicate a topic and a subscription to each other.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join, join_all, join4};
+use futures::future::{join, join_all};
 use serde_json::{Value, json};
 
+use super::{HEALING_TIME, RECOVERY_TIMEOUT, turbulence};
+use crate::clients::Context;
 use crate::clients::pulsar::plain;
-use crate::clients::{Context, Phase};
 use crate::cluster::{HTTP_PORT, PULSAR_PORT, Site};
 use crate::dice::Dice;
-use crate::plan::{Action, Fault, Stage};
-use crate::world::{now, sleep, sleep_until, within};
+use crate::world::{sleep, within};
 
 const SITES: [&str; 2] = [Site::HOME.name, Site::FAR.name];
 const TOPIC: &str = "persistent://geo/both/t";
 const TOPIC_PATH: &str = "persistent/geo/both/t";
 const SUBSCRIPTION: &str = "failing-over";
-const TURBULENCE_TIME: Duration = Duration::from_secs(40);
-/// The time after which no request of the turbulence can take effect any more.
-const HEALING_TIME: Duration = Duration::from_secs(45);
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 const IDLE_TIME: Duration = Duration::from_secs(120);
 /// Counting the entries can load the topic again, and each cluster then takes one snapshot of four markers.
 const MARKERS_OF_A_LOAD: u64 = 8;
 
-/// Returns the number of messages, and how many of them a consumer that fails over does not receive again.
-pub(crate) async fn run(sites: [Arc<Context>; 2]) -> (usize, usize) {
+/// Returns the number of messages, and how many of them a consumer that fails over does not receive again, as text.
+pub(crate) async fn run(sites: [Arc<Context>; 2]) -> String {
     let [home, far] = [&*sites[0], &*sites[1]];
     let dice = Dice::new(home.cluster.world.dice.seed());
     within(RECOVERY_TIMEOUT, join(set_up(home, far, 1), set_up(far, home, 0)))
         .await
         .expect("the clusters must start");
-    let turbulence = async {
-        join4(inject_faults(home), inject_faults(far), cut_link(home, far, &dice), sleep(TURBULENCE_TIME))
-            .await;
-        home.phase.send_replace(Phase::Healing);
-    };
     let producers =
         join_all(sites.iter().zip(SITES).map(|(site, name)| plain::produce(site, &dice, TOPIC, name)));
     let clients = join(producers, plain::consume(home, &dice, TOPIC, SUBSCRIPTION));
-    let ((), (confirmed, consumed)) = join(turbulence, clients).await;
+    let ((), (confirmed, consumed)) = join(turbulence(home, far, &dice), clients).await;
     sleep(HEALING_TIME).await;
     within(RECOVERY_TIMEOUT, join(drain(home, SITES[1]), drain(far, SITES[0])))
         .await
@@ -67,7 +56,7 @@ pub(crate) async fn run(sites: [Arc<Context>; 2]) -> (usize, usize) {
     let after = join(entries(home), entries(far)).await;
     let added = after.0.saturating_sub(before.0).max(after.1.saturating_sub(before.1));
     assert!(added <= MARKERS_OF_A_LOAD, "an idle topic must not keep growing, but it got {added} markers");
-    (stored[1].len(), stored[1].len() - left.len())
+    format!("messages={} skipped_after_failover={}", stored[1].len(), stored[1].len() - left.len())
 }
 
 async fn set_up(site: &Context, other: &Context, other_number: usize) {
@@ -85,41 +74,6 @@ async fn set_up(site: &Context, other: &Context, other_number: usize) {
     site.demand("PUT", "tenants/geo", &json!({ "allowedClusters": SITES })).await;
     site.demand("PUT", "namespaces/geo/both", &policies).await;
     site.demand("PUT", TOPIC_PATH, &Value::Null).await;
-}
-
-async fn inject_faults(site: &Context) {
-    let start = now();
-    let faults = site.plan.steps_of(Stage::Turbulence).filter_map(|step| match &step.action {
-        // The operator's host exists only once.
-        Action::Inject(Fault::Rebalance { .. }) => None,
-        Action::Inject(fault) => Some(async move {
-            sleep_until(start + step.at).await;
-            site.cluster.inject(fault).await;
-        }),
-        _ => None,
-    });
-    join_all(Vec::from_iter(faults)).await;
-}
-
-/// Holds back the entries or their receipts, and then resets some of the connections.
-async fn cut_link(home: &Context, far: &Context, dice: &Dice) {
-    let (world, end) = (&home.cluster.world, now() + TURBULENCE_TIME);
-    while now() < end {
-        sleep(dice.millis(0..=10_000)).await;
-        let (from, to) = if dice.percent(50) { (home, far) } else { (far, home) };
-        let pairs = Vec::from_iter(
-            from.cluster
-                .broker_hosts()
-                .flat_map(|one| to.cluster.broker_hosts().map(move |other| (one, other))),
-        );
-        let duration = dice.millis(1..=3_000);
-        pairs.iter().for_each(|(one, other)| world.cut(one, other, duration + Duration::from_millis(1)));
-        sleep(duration).await;
-        pairs
-            .iter()
-            .filter(|_| dice.percent(70))
-            .for_each(|(one, other)| world.reset_connections(one, other));
-    }
 }
 
 async fn drain(site: &Context, other: &str) {
