@@ -197,6 +197,12 @@ impl PendingAcks {
         state.individual.insert((ack.position, owner), ack);
     }
 
+    /// Returns a copy that has only the individual acknowledgements.
+    pub fn without_cumulative(&self) -> PendingAcks {
+        let state = self.0.as_deref().filter(|state| !state.individual.is_empty());
+        PendingAcks(state.map(|state| Arc::new(State { cumulative: None, ..state.clone() })))
+    }
+
     /// Removes and returns all acknowledgements of an owner.
     pub fn take(&mut self, owner: AckOwner) -> OwnedAcks {
         let Some(state) = self.0.as_mut().map(Arc::make_mut) else { return OwnedAcks::default() };

@@ -58,7 +58,8 @@ impl Subscriptions {
         let Some(subscription) = self.by_name.get_mut(name) else {
             return Err(TopicError::SubscriptionNotFound(name.to_owned()));
         };
-        *cursor.pending_mut() = subscription.cursor.pending().clone();
+        // The commit of a cumulative acknowledgement would skip all messages that a rewind is meant to replay.
+        *cursor.pending_mut() = subscription.cursor.pending().without_cumulative();
         subscription.cursor = cursor;
         subscription.dispatcher = dispatcher(subscription.kind, &subscription.key_shared, base);
         subscription.dead_letters.clear();

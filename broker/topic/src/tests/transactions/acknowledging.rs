@@ -93,6 +93,28 @@ async fn the_next_consumer_waits_for_the_outcome_of_a_cumulative_acknowledgement
 }
 
 #[tokio::test]
+async fn a_commit_after_a_rewind_does_not_skip_the_replayed_messages() {
+    for (is_cumulative, crashes) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut stage = Stage::start().await;
+        let sent = stage.producer.send_all(["0", "1", "2"]).await;
+        let mut consumer = Peer::consuming(&stage.topic, SubscriptionType::Exclusive).await;
+        consumer.messages(3).await;
+        consumer.ack(0, &sent[..1]).await;
+        ack_in(1, &consumer, is_cumulative, whole(&sent[1..2])).await.unwrap();
+        stage.topic.reset_cursor("s", SeekTarget::Id(StartPosition::Earliest)).await.unwrap();
+        if crashes {
+            stage.reload(true).await;
+        }
+        stage.end(1, Committed).await;
+
+        let expected: &[&str] = if is_cumulative { &["0", "1", "2"] } else { &["0", "2"] };
+        assert_eq!(stage.backlog().await, expected.len() as u64);
+        let mut consumer = Peer::consuming(&stage.topic, SubscriptionType::Exclusive).await;
+        assert_eq!(consumer.texts(expected.len()).await, expected);
+    }
+}
+
+#[tokio::test]
 async fn a_deleted_subscription_confirms_the_outcome() {
     let mut stage = Stage::start().await;
     let sent = stage.write_plain("0").await;
