@@ -1,9 +1,8 @@
 """Measures tiered storage and restores: the table of docs/benchmarks.md#tiered-storage-and-backups.
 
-usage: timed_objects.py [read] [latency] [restore]    MAGNETAR_BIN names the binary.
+usage: timed_objects.py [read] [steady] [latency] [restore]    MAGNETAR_BIN names the binary.
 """
 
-import itertools
 import json
 import os
 import sys
@@ -13,12 +12,12 @@ from s3 import S3
 from stage import Stage, wait_for
 from turns import MEMORY, RATES, publish_p99, ratio, set_idle_priority
 
-TOPICS = 1_000
+TOPICS, LEDGER_ENTRIES = 1_000, 50_000
 TURNS, TURN_SECONDS = 5, 8
 
 
-def standalone(stage, store):
-    on = stage.enter_context(Stage()).broker(f"standalone {store}")
+def standalone(stage, store, parent=None):
+    on = stage.enter_context(Stage(parent)).broker(f"standalone {store}")
     on.admin("namespaces set-retention public/default --time -1 --size -1")
     return on
 
@@ -51,25 +50,52 @@ def read(stage, s3):
     s3.delay = 0
 
 
-def latency(stage, s3):
-    """The first store stands for one on other machines. The second competes for the disk and the cores."""
-    distant = S3(stage.enter_context(Stage(MEMORY)))
-    distant.endpoint = f"http://127.0.0.1:{distant.port}"
-    set_idle_priority(distant.process.pid)
-    stores = (("in memory, at idle priority", distant), ("on the same disk", s3))
-    for (name, store), rate in itertools.product(stores, RATES):
-        on, during, without = standalone(stage, store.flag(f"latency{rate}")), [], []
+def distant_store(stage):
+    """Starts a store that stands for one on other machines."""
+    store = S3(stage.enter_context(Stage(MEMORY)))
+    store.endpoint = f"http://127.0.0.1:{store.port}"
+    set_idle_priority(store.process.pid)
+    return store
+
+
+def steady(stage, _):
+    """Compares a topic whose ledgers are offloaded, verified and released as they close with one that keeps them."""
+    store = distant_store(stage)
+    for rate in RATES:
+        on, turns = standalone(stage, store.flag(f"steady{rate}")), {"kept": [], "offloaded": []}
+        # Each turn fills whole ledgers, and begins in the middle of one.
+        seconds = max(LEDGER_ENTRIES // rate, 10) - 1
+        for topic in turns:
+            on.run(f"perf produce {topic} --messages {LEDGER_ENTRIES // 2} --no-batching")
+        offload(on, "offloaded")
+        for _ in range(TURNS):
+            for topic, found in turns.items():
+                found.append(publish_p99(on, topic, seconds, rate))
+        assert len(store.objects(f"steady{rate}")) >= 2 * TURNS
+        print(f"| p99 at {rate} msg/s, offloaded as they arrive | {ratio(turns['offloaded'], turns['kept'])} |", flush=True)
+        on.close()
+
+
+def latency(stage, _):
+    """Offloads a backlog at the default rate. In the control, another standalone does so in memory and at idle priority."""
+    store = distant_store(stage)
+    for rate, is_control in [*((rate, False) for rate in RATES), (RATES[0], True)]:
+        flag = store.flag(f"latency{rate}{is_control}")
+        on, during, without = standalone(stage, flag), [], []
+        offloader = standalone(stage, flag, MEMORY) if is_control else on
         for turn in range(TURNS):
-            fill(on, f"old{turn}", 66_000 * (TURN_SECONDS + 2))
+            fill(offloader, f"old{turn}", 66_000 * (TURN_SECONDS + 2))
+        set_idle_priority(offloader.process.pid, is_control)
         # The disk and the bookie need a while to recover from the fill.
         os.sync()
         publish_p99(on, "live", 2 * TURN_SECONDS, rate)
         for turn in range(TURNS):
             without.append(publish_p99(on, "live", TURN_SECONDS, rate))
-            finish = offload(on, f"old{turn}", keep_on_bookies=True)
+            finish = offload(offloader, f"old{turn}", keep_on_bookies=True)
             during.append(publish_p99(on, "live", TURN_SECONDS, rate))
             finish()
-        print(f"| p99 at {rate} msg/s while offloading to SeaweedFS {name} | {ratio(during, without)} |", flush=True)
+        print(f"| p99 at {rate} msg/s while {'another process' if is_control else 'it'} offloads | {ratio(during, without)} |", flush=True)
+        offloader.close()
         on.close()
 
 
@@ -87,7 +113,7 @@ def restore(stage, s3):
     print(f"| restore, and a read of all messages | {time.monotonic() - began:.1f} s |")
 
 
-for part in (read, latency, restore):
+for part in (read, steady, latency, restore):
     if part.__name__ in sys.argv or len(sys.argv) == 1:
         with Stage() as shared:
             part(shared, S3(shared))
