@@ -14,6 +14,7 @@ from stage import BINARY, Stage, receive
 
 MESSAGES = 10_000_000
 THOUSANDS_OF_TOPICS = 100
+PAGE_LOADS = 21
 TURNS, TURN_SECONDS = 12, 10
 
 
@@ -79,7 +80,7 @@ def console(on):
         tabs[0].goto("/console/topic?topic=busy")
     for path in ("", "topics?sort=size", "topics?match=idle77", "topic?topic=busy", "live?topic=busy"):
         times = []
-        for _ in range(5):
+        for _ in range(PAGE_LOADS):
             assert tabs[0].goto(f"/console/{path}").ok
             times.append(tabs[0].evaluate("(([it]) => [it.responseEnd, it.loadEventStart])(performance.getEntriesByType('navigation'))"))
         answered, loaded = (f"{statistics.median(ms):.0f} ms (at most {max(ms):.0f})" for ms in zip(*times))
