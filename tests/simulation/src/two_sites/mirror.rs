@@ -19,6 +19,7 @@ const TOPIC: &str = "mirrored";
 const PARTITIONS: u32 = 2;
 const PARTITIONS_PATH: &str = "persistent/public/default/mirrored/partitions";
 const MIRROR_PATH: &str = "mirrors/public/default";
+const RATE_PATH: &str = "namespaces/public/default/publishRate";
 /// The id of the producers that write to the mirror after its end. Those of the source have their partition's number.
 const LOCAL_PRODUCER: StepId = PARTITIONS as StepId;
 
@@ -36,6 +37,10 @@ pub(crate) async fn run(sites: [Arc<Context>; 2]) -> String {
     );
     let mut locals =
         Vec::from_iter(partitions(mirror).map(|partition| Producer::new(partition, dice, LOCAL_PRODUCER)));
+    // A throttled mirror lags behind the group in the source.
+    if dice.percent(50) {
+        mirror.demand("POST", RATE_PATH, &json!({ "publishThrottlingRateInMsg": 2 })).await;
+    }
     let fails_over = dice.percent(40);
     let failover = async {
         if fails_over {
@@ -48,6 +53,7 @@ pub(crate) async fn run(sites: [Arc<Context>; 2]) -> String {
     within(TURBULENCE_TIME + RECOVERY_TIMEOUT, join3(turbulence(source, mirror, dice), clients, failover))
         .await
         .expect("the topic must accept records after a failover");
+    mirror.demand("DELETE", RATE_PATH, &Value::Null).await;
     sleep(HEALING_TIME).await;
     if !fails_over {
         within(RECOVERY_TIMEOUT, promote(mirror)).await.expect("the mirror must catch up by itself");
