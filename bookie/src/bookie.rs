@@ -10,6 +10,7 @@ use magnetar_common::Environment;
 use magnetar_common::bookies::ServiceInfo;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::identity::{Authenticator, ConfigError};
+use magnetar_common::local_damage::LocalDamage;
 use magnetar_common::metadata::{MetadataError, SharedMetadata};
 use magnetar_common::net::tls::{TlsError, TlsServer};
 use magnetar_common::net::{BindError, Listener};
@@ -23,14 +24,15 @@ use tokio::task::JoinHandle;
 
 use crate::config::Config;
 use crate::control::{BookieInfo, Control, GrpcPort, Guard, HttpPort, Phase, Port, ReadOnlySwitch};
-use crate::cookie;
+use crate::cookie::{self, LossPolicy};
 use crate::engine::background::Background;
 use crate::engine::compaction::{self, Compactor};
+use crate::engine::damage::EngineDamage;
 use crate::engine::gc;
 use crate::engine::scrub::Scrubber;
 use crate::engine::{Disk, Engine, Limits, Mode, ReadOnlyReason};
 use crate::error::{FatalError, OpenError};
-use crate::identity::{Identity, IdentityError, Locks, data_dirs};
+use crate::identity::{Identity, IdentityError, Locks};
 use crate::journal::{Complete, DeviceOptions};
 use crate::metrics::Metrics;
 use crate::registration::{Announcement, Registration};
@@ -44,6 +46,12 @@ const JOURNAL_DISK_DIVISOR: u64 = 16;
 /// Lower bound when the segment size and the journal limit are reduced for a small disk. This is roughly the
 /// maximum frame size.
 const SEGMENT_BYTES_MIN: u64 = 4 << 20;
+
+/// Maximum number of damaged entries that the bookie lists at once.
+pub(crate) const LISTED_DAMAGED_ENTRIES_MAX: usize = 10_000;
+
+/// Interval between two checks of the entry logs' files.
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The reason why a bookie failed to start. Each message states the cause in one line.
 #[derive(Debug, thiserror::Error)]
@@ -97,9 +105,9 @@ pub struct Bookie {
 pub struct FoundDamage(Arc<Engine<Durable>>);
 
 impl FoundDamage {
-    /// Returns the first 10,000 damaged entries found, each with the id of the entry log that holds it.
+    /// Returns up to 10,000 damaged entries that are not yet repaired, each with the id of its entry log.
     pub fn entries(&self) -> Vec<(LedgerId, EntryId, u64)> {
-        self.0.findings.damaged()
+        self.0.bad_copies(LISTED_DAMAGED_ENTRIES_MAX)
     }
 }
 
@@ -137,7 +145,19 @@ impl Bookie {
         env: Environment,
         welcome: Welcome,
     ) -> Result<Bookie, StartError> {
-        Self::start_with(config, metadata, env, welcome, Engine::open).await
+        Self::start_with(config, metadata, env, LossPolicy::Welcome(welcome), Engine::open).await
+    }
+
+    /// Starts the bookie like [`start`](Self::start), in a process that passes [`damage`](Self::damage) to
+    /// re-replication. The bookie may then start with empty directories once an operator has readmitted it. After
+    /// the loss of a disk or of journal records, it fences its ledgers and stays writable for new ones.
+    #[magnetar_common::boxed]
+    pub async fn start_repairable(
+        config: Config,
+        metadata: SharedMetadata,
+        env: Environment,
+    ) -> Result<Bookie, StartError> {
+        Self::start_with(config, metadata, env, LossPolicy::Repair, Engine::open).await
     }
 
     /// Starts a bookie whose storage engine is opened by `open_engine`.
@@ -145,7 +165,7 @@ impl Bookie {
         config: Config,
         metadata: SharedMetadata,
         env: Environment,
-        welcome: Welcome,
+        policy: LossPolicy,
         open_engine: OpenEngine,
     ) -> Result<Bookie, StartError> {
         config.check().map_err(|error| StartError::Config(error.to_string()))?;
@@ -154,7 +174,6 @@ impl Bookie {
         let tls = tls(&config, authenticator.clone())?;
         let http_guard = Guard::new(&config, authenticator.clone(), None)?;
         let grpc_guard = Guard::new(&config, authenticator, Some(b"h2"))?;
-        let dirs = data_dirs(&config.journal_dir, &config.ledger_dirs);
         let storage: Arc<dyn Storage> = Arc::new(SparingStorage::new(env.storage.clone()));
         // Bind first, because the bound address may become the bookie id. Connections are not accepted until
         // the storage engine is open.
@@ -165,12 +184,14 @@ impl Bookie {
         let (host, port) = advertised(&config, local_addr)?;
         let claim = cookie::IdentityClaim {
             storage: storage.clone(),
-            dirs,
+            journal_dir: config.journal_dir.clone(),
+            ledger_dirs: config.ledger_dirs.clone(),
             metadata: metadata.clone(),
-            random: env.random.clone(),
-            welcome,
+            env: env.clone(),
         };
-        let (identity, locks) = claim.establish(config.bookie_id.clone(), &format!("{host}:{port}")).await?;
+        let is_repairable = matches!(policy, LossPolicy::Repair);
+        let address = format!("{host}:{port}");
+        let (identity, locks) = claim.establish(config.bookie_id.clone(), &address, policy).await?;
 
         let disk = Disk {
             storage: storage.clone(),
@@ -201,11 +222,14 @@ impl Bookie {
             Ok::<_, OpenError>(engine)
         });
         let engine = open.await.map_err(|_| StartError::Interrupted)??;
+        if is_repairable && engine.is_incomplete() {
+            limit_loss(&engine, &metadata, &env, &identity.bookie).await.inspect_err(|_| engine.abandon())?;
+        }
 
         let info = BookieInfo {
             bookie: identity.bookie.clone(),
             instance: identity.instance,
-            address: format!("{host}:{port}"),
+            address,
             journal_dir: config.journal_dir.clone(),
         };
         let control = Control::new(engine.clone(), env.clock.clone(), info, switch);
@@ -300,6 +324,11 @@ impl Bookie {
         FoundDamage(self.engine.clone())
     }
 
+    /// Returns the bookie's damaged ledgers, for re-replication. The handle may outlive the bookie.
+    pub fn damage(&self) -> Arc<dyn LocalDamage> {
+        Arc::new(EngineDamage(self.engine.clone()))
+    }
+
     /// Unregisters the bookie, closes its connections, flushes all entries to entry logs, writes a checkpoint
     /// and stops its threads. Acknowledged entries are safe even if this returns an error, because the next
     /// start then replays the journal.
@@ -333,6 +362,24 @@ impl Drop for Bookie {
             self.engine.abandon();
         }
     }
+}
+
+/// Finds the ledgers that the lost records of an incomplete engine could have belonged to.
+async fn limit_loss(
+    engine: &Arc<Engine<Durable>>,
+    metadata: &SharedMetadata,
+    env: &Environment,
+    bookie: &BookieId,
+) -> Result<(), StartError> {
+    let assigned = cookie::assigned_ledgers(metadata, env, bookie).await?;
+    tracing::warn!(
+        %bookie,
+        ledgers = assigned.len(),
+        "this bookie has lost data; it fences its ledgers, and their missing entries are restored from other bookies"
+    );
+    let engine = engine.clone();
+    let limited = spawn_blocking(move || engine.limit_loss_to(&assigned));
+    Ok(limited.await.map_err(|_| StartError::Interrupted)?.map_err(OpenError::from)?)
 }
 
 fn tls(config: &Config, authenticator: Option<Arc<Authenticator>>) -> Result<Option<server::Tls>, TlsError> {
@@ -408,18 +455,30 @@ async fn bind(
     }
 }
 
-/// Checks every `interval` that the data directories still exist and have enough free space. Runs until the
-/// task is aborted.
+/// Checks every `interval` that the data directories still exist and have enough free space, and less often that
+/// the entry logs do. Runs until the task is aborted.
 async fn watch_disks(engine: Arc<Engine<Durable>>, clock: SharedClock, interval: Duration) {
+    let mut logs_checked = clock.now();
     loop {
         clock.sleep(interval).await;
+        let checks_logs = clock.now() >= logs_checked + LOG_CHECK_INTERVAL;
+        if checks_logs {
+            logs_checked = clock.now();
+        }
         let engine = engine.clone();
         // A failing file system can block for a long time, so the check runs on a blocking thread. The join
         // error is ignored because the panic hook has already reported the panic.
         let check = move || {
             engine.check_dirs();
-            if engine.failure().borrow().is_none() {
-                engine.check_space();
+            if engine.failure().borrow().is_some() {
+                return;
+            }
+            engine.check_space();
+            if checks_logs {
+                engine.check_log_files();
+            }
+            if let Err(error) = engine.save_damage() {
+                engine.fail(error);
             }
         };
         let _ = spawn_blocking(check).await;

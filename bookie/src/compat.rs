@@ -37,6 +37,6 @@ impl Bookie {
     /// Returns the progress of scrubbing, and each damaged entry with the id of its entry log.
     #[deprecated(note = "use `Bookie::found_damage` and the bookie's metrics")]
     pub fn scrubbed(&self) -> (engine::ScrubCounts, Vec<(LedgerId, EntryId, u64)>) {
-        (self.engine.findings.counts(), self.engine.findings.damaged())
+        (self.engine.findings.counts(), self.found_damage().entries())
     }
 }

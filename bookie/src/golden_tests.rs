@@ -115,6 +115,7 @@ fn checkpoint() {
                 last_add_confirmed: Some(EntryId(5)),
                 explicit_lac: None,
                 deleted_ms: None,
+                notes: Default::default(),
             },
             LedgerRow {
                 ledger: LedgerId(2),
@@ -123,6 +124,7 @@ fn checkpoint() {
                 last_add_confirmed: None,
                 explicit_lac: Some(Bytes::from_static(b"explicit lac blob")),
                 deleted_ms: Some(1_767_225_600_000),
+                notes: Default::default(),
             },
         ],
     };

@@ -83,8 +83,8 @@ pub enum IdentityError {
     WrongBookie { dir: PathBuf, found: BookieId, expected: BookieId },
     #[error("data directories {} and {} belong to different instances", first.display(), other.display())]
     Mixed { first: PathBuf, other: PathBuf },
-    #[error("data directory {} is empty although other directories of this bookie are not: restore its data \
-         or, if its disk is lost, remove the directory to start without it", dir.display())]
+    #[error("data directory {} is empty although other directories of this bookie are not: mount its disk. \
+         If the disk was replaced, run 'magnetar bookie readmit' with the bookie's id", dir.display())]
     Missing { dir: PathBuf },
     #[error(
         "bookie {bookie} is known to the cluster, but its data directories are empty: restore its data or, \
@@ -105,18 +105,20 @@ pub enum IdentityError {
 
 /// A data directory and the name of its identity file. The file name encodes the directory's role, so that
 /// swapped directories are detected.
+#[derive(Clone)]
 pub(crate) struct DataDir {
     pub(crate) path: PathBuf,
     pub(crate) stamp: String,
+    /// Whether the directory may be empty or missing, because its disk was added or replaced.
+    pub(crate) may_be_new: bool,
 }
 
 /// Returns the journal directory followed by the ledger directories, each with the name of its identity file.
 pub(crate) fn data_dirs(journal_dir: &Path, ledger_dirs: &[PathBuf]) -> Vec<DataDir> {
-    let journal = DataDir { path: journal_dir.to_owned(), stamp: "journal.identity".into() };
-    let ledgers = ledger_dirs.iter().enumerate();
+    let dir = |path: &Path, stamp| DataDir { path: path.to_owned(), stamp, may_be_new: false };
     let ledgers =
-        ledgers.map(|(at, path)| DataDir { path: path.clone(), stamp: format!("ledgers-{at}.identity") });
-    std::iter::once(journal).chain(ledgers).collect()
+        ledger_dirs.iter().enumerate().map(|(at, path)| dir(path, format!("ledgers-{at}.identity")));
+    std::iter::once(dir(journal_dir, "journal.identity".into())).chain(ledgers).collect()
 }
 
 /// The identity found in the data directories.
@@ -169,8 +171,12 @@ impl DataDir {
 /// Name of the file that a running bookie keeps locked in each of its directories.
 pub(crate) const LOCK: &str = "LOCK";
 
+/// Name of the empty file in the journal directory which says that the bookie once had data that it no longer has.
+/// It is written before the identity file, and removed once the checkpoint lists the affected ledgers.
+pub(crate) const DATA_LOST: &str = "DATA_LOST";
+
 /// File names that do not count as data. `lost+found` exists in the root of every new ext4 file system.
-const IGNORED: [&str; 2] = [LOCK, "lost+found"];
+const IGNORED: [&str; 3] = [LOCK, DATA_LOST, "lost+found"];
 
 /// Locks on the data directories of a running bookie. No other process can use the directories until this
 /// value is dropped.
@@ -180,8 +186,7 @@ pub(crate) struct Locks {
 
 /// Returns the directories that the bookie starts with. Ledger directories that are missing or unreadable are
 /// left out, provided that at least one ledger directory has its identity file. An existing but empty
-/// directory is kept: after replacing a disk, the operator must remove the directory to start without it.
-/// Blocks on disk I/O.
+/// directory is kept, because its disk may only be unmounted. So is a missing one that may be new. Blocks on disk I/O.
 pub(crate) fn present(storage: &dyn Storage, dirs: Vec<DataDir>) -> Vec<DataDir> {
     let listed: Vec<_> = dirs.iter().map(|dir| storage.list(&dir.path)).collect();
     let stamped =
@@ -199,7 +204,8 @@ pub(crate) fn present(storage: &dyn Storage, dirs: Vec<DataDir>) -> Vec<DataDir>
                 | io::ErrorKind::ReadOnlyFilesystem
                 | io::ErrorKind::NotADirectory
         );
-        at > 0 && !mistake
+        let is_new = dirs[at].may_be_new && error.kind() == io::ErrorKind::NotFound;
+        at > 0 && !mistake && !is_new
     };
     let lost: Vec<bool> = (0..dirs.len()).map(lost).collect();
     dirs.into_iter().zip(lost).filter(|(_, lost)| !lost).map(|(dir, _)| dir).collect()
@@ -237,6 +243,7 @@ pub(crate) fn inspect(storage: &Arc<dyn Storage>, dirs: &[DataDir]) -> Result<Fo
             (None, _) if data && !is_ours(&**storage, dirs, dir)? => {
                 return Err(IdentityError::NotOurs { dir: dir.path.clone() });
             }
+            (None, _) if dir.may_be_new => {}
             (None, _) => unstamped = Some(dir),
         }
         holds_data |= data;
@@ -275,16 +282,33 @@ pub(crate) fn reject_foreign_dirs(storage: &dyn Storage, dirs: &[DataDir]) -> Re
     Ok(())
 }
 
-/// Writes the identity file to every directory. The files are durable when this returns. Blocks on disk I/O.
+/// Returns the identity in the first directory that has a readable one. Blocks on disk I/O.
+pub(crate) fn peek(storage: &dyn Storage, dirs: &[DataDir]) -> Option<Identity> {
+    dirs.iter().find_map(|dir| dir.inspect(storage).ok()?.0)
+}
+
+/// Writes the identity file to every directory that has none. The files are durable when this returns. Blocks on disk
+/// I/O.
 pub(crate) fn stamp(
     storage: &Arc<dyn Storage>,
     dirs: &[DataDir],
     identity: &Identity,
 ) -> Result<(), IdentityError> {
     for dir in dirs {
-        dir.write_stamp(&**storage, identity).map_err(|error| dir.io(error))?;
+        if dir.inspect(&**storage)?.0.is_none() {
+            dir.write_stamp(&**storage, identity).map_err(|error| dir.io(error))?;
+        }
     }
     Ok(())
+}
+
+/// Durably creates the file [`DATA_LOST`] in the journal directory. Blocks on disk I/O.
+pub(crate) fn mark_data_lost(storage: &dyn Storage, journal: &DataDir) -> Result<(), IdentityError> {
+    let create = || {
+        files::create_replacing(storage, &journal.path.join(DATA_LOST))?.sync_data()?;
+        storage.sync_dir(&journal.path)
+    };
+    create().map_err(|error| journal.io(error))
 }
 
 /// Returns the text of the identity file.

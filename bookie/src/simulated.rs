@@ -6,19 +6,20 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use magnetar_common::Environment;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::random::Random;
 use magnetar_common::storage::Storage;
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::v2::{Request, Response, encode_request};
 
 use crate::bookie::{Bookie, StartError};
 use crate::config::Config;
-use crate::cookie;
-use crate::engine::{Disk, Engine, Limits};
+use crate::cookie::{self, LossPolicy};
+use crate::engine::{Disk, Engine, Limits, Lookup};
 use crate::identity::{self, FoundIdentity, Identity, InstanceId, Locks};
 use crate::journal::DeviceOptions;
 use crate::metrics::Metrics;
@@ -147,15 +148,21 @@ impl SteppedBookie {
 pub struct ThreadlessBookie(Bookie);
 
 impl ThreadlessBookie {
-    /// Starts the bookie as [`Bookie::start`] does.
+    /// Starts the bookie as [`Bookie::start_repairable`] does.
     #[magnetar_common::boxed]
     pub async fn start(
         config: Config,
         metadata: SharedMetadata,
         env: Environment,
     ) -> Result<Self, StartError> {
-        let welcome: crate::Welcome = Box::new(|_| Box::pin(async { Ok(()) }));
-        Bookie::start_with(config, metadata, env, welcome, Engine::open_stepped).await.map(Self)
+        Bookie::start_with(config, metadata, env, LossPolicy::Repair, Engine::open_stepped).await.map(Self)
+    }
+
+    /// Makes the scrubber verify every entry log now, instead of in its next daily pass.
+    pub fn scrub(&self) {
+        for log in self.0.engine.log_ids() {
+            self.0.engine.findings.suspect(log);
+        }
     }
 
     /// Returns the running bookie.
@@ -172,6 +179,38 @@ impl ThreadlessBookie {
     pub fn flush(&self) {
         if let Err(error) = self.0.engine.flush_now() {
             self.0.engine.fail(error);
+        }
+    }
+}
+
+/// A reader of the entries that a bookie would find on its disks after a restart.
+pub struct StoredEntries(Arc<Engine<()>>);
+
+impl StoredEntries {
+    /// Opens a copy of a bookie's disks, which this changes. Returns `None` if they hold no bookie.
+    pub fn open(storage: Arc<dyn Storage>, config: &Config, clock: SharedClock) -> Option<Self> {
+        let (journal_dir, ledger_dirs) = (config.journal_dir.clone(), config.ledger_dirs.clone());
+        let instance = identity::peek(&*storage, &identity::data_dirs(&journal_dir, &ledger_dirs))?.instance;
+        storage.create_dir_all(&journal_dir).ok()?;
+        let limits = Limits {
+            write_cache_bytes: config.write_cache_bytes,
+            read_cache_bytes: 0,
+            journal_bytes: config.journal_bytes,
+            segment_bytes: config.segment_bytes,
+            journal_device: DeviceOptions::default(),
+            free_bytes_min: 0,
+        };
+        let disk = Disk { storage, journal_dir, ledger_dirs, instance };
+        Engine::open_stepped(disk, limits, Metrics::new(clock), Box::new(Vec::clear)).ok().map(Self)
+    }
+
+    /// Reads an entry and verifies its checksum. Returns `None` if it is absent or unreadable.
+    pub fn read(&self, ledger: LedgerId, entry: EntryId) -> Option<Bytes> {
+        let found = self.0.turn().lookup(ledger, Some(entry));
+        match found {
+            Lookup::Cached(body) => Some(body),
+            Lookup::OnDisk(place) => place.read(1, 0).ok()?.pop(),
+            Lookup::NoEntry | Lookup::NoLedger | Lookup::Unknown => None,
         }
     }
 }

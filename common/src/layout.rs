@@ -27,6 +27,9 @@ pub const DRAINING: &str = "/magnetar/draining";
 /// Parent key of the notices that ledgers have moved off a bookie. A notice exists only while its author holds the
 /// ledger's repair lock.
 const MOVED: &str = "/magnetar/moved";
+/// Parent key of operators' confirmations that a bookie has lost a disk. Each contains the bookie's cookie, so it
+/// does not apply to later data under the same bookie id.
+const READMISSIONS: &str = "/magnetar/lost";
 /// Parent key of the bookies' cookies, which record their identities.
 pub const COOKIES: &str = "/ledgers/cookies";
 /// Key of the counter that generates ledger ids below 2^31.
@@ -169,6 +172,11 @@ pub fn long_ledger_ids(high: u64) -> String {
 /// Returns the key of a bookie's cookie, which records its identity.
 pub fn cookie(id: &BookieId) -> String {
     format!("{COOKIES}/{id}")
+}
+
+/// Returns the key of an operator's confirmation that a bookie may start with empty directories.
+pub fn readmission(id: &BookieId) -> String {
+    format!("{READMISSIONS}/{id}")
 }
 
 /// Returns the key of an operator's request to drain a bookie.

@@ -13,10 +13,13 @@ pub mod clock;
 pub mod cluster;
 #[doc(hidden)]
 pub mod collections;
+pub mod crash_points;
 mod environment;
 pub mod identity;
 mod key_files;
 pub mod layout;
+pub mod ledger_scan;
+pub mod local_damage;
 pub mod memory;
 pub mod metadata;
 pub mod net;

@@ -230,7 +230,8 @@ impl Client {
         &self.shared.reused_ids
     }
 
-    pub(crate) fn metadata_store(&self) -> &SharedMetadata {
+    /// Returns the metadata store that this client uses.
+    pub fn metadata_store(&self) -> &SharedMetadata {
         &self.shared.metadata
     }
 

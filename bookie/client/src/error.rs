@@ -4,6 +4,16 @@ use crate::placement::PlacementError;
 use bytes::Bytes;
 use magnetar_common::metadata::MetadataError;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
+
+/// The advice for an entry that is damaged on a bookie, and that no other bookie returns.
+pub(crate) const LOSS_ADVICE: &str =
+    "bring back a bookie or disk that has it, or see `magnetar admin bookies accept-loss`";
+
+/// Describes a bookie's I/O error for a read.
+pub(crate) fn damaged_copy(bookie: &BookieId) -> String {
+    format!("the copy on bookie {bookie} is damaged or lost")
+}
 
 /// An error from a ledger operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -15,7 +25,7 @@ pub enum LedgerError {
     /// later.
     #[error(
         "ledger {ledger}: not enough bookies are available ({reason}); check that the bookies are running \
-         and that none is read-only because its disk is full"
+         and writable. If they are lost for good, see `magnetar admin bookies accept-loss`"
     )]
     NotEnoughBookies {
         /// The affected ledger.

@@ -3,15 +3,18 @@
 
 use crate::bad_replicas::BadReplica;
 use crate::client::{Client, quorum_of};
-use crate::error::LedgerError;
+use crate::error::{LOSS_ADVICE, LedgerError, damaged_copy};
 use crate::protocol::fencing::{Answer, FenceMachine, FoundEntry, Progress};
 use crate::protocol::quorum::Quorum;
+use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::entry::Digest;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use magnetar_proto_bookkeeper::v2::{Flags, MasterKey};
 use magnetar_proto_bookkeeper::{BookieId, Code, master_key};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 
 /// A reader for the bookies of a ledger's last segment. It uses a snapshot of the metadata and ignores later
 /// ensemble changes.
@@ -24,6 +27,14 @@ pub(crate) struct LastSegment<'a> {
     digest: Digest,
     flags: Flags,
     key: Option<MasterKey>,
+    /// The bookies whose responses were inconclusive.
+    inconclusive: Mutex<BTreeMap<BookieId, Inconclusive>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Inconclusive {
+    Unavailable,
+    Damaged,
 }
 
 impl<'a> LastSegment<'a> {
@@ -62,6 +73,7 @@ impl<'a> LastSegment<'a> {
             digest: Digest::new(record.digest, &record.password),
             flags,
             key,
+            inconclusive: Mutex::default(),
         })
     }
 
@@ -79,10 +91,40 @@ impl<'a> LastSegment<'a> {
                 return Ok(start);
             }
         }
-        Err(LedgerError::NotEnoughBookies {
-            ledger: self.id,
-            reason: "could not determine the last add confirmed".to_owned(),
-        })
+        Err(self.undecided(self.segment_start, "could not determine the last add confirmed"))
+    }
+
+    /// Returns the newest entry that any registered bookie returns.
+    pub(crate) async fn newest_entry(&self) -> Result<Option<EntryId>, LedgerError> {
+        let bookies = self.client.directory().now();
+        let slots = (0..self.ensemble.len()).filter(|slot| bookies.is_registered(&self.ensemble[*slot]));
+        let mut newest = None;
+        for answer in join_all(slots.map(|slot| self.read_from(slot, None))).await {
+            if let Answer::Entry(found) = answer? {
+                newest = newest.max(Some(found.id));
+            }
+        }
+        Ok(newest)
+    }
+
+    /// Returns the error for a step that too few bookies answered conclusively. It names those bookies and the cause.
+    pub(crate) fn undecided(&self, entry: EntryId, step: &str) -> LedgerError {
+        let inconclusive = self.inconclusive.lock();
+        let mut reason = step.to_owned();
+        for (bookie, cause) in inconclusive.iter() {
+            reason.push_str(&match cause {
+                Inconclusive::Unavailable => format!("; bookie {bookie} is unavailable"),
+                Inconclusive::Damaged => format!("; {}", damaged_copy(bookie)),
+            });
+        }
+        if inconclusive.values().any(|cause| *cause == Inconclusive::Damaged) {
+            return LedgerError::Unreadable {
+                ledger: self.id,
+                entry,
+                reason: format!("{reason}; {LOSS_ADVICE}"),
+            };
+        }
+        LedgerError::NotEnoughBookies { ledger: self.id, reason }
     }
 
     /// Reads an entry from the bookie in `slot`. If `entry` is `None`, reads the newest entry on that bookie.
@@ -104,7 +146,12 @@ impl<'a> LastSegment<'a> {
             },
             Some((Code::NoEntry | Code::NoLedger, _)) => Answer::Absent,
             Some((Code::Unauthorized, _)) => return Err(LedgerError::Unauthorized(self.id)),
-            Some(_) | None => Answer::Unknown,
+            response => {
+                let is_damaged = matches!(response, Some((Code::Io, _)));
+                let cause = if is_damaged { Inconclusive::Damaged } else { Inconclusive::Unavailable };
+                self.inconclusive.lock().insert(self.ensemble[slot].clone(), cause);
+                Answer::Unknown
+            }
         })
     }
 }

@@ -13,6 +13,7 @@ use crate::reader::Reader;
 use crate::reused_ids;
 use crate::sending::EnsembleSender;
 use futures::stream::{FuturesUnordered, StreamExt};
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
@@ -47,6 +48,7 @@ pub(crate) async fn recover(
                 .length
         }
     };
+    crash_points::reached(CrashPoint::LedgerRecovered).await;
     tracing::info!(ledger = %id, last_entry = last_entry.map(|entry| entry.0), "recovered and closed a ledger");
     let state = LedgerState::Closed { last_entry, length };
     let close = |record: &LedgerMetadata| {
@@ -121,7 +123,7 @@ impl<'a> RecoveryAttempt<'a> {
                 }
             }
             if let Some(outcome) = machine.outcome() {
-                return outcome.map_err(|failure| self.error_of(failure));
+                return outcome.map_err(|failure| self.error_of(failure, &last_segment, start));
             }
             tokio::select! {
                 biased;
@@ -170,20 +172,27 @@ impl<'a> RecoveryAttempt<'a> {
         Some(changed)
     }
 
-    fn error_of(&self, failure: RecoveryFailure) -> LedgerError {
-        let reason = match failure {
-            RecoveryFailure::NotFenced => "could not fence enough bookies to find the last entry".to_owned(),
-            RecoveryFailure::Unknown(entry) => format!("could not determine whether entry {entry} exists"),
-            RecoveryFailure::NotCopied(WriterFailure::Unauthorized) => {
-                return LedgerError::Unauthorized(self.id);
+    fn error_of(
+        &self,
+        failure: RecoveryFailure,
+        last_segment: &LastSegment<'_>,
+        start: EntryId,
+    ) -> LedgerError {
+        match failure {
+            RecoveryFailure::NotFenced => {
+                last_segment.undecided(start, "could not fence enough bookies to find the last entry")
             }
+            RecoveryFailure::Unknown(entry) => {
+                last_segment.undecided(entry, &format!("could not determine whether entry {entry} exists"))
+            }
+            RecoveryFailure::NotCopied(WriterFailure::Unauthorized) => LedgerError::Unauthorized(self.id),
             // A bookie accepts recovery writes even when the ledger is fenced, so this response means that
             // the ledger was deleted.
-            RecoveryFailure::NotCopied(WriterFailure::Fenced) => return LedgerError::NoSuchLedger(self.id),
-            RecoveryFailure::NotCopied(WriterFailure::OutOfReach) => {
-                "a recovered entry could not be written to an ack quorum".to_owned()
-            }
-        };
-        LedgerError::NotEnoughBookies { ledger: self.id, reason }
+            RecoveryFailure::NotCopied(WriterFailure::Fenced) => LedgerError::NoSuchLedger(self.id),
+            RecoveryFailure::NotCopied(WriterFailure::OutOfReach) => LedgerError::NotEnoughBookies {
+                ledger: self.id,
+                reason: "a recovered entry could not be written to an ack quorum".to_owned(),
+            },
+        }
     }
 }

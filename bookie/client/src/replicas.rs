@@ -3,7 +3,7 @@
 //! missing.
 
 use crate::bad_replicas::BadReplica;
-use crate::error::LedgerError;
+use crate::error::{LOSS_ADVICE, LedgerError, damaged_copy};
 use crate::metadata;
 use crate::protocol::hedged::{HedgedRead, Miss, Step, slots_in_order};
 use crate::reader::Reader;
@@ -266,6 +266,7 @@ impl Reader {
         match code {
             Code::Ok => {}
             Code::NoEntry | Code::NoLedger => return Err((Miss::Absent, format!("{bookie}: {code:?}"))),
+            Code::Io => return Err((Miss::Unreadable, format!("{}; {LOSS_ADVICE}", damaged_copy(bookie)))),
             _ => return Err((Miss::Unreadable, format!("{bookie}: {code:?}"))),
         }
         let mut run = Vec::with_capacity(bodies.len());

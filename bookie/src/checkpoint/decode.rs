@@ -11,7 +11,7 @@ use super::format::{
     INCOMPLETE, LAST, MAGIC, VERSION, item,
 };
 use super::rows::{LedgerRow, LogRow};
-use super::whole;
+use super::{notes, whole};
 use crate::identity::InstanceId;
 
 /// Decodes a checkpoint file of any supported version, up to its last complete change.
@@ -116,6 +116,8 @@ struct CheckpointBuilder {
     /// The index of each ledger in `ledgers`. The map stays empty until the first change, because a base
     /// lists each ledger only once.
     ledger_indexes: HashMap<LedgerId, usize>,
+    /// The index of the ledger row that was read last, to which notes belong.
+    last_row: Option<usize>,
 }
 
 impl CheckpointBuilder {
@@ -135,6 +137,7 @@ impl CheckpointBuilder {
             logs: BTreeMap::new(),
             ledgers: Vec::new(),
             ledger_indexes: HashMap::new(),
+            last_row: None,
         }
     }
 
@@ -171,19 +174,25 @@ impl CheckpointBuilder {
                 self.logs.insert((row.log, row.dir), row);
             }
             item::LOG_GONE => {
-                let log = (body.try_get_u64().ok()?, body.try_get_u32().ok()?);
-                self.logs.remove(&log);
+                let value = body.try_get_u64().ok()?;
+                let dir_or_tag = body.try_get_u32().ok()?;
+                if dir_or_tag < notes::TAG_MIN {
+                    self.logs.remove(&(value, dir_or_tag));
+                } else {
+                    self.ledgers[self.last_row?].as_mut()?.notes.decode(dir_or_tag, value)?;
+                }
             }
             item::LEDGER => {
                 let row = LedgerRow::decode(body)?;
-                if is_base {
-                    self.ledgers.push(Some(row));
-                } else if let Some(at) = self.ledger_indexes.get(&row.ledger) {
-                    self.ledgers[*at] = Some(row);
-                } else {
-                    self.ledger_indexes.insert(row.ledger, self.ledgers.len());
-                    self.ledgers.push(Some(row));
+                let mut at = self.ledgers.len();
+                if !is_base {
+                    at = *self.ledger_indexes.entry(row.ledger).or_insert(at);
                 }
+                match self.ledgers.get_mut(at) {
+                    Some(earlier) => *earlier = Some(row),
+                    None => self.ledgers.push(Some(row)),
+                }
+                self.last_row = Some(at);
             }
             item::LEDGER_GONE => {
                 let ledger = LedgerId(body.try_get_u64().ok()?);

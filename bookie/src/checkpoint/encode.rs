@@ -62,6 +62,12 @@ impl Encoder {
 
     pub(crate) fn ledger(&mut self, row: &LedgerRow) {
         self.item(item::LEDGER, |out| row.encode(out));
+        row.notes.encode(|tag, value| {
+            self.item(item::LOG_GONE, |out| {
+                out.put_u64(value);
+                out.put_u32(tag);
+            });
+        });
     }
 
     pub(crate) fn ledger_gone(&mut self, ledger: LedgerId) {

@@ -11,7 +11,8 @@
 //!          3:u8 | ledger row       4:u8 | ledger:u64               (a removed ledger)
 //! ```
 //!
-//! Integers are big-endian, and `rows` describes the rows. The chunks of the base carry its checkpoint
+//! Integers are big-endian. `rows` describes the rows, and `notes` the items that follow a ledger row.
+//! The chunks of the base carry its checkpoint
 //! number, and each change has the next number. Flag 1 marks a chunk of a base, and flag 2 marks the last
 //! chunk. State bit 1 means incomplete. Items apply in order, and a row replaces any earlier row with the
 //! same key.

@@ -18,12 +18,13 @@
 //!   read-only and never reports an entry as absent.
 //!
 //! With a million ledgers that each have a master key and a LAC, a base measures 38 MB per copy, and a change
-//! for 1000 ledgers measures 40 kB (see `tests.rs`).
+//! for 1000 ledgers measures 40 kB (see `tests.rs`). The note that every current row has adds 13 bytes to each.
 
 mod copies;
 mod decode;
 mod encode;
 pub(crate) mod format;
+mod notes;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,7 @@ pub(crate) use self::copies::{Copies, UpdateError};
 pub(crate) use self::encode::Encoder;
 pub use self::format::FormatError;
 pub(crate) use self::format::{Checkpoint, Decoded, Head};
+pub(crate) use self::notes::Notes;
 pub(crate) use self::rows::{LedgerRow, LogRow};
 
 pub(crate) const NAME: &str = "checkpoint";

@@ -11,6 +11,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
+use super::notes::Notes;
+
 mod flag {
     pub(super) const FENCED: u8 = 1;
     pub(super) const KEY: u8 = 2;
@@ -39,6 +41,8 @@ pub(crate) struct LedgerRow {
     pub(crate) explicit_lac: Option<Bytes>,
     /// The time at which the ledger was deleted, in Unix milliseconds. Set only for fenced ledgers.
     pub(crate) deleted_ms: Option<u64>,
+    /// The notes, which are stored as separate items after the row.
+    pub(crate) notes: Notes,
 }
 
 impl LogRow {
@@ -107,7 +111,8 @@ impl LedgerRow {
         if flags & flag::DELETED != 0 {
             deleted_ms = Some(rest.try_get_u64().ok()?);
         }
+        let notes = Notes::default();
         let fenced = flags & flag::FENCED != 0;
-        Some(LedgerRow { ledger, fenced, master_key, last_add_confirmed, explicit_lac, deleted_ms })
+        Some(LedgerRow { ledger, fenced, master_key, last_add_confirmed, explicit_lac, deleted_ms, notes })
     }
 }

@@ -17,6 +17,7 @@ fn plain(ledger: u64) -> LedgerRow {
         last_add_confirmed: None,
         explicit_lac: None,
         deleted_ms: None,
+        notes: Default::default(),
     }
 }
 

@@ -164,6 +164,20 @@ impl Control {
         None
     }
 
+    /// Returns a one-line explanation, with advice, if the bookie cannot store entries or has lost some.
+    async fn why_unhealthy(&self) -> Option<String> {
+        if let Some(reason) = self.why_not_storing().await {
+            return Some(reason);
+        }
+        let damaged = self.engine.damaged_ledger_count();
+        (damaged > 0).then(|| {
+            format!(
+                "the bookie accepts writes, but may have lost entries of {damaged} ledgers: check its disks, and \
+                 follow the repair with `magnetar admin bookies replicas`"
+            )
+        })
+    }
+
     fn mode(&self) -> Mode {
         *self.engine.mode().borrow()
     }

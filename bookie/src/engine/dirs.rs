@@ -69,6 +69,11 @@ impl Dirs {
         !state.lost && !state.low
     }
 
+    /// Returns whether a directory has failed.
+    pub(super) fn is_lost(&self, dir: usize) -> bool {
+        self.lock()[dir].lost
+    }
+
     pub(super) fn mark_lost(&self, dir: usize) {
         self.lock()[dir].lost = true;
     }
@@ -141,7 +146,7 @@ fn unusable(storage: &dyn Storage, path: &Path) -> bool {
             tracing::error!(
                 dir = %path.display(),
                 %error,
-                "could not list a ledger directory; starting without it, so its entries must be read from \
+                "could not list a ledger directory; starting without it, and its entries are restored from \
                  other bookies"
             );
             true

@@ -78,6 +78,11 @@ impl Disk {
         Ok((OpenLog { log: Arc::new(log), dir: row.dir }, runs, complete))
     }
 
+    /// Returns the current length of an entry log's file.
+    pub(super) fn log_file_bytes(&self, row: &LogRow) -> io::Result<u64> {
+        self.storage.open_read_only(&self.log_path(row).ok_or(io::ErrorKind::NotFound)?)?.len()
+    }
+
     /// Removes the files, temporary or sealed, of an entry log that was never added to a checkpoint.
     pub(super) fn discard_log(&self, log: u64, dir: usize) {
         for name in [format::temporary_name(log), format::file_name(log)] {

@@ -27,6 +27,7 @@ impl<T: Send + 'static> Engine<T> {
             space: self.disk.storage.space(path).ok().map(|space| (space.free, space.total)),
         });
         let dirs = dirs.collect();
+        let failed_dirs = (self.disk.ledger_dirs.len() - self.dirs.usable().len()) as u64;
         let durable = self.journal.queue.durable();
         let state = self.lock();
         let (write_cache_bytes, write_cache_entries) = state.cache.size();
@@ -43,6 +44,8 @@ impl<T: Send + 'static> Engine<T> {
             scrubbed: self.findings.counts(),
             logs: state.logs.len() as u64,
             log_bytes,
+            damaged_ledgers: state.ledgers.damaged().len() as u64,
+            failed_dirs,
             damaged_logs: state.damaged_logs.len() as u64,
             journal_queue: self.journal.queue.last_assigned() - durable,
             journal_bytes: state.journal_bytes,

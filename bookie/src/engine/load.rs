@@ -64,12 +64,17 @@ impl<'a> Loader<'a> {
         let Checkpoint { sequence, floor, next_log, incomplete, logs, ledgers, .. } = checkpoint;
         self.state.incomplete = incomplete;
         self.state.next_log = self.state.next_log.max(next_log);
+        let recorded_ends = Vec::from_iter(ledgers.iter().map(|row| (row.ledger, row.notes.entries_end)));
         for row in ledgers {
             self.state.ledgers.restore(row);
         }
         // Open the logs in ascending id order, so that the newest copy of an entry wins.
         for row in logs {
             self.open_log(row)?;
+        }
+        let has_lost_log = self.state.has_lost_log();
+        for (ledger, end) in recorded_ends {
+            self.state.ledgers.compare_with_row(ledger, end, has_lost_log);
         }
         self.covered = JournalCoverage { sequence, floor };
         Ok(ReplayFrom { floor: Some(floor), sequence })
@@ -123,8 +128,8 @@ impl<'a> Loader<'a> {
                 tracing::error!(
                     log = row.log,
                     %reason,
-                    "could not read an entry log; reads of entries that are not found elsewhere return an \
-                     error instead of 'no such entry'"
+                    "could not read an entry log; its entries count as lost until they are restored from other \
+                     bookies"
                 );
                 self.state.damaged_logs.push(row);
                 return Ok(());

@@ -125,7 +125,7 @@ impl<T: Send + 'static> Engine<T> {
         Ok(live)
     }
 
-    /// Adds a newly flushed entry log, which is newer than all others, to the index. The caller must hold the
+    /// Adds an entry log to the index. The caller must hold the
     /// flush lock. Index parts are added and moved only under that lock, so the offsets read before
     /// overlapping parts are trimmed stay valid. Blocks on disk I/O.
     pub(super) fn index_log(&self, open: OpenLog, runs: &[Run]) {

@@ -11,6 +11,7 @@ mod checkpointer;
 pub(crate) mod compaction;
 #[cfg(test)]
 mod crash_tests;
+pub(crate) mod damage;
 #[cfg(test)]
 mod damage_tests;
 mod dirs;
@@ -50,6 +51,7 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use self::damage::DamageTracker;
 use self::dirs::Dirs;
 pub(crate) use self::disk::Disk;
 use self::disk::OpenLog;
@@ -95,11 +97,10 @@ struct State {
     ledgers: Ledgers,
     cache: WriteCache,
     logs: HashMap<u64, OpenLog>,
-    /// Entry logs that the checkpoint lists but that could not be opened. While any exist, no entry may be
-    /// reported as absent.
+    /// Entry logs that the checkpoint lists but that could not be opened. They stay listed until the lost entries
+    /// are restored, because their disk may return.
     damaged_logs: Vec<LogRow>,
-    /// Ids of open entry logs from which entries may have been lost. While any of these logs is open, no
-    /// entry may be reported as absent.
+    /// Ids of open entry logs that have lost entries. Their files are kept until the lost entries are restored.
     incomplete_logs: Vec<u64>,
     next_log: u64,
     /// Number of bytes written to the journal since the last checkpoint started.
@@ -132,6 +133,7 @@ pub(crate) struct Engine<T> {
     metrics: Arc<Metrics>,
     mode: watch::Sender<Mode>,
     pub(crate) findings: Findings,
+    damage: DamageTracker,
     /// The time at which a rebalance last moved a ledger off this bookie.
     last_move: Mutex<Option<Duration>>,
 }

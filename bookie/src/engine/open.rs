@@ -16,6 +16,7 @@ use crate::cache::{ReadCache, WriteCache};
 use crate::checkpoint::LogRow;
 use crate::entry_log::Run;
 use crate::error::{FatalError, OpenError};
+use crate::identity;
 use crate::index::Ledgers;
 use crate::journal::{self, Complete, Hooks, Journal};
 use crate::metrics::Metrics;
@@ -68,12 +69,13 @@ impl<T: Send + 'static> Engine<T> {
         for damage in &replayed.damage {
             tracing::error!(
                 %damage,
-                "the journal is damaged; starting read-only, and reads of missing entries return an error \
-                 instead of 'no such entry'"
+                "the journal is damaged; no entry that it may have held is reported as absent"
             );
         }
         loader.state.incomplete |= !replayed.damage.is_empty();
+        loader.state.incomplete |= disk.storage.exists(&disk.journal_dir.join(identity::DATA_LOST))?;
         loader.handle_unlisted_logs()?;
+        loader.state.forget_losses_without_gaps();
         let Loader { mut state, covered, checkpointer, pending, .. } = loader;
         let is_stuck = pending.is_some();
         if state.incomplete {
@@ -109,6 +111,7 @@ impl<T: Send + 'static> Engine<T> {
             metrics,
             mode,
             findings: Findings::default(),
+            damage: Default::default(),
             last_move: Mutex::default(),
         });
         engine.enable_adoption();

@@ -124,8 +124,8 @@ impl<T: Send + 'static> Engine<T> {
             }
             tracing::error!(
                 dir = %path.display(),
-                "a ledger directory {problem}; continuing without it, so its entries must be read from \
-                 other bookies; restore the directory or mount its volume, then restart the bookie"
+                "a ledger directory {problem}; continuing without it, and its entries are restored from \
+                 other bookies; to use it again, restore the directory or mount its volume, then restart the bookie"
             );
             self.dirs.mark_lost(dir);
         }

@@ -1,6 +1,5 @@
 //! Looks up entries, and reads from entry logs the entries that are not in the write cache.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
@@ -91,7 +90,8 @@ pub(crate) fn is_entry(mut body: &[u8], ledger: LedgerId, entry: EntryId) -> boo
 
 impl State {
     pub(super) fn lookup(&self, ledger: LedgerId, entry: Option<EntryId>) -> Lookup {
-        let unless_damaged = |absent| if self.may_have_lost_entries() { Lookup::Unknown } else { absent };
+        let unless_damaged =
+            |absent| if self.may_have_lost(ledger, entry) { Lookup::Unknown } else { absent };
         let known = match self.ledgers.get(ledger) {
             Some(known) if known.deleted_ms().is_none() => known,
             // A client reads the last entry to check whether a ledger id is in use. The id of a deleted
@@ -113,11 +113,11 @@ impl State {
         }
     }
 
-    /// Returns whether data may have been lost, so that an entry that is not found cannot be reported as
-    /// absent.
-    fn may_have_lost_entries(&self) -> bool {
-        let incomplete_log = || self.incomplete_logs.iter().any(|log| self.logs.contains_key(log));
-        self.incomplete || !self.damaged_logs.is_empty() || incomplete_log()
+    /// Returns whether an entry that is not found may have been lost, so that it cannot be reported as absent.
+    /// `None` stands for any entry of the ledger.
+    fn may_have_lost(&self, ledger: LedgerId, entry: Option<EntryId>) -> bool {
+        let lost_below = self.ledgers.damage_of(ledger).map_or(0, |damage| damage.lost_below);
+        self.incomplete || entry.unwrap_or(EntryId::ZERO).0 < lost_below
     }
 
     fn place(&self, known: &Ledger, ledger: LedgerId, entry: EntryId) -> Option<EntryLocation> {
@@ -132,14 +132,23 @@ impl State {
         Some(EntryLocation { log, slot_at, stretch: part.last().0 - entry.0 + 1, ledger, entry })
     }
 
-    pub(super) fn entries(&self, ledger: LedgerId) -> Result<Vec<EntryId>, Lookup> {
-        if self.may_have_lost_entries() {
-            return Err(Lookup::Unknown);
+    /// Returns the entries of a ledger that the bookie vouches for, in ascending order. Returns `None` if it
+    /// definitely does not have the ledger.
+    pub(super) fn entries(&self, ledger: LedgerId) -> Option<Vec<EntryId>> {
+        let Some(known) = self.ledgers.get(ledger) else { return self.incomplete.then(Vec::new) };
+        let damage = self.ledgers.damage_of(ledger);
+        let mut entries = Vec::new();
+        for part in known.runs().parts() {
+            let mut next = part.first().0;
+            for bad in damage.iter().flat_map(|damage| damage.bad_in(part)) {
+                entries.extend((next..*bad.start()).map(EntryId));
+                next = bad.end() + 1;
+            }
+            entries.extend((next..=part.last().0).map(EntryId));
         }
-        let known = self.ledgers.get(ledger).ok_or(Lookup::NoLedger)?;
-        let flushed = known.runs().parts().iter();
-        let flushed = flushed.flat_map(|part| (part.first().0..=part.last().0).map(EntryId));
-        let all: BTreeSet<EntryId> = flushed.chain(self.cache.entries_of(ledger)).collect();
-        Ok(all.into_iter().collect())
+        entries.extend(self.cache.entries_of(ledger));
+        entries.sort();
+        entries.dedup();
+        Some(entries)
     }
 }

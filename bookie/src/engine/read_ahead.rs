@@ -24,9 +24,11 @@ impl<T: Send + 'static> Engine<T> {
         next_requested: bool,
     ) -> Result<Arc<Span>, Unreadable> {
         let read = self.read_span(place, next_requested);
-        if let Err(Unreadable::Damaged { .. }) = read {
-            // Scrubbing would find the entry too, but only within a day.
-            self.findings.note_damaged(place.ledger, place.entry, place.log.id);
+        if let Err(reason) = &read
+            && self.note_unreadable(place.ledger, place.entry, place.log.id, reason)
+        {
+            // Damage rarely hits one entry alone, and the next scrub pass may be a day away.
+            self.findings.suspect(place.log.id);
         }
         read
     }

@@ -194,9 +194,9 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
         self.state.ledgers.get(ledger)?.explicit_lac().cloned()
     }
 
-    /// Returns the ids of all stored entries of a ledger in ascending order. Returns an error if the ledger
-    /// is unknown or the list may be incomplete.
-    pub(crate) fn entries(&self, ledger: LedgerId) -> Result<Vec<EntryId>, Lookup> {
+    /// Returns the entries of a ledger that the bookie vouches for, in ascending order. Returns `None` if it
+    /// definitely does not have the ledger.
+    pub(crate) fn entries(&self, ledger: LedgerId) -> Option<Vec<EntryId>> {
         self.state.entries(ledger)
     }
 

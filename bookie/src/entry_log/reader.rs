@@ -160,6 +160,11 @@ impl Log {
         self.footer.is_adopted()
     }
 
+    /// Returns whether the index in the log's file is damaged, so that it was rebuilt in memory.
+    pub(crate) fn has_rebuilt_index(&self) -> bool {
+        self.rebuilt.is_some()
+    }
+
     /// Reads the log's runs, sorted by ledger id and first entry id. Blocks on disk I/O.
     pub(crate) fn runs(&self) -> Result<Vec<Run>, OpenError> {
         if let Some(rebuilt) = &self.rebuilt {

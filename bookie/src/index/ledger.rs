@@ -30,6 +30,7 @@ pub(crate) struct Ledger {
 struct RareFields {
     explicit_lac: Option<Bytes>,
     deleted_ms: Option<u64>,
+    first_log: u64,
 }
 
 const NOT_FENCED: u64 = u64::MAX;
@@ -103,7 +104,23 @@ impl Ledger {
 
     /// Raises the ledger's highest entry id to `entry`.
     pub(crate) fn note_entry(&mut self, entry: EntryId) {
-        self.entries_end = self.entries_end.max(entry.0.saturating_add(1));
+        let end = entry.0.saturating_add(1);
+        self.changed |= end > self.entries_end;
+        self.entries_end = self.entries_end.max(end);
+    }
+
+    pub(super) fn entries_end(&self) -> u64 {
+        self.entries_end
+    }
+
+    /// Returns the lowest id of an entry log in which the ledger's entries count. Those in older logs were dropped.
+    pub(super) fn first_log(&self) -> u64 {
+        self.rare.as_ref().map_or(0, |rare| rare.first_log)
+    }
+
+    pub(super) fn set_first_log(&mut self, log: u64) {
+        self.changed = true;
+        self.rare.get_or_insert_default().first_log = log;
     }
 
     /// Returns the highest LAC received, either in an add or as an explicit LAC.

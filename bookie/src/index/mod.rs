@@ -14,6 +14,7 @@
 //! - Individual entries use no memory.
 //! - Identical master keys are stored once. A ledger with its own key uses 77 more bytes.
 
+mod damage;
 mod keys;
 mod ledger;
 mod part;
@@ -23,15 +24,19 @@ mod table;
 mod tests;
 mod usage;
 
+use std::collections::BTreeMap;
+
 use magnetar_proto_base::ids::LedgerId;
 
+use self::damage::VersionedDamage;
+pub(crate) use self::damage::{BadCopies, Damage, UNBOUNDED};
 use self::keys::Keys;
 pub(crate) use self::ledger::Ledger;
 pub(crate) use self::part::{Offsets, Part, Slot};
 use self::table::Table;
 pub(crate) use self::usage::LogUsage;
 use self::usage::Usage;
-use crate::checkpoint::LedgerRow;
+use crate::checkpoint::{LedgerRow, Notes};
 use crate::entry_log::{Log, Run};
 
 /// The table of all ledgers on this bookie.
@@ -42,6 +47,8 @@ pub(crate) struct Ledgers {
     usage: Usage,
     /// Removed ledgers that the last checkpoint may still list.
     gone: Vec<LedgerId>,
+    damaged: BTreeMap<LedgerId, VersionedDamage>,
+    damage_version: u64,
 }
 
 /// The error returned when a request's master key differs from the ledger's recorded key.
@@ -88,16 +95,18 @@ impl Ledgers {
         let _ = self.admit(ledger, key);
     }
 
-    /// Returns the ledger that `run` belongs to, or `None` if the ledger was deleted. A ledger is in the
+    /// Returns the ledger that `run` belongs to, or `None` if the run was dropped. A ledger is in the
     /// table from before its first flush until its deletion, so runs of unknown ledgers are dead.
-    fn alive(&self, run: &Run) -> Option<&Ledger> {
-        self.table.get(run.ledger).filter(|ledger| ledger.deleted_ms().is_none())
+    fn alive(&self, log: &Log, run: &Run) -> Option<&Ledger> {
+        self.table
+            .get(run.ledger)
+            .filter(|ledger| ledger.deleted_ms().is_none() && log.id >= ledger.first_log())
     }
 
     /// Returns the slots whose offsets [`Ledgers::add_runs`] needs in order to trim parts that overlap these
     /// runs.
     pub(crate) fn slots_to_cut(&self, log: &Log, runs: &[Run]) -> Vec<Slot> {
-        let ledgers = runs.iter().filter_map(|run| Some((run, self.alive(run)?)));
+        let ledgers = runs.iter().filter_map(|run| Some((run, self.alive(log, run)?)));
         ledgers.flat_map(|(run, ledger)| ledger.runs.slots_to_cut(Part::new(log, run))).collect()
     }
 
@@ -105,7 +114,7 @@ impl Ledgers {
     /// the highest id wins. If `offsets` is missing a slot, the sizes of the trimmed parts are estimated.
     pub(crate) fn add_runs(&mut self, log: &Log, runs: &[Run], offsets: &Offsets) {
         for run in runs {
-            if self.alive(run).is_some() {
+            if self.alive(log, run).is_some() {
                 let ledger = self.table.ensure(run.ledger);
                 ledger.note_entry(run.last());
                 ledger.runs.add(Part::new(log, run), offsets, &mut self.usage);
@@ -135,16 +144,40 @@ impl Ledgers {
         if let Some(ms) = row.deleted_ms {
             ledger.set_deleted_ms(ms);
         }
+        if row.notes.first_log > 0 {
+            ledger.set_first_log(row.notes.first_log);
+        }
         if let Some(key) = &row.master_key {
             self.restore_key(row.ledger, key);
         }
-        self.table.ensure(row.ledger).mark_checkpointed();
+        if let Some(damage) = row.notes.damage {
+            self.damaged.insert(row.ledger, VersionedDamage { damage: *damage, version: 0 });
+        }
+    }
+
+    /// Compares a restored ledger with `recorded_end` from its row, once the entry logs are in the index. If a log
+    /// was lost, a ledger that lacks any entry below that end could have been in it, and no other ledger could.
+    pub(crate) fn compare_with_row(
+        &mut self,
+        ledger: LedgerId,
+        recorded_end: Option<u64>,
+        has_lost_log: bool,
+    ) {
+        let known = self.table.ensure(ledger);
+        if recorded_end == Some(known.entries_end()) {
+            known.mark_checkpointed();
+        }
+        let end = recorded_end.unwrap_or(UNBOUNDED);
+        if has_lost_log && known.runs.first_missing().0 < end {
+            self.note_lost(ledger, end);
+        }
     }
 
     /// Drops a ledger and all its entries. A fenced ledger is replaced by a tombstone with the deletion time
     /// `now_ms`. Dropping a tombstone removes it entirely.
     pub(crate) fn forget(&mut self, ledger: LedgerId, now_ms: u64) {
         let Some(old) = self.table.remove(ledger) else { return };
+        self.damaged.remove(&ledger);
         for part in old.runs.parts() {
             self.usage.remove(part);
         }
@@ -162,9 +195,12 @@ impl Ledgers {
         }
     }
 
-    /// Drops a ledger's entries but keeps its other state, such as its fence and master key.
-    pub(crate) fn empty(&mut self, ledger: LedgerId) {
+    /// Drops a ledger's entries but keeps its other state, such as its fence and master key. `next_log` must be
+    /// higher than the id of every entry log, so that a restart does not find the entries again.
+    pub(crate) fn empty(&mut self, ledger: LedgerId, next_log: u64) {
+        self.damaged.remove(&ledger);
         if let Some(known) = self.table.get_mut(ledger) {
+            known.set_first_log(next_log);
             let runs = std::mem::take(&mut known.runs);
             runs.parts().iter().for_each(|part| self.usage.remove(part));
         }
@@ -204,7 +240,8 @@ impl Ledgers {
         for ledger in ledgers {
             let changed = ledger.is_changed();
             if changed || all {
-                take(row(&self.keys, ledger), changed);
+                let damage = self.damaged.get(&ledger.id).map(|known| &known.damage);
+                take(row(&self.keys, ledger, damage), changed);
                 ledger.mark_checkpointed();
             }
         }
@@ -225,7 +262,8 @@ impl Ledgers {
 }
 
 /// Builds the checkpoint row of a ledger.
-fn row(keys: &Keys, ledger: &Ledger) -> LedgerRow {
+fn row(keys: &Keys, ledger: &Ledger, damage: Option<&Damage>) -> LedgerRow {
+    let entries_end = ledger.entries_end().max(damage.map_or(0, |damage| damage.lost_below));
     LedgerRow {
         ledger: ledger.id,
         fenced: ledger.fenced().is_some(),
@@ -233,5 +271,10 @@ fn row(keys: &Keys, ledger: &Ledger) -> LedgerRow {
         last_add_confirmed: ledger.last_add_confirmed(),
         explicit_lac: ledger.explicit_lac().cloned(),
         deleted_ms: ledger.deleted_ms(),
+        notes: Notes {
+            entries_end: Some(entries_end).filter(|end| *end != UNBOUNDED),
+            first_log: ledger.first_log(),
+            damage: damage.cloned().map(Box::new),
+        },
     }
 }

@@ -100,8 +100,13 @@ impl Part {
     /// Returns the pieces of this part that remain after removing the entries of the overlapping part
     /// `newer`.
     pub(super) fn cut(&self, newer: &Part, offsets: &Offsets) -> Pieces {
-        let before = newer.first.checked_sub(1).filter(|last| *last >= self.first);
-        let after = Some(newer.last().0 + 1).filter(|first| *first <= self.last().0);
+        self.without(newer.first(), newer.last(), offsets)
+    }
+
+    /// Returns the pieces of this part that remain after removing the overlapping entries from `from` to `to`.
+    pub(super) fn without(&self, from: EntryId, to: EntryId, offsets: &Offsets) -> Pieces {
+        let before = from.0.checked_sub(1).filter(|last| *last >= self.first);
+        let after = Some(to.0 + 1).filter(|first| *first <= self.last().0);
         let piece = |first: u64, last: u64| {
             let count =
                 NonZeroU32::new((last - first + 1) as u32).expect("a remaining piece has at least one entry");

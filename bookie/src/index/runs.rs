@@ -46,6 +46,42 @@ impl Runs {
         &self.parts()[from..to.max(from)]
     }
 
+    /// Returns the lowest entry id that no part contains.
+    pub(crate) fn first_missing(&self) -> EntryId {
+        let mut next = EntryId::ZERO;
+        for part in self.parts() {
+            if part.first() != next {
+                break;
+            }
+            next = part.last().next();
+        }
+        next
+    }
+
+    /// Removes the entries from `first` to `last` that are in `log`. The sizes of trimmed parts are estimated.
+    pub(super) fn remove(&mut self, log: u64, first: EntryId, last: EntryId, usage: &mut Usage) {
+        let from = self.parts().partition_point(|part| part.last() < first);
+        let overlapping = self.within(first, last);
+        if overlapping.iter().all(|part| part.log() != log) {
+            return;
+        }
+        let to = from + overlapping.len();
+        let mut kept = Vec::new();
+        for part in overlapping {
+            if part.log() != log {
+                kept.push(*part);
+                continue;
+            }
+            usage.remove(part);
+            let left = part.without(first, last, &Offsets::default());
+            for piece in [left.before, left.after].into_iter().flatten() {
+                usage.add(&piece);
+                kept.push(piece);
+            }
+        }
+        self.to_vec().splice(from..to, kept);
+    }
+
     /// Returns the slots whose offsets [`Runs::add`] needs in order to add `part`.
     pub(super) fn slots_to_cut(&self, part: Part) -> impl Iterator<Item = Slot> {
         let overlapping = self.within(part.first(), part.last()).iter();

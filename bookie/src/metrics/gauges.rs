@@ -27,6 +27,9 @@ pub(crate) struct Gauges {
     pub(crate) scrubbed: ScrubCounts,
     pub(crate) logs: u64,
     pub(crate) log_bytes: u64,
+    /// Number of ledgers of which entries may be lost and are not yet restored.
+    pub(crate) damaged_ledgers: u64,
+    pub(crate) failed_dirs: u64,
     /// Number of entry logs that the checkpoint lists but that cannot be opened.
     pub(crate) damaged_logs: u64,
     /// Number of journal records that are accepted but not yet durable.
@@ -82,6 +85,16 @@ impl Gauges {
             "magnetar_bookie_damaged_logs",
             "Number of entry logs that cannot be opened",
             self.damaged_logs,
+        );
+        gauge(
+            "magnetar_bookie_damaged_ledgers",
+            "Number of ledgers whose lost or damaged entries are not yet restored on this bookie",
+            self.damaged_ledgers,
+        );
+        gauge(
+            "magnetar_bookie_failed_dirs",
+            "Number of ledger directories that have failed",
+            self.failed_dirs,
         );
         gauge(
             "magnetar_bookie_journal_bytes",

@@ -21,6 +21,8 @@ fn gauges() -> Gauges {
         },
         logs: 7,
         log_bytes: 8,
+        damaged_ledgers: 3,
+        failed_dirs: 1,
         damaged_logs: 9,
         journal_queue: 10,
         journal_bytes: 11,

@@ -16,7 +16,7 @@ use super::admission::Admission;
 use super::durable::Durable;
 use super::long_poll::{LongPoll, WaitingPoll};
 use super::read_queue::QueuedRead;
-use super::reply::{ReadOp, Reply, absence};
+use super::reply::{ReadOp, Reply};
 use super::tally::Tally;
 use super::v3::{availability, response};
 use super::{Peer, Shared, v2};
@@ -256,10 +256,10 @@ impl<'a> TurnOutput<'a> {
             }
             Request::Entries { header, ledger } => {
                 let reply = match turn.entries(ledger) {
-                    Ok(entries) => {
+                    Some(entries) => {
                         response::entries(&header, Code::Ok, ledger, Some(availability::encode(&entries)))
                     }
-                    Err(absent) => response::entries(&header, absence(&absent), ledger, None),
+                    None => response::entries(&header, Code::NoLedger, ledger, None),
                 };
                 self.reply(RequestKind::ListEntries, reply);
             }

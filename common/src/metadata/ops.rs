@@ -31,7 +31,7 @@ pub struct Value {
 }
 
 /// One operation of a transaction.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
     /// Writes a value.
     Put {

@@ -1,15 +1,17 @@
 //! Keeps items of earlier releases available under their released names. The client itself does not use them.
 //!
-//! Only code written against those releases uses this module, through re-exports at the released paths. No
-//! other module of the crate may depend on it. Enums are re-exported rather than aliased, because the
+//! Only code written against those releases uses this module, through the released paths and functions. Nothing
+//! else in the crate may depend on it. Enums are re-exported rather than aliased, because the
 //! variants of an alias cannot be imported.
 
 #[deprecated(note = "use `protocol::support`")]
 pub mod batching;
+pub(crate) mod damaged_entries;
 #[deprecated(note = "use `magnetar_common::rate_limiter`")]
 pub mod pace;
 #[deprecated(note = "the ledger client does not read ahead; `Reader::read` reads a range of entries")]
 pub mod read_ahead;
+pub mod rejoin;
 
 /// The released name of [`OwnershipError`](crate::protocol::record::OwnershipError).
 pub use crate::protocol::record::OwnershipError as NotOurs;

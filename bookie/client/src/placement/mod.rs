@@ -9,6 +9,7 @@ mod isolation;
 mod location;
 mod select;
 mod space;
+mod spread;
 mod topology;
 mod weights;
 
@@ -20,6 +21,7 @@ pub use self::isolation::Isolation;
 pub use self::location::Location;
 pub use self::select::{Candidate, PlacementError, RackRule, Slot, Trust, place};
 pub(crate) use self::space::FreeSpaceCache;
+pub(crate) use self::spread::Spread;
 pub(crate) use self::topology::TopologyWatch;
 
 use crate::client::{Client, LedgerOptions};

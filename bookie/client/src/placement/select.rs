@@ -111,7 +111,11 @@ pub fn place(
             if pool.len() < needed {
                 continue;
             }
-            let widest = if has_even_racks(&pool, write_quorum) { write_quorum.max(most) } else { most };
+            let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
+            for candidate in &pool {
+                *sizes.entry(candidate.location.rack()).or_default() += 1;
+            }
+            let widest = racks_wanted(sizes.into_values().collect(), write_quorum, rule);
             let found = (least..=widest)
                 .rev()
                 .find_map(|racks| Search::new(slots, write_quorum, &pool, racks, seed).run());
@@ -127,18 +131,22 @@ pub fn place(
     Err(PlacementError::TooFewRacks { needed: most, found: racks.len() })
 }
 
+/// Returns the number of racks that a write set should span, given the number of bookies in each rack.
+pub(super) fn racks_wanted(sizes: Vec<usize>, write_quorum: usize, rule: RackRule) -> usize {
+    let least = rule.min_racks_per_write_quorum.min(write_quorum).max(1);
+    if has_even_racks(sizes, write_quorum) { write_quorum.max(least) } else { least }
+}
+
 /// Returns whether each replica of an entry can be in a rack of its own, without giving the bookies of the small
 /// racks more than twice their share of the writes. The loss of a rack then costs an entry only one replica, which
 /// leaves enough bookies to recover an open ledger.
-fn has_even_racks(pool: &[&Candidate], write_quorum: usize) -> bool {
-    let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
-    pool.iter().for_each(|candidate| *sizes.entry(candidate.location.rack()).or_default() += 1);
-    let mut sizes: Vec<usize> = sizes.into_values().collect();
+fn has_even_racks(mut sizes: Vec<usize>, write_quorum: usize) -> bool {
+    let bookies: usize = sizes.iter().sum();
     sizes.sort_unstable_by(|a, b| b.cmp(a));
     // The largest racks take at most one replica each, so the remaining bookies must take all the others.
     (1..write_quorum).all(|largest| {
         let remaining: usize = sizes.iter().skip(largest).sum();
-        (write_quorum - largest) * pool.len() <= 2 * write_quorum * remaining
+        (write_quorum - largest) * bookies <= 2 * write_quorum * remaining
     })
 }
 

@@ -1,5 +1,5 @@
 //! Runs the auditor: the one elected process in the cluster that marks the ledgers of lost bookies as
-//! under-replicated.
+//! under-replicated, and moves misplaced ledgers.
 //!
 //! It uses the same etcd election key as Apache's auditors, so a mixed cluster also has one auditor. Two
 //! concurrent auditors would be harmless, because marks are merged.
@@ -8,10 +8,11 @@ use super::audit::{Audit, AuditMachine, AuditResult, AuditSettings};
 use super::drain;
 use super::metrics::Metrics;
 use super::queue::Queue;
+use super::rebalance;
 use super::session::Session;
-use super::walk::LedgerScan;
 use crate::client::Client;
 use magnetar_common::layout;
+use magnetar_common::ledger_scan::LedgerScan;
 use magnetar_common::metadata::{Expect, LeaseId, MetadataError, SharedMetadata};
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::underreplication::leader_path;
@@ -35,6 +36,8 @@ pub(crate) struct Auditor {
     pub(crate) session: Session,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) settings: AuditSettings,
+    /// Maximum bytes per second that are copied to correct the placement of ledgers; 0 means no limit.
+    pub(crate) move_bytes_per_second: u64,
 }
 
 impl Auditor {
@@ -50,6 +53,7 @@ impl Auditor {
                     let session = &self.session;
                     tokio::select! {
                         () = self.audit() => {}
+                        () = rebalance::keep_placed(&self.client, self.move_bytes_per_second, self.settings.interval) => {}
                         () = session.lost() => tracing::warn!("the auditor's lease expired; stopping the audit and rejoining the election"),
                     }
                     self.metrics.is_auditor.set(0);
@@ -166,8 +170,9 @@ impl Auditor {
     /// Scans all ledgers, and marks those that use a missing bookie as under-replicated.
     async fn scan_ledgers(&self, audit: &Audit) -> Result<AuditResult, MetadataError> {
         let mut walk = LedgerScan::new(self.store().clone(), self.client.env().clock.clone());
-        let (mut named, mut news, mut unreadable) = (BTreeSet::new(), false, 0);
-        while let Some(page) = walk.next(&mut unreadable).await? {
+        let mut named = BTreeSet::new();
+        let mut news = false;
+        while let Some(page) = walk.next().await? {
             self.metrics.ledgers_checked.add(page.len() as u64);
             for (ledger, record) in page {
                 let mut missing = BTreeSet::new();
@@ -188,7 +193,7 @@ impl Auditor {
                 }
             }
         }
-        self.metrics.ledgers_unreadable_record.add(unreadable);
+        self.metrics.ledgers_unreadable_record.add(walk.undecodable().len() as u64);
         Ok(AuditResult { named, news })
     }
 }

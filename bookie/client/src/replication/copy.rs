@@ -17,13 +17,14 @@ use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey};
 use magnetar_proto_bookkeeper::{BookieId, Code, master_key};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use tokio::sync::mpsc;
 
 /// The flags for re-replication adds. A fenced ledger accepts them, and they have normal priority.
 const FLAGS: Flags = Flags { fencing: false, recovery_add: true, high_priority: false };
 /// Maximum number of entries that are copied concurrently.
-const WINDOW_ENTRIES_MAX: usize = 64;
-/// Maximum number of bytes that are copied concurrently, estimated from the ledger's average entry size.
+const WINDOW_ENTRIES_MAX: usize = 256;
+/// Maximum number of bytes that are copied concurrently, estimated from the sizes of the previous entries.
 const WINDOW_BYTES: u64 = 4 << 20;
 
 /// An error that stopped the copying of entries. Entries that were already copied remain on the target.
@@ -49,23 +50,12 @@ pub(crate) enum CopyError {
     },
 }
 
-/// The bookies that an entry may be read from during re-replication.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
-    /// Read only from bookies other than the target, which is known to be missing the entry.
-    Others,
-    /// Also read from the target, as a last resort. The target cannot list its entries, so it may already
-    /// have this one.
-    TargetLast,
-}
-
 /// A copier for the entries of one ledger. Its metadata must be at least as recent as the metadata that was
 /// used to decide what to copy.
 pub(crate) struct EntryCopier<'a> {
     pub(crate) client: &'a Client,
     pub(crate) metrics: &'a Metrics,
     pub(crate) limiter: &'a Mutex<RateLimiter>,
-    pub(crate) source: Source,
     /// Maximum number of bytes that are copied concurrently. At least one entry is.
     pub(crate) window_bytes: u64,
     ledger: LedgerId,
@@ -90,12 +80,10 @@ impl<'a> EntryCopier<'a> {
             _ => WINDOW_BYTES / 8,
         };
         let (digest, key) = (Digest::new(record.digest, &record.password), master_key(&record.password));
-        let source = Source::Others;
         Self {
             client,
             metrics,
             limiter,
-            source,
             window_bytes: WINDOW_BYTES,
             ledger,
             quorum,
@@ -107,7 +95,8 @@ impl<'a> EntryCopier<'a> {
 
     /// Copies `entries` durably to the bookie `to`, and returns how many were copied. All entries must belong
     /// to the segment with this `ensemble`. Bookies in `last_resort` are read only if no other bookie returns
-    /// an entry. Cancelling may leave some entries copied, which is harmless.
+    /// an entry. An unreadable entry does not keep the others from being copied, and the error names the first one.
+    /// Cancelling may leave some entries copied, which is harmless.
     pub(crate) async fn copy(
         &self,
         entries: impl Iterator<Item = EntryId>,
@@ -115,15 +104,30 @@ impl<'a> EntryCopier<'a> {
         last_resort: &[BookieId],
         to: &BookieId,
     ) -> Result<u64, CopyError> {
-        let fitting = self.window_bytes.min(WINDOW_BYTES) / self.average_bytes.max(1);
-        let window = usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, WINDOW_ENTRIES_MAX);
-        let (mut entries, mut copied) = (entries.peekable(), 0);
+        let mut entries = entries.peekable();
+        let mut average_bytes = self.average_bytes;
+        let mut copied = 0;
+        let mut unreadable = None;
+        let silent = Mutex::new(BTreeSet::new());
         while entries.peek().is_some() {
+            let fitting = self.window_bytes.min(WINDOW_BYTES) / average_bytes.max(1);
+            let window = usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, WINDOW_ENTRIES_MAX);
             let ids: Vec<EntryId> = entries.by_ref().take(window).collect();
-            let bodies = join_all(ids.iter().map(|entry| self.read(*entry, ensemble, last_resort, to))).await;
-            let bodies = ids.into_iter().zip(bodies).map(|(id, body)| Ok((id, body?)));
-            let bodies = bodies.collect::<Result<Vec<_>, CopyError>>()?;
-            let bytes = bodies.iter().map(|(_, (head, payload))| (head.len() + payload.len()) as u64).sum();
+            let reads = ids.iter().map(|entry| self.read(*entry, ensemble, last_resort, to, &silent));
+            let mut bodies = Vec::with_capacity(ids.len());
+            for (entry, read) in ids.iter().zip(join_all(reads).await) {
+                match read {
+                    Ok(body) => bodies.push((*entry, body)),
+                    Err(error) => drop(unreadable.get_or_insert(error)),
+                }
+            }
+            if bodies.is_empty() {
+                continue;
+            }
+            let bytes: u64 =
+                bodies.iter().map(|(_, (head, payload))| (head.len() + payload.len()) as u64).sum();
+            // The window grows slowly, because large entries may follow small ones.
+            average_bytes = (bytes / bodies.len() as u64).max(average_bytes / 2);
             copied += bodies.len() as u64;
             self.write(bodies, to).await?;
             self.metrics.bytes_written.add(bytes);
@@ -133,28 +137,31 @@ impl<'a> EntryCopier<'a> {
             };
             self.client.env().clock.sleep(pause).await;
         }
-        Ok(copied)
+        unreadable.map_or(Ok(copied), Err)
     }
 
     /// Reads an entry from the first bookie that returns a valid replica, and returns its encoded header and
-    /// its payload.
+    /// its payload. A bookie that does not respond is added to `silent`, and is not asked again.
     async fn read(
         &self,
         entry: EntryId,
         ensemble: &[BookieId],
         last_resort: &[BookieId],
         to: &BookieId,
+        silent: &Mutex<BTreeSet<BookieId>>,
     ) -> Result<(Bytes, Bytes), CopyError> {
-        let holders = self.quorum.write_set(entry).map(|slot| &ensemble[slot]);
-        let mut sources: Vec<&BookieId> =
-            holders.filter(|bookie| *bookie != to || self.source == Source::TargetLast).collect();
-        // The stable sort moves last-resort bookies and the target to the end. The others stay in write-set
-        // order, which spreads the reads over the bookies.
-        sources.sort_by_key(|bookie| (*bookie == to, last_resort.contains(bookie)));
+        let mut sources = Vec::from_iter(self.quorum.write_set(entry).map(|slot| &ensemble[slot]));
+        // The stable sort keeps the write-set order, which spreads the reads over the bookies. The target is asked
+        // too, because it may still be able to read a copy for which it does not vouch.
+        sources.sort_by_key(|bookie| (last_resort.contains(bookie), *bookie == to));
         let mut reasons = String::new();
         for bookie in sources {
-            let connection = self.client.pool().get(bookie);
-            let failure = match connection.read(self.ledger, Some(entry), Flags::NONE, None).await {
+            let mut response = None;
+            if !silent.lock().contains(bookie) {
+                response =
+                    self.client.pool().get(bookie).read(self.ledger, Some(entry), Flags::NONE, None).await;
+            }
+            let failure = match response {
                 Some((Code::Ok, Some(body))) => {
                     match self.digest.open(body.clone(), self.ledger, Some(entry)) {
                         Ok((_, payload)) => {
@@ -167,7 +174,10 @@ impl<'a> EntryCopier<'a> {
                     }
                 }
                 Some((code, _)) => format!("{code:?}"),
-                None => "no response".to_owned(),
+                None => {
+                    silent.lock().insert(bookie.clone());
+                    "no response".to_owned()
+                }
             };
             reasons.push_str(&format!("{bookie}: {failure}; "));
         }
@@ -175,7 +185,12 @@ impl<'a> EntryCopier<'a> {
         Err(CopyError::Unreadable { entry, reason: reasons.trim_end_matches("; ").to_owned() })
     }
 
-    async fn write(&self, bodies: Vec<(EntryId, (Bytes, Bytes))>, to: &BookieId) -> Result<(), CopyError> {
+    /// Writes entries, each given as its encoded header and its payload, durably to a bookie.
+    pub(super) async fn write(
+        &self,
+        bodies: Vec<(EntryId, (Bytes, Bytes))>,
+        to: &BookieId,
+    ) -> Result<(), CopyError> {
         let (sender, mut done) = mpsc::unbounded_channel();
         let connection = self.client.pool().get(to);
         let mut left = bodies.len();

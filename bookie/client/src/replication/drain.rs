@@ -3,10 +3,10 @@
 
 use super::names::{self, NameError, UnknownBookie};
 use super::readmission;
-use super::walk::LedgerScan;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
-use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
+use magnetar_common::ledger_scan::LedgerScan;
+use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Value};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerState;
@@ -70,7 +70,7 @@ pub async fn progress(
 ) -> Result<Progress, MetadataError> {
     let mut walk = LedgerScan::new(store.clone(), clock.clone());
     let mut progress = Progress::default();
-    while let Some(page) = walk.next(&mut progress.unreadable).await? {
+    while let Some(page) = walk.next().await? {
         for (ledger, record) in page {
             if !record.segments.values().any(|ensemble| ensemble.contains(bookie)) {
                 continue;
@@ -85,6 +85,7 @@ pub async fn progress(
             }
         }
     }
+    progress.unreadable = walk.undecodable().len() as u64;
     Ok(progress)
 }
 
@@ -116,28 +117,55 @@ pub async fn forget(
     clock: &SharedClock,
     bookie: &BookieId,
 ) -> Result<(), ForgetError> {
-    let registrations = [layout::bookie(bookie), layout::bookie_read_only(bookie)];
-    for key in &registrations {
-        if store.get(key).await?.is_some() {
-            return Err(ForgetError::Registered(bookie.clone()));
-        }
-    }
-    let cookie = layout::cookie(bookie);
-    let known = match names::cookie(store, bookie).await {
-        Ok(known) => Some(known),
-        // A drain request without a cookie means that an earlier call was interrupted, so this call finishes
-        // it.
-        Err(NameError::Unknown(_)) if store.get(&layout::draining(bookie)).await?.is_some() => None,
-        Err(NameError::Unknown(unknown)) => return Err(unknown.into()),
-        Err(NameError::Metadata(error)) => return Err(error.into()),
-    };
+    let known = cookie_of_stopped(store, bookie).await?;
     let progress = progress(store, clock, bookie).await?;
     if !progress.is_done() {
         return Err(ForgetError::Needed { bookie: bookie.clone(), progress });
     }
+    delete_cookie(store, bookie, known).await
+}
+
+/// Fails unless the bookie exists and is not running.
+pub async fn check_stopped(store: &SharedMetadata, bookie: &BookieId) -> Result<(), ForgetError> {
+    cookie_of_stopped(store, bookie).await.map(drop)
+}
+
+/// Deletes the cookie of a stopped bookie even if ledgers still list it. Re-replication replaces the bookie in those
+/// ledgers once enough other bookies run. The bookie can never start with its old data again.
+pub async fn forget_by_force(store: &SharedMetadata, bookie: &BookieId) -> Result<(), ForgetError> {
+    let known = cookie_of_stopped(store, bookie).await?;
+    delete_cookie(store, bookie, known).await
+}
+
+fn registrations(bookie: &BookieId) -> [String; 2] {
+    [layout::bookie(bookie), layout::bookie_read_only(bookie)]
+}
+
+async fn cookie_of_stopped(store: &SharedMetadata, bookie: &BookieId) -> Result<Option<Value>, ForgetError> {
+    for key in &registrations(bookie) {
+        if store.get(key).await?.is_some() {
+            return Err(ForgetError::Registered(bookie.clone()));
+        }
+    }
+    match names::cookie(store, bookie).await {
+        Ok(known) => Ok(Some(known)),
+        // A drain request without a cookie means that an earlier call was interrupted, so this call finishes
+        // it.
+        Err(NameError::Unknown(_)) if store.get(&layout::draining(bookie)).await?.is_some() => Ok(None),
+        Err(NameError::Unknown(unknown)) => Err(unknown.into()),
+        Err(NameError::Metadata(error)) => Err(error.into()),
+    }
+}
+
+async fn delete_cookie(
+    store: &SharedMetadata,
+    bookie: &BookieId,
+    known: Option<Value>,
+) -> Result<(), ForgetError> {
+    let cookie = layout::cookie(bookie);
     // Scanning all ledgers can take minutes, so the transaction checks again that the bookie has not been
     // restarted.
-    let unregistered = registrations.map(|key| Op::Check { key, expect: Expect::Missing });
+    let unregistered = registrations(bookie).map(|key| Op::Check { key, expect: Expect::Missing });
     let removed = match known {
         Some(known) => Op::Delete { key: cookie, expect: Expect::Version(known.version) },
         None => Op::Check { key: cookie, expect: Expect::Missing },

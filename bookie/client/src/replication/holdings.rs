@@ -62,6 +62,11 @@ impl Holdings {
         after > 0 && self.groups[after - 1].contains(entry.0)
     }
 
+    /// Returns the id after the highest stored entry, or 0 if there is none.
+    pub(super) fn end(&self) -> u64 {
+        self.groups.last().map_or(0, Group::end)
+    }
+
     /// Returns the entries from `first` to `last` that the bookie in `slot` should store but does not.
     pub fn missing(
         &self,

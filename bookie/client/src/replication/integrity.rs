@@ -10,10 +10,10 @@ use super::metrics::Metrics;
 use super::plan::{BookieStatus, plan};
 use super::queue::Queue;
 use super::share::WorkShare;
-use super::walk::LedgerScan;
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
 use crate::info;
+use magnetar_common::ledger_scan::{self, LedgerScan};
 use magnetar_common::metadata::MetadataError;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
@@ -74,9 +74,10 @@ impl IntegrityCheck {
     async fn check(&self) -> Result<u64, MetadataError> {
         let clock = &self.client.env().clock;
         let share = WorkShare::of(&self.me, &self.client.directory().now());
-        let mut walk = LedgerScan::new(self.client.metadata_store().clone(), clock.clone()).within(share);
-        let (mut unreadable, mut checked, mut lacking, mut untold) = (0, 0_u64, 0_u64, 0_u64);
-        while let Some(page) = walk.next(&mut unreadable).await? {
+        let mut walk = LedgerScan::new(self.client.metadata_store().clone(), clock.clone())
+            .with_pause(share.time_for(ledger_scan::PAGE_SIZE));
+        let (mut checked, mut lacking, mut untold) = (0_u64, 0_u64, 0_u64);
+        while let Some(page) = walk.next().await? {
             let mut to_recheck = Vec::new();
             for (ledger, record) in page {
                 if !record.segments.values().any(|ensemble| ensemble.contains(&self.me)) {

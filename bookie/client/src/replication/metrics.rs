@@ -134,7 +134,7 @@ impl Metrics {
             ),
             (
                 "bookie_integrity_ENTRIES_MENDED",
-                "Corrupt entries on this bookie that were repaired from another replica",
+                "Corrupt or missing entries that this worker restored on their bookie",
                 &self.entries_repaired,
             ),
             (

@@ -1,5 +1,5 @@
-//! Implements re-replication, which detects lost bookies, copies their entries to other bookies, and drains
-//! bookies that are being decommissioned.
+//! Implements re-replication, which detects lost bookies and damaged replicas, restores their entries, and
+//! drains bookies that are being decommissioned.
 //!
 //! [`AutoRecovery`] runs in every bookie process. It uses BookKeeper's metadata keys and formats, so Apache's
 //! auditors and replication workers can take part. Sans-IO code makes the decisions ([`audit`], [`plan`],
@@ -8,43 +8,46 @@
 
 pub mod audit;
 mod auditor;
-mod copy;
-mod damaged_entries;
+pub mod census;
+pub(crate) mod copy;
+mod damage_report;
 pub mod drain;
 pub mod holdings;
 mod integrity;
+mod inventory;
 pub mod jobs;
-mod metrics;
+pub mod loss;
+pub(crate) mod metrics;
 pub mod names;
 mod once;
 pub mod plan;
-mod queue;
+pub(crate) mod queue;
 pub mod readmission;
 #[doc(hidden)]
 pub mod rebalance;
-pub mod rejoin;
 mod repair;
 mod session;
 mod share;
 mod status;
-mod walk;
 mod worker;
 
-pub use self::damaged_entries::Damaged;
+pub use self::damage_report::DamageReporter;
 pub use self::metrics::Metrics;
 pub use self::once::copy_marked;
-pub use self::status::{Status, status};
+pub use self::status::{Status, set_paused, status};
+pub use crate::compat::damaged_entries::Damaged;
 #[expect(deprecated, reason = "re-exported at the path of an earlier release")]
 pub use crate::compat::pace;
+pub use crate::compat::rejoin;
 
 use self::audit::AuditSettings;
 use self::auditor::Auditor;
-use self::damaged_entries::DamageRepair;
 use self::integrity::IntegrityCheck;
 use self::queue::Queue;
 use self::session::Session;
 use self::worker::Worker;
 use crate::client::Client;
+use crate::compat::damaged_entries::DamageRepair;
 use magnetar_common::layout;
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::rate_limiter::RateLimiter;
@@ -63,6 +66,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const COPY_BURST: Duration = Duration::from_millis(250);
 /// Maximum interval between checks for a request to drain this bookie, in case a watch event is missed.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Misplaced ledgers move at the copy rate divided by this number, because they still have all their replicas.
+const MOVE_RATE_DIVISOR: u64 = 4;
 
 /// The settings for re-replication.
 #[derive(Clone, Debug)]
@@ -116,8 +122,7 @@ pub struct AutoRecovery {
 }
 
 impl AutoRecovery {
-    /// Starts the re-replication tasks for the bookie `me`, which should already be serving. `damaged` lists
-    /// the entries that the bookie has found to be corrupt. Must be called within a tokio runtime.
+    /// Starts the tasks like [`Self::start_for`], and also repairs the corrupt entries that `damaged` lists.
     #[magnetar_common::boxed]
     pub async fn start(
         client: Client,
@@ -125,6 +130,17 @@ impl AutoRecovery {
         settings: Settings,
         damaged: Damaged,
     ) -> Result<Self, MetadataError> {
+        let limiter = Mutex::new(settings.limiter());
+        let mut recovery = Self::start_for(client.clone(), me.clone(), settings).await?;
+        let damage_repair = DamageRepair { client, me, metrics: recovery.metrics(), limiter, damaged };
+        recovery.spawn(async move { damage_repair.run().await });
+        Ok(recovery)
+    }
+
+    /// Starts the re-replication tasks for the bookie `me`, which should already be serving. Its own damage needs a
+    /// [`DamageReporter`] too. Must be called within a tokio runtime.
+    #[magnetar_common::boxed]
+    pub async fn start_for(client: Client, me: BookieId, settings: Settings) -> Result<Self, MetadataError> {
         let queue = Queue::new(client.metadata_store().clone());
         queue.prepare().await?;
         let metrics = Arc::new(Metrics::default());
@@ -143,6 +159,7 @@ impl AutoRecovery {
                 interval: settings.audit_interval,
                 retry: RETRY_DELAY,
             },
+            move_bytes_per_second: settings.copy_bytes_per_second.div_ceil(MOVE_RATE_DIVISOR),
         };
         let mut worker = Worker::new(&client, queue.clone(), me.clone(), metrics.clone(), &settings);
         let stop = Signal::new();
@@ -164,39 +181,27 @@ impl AutoRecovery {
             worker.session.end().await;
         });
         let (drain_requested, draining) = watch::channel(false);
-        let (watching, bookie, stopped) = (client.clone(), me.clone(), stop.clone());
-        tasks.spawn(async move {
-            tokio::select! {
-                () = watch_drain_request(&watching, &bookie, &drain_requested) => {}
-                () = stopped.given() => {}
-            }
-        });
-        let damage_repair = DamageRepair {
-            client: client.clone(),
-            me: me.clone(),
-            metrics: metrics.clone(),
-            limiter: Mutex::new(settings.limiter()),
-            damaged,
-        };
-        let stopped = stop.clone();
-        tasks.spawn(async move {
-            tokio::select! {
-                () = damage_repair.run() => {}
-                () = stopped.given() => {}
-            }
-        });
+        let mut recovery = Self { metrics: metrics.clone(), draining, stop, tasks };
+        let watching = client.clone();
+        let bookie = me.clone();
+        recovery.spawn(async move { watch_drain_request(&watching, &bookie, &drain_requested).await });
         if !settings.integrity_interval.is_zero() {
-            let (interval, metrics) = (settings.integrity_interval, metrics.clone());
-            let integrity = IntegrityCheck { client, queue, me, metrics, interval };
-            let stopped = stop.clone();
-            tasks.spawn(async move {
-                tokio::select! {
-                    () = integrity.run() => {}
-                    () = stopped.given() => {}
-                }
-            });
+            let integrity =
+                IntegrityCheck { client, queue, me, metrics, interval: settings.integrity_interval };
+            recovery.spawn(async move { integrity.run().await });
         }
-        Ok(Self { metrics, draining, stop, tasks })
+        Ok(recovery)
+    }
+
+    /// Runs a task until it ends or auto-recovery stops.
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        let stopped = self.stop.clone();
+        self.tasks.spawn(async move {
+            tokio::select! {
+                () = task => {}
+                () = stopped.given() => {}
+            }
+        });
     }
 
     /// Returns the re-replication metrics, which may be read at any time.

@@ -3,15 +3,25 @@
 //!
 //! A mark is removed only at the version that was read before the repair, so a newer mark is never lost.
 
-use magnetar_common::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Version, Watch};
+use magnetar_common::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Value, Version, Watch};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::underreplication::{self as layout, Mark};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Maximum number of under-replication marks that one request reads.
 const PAGE_SIZE: usize = 500;
+
+/// The start of the line in a lock that has its holder's copy rate. Apache's parser takes the line for a comment.
+const RATE_COMMENT: &str = "# bytesPerSecond: ";
+
+/// The worker that holds a ledger's lock.
+pub(crate) struct LockHolder {
+    pub(crate) bookie: String,
+    /// The rate at which the worker expects to copy, or 0 if that is unknown.
+    pub(crate) bytes_per_second: u64,
+}
 
 /// A handle to the queue of under-replicated ledgers in the metadata store. Cloning is cheap.
 #[derive(Clone)]
@@ -88,16 +98,43 @@ impl Queue {
     /// Returns every ledger that is marked as under-replicated. The list is read in pages, so ledgers that
     /// are marked during the call may be missing.
     pub(crate) async fn all(&self) -> Result<BTreeSet<LedgerId>, MetadataError> {
+        Ok(self.marks().await?.into_keys().collect())
+    }
+
+    /// Returns the marks of the ledgers that [`Self::all`] lists, each with its version.
+    pub(crate) async fn marks(&self) -> Result<BTreeMap<LedgerId, (Mark, Version)>, MetadataError> {
         let prefix = format!("{}/", layout::marks_path());
-        let (mut marked, mut after) = (BTreeSet::new(), None);
+        let (mut marks, mut after) = (BTreeMap::new(), None);
         loop {
             let page = self.store.scan(&prefix, after.as_deref(), PAGE_SIZE).await?;
-            marked.extend(page.iter().filter_map(|(key, _)| layout::parse_mark_path(key)));
+            let decoded = |(key, value): &(String, Value)| {
+                Some((layout::parse_mark_path(key)?, (decode(&value.bytes), value.version)))
+            };
+            marks.extend(page.iter().filter_map(decoded));
             match page.into_iter().last() {
                 Some((last, _)) => after = Some(last),
-                None => return Ok(marked),
+                None => return Ok(marks),
             }
         }
+    }
+
+    /// Returns the ledgers that are being repaired or moved, each with the holder of its lock.
+    pub(crate) async fn locks(&self) -> Result<BTreeMap<LedgerId, LockHolder>, MetadataError> {
+        let prefix = format!("{}/locks/urL", layout::base());
+        let mut locks = BTreeMap::new();
+        for (key, value) in self.store.scan(&prefix, None, usize::MAX).await? {
+            let Ok(ledger) = key[prefix.len()..].parse() else { continue };
+            let text = String::from_utf8_lossy(&value.bytes);
+            let bookie = text.split('"').nth(1).unwrap_or_default().to_owned();
+            let rate = text.lines().find_map(|line| line.strip_prefix(RATE_COMMENT)?.parse().ok());
+            locks.insert(LedgerId(ledger), LockHolder { bookie, bytes_per_second: rate.unwrap_or(0) });
+        }
+        Ok(locks)
+    }
+
+    /// Returns whether a ledger is being repaired or moved.
+    pub(crate) async fn is_locked(&self, ledger: LedgerId) -> Result<bool, MetadataError> {
+        Ok(self.store.get(&layout::lock_path(ledger)).await?.is_some())
     }
 
     /// Removes the ledger's mark if it is still at `version`. Returns false if the mark was rewritten or
@@ -116,9 +153,11 @@ impl Queue {
         &self,
         ledger: LedgerId,
         me: &BookieId,
+        bytes_per_second: u64,
         lease: LeaseId,
     ) -> Result<bool, MetadataError> {
-        let (path, record) = (layout::lock_path(ledger), layout::encode_lock(me));
+        let path = layout::lock_path(ledger);
+        let record = format!("{}{RATE_COMMENT}{bytes_per_second}\n", layout::encode_lock(me));
         match self.store.put_ephemeral(&path, record.into(), Expect::Missing, lease).await {
             Ok(_) => Ok(true),
             Err(MetadataError::Conflict { .. }) => Ok(self.holds(ledger, lease).await?),
@@ -194,16 +233,16 @@ mod tests {
         let one = store.grant_lease(Duration::from_secs(9)).await.expect("a lease");
         let other = store.grant_lease(Duration::from_secs(9)).await.expect("a lease");
         let me = BookieId::new("a:1").expect("an id");
-        assert!(queue.lock(LEDGER, &me, one.id()).await.expect("locked"));
-        assert!(queue.lock(LEDGER, &me, one.id()).await.expect("this lease already holds the lock"));
-        assert!(!queue.lock(LEDGER, &me, other.id()).await.expect("the store responds"));
+        assert!(queue.lock(LEDGER, &me, 0, one.id()).await.expect("locked"));
+        assert!(queue.lock(LEDGER, &me, 0, one.id()).await.expect("this lease already holds the lock"));
+        assert!(!queue.lock(LEDGER, &me, 0, other.id()).await.expect("the store responds"));
         queue.unlock(LEDGER, other.id()).await.expect("nothing");
         assert!(
-            !queue.lock(LEDGER, &me, other.id()).await.expect("the store responds"),
+            !queue.lock(LEDGER, &me, 0, other.id()).await.expect("the store responds"),
             "another lease cannot release the lock"
         );
         store.expire(one.id());
-        assert!(queue.lock(LEDGER, &me, other.id()).await.expect("locked"));
+        assert!(queue.lock(LEDGER, &me, 0, other.id()).await.expect("locked"));
         queue.unlock(LEDGER, other.id()).await.expect("unlocked");
         assert_eq!(store.get(&layout::lock_path(LEDGER)).await, Ok(None));
     }

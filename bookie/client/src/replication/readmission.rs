@@ -1,26 +1,22 @@
-//! Lets a bookie that has lost its data rejoin under its old id with empty directories.
+//! Lets a bookie that has lost a disk start under its old id with empty directories.
 //!
-//! An operator confirms the loss with [`allow`], which stores a confirmation that contains the bookie's
-//! cookie. Only a bookie whose directories are empty acts on the confirmation ([`readmit`]). A bookie that
-//! still has its data removes it ([`withdraw`]), so confirming the wrong id is harmless.
+//! An operator confirms the loss with [`allow`], which stores a confirmation that contains the bookie's cookie. The
+//! bookie's next start removes the confirmation, and uses it only for directories that are empty. Confirming the
+//! wrong id is therefore harmless.
 
 use super::names::{self, NameError};
 use super::queue::Queue;
 use super::rejoin::{self, RejoinError};
-use super::walk::LedgerScan;
 use crate::client::Client;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
+use magnetar_common::ledger_scan::LedgerScan;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use std::collections::BTreeSet;
 
 pub use crate::compat::AtStake;
-
-/// The parent key of the data loss confirmations. Each contains the cookie of the lost data, so it does not
-/// apply to later data under the same bookie id.
-const CONFIRMED_LOSSES: &str = "/magnetar/lost";
 
 /// An error from readmitting a bookie that has lost its data.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +43,7 @@ pub enum ReadmitError {
 pub async fn allow(store: &SharedMetadata, bookie: &BookieId) -> Result<(), ReadmitError> {
     let cookie = names::cookie(store, bookie).await?;
     let confirmation =
-        Op::Put { key: confirmation_key(bookie), value: cookie.bytes, expect: Expect::Any, lease: None };
+        Op::Put { key: layout::readmission(bookie), value: cookie.bytes, expect: Expect::Any, lease: None };
     match store.transact(unregistered(bookie).into_iter().chain([confirmation]).collect()).await {
         Ok(_) => Ok(()),
         Err(MetadataError::Conflict { .. }) => Err(ReadmitError::Registered(bookie.clone())),
@@ -57,7 +53,7 @@ pub async fn allow(store: &SharedMetadata, bookie: &BookieId) -> Result<(), Read
 
 /// Removes the data loss confirmation of a bookie that turns out to have its data. Idempotent.
 pub async fn withdraw(store: &SharedMetadata, bookie: &BookieId) -> Result<(), MetadataError> {
-    let key = confirmation_key(bookie);
+    let key = layout::readmission(bookie);
     // There is almost never a confirmation, and a read is cheaper for the metadata store than a delete.
     if store.get(&key).await?.is_none() {
         return Ok(());
@@ -68,7 +64,8 @@ pub async fn withdraw(store: &SharedMetadata, bookie: &BookieId) -> Result<(), M
     }
 }
 
-/// Readmits a bookie that found its directories empty; call it before the bookie serves requests. If the loss
+/// Readmits a bookie that found its directories empty; call it before the bookie serves requests. A bookie that is
+/// started as repairable does not need this call. If the loss
 /// was confirmed, this recovers the bookie's open ledgers without it, marks all its ledgers as
 /// under-replicated, and deletes its cookie so that it can start as a new bookie.
 ///
@@ -76,14 +73,14 @@ pub async fn withdraw(store: &SharedMetadata, bookie: &BookieId) -> Result<(), M
 /// bookie must not start. The call can be retried after a failure.
 pub async fn readmit(client: &Client, bookie: &BookieId) -> Result<Option<u64>, ReadmitError> {
     let store = client.metadata_store();
-    let Some(confirmation) = store.get(&confirmation_key(bookie)).await? else { return Ok(None) };
+    let Some(confirmation) = store.get(&layout::readmission(bookie)).await? else { return Ok(None) };
     let cookie = names::cookie(store, bookie).await?;
     if confirmation.bytes != cookie.bytes {
         return Ok(None);
     }
     let ledgers = rejoin::before_serving(client, bookie).await?;
     let [confirmation, cookie] =
-        [(confirmation_key(bookie), confirmation.version), (layout::cookie(bookie), cookie.version)]
+        [(layout::readmission(bookie), confirmation.version), (layout::cookie(bookie), cookie.version)]
             .map(|(key, version)| Op::Delete { key, expect: Expect::Version(version) });
     match store.transact(unregistered(bookie).into_iter().chain([confirmation, cookie]).collect()).await {
         Ok(_) => Ok(Some(ledgers)),
@@ -96,7 +93,7 @@ pub async fn readmit(client: &Client, bookie: &BookieId) -> Result<Option<u64>, 
 
 /// Returns whether the loss of the bookie's data is confirmed and no bookie has started under its id since.
 pub async fn is_allowed(store: &SharedMetadata, bookie: &BookieId) -> Result<bool, MetadataError> {
-    Ok(store.get(&confirmation_key(bookie)).await?.is_some())
+    Ok(store.get(&layout::readmission(bookie)).await?.is_some())
 }
 
 /// The ledgers that may lose entries if the data of some bookies is lost.
@@ -126,7 +123,7 @@ pub async fn at_stake(
     let marked = queue.all().await?;
     let mut walk = LedgerScan::new(store.clone(), clock.clone());
     let mut found = LedgersAtRisk::default();
-    while let Some(page) = walk.next(&mut found.unreadable).await? {
+    while let Some(page) = walk.next().await? {
         for (ledger, record) in page {
             if !record.segments.values().flatten().any(|bookie| lost.contains(bookie)) {
                 continue;
@@ -141,11 +138,8 @@ pub async fn at_stake(
             }
         }
     }
+    found.unreadable = walk.undecodable().len() as u64;
     Ok(found)
-}
-
-fn confirmation_key(bookie: &BookieId) -> String {
-    format!("{CONFIRMED_LOSSES}/{bookie}")
 }
 
 fn unregistered_keys(bookie: &BookieId) -> [String; 2] {

@@ -5,7 +5,7 @@
 //! repaired. A running bookie receives its missing entries without a metadata change. A lost or draining
 //! bookie is replaced in the metadata, after the new replicas are durable.
 
-use super::copy::{CopyError, EntryCopier, Source};
+use super::copy::{CopyError, EntryCopier};
 use super::holdings::Holdings;
 use super::metrics::Metrics;
 use super::plan::{BookieStatus, Fragment, plan, replaced};
@@ -17,6 +17,7 @@ use crate::metadata;
 use crate::placement::{self, Constraints, PlacementError};
 use crate::protocol::support::Support;
 use crate::reused_ids;
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
@@ -86,6 +87,11 @@ impl Repair<'_> {
     ) -> Result<RepairOutcome, RepairError> {
         // This set holds the (segment, slot) pairs whose suspect bookie was checked and now has every entry.
         let mut sound: BTreeSet<(EntryId, usize)> = BTreeSet::new();
+        // This set holds the pairs whose repair has failed. They must not keep the others from being repaired.
+        let mut failed: BTreeSet<(EntryId, usize)> = BTreeSet::new();
+        let mut first_error = None;
+        // A bookie can lose its new replicas before the metadata lists it, and would then not report them.
+        let mut new_members: Vec<BookieId> = Vec::new();
         let mut replans = 0;
         while replans < REPLANS_MAX {
             let record = match metadata::read(self.client.metadata_store(), self.ledger).await {
@@ -93,46 +99,51 @@ impl Repair<'_> {
                 Err(LedgerError::NoSuchLedger(_)) => return Ok(RepairOutcome::Complete),
                 Err(error) => return Err(error.into()),
             };
-            let plan = plan(&record, |bookie| self.standing(bookie));
+            let plan = plan(&record, |bookie| match self.standing(bookie) {
+                BookieStatus::Sound if new_members.contains(bookie) && self.is_registered(bookie) => {
+                    BookieStatus::Suspect
+                }
+                status => status,
+            });
             let may_recover = on_plan(plan.abandoned);
             let is_left = |fragment: &&Fragment| {
                 // A bookie that was complete when it was checked may since have been lost or started
                 // draining.
-                fragment.standing != BookieStatus::Suspect
-                    || !sound.contains(&(fragment.segment, fragment.slot))
+                let place = (fragment.segment, fragment.slot);
+                !failed.contains(&place)
+                    && (fragment.standing != BookieStatus::Suspect || !sound.contains(&place))
             };
             // Fragments are repaired one at a time, because each metadata change can affect the best
             // placement for the next.
             if let Some(fragment) = plan.fragments.iter().find(is_left) {
-                match self.repair(&record, fragment).await? {
-                    FragmentOutcome::Sound => drop(sound.insert((fragment.segment, fragment.slot))),
-                    FragmentOutcome::Replaced => {}
-                    FragmentOutcome::Changed => replans += 1,
+                let place = (fragment.segment, fragment.slot);
+                match self.repair(&record, fragment).await {
+                    Ok(FragmentOutcome::Sound) => drop(sound.insert(place)),
+                    Ok(FragmentOutcome::Replaced(by)) if self.may_list(&by) => new_members.push(by),
+                    Ok(FragmentOutcome::Replaced(_)) => {}
+                    Ok(FragmentOutcome::Changed) => replans += 1,
+                    Err(error) => {
+                        failed.insert(place);
+                        first_error.get_or_insert(error);
+                    }
                 }
             } else if !plan.abandoned {
-                return Ok(RepairOutcome::Complete);
+                return first_error.map_or(Ok(RepairOutcome::Complete), Err);
             } else if !may_recover {
-                return Ok(RepairOutcome::Open);
+                return first_error.map_or(Ok(RepairOutcome::Open), Err);
             } else {
-                self.check_capacity(&record)?;
+                check_capacity(self.client, &record, self.draining)?;
                 tracing::info!(ledger = %self.ledger, "an open ledger uses a lost or draining bookie; fencing and recovering it");
                 self.client.recover(self.ledger, &record.password).await?;
                 self.metrics.ledgers_recovered.add(1);
+                // The entries of the last segment are known only now.
+                sound.clear();
+                failed.clear();
+                first_error = None;
                 replans += 1;
             }
         }
         Err(RepairError::TooManyChanges)
-    }
-
-    /// Checks that there are enough bookies for a new ledger before an open ledger is recovered. Recovery
-    /// fences the writer, which then needs a full ensemble for its next ledger and would otherwise have to
-    /// stop.
-    fn check_capacity(&self, record: &LedgerMetadata) -> Result<(), PlacementError> {
-        if record.state != LedgerState::Open {
-            return Ok(());
-        }
-        let size = usize::try_from(record.ensemble_size).unwrap_or(usize::MAX);
-        placement::ensemble(self.client, &Constraints::from_metadata(record), size, self.draining).map(drop)
     }
 
     /// Returns the bookie's status for this repair. If the ledger's mark lists no bookies, every bookie is
@@ -144,6 +155,12 @@ impl Repair<'_> {
 
     fn is_registered(&self, bookie: &BookieId) -> bool {
         self.client.directory().now().info(bookie).is_some()
+    }
+
+    /// Returns false if the bookie has recently shown that it cannot list its entries.
+    fn may_list(&self, bookie: &BookieId) -> bool {
+        let now = self.client.env().clock.now();
+        self.lists.lock().get(bookie).is_none_or(|support| support.may_ask(now))
     }
 
     fn is_writable(&self, bookie: &BookieId) -> bool {
@@ -168,20 +185,29 @@ impl Repair<'_> {
         record: &LedgerMetadata,
         fragment: &Fragment,
     ) -> Result<FragmentOutcome, RepairError> {
-        let last = if fragment.unsettled {
-            LastSegment::plain(self.client, self.ledger, record)?.last_add_confirmed().await?
-        } else {
-            fragment.last
-        };
+        if fragment.unsettled {
+            return self.refill_open(record, fragment).await.map(|()| FragmentOutcome::Sound);
+        }
         let holdings = self.holdings(&fragment.bookie).await?;
-        match self.copy_missing(record, fragment, last, holdings, &fragment.bookie).await {
+        match self.copy_missing(record, fragment, fragment.last, holdings, &fragment.bookie).await {
             // A read-only bookie may reject the entries, in which case it is replaced instead.
-            Err(RepairError::Copy(CopyError::NotStored { .. }))
-                if !fragment.unsettled && !self.is_writable(&fragment.bookie) =>
-            {
+            Err(RepairError::Copy(CopyError::NotStored { .. })) if !self.is_writable(&fragment.bookie) => {
                 self.replace(record, fragment).await
             }
             other => other.map(|()| FragmentOutcome::Sound),
+        }
+    }
+
+    /// Copies the missing entries of a segment that can still grow. The writer's last entries are beyond the last add
+    /// confirmed that the bookies know. They may not be acknowledged, so it is no error if no bookie returns one.
+    async fn refill_open(&self, record: &LedgerMetadata, fragment: &Fragment) -> Result<(), RepairError> {
+        let last_segment = LastSegment::plain(self.client, self.ledger, record)?;
+        let confirmed = last_segment.last_add_confirmed().await?;
+        let newest = last_segment.newest_entry().await?;
+        let holdings = self.holdings(&fragment.bookie).await?;
+        match self.copy_missing(record, fragment, newest.max(confirmed), holdings, &fragment.bookie).await {
+            Err(RepairError::Copy(CopyError::Unreadable { entry, .. })) if Some(entry) > confirmed => Ok(()),
+            copied => copied,
         }
     }
 
@@ -207,6 +233,7 @@ impl Repair<'_> {
         // again.
         let holdings = self.holdings(&by).await?;
         self.copy_missing(record, fragment, fragment.last, holdings, &by).await?;
+        crash_points::reached(CrashPoint::ReplicasCopied).await;
         self.record(fragment, &by).await
     }
 
@@ -251,7 +278,7 @@ impl Repair<'_> {
         tracing::info!(
             ledger = %self.ledger, segment = %fragment.segment, gone = %fragment.bookie, %by, "re-replicated a ledger fragment and replaced its bookie in the metadata"
         );
-        Ok(FragmentOutcome::Replaced)
+        Ok(FragmentOutcome::Replaced(by.clone()))
     }
 
     async fn copy_missing(
@@ -281,15 +308,13 @@ impl Repair<'_> {
         let ensemble = &record.segments[&fragment.segment];
         let unavailable: Vec<BookieId> =
             ensemble.iter().filter(|bookie| !self.is_registered(bookie)).cloned().collect();
-        // A target that cannot list its entries may have an entry that no other bookie returns, so it is read
-        // as a last resort.
-        let source = if holdings.is_some() { Source::Others } else { Source::TargetLast };
         let holdings = holdings.unwrap_or_default();
         let missing = holdings.missing(quorum, fragment.slot, fragment.segment, last).take(max);
-        let mut copier =
-            EntryCopier::new(self.client, self.metrics, self.limiter, self.ledger, quorum, record);
-        copier.source = source;
+        let copier = EntryCopier::new(self.client, self.metrics, self.limiter, self.ledger, quorum, record);
         let copied = copier.copy(missing, ensemble, &unavailable, to).await?;
+        if copied > 0 && fragment.standing == BookieStatus::Suspect {
+            self.metrics.entries_repaired.add(copied);
+        }
         if copied > 0 {
             tracing::info!(ledger = %self.ledger, segment = %fragment.segment, %to, copied, "copied a ledger's missing entries to a bookie");
         }
@@ -331,9 +356,24 @@ impl Repair<'_> {
     }
 }
 
+/// Checks that there are enough bookies for a new ledger before an open ledger is recovered. Recovery
+/// fences the writer, which then needs a full ensemble for its next ledger and would otherwise have to
+/// stop.
+pub(super) fn check_capacity(
+    client: &Client,
+    record: &LedgerMetadata,
+    draining: &[BookieId],
+) -> Result<(), PlacementError> {
+    if record.state != LedgerState::Open {
+        return Ok(());
+    }
+    let size = usize::try_from(record.ensemble_size).unwrap_or(usize::MAX);
+    placement::ensemble(client, &Constraints::from_metadata(record), size, draining).map(drop)
+}
+
 /// Returns whether a failure to list entries is transient: the bookie was unreachable or overloaded. A bookie
 /// that accepts the connection and then times out or closes it does not support the request.
-fn is_transient(error: &InfoError) -> bool {
+pub(super) fn is_transient(error: &InfoError) -> bool {
     match error {
         InfoError::Io(error) => !matches!(
             error.kind(),
@@ -349,7 +389,7 @@ enum FragmentOutcome {
     /// The fragment's bookie has all its entries.
     Sound,
     /// Another bookie has all the entries, and has replaced the old one in the metadata.
-    Replaced,
+    Replaced(BookieId),
     /// The ledger's metadata changed during the repair, so the repair must be planned again.
     Changed,
 }

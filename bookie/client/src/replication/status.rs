@@ -1,11 +1,12 @@
-//! Reads the cluster's re-replication status from the metadata store, for display to operators.
+//! Reads the cluster's re-replication status from the metadata store for operators, and lets them
+//! pause it.
 
 use super::drain;
 use super::queue::Queue;
-use magnetar_common::metadata::{MetadataError, SharedMetadata};
+use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
-use magnetar_proto_bookkeeper::underreplication::{Mark, leader_path};
+use magnetar_proto_bookkeeper::underreplication::{Mark, disable_path, leader_path};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -42,4 +43,15 @@ pub async fn status(store: &SharedMetadata) -> Result<Status, MetadataError> {
         draining: drain::draining(store).await?,
         marked,
     })
+}
+
+/// Pauses or resumes re-replication in the whole cluster. A repair that has begun is finished. Idempotent.
+pub async fn set_paused(store: &SharedMetadata, is_paused: bool) -> Result<(), MetadataError> {
+    if is_paused {
+        return store.put(&disable_path(), bytes::Bytes::new(), Expect::Any).await.map(drop);
+    }
+    match store.delete(&disable_path(), Expect::Any).await {
+        Err(MetadataError::NotFound { .. }) => Ok(()),
+        other => other,
+    }
 }

@@ -14,12 +14,13 @@ use super::share::WorkShare;
 use crate::client::Client;
 use crate::protocol::support::Support;
 use magnetar_common::bookies::Bookies;
-use magnetar_common::metadata::{LeaseId, MetadataError};
+use magnetar_common::crash_points::{self, CrashPoint};
+use magnetar_common::metadata::{LeaseId, MetadataError, Version};
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +34,9 @@ const MISSES_MAX: usize = 2;
 /// Delay before a retry after a metadata store error.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
+/// Minimum duration of a repair whose rate is a useful estimate for the next ones.
+const MEASURED_TIME_MIN: Duration = Duration::from_millis(500);
+
 /// A replication worker, which locks and repairs under-replicated ledgers one at a time.
 pub(crate) struct Worker {
     client: Client,
@@ -42,10 +46,14 @@ pub(crate) struct Worker {
     metrics: Arc<Metrics>,
     /// The throttle for the bytes that this worker copies.
     limiter: Mutex<RateLimiter>,
+    /// The expected copy rate: the limit at first, and then the rate of the last large repair.
+    bytes_per_second: u64,
     /// Time that the writer of an open ledger gets to replace a lost bookie before the worker recovers the
     /// ledger.
     grace: Duration,
     jobs: Jobs,
+    /// The version that each ledger's mark had when its repair last failed.
+    failed_versions: BTreeMap<LedgerId, Version>,
     lists: Mutex<BTreeMap<BookieId, Support>>,
 }
 
@@ -66,8 +74,10 @@ impl Worker {
             session,
             metrics,
             limiter: Mutex::new(settings.limiter()),
+            bytes_per_second: settings.copy_bytes_per_second,
             grace: settings.open_ledger_grace,
             jobs: Jobs::default(),
+            failed_versions: BTreeMap::new(),
             lists: Mutex::default(),
         }
     }
@@ -161,7 +171,16 @@ impl Worker {
         if self.queue.is_disabled().await? {
             return Ok(ScanOutcome::Disabled);
         }
-        let marked = self.queue.all().await?;
+        let marks = self.queue.marks().await?;
+        // A mark is rewritten when something has changed, so an earlier failure no longer says anything.
+        for (ledger, (_, version)) in &marks {
+            if self.failed_versions.get(ledger).is_some_and(|failed| failed != version) {
+                self.failed_versions.remove(ledger);
+                self.jobs.done(*ledger);
+            }
+        }
+        let marked = BTreeSet::from_iter(marks.into_keys());
+        self.failed_versions.retain(|ledger, _| marked.contains(ledger));
         self.jobs.retain(&marked);
         let now = self.now();
         let mut due: Vec<LedgerId> =
@@ -197,7 +216,7 @@ impl Worker {
         if self.queue.get(ledger).await?.is_none() {
             return Ok(false);
         }
-        if !self.queue.lock(ledger, &self.me, lease).await? {
+        if !self.queue.lock(ledger, &self.me, self.bytes_per_second, lease).await? {
             self.jobs.busy(self.now(), ledger, LOCKED_RETRY_DELAY);
             return Ok(false);
         }
@@ -232,11 +251,18 @@ impl Worker {
                     false
                 }
             };
+            let begun = clock.now();
+            let bytes_before = self.metrics.bytes_written.get();
             let repaired = tokio::select! {
                 repaired = repair.run(on_plan) => repaired,
                 // Losing the lease releases the lock, so another worker may now repair the ledger.
                 () = self.session.lost() => return Ok(false),
             };
+            let bytes = self.metrics.bytes_written.get() - bytes_before;
+            let time = self.now().saturating_sub(begun);
+            if repaired.is_ok() && bytes > 0 && time >= MEASURED_TIME_MIN {
+                self.bytes_per_second = (bytes as f64 / time.as_secs_f64()) as u64;
+            }
             match repaired {
                 // The drain requests changed during the repair, so the mark stays and the ledger is checked
                 // again immediately.
@@ -244,6 +270,7 @@ impl Worker {
                     self.jobs.done(ledger)
                 }
                 Ok(RepairOutcome::Complete) => {
+                    crash_points::reached(CrashPoint::LedgerRepaired).await;
                     if self.queue.unmark(ledger, version).await? {
                         self.metrics.ledgers_replicated.add(1);
                     }
@@ -252,7 +279,10 @@ impl Worker {
                     self.jobs.done(ledger);
                 }
                 Ok(RepairOutcome::Open) => {}
-                Err(error) => self.schedule_retry(ledger, &error),
+                Err(error) => {
+                    self.failed_versions.insert(ledger, version);
+                    self.schedule_retry(ledger, &error);
+                }
             }
         }
         self.queue.unlock(ledger, lease).await.map(|()| is_repaired)
@@ -270,8 +300,8 @@ impl Worker {
         self.metrics.deferred.add(1);
         match error {
             RepairError::Copy(CopyError::Unreadable { .. }) => {
-                tracing::error!(%ledger, %error, ?pause, "could not re-replicate a ledger because an entry has no readable replica; retrying, \
-                     but a bookie that stores the entry must be brought back");
+                tracing::error!(%ledger, %error, ?pause, "could not re-replicate a ledger because an entry has no readable replica; retrying. \
+                     Bring back a bookie or disk that has the entry, or run `magnetar admin bookies accept-loss`");
             }
             _ => {
                 tracing::warn!(%ledger, %error, ?pause, "could not re-replicate a ledger; retrying after a backoff")

@@ -121,7 +121,7 @@ impl BookieControl for Service {
     async fn list_damaged(&self, request: Request<ListDamagedRequest>) -> RpcResult<ListDamagedResponse> {
         let request = request.into_inner();
         let (from, max) = convert::page(request.page_size, &request.page_token)?;
-        let page = self.with_engine(move |engine| space::damaged(&engine.findings, from, max)).await?;
+        let page = self.with_engine(move |engine| space::damaged(engine, from, max)).await?;
         Ok(Response::new(page))
     }
 

@@ -67,10 +67,10 @@ fn router(control: Arc<Control>) -> Router {
         .with_state(control)
 }
 
-/// Responds with 200 if the bookie can store entries, and with 503 and the reason otherwise. BookKeeper
+/// Responds with 200 if the bookie can store entries and has lost none, and with 503 and the reason otherwise. BookKeeper
 /// always responds with 200 on this path.
 async fn heartbeat(State(control): State<Arc<Control>>) -> (StatusCode, String) {
-    match control.why_not_storing().await {
+    match control.why_unhealthy().await {
         None => (StatusCode::OK, "OK\n".into()),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }

@@ -1,6 +1,7 @@
 //! Compacts entry logs: removes logs without live entries, rewrites logs with few live entries, and merges
 //! small logs. Compaction runs periodically and whenever garbage collection has removed ledgers. It must
-//! never drop an entry that it could not read, so a log with an unreadable entry is left unchanged.
+//! never drop an entry that it could not read, so a log with an unreadable entry is left unchanged until
+//! that entry is restored.
 
 mod choice;
 mod rewrite;
@@ -77,11 +78,16 @@ impl<T: Send + 'static> Compactor<T> {
     /// accessed afterwards.
     pub(crate) async fn run(self) {
         let mut unreadable = HashSet::new();
+        let mut repaired_ledgers = 0;
         while !self.stop.requested() {
             tokio::select! {
                 () = self.freed.notified() => {}
                 () = self.clock.sleep(CHECK_INTERVAL) => {}
                 () = self.stop.wait() => return,
+            }
+            if repaired_ledgers != self.engine.repaired_ledgers() {
+                repaired_ledgers = self.engine.repaired_ledgers();
+                unreadable.clear();
             }
             if let Err(error) = self.pass(&mut unreadable).await {
                 self.engine.fail(error);
@@ -139,8 +145,9 @@ impl<T: Send + 'static> Compactor<T> {
                             log,
                             %error,
                             "could not compact an entry log because part of it is unreadable; skipping \
-                             that log until the bookie restarts"
+                             that log until its entries are restored"
                         );
+                        self.engine.findings.suspect(log);
                         unreadable.insert(log);
                     }
                     None => {

@@ -68,12 +68,10 @@ impl State {
     pub(in crate::engine) fn log_space(&self, log: &Log) -> LogSpace {
         let used = self.ledgers.usage_of(log.id);
         let live = used.bytes + used.entries * SLOT_BYTES as u64 + used.parts * RUN_BYTES as u64;
-        LogSpace {
-            log: log.id,
-            age: self.next_log - log.id,
-            live,
-            dead: log.content_bytes().saturating_sub(live),
-        }
+        let dead = log.content_bytes().saturating_sub(live);
+        // Every start would have to rebuild the index again, so such a log counts as sparse.
+        let dead = if log.has_rebuilt_index() { dead.max(live) } else { dead };
+        LogSpace { log: log.id, age: self.next_log - log.id, live, dead }
     }
 }
 

@@ -66,7 +66,8 @@ impl<T: Send + 'static> Collector<T> {
         {
             self.check_cookie().await?;
             let (engine, now_ms) = (self.engine.clone(), self.clock.unix_ms());
-            let dropped = spawn_blocking(move || engine.drop_overreplicated(&[(ledger, holding)], now_ms));
+            let dropped =
+                spawn_blocking(move || engine.drop_overreplicated_durably(&[(ledger, holding)], now_ms));
             if dropped.await.unwrap_or(0) == 0 {
                 return Ok(false);
             }

@@ -130,7 +130,7 @@ impl<T: Send + 'static> Collector<T> {
         }
         self.check_cookie().await?;
         let (engine, now_ms) = (self.engine.clone(), self.clock.unix_ms());
-        let dropped = spawn_blocking(move || engine.drop_overreplicated(&left, now_ms)).await;
+        let dropped = spawn_blocking(move || engine.drop_overreplicated_durably(&left, now_ms)).await;
         // The blocking task fails only if the runtime is shutting down.
         let ledgers = dropped.unwrap_or(0);
         tracing::info!(

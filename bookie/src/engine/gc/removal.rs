@@ -37,8 +37,8 @@ impl State {
         (in_cache || entries > 0).then_some(StoredEntries { entries, newest_log, in_cache })
     }
 
-    /// Returns whether an entry log may be removed. A log that may have lost entries must be kept, or those
-    /// entries would be reported as absent.
+    /// Returns whether an entry log may be removed. A log that has lost entries is kept until they are
+    /// restored, because its file may be all that is left of them.
     pub(in crate::engine) fn may_drop(&self, log: u64) -> bool {
         !self.incomplete_logs.contains(&log)
     }
@@ -89,11 +89,28 @@ impl<T: Send + 'static> Engine<T> {
             }
             dropped += 1;
             if state.ledgers.get(*ledger).is_some_and(|known| known.fenced().is_some()) {
-                state.ledgers.empty(*ledger);
+                let next_log = state.next_log;
+                state.ledgers.empty(*ledger, next_log);
             } else {
                 state.ledgers.forget(*ledger, now_ms);
             }
             state.waiters.changed(*ledger);
+        }
+        dropped
+    }
+
+    /// Drops entries like [`Self::drop_overreplicated`], and writes a checkpoint so that a restart does not find
+    /// them again. Blocks on disk I/O.
+    pub(crate) fn drop_overreplicated_durably(
+        &self,
+        proven: &[(LedgerId, StoredEntries)],
+        now_ms: u64,
+    ) -> u64 {
+        let dropped = self.drop_overreplicated(proven, now_ms);
+        if dropped > 0
+            && let Err(error) = self.write_checkpoint(&mut self.flush.hold())
+        {
+            self.fail(error);
         }
         dropped
     }
@@ -114,6 +131,7 @@ impl<T: Send + 'static> Engine<T> {
         // Take the flush lock, because a log that is being indexed appears dead until its first runs are
         // added.
         let mut progress = self.flush.hold();
+        self.release_lost_logs(&mut progress)?;
         let dead: Vec<OpenLog> = {
             let mut state = self.lock();
             let is_dead = |log: &u64| state.ledgers.usage_of(*log).entries == 0 && state.may_drop(*log);

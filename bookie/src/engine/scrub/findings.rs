@@ -1,22 +1,21 @@
-//! Records how much scrubbing has read, and which damaged entries it has found, since the bookie started.
+//! Counts what scrubbing has read and found since the bookie started, and queues the entry logs that it must verify
+//! at once.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
-use magnetar_proto_base::ids::{EntryId, LedgerId};
+use tokio::sync::Notify;
 
-/// Maximum number of damaged entries that are recorded.
-const DAMAGED_MAX: usize = 10_000;
-
-/// The counters of scrubbing and the list of damaged entries. Safe to read while scrubbing runs.
+/// The counters of scrubbing and its queue of suspect logs. Safe to use while scrubbing runs.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     scrubbed_entries: AtomicU64,
     scrubbed_bytes: AtomicU64,
     scrub_passes: AtomicU64,
     damaged_count: AtomicU64,
-    damaged: Mutex<BTreeMap<(LedgerId, EntryId), u64>>,
+    suspect_logs: Mutex<BTreeSet<u64>>,
+    suspected: Notify,
 }
 
 /// The scrubbing counters since the bookie started.
@@ -47,13 +46,6 @@ impl Findings {
         }
     }
 
-    /// Returns the first 10,000 damaged entries found, sorted by ledger id and entry id, each with the id of
-    /// its entry log.
-    pub(crate) fn damaged(&self) -> Vec<(LedgerId, EntryId, u64)> {
-        let damaged = self.damaged.lock().expect("the damaged entry list lock is not poisoned");
-        damaged.iter().map(|((ledger, entry), log)| (*ledger, *entry, *log)).collect()
-    }
-
     pub(crate) fn count_scrubbed(&self, entries: u64, bytes: u64) {
         add(&self.scrubbed_entries, entries);
         add(&self.scrubbed_bytes, bytes);
@@ -63,13 +55,27 @@ impl Findings {
         add(&self.scrub_passes, 1);
     }
 
-    /// Records a damaged entry. Returns false if the entry was already recorded or the list is full.
-    pub(crate) fn note_damaged(&self, ledger: LedgerId, entry: EntryId, log: u64) -> bool {
-        let mut damaged = self.damaged.lock().expect("the damaged entry list lock is not poisoned");
-        if damaged.len() >= DAMAGED_MAX || damaged.insert((ledger, entry), log) == Some(log) {
-            return false;
-        }
+    pub(crate) fn count_damaged(&self) {
         add(&self.damaged_count, 1);
-        true
+    }
+
+    fn suspect_logs(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.suspect_logs.lock().expect("the lock of the suspect logs is not poisoned")
+    }
+
+    /// Requests that an entry log be verified at once.
+    pub(crate) fn suspect(&self, log: u64) {
+        self.suspect_logs().insert(log);
+        self.suspected.notify_one();
+    }
+
+    /// Waits for a log that must be verified at once. Cancel-safe.
+    pub(super) async fn next_suspect(&self) -> u64 {
+        loop {
+            if let Some(log) = self.suspect_logs().pop_first() {
+                return log;
+            }
+            self.suspected.notified().await;
+        }
     }
 }

@@ -51,7 +51,7 @@ async fn each_damaged_entry_is_found_and_named_once_at_the_allowed_rate() {
         }
     }
     let damaged = [(LedgerId(2), EntryId(13), 1), (LedgerId(3), EntryId(49), 1)];
-    assert_eq!(store.engine.findings.damaged(), damaged);
+    assert_eq!(store.engine.bad_copies(10), damaged);
     let counts = store.engine.findings.counts();
     assert_eq!((counts.damaged_entries, counts.scrubbed_entries), (2, 200));
     background.end().await;

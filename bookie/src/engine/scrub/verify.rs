@@ -1,7 +1,9 @@
 //! Implements the engine's side of scrubbing: verifies the live entries of an entry log in small steps.
 
+use std::collections::BTreeSet;
+
 use crate::engine::Engine;
-use crate::engine::log_index::{LiveParts, LiveRange};
+use crate::engine::log_index::LiveParts;
 use crate::entry_log::format::ENTRY_HEADER_BYTES;
 
 /// A cursor over the live entries of one entry log that is being scrubbed.
@@ -15,64 +17,52 @@ impl<T: Send + 'static> Engine<T> {
         logs
     }
 
-    /// Starts scrubbing an entry log. Returns `None` if the log has been removed, or logs an error and
-    /// returns `None` if its index is unreadable. Blocks on disk I/O.
+    /// Starts scrubbing an entry log. Returns `None` if the log has been removed, or if its index is unreadable. In
+    /// that case all its entries count as bad copies. Blocks on disk I/O.
     pub(crate) fn begin_scrub(&self, log: u64) -> Option<Scrub> {
         let log = self.lock().logs.get(&log).map(|open| open.log.clone())?;
-        let live = self.live_ranges(&log);
-        let live = live.inspect_err(|error| {
-            tracing::error!(
-                log = log.id,
-                %error,
-                "scrubbing could not read the index of an entry log; skipping that log in this pass"
-            );
-        });
-        Some(Scrub(LiveParts::new(live.ok()?)))
+        match self.live_ranges(&log) {
+            Ok(live) => Some(Scrub(LiveParts::new(live))),
+            Err(error) => {
+                tracing::error!(
+                    log = log.id,
+                    %error,
+                    "scrubbing could not read the index of an entry log; its entries are restored from their replicas"
+                );
+                self.distrust_logs(&BTreeSet::from([log.id]));
+                None
+            }
+        }
     }
 
     /// Verifies about `bytes_max` bytes of entries and returns the number of bytes verified, which is 0 at
-    /// the end of the log. Damaged entries are recorded in [`findings`](Engine::findings). Blocks on disk
-    /// I/O.
+    /// the end of the log. Unreadable entries are recorded as damage. Blocks on disk I/O.
     pub(crate) fn scrub_some(&self, scrub: &mut Scrub, bytes_max: usize) -> u64 {
         let (mut entries, mut bytes) = (0, 0);
+        let mut read_bytes = bytes_max;
         while bytes < bytes_max as u64
             && let Some(live) = scrub.0.next(|_| true)
         {
-            match live.read(bytes_max) {
+            match live.read(read_bytes) {
                 Ok(bodies) => {
                     bytes += bodies.iter().map(|body| (ENTRY_HEADER_BYTES + body.len()) as u64).sum::<u64>();
                     entries += bodies.len() as u64;
                     live.from.0 += bodies.len() as u64;
+                    read_bytes = bytes_max;
                 }
                 Err(reason) => {
-                    self.note_unreadable(live, &reason.to_string());
+                    self.note_unreadable(live.ledger, live.from, live.log.id, &reason);
                     // Charge a few bytes for an unreadable entry, so that a badly damaged log is still
                     // rate-limited.
                     bytes += ENTRY_HEADER_BYTES as u64;
                     entries += 1;
                     live.from.0 += 1;
+                    // The next entry is probably damaged too, so it is read alone.
+                    read_bytes = 0;
                 }
             }
         }
         self.findings.count_scrubbed(entries, bytes);
         bytes
-    }
-
-    fn note_unreadable(&self, live: &LiveRange, reason: &str) {
-        let (ledger, entry, log) = (live.ledger, live.from, live.log.id);
-        let still_here = {
-            let state = self.lock();
-            let part = state.ledgers.get(ledger).and_then(|ledger| ledger.runs().find(entry));
-            part.is_some_and(|part| part.log() == log)
-        };
-        if still_here && self.findings.note_damaged(ledger, entry, log) {
-            tracing::error!(
-                ledger = ledger.0,
-                entry = entry.0,
-                log,
-                reason,
-                "scrubbing found an unreadable entry; adding it to the bookie's list of damaged entries"
-            );
-        }
     }
 }

@@ -200,6 +200,11 @@ impl Repairer<'_> {
         for row in &mut new.logs {
             row.bytes = self.sizes.get(&(row.log, row.dir)).copied().unwrap_or(row.bytes);
         }
+        if self.options.accept_loss {
+            for damage in new.ledgers.iter_mut().filter_map(|row| row.notes.damage.as_mut()) {
+                damage.lost_below = 0;
+            }
+        }
         if found.incomplete {
             self.incomplete(&path, &mut new);
         }

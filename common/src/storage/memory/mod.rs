@@ -190,10 +190,11 @@ impl MemoryStorage {
         self.disk.open_files()
     }
 
-    /// Removes a directory and all its contents. Open files stay usable.
+    /// Durably removes a directory and all its contents. Open files stay usable.
     pub fn remove_dir_all(&self, dir: &Path) {
         let mut inner = self.lock();
         inner.dirs.retain(|path| !path.starts_with(dir));
+        inner.durable_names.retain(|path, _| !path.starts_with(dir));
         let gone: Vec<PathBuf> = inner.names.keys().filter(|path| path.starts_with(dir)).cloned().collect();
         gone.iter().filter_map(|path| inner.names.remove(path)).for_each(|file| file.unlink());
     }

@@ -4,29 +4,27 @@
 //! interrupted rebalance resumes when it is started again. It must never move a ledger that lacks a replica, because
 //! re-replication comes first.
 
+mod misplaced;
 mod mover;
 mod usage;
 
+pub use self::misplaced::Misplaced;
+pub(super) use self::misplaced::keep_placed;
 pub use self::usage::Usage;
 
 use self::mover::{Move, MoveError, Mover};
 use super::drain;
 use super::session::Session;
-use super::walk::LedgerScan;
 use crate::client::Client;
 use futures::{StreamExt, stream};
+use magnetar_common::ledger_scan::LedgerScan;
 use magnetar_common::metadata::MetadataError;
-use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The entries that are copied at once, as time at the configured rate. A publish that arrives behind them at a bookie
-/// has to wait for them, so the burst is short.
-const BURST: Duration = Duration::from_millis(1);
 /// Time to live of the lease for the ledger locks. A repair waits this long for the lock of a killed rebalance.
 const LEASE_TTL: Duration = Duration::from_secs(10);
 
@@ -59,6 +57,8 @@ pub struct Progress {
     pub open_bytes: u64,
     /// Number of moves that have failed in the latest pass.
     pub failures: u64,
+    /// The ledgers that spanned too few racks. They are moved before all others.
+    pub misplaced: Misplaced,
     pub last_failure: Option<String>,
     /// The bookies that free the space of moved ledgers only with their daily check.
     pub slow_to_drop: BTreeSet<BookieId>,
@@ -73,15 +73,8 @@ pub async fn run(
     settings: Settings,
     report: impl FnMut(&Progress),
 ) -> Result<Progress, MetadataError> {
-    let limiter = RateLimiter::new(settings.bytes_per_second, Duration::from_secs(1), BURST);
-    let window_bytes = limiter.left(Duration::ZERO);
     let mut rebalance = Rebalance {
-        mover: Mover {
-            client: client.clone(),
-            limiter: Mutex::new(limiter),
-            window_bytes,
-            slow_to_drop: BTreeSet::new(),
-        },
+        mover: Mover::new(client, settings.bytes_per_second),
         session: Session::new(client.metadata_store().clone(), client.env().clock.clone(), LEASE_TTL),
         client,
         settings,
@@ -108,6 +101,9 @@ fn count(last: Option<EntryId>) -> u64 {
 
 impl<R: FnMut(&Progress)> Rebalance<'_, R> {
     async fn run(&mut self) -> Result<(), MetadataError> {
+        let (mover, session) = (&mut self.mover, &mut self.session);
+        self.progress.misplaced =
+            misplaced::move_all(self.client, mover, session, self.settings.is_dry_run).await?;
         for pass in 0..PASSES_MAX {
             self.measure().await?;
             if pass == 0 {
@@ -117,7 +113,7 @@ impl<R: FnMut(&Progress)> Rebalance<'_, R> {
             self.progress.failures = 0;
             let mut scan = self.scan();
             while self.progress.usage.deviation() > self.settings.tolerance
-                && let Some(page) = scan.next(&mut 0).await?
+                && let Some(page) = scan.next().await?
             {
                 for (ledger, record) in page {
                     self.spread(ledger, record).await?;
@@ -148,7 +144,7 @@ impl<R: FnMut(&Progress)> Rebalance<'_, R> {
         self.progress.open_bytes = 0;
         self.progress.unavailable.clear();
         let mut scan = self.scan();
-        while let Some(page) = scan.next(&mut 0).await? {
+        while let Some(page) = scan.next().await? {
             let sizes = stream::iter(page).map(|(ledger, record)| async move {
                 (matches!(record.state, LedgerState::Closed { .. }), replicas(client, ledger, &record).await)
             });
@@ -173,7 +169,8 @@ impl<R: FnMut(&Progress)> Rebalance<'_, R> {
             let stored = usage::replicas(&record, count(last_entry), length);
             let (moves, bookies) =
                 (self.progress.usage.moves(&stored, self.settings.tolerance), self.client.directory().now());
-            let mut moves = moves.iter().map(|(from, to)| Move { ledger, record: &record, from, to });
+            let mut moves =
+                moves.iter().map(|(from, to)| Move { ledger, record: &record, segment: None, from, to });
             let is_writable = |bookie: &BookieId| bookies.writable().any(|(id, _)| id == bookie);
             let Some(planned) =
                 moves.find(|planned| is_writable(planned.to) && planned.is_allowed(self.client))

@@ -14,10 +14,11 @@ use crate::replication::plan::{BookieStatus, plan};
 use crate::replication::queue::Queue;
 use crate::reused_ids;
 use bytes::Bytes;
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, LeaseId, MetadataError, Op, Version};
 use magnetar_common::rate_limiter::RateLimiter;
-use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use magnetar_proto_bookkeeper::paths::ledger_path;
@@ -26,6 +27,9 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// The entries that are copied at once, as time at the configured rate. They share a sync of the target's journal. A
+/// publish that arrives behind them has to wait for them, so the burst is short: 512 KiB at the default rate.
+const BURST: Duration = Duration::from_micros(31_250);
 /// Time for which the old bookie may take to drop a moved ledger. It covers a flush of the bookie's write cache.
 const DROP_TIMEOUT: Duration = Duration::from_secs(30);
 const DROP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -57,18 +61,20 @@ impl From<MetadataError> for MoveError {
 }
 
 pub(super) struct Mover {
-    pub(super) client: Client,
-    pub(super) limiter: Mutex<RateLimiter>,
-    pub(super) window_bytes: u64,
+    client: Client,
+    limiter: Mutex<RateLimiter>,
+    window_bytes: u64,
     /// The bookies that have ignored a notice, as those of earlier releases do. The mover no longer waits for them.
     pub(super) slow_to_drop: BTreeSet<BookieId>,
 }
 
-/// A planned move of all replicas that one bookie has of a ledger.
+/// A planned move of the replicas that one bookie has of a ledger.
 pub(super) struct Move<'a> {
     pub(super) ledger: LedgerId,
     /// The metadata on which the move was planned.
     pub(super) record: &'a LedgerMetadata,
+    /// The first entry of the only segment that moves, or `None` if all of the bookie's segments do.
+    pub(super) segment: Option<EntryId>,
     pub(super) from: &'a BookieId,
     pub(super) to: &'a BookieId,
 }
@@ -88,13 +94,32 @@ impl Move<'_> {
     /// Returns the ledger's metadata after the move.
     pub(super) fn result(&self) -> LedgerMetadata {
         let mut record = self.record.clone();
-        let places = record.segments.values_mut().flatten().filter(|bookie| *bookie == self.from);
-        places.for_each(|bookie| bookie.clone_from(self.to));
+        for (_, ensemble) in record.segments.iter_mut().filter(|(first, _)| self.includes(**first)) {
+            for bookie in ensemble.iter_mut().filter(|bookie| *bookie == self.from) {
+                bookie.clone_from(self.to);
+            }
+        }
         record
+    }
+
+    fn includes(&self, segment: EntryId) -> bool {
+        self.segment.is_none_or(|moved| moved == segment)
     }
 }
 
 impl Mover {
+    /// Creates a mover that copies at most `bytes_per_second`, or without a limit if that is 0.
+    pub(super) fn new(client: &Client, bytes_per_second: u64) -> Self {
+        let limiter = RateLimiter::new(bytes_per_second, Duration::from_secs(1), BURST);
+        let window_bytes = limiter.left(Duration::ZERO);
+        Mover {
+            client: client.clone(),
+            limiter: Mutex::new(limiter),
+            window_bytes,
+            slow_to_drop: BTreeSet::new(),
+        }
+    }
+
     /// Makes one move. Cancelling it or an error leaves at most some unused copies, which their bookie drops later.
     pub(super) async fn run(&mut self, planned: &Move<'_>, lease: LeaseId) -> Result<(), MoveError> {
         let store = self.client.metadata_store().clone();
@@ -134,6 +159,7 @@ impl Mover {
             let is_deleted = store.get(&ledger_path(ledger)).await?.is_none();
             return Err(if is_deleted { MoveError::Changed } else { error });
         }
+        crash_points::reached(CrashPoint::ReplicasCopied).await;
         let (key, value) = (ledger_path(ledger), planned.result().encode());
         let switch = vec![
             Op::Check { key: lock_path(ledger), expect: Expect::Version(lock) },
@@ -146,14 +172,14 @@ impl Mover {
     }
 
     async fn copy(&self, planned: &Move<'_>) -> Result<(), MoveError> {
-        let Move { ledger, record, from, to } = *planned;
+        let Move { ledger, record, from, to, .. } = *planned;
         let (quorum, metrics) = (quorum_of(ledger, record)?, Metrics::default());
         let mut copier = EntryCopier::new(&self.client, &metrics, &self.limiter, ledger, quorum, record);
         copier.window_bytes = self.window_bytes;
         let parts =
             plan(record, |bookie| if bookie == from { BookieStatus::Leaving } else { BookieStatus::Sound });
         assert!(!parts.abandoned, "only a closed ledger may be moved");
-        for fragment in parts.fragments {
+        for fragment in parts.fragments.iter().filter(|fragment| planned.includes(fragment.segment)) {
             let Some(last) = fragment.last.filter(|last| *last >= fragment.segment) else { continue };
             // Entries that the target has from an earlier attempt are copied again, because it may be dropping them.
             let nothing = Holdings::default();

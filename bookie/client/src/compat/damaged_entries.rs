@@ -1,13 +1,13 @@
-//! Repairs the corrupt entries of this bookie by copying valid replicas from its peers. Runs in the bookie's
-//! process.
+//! Repairs the corrupt entries of this bookie by copying valid replicas from its peers. It serves only
+//! `AutoRecovery::start`, whose caller lists the entries.
 //!
 //! The ledger's metadata does not change, and the ledger may be open. This is safe because the bookie stored
 //! the entry before, and a replica with a valid digest is identical to it.
 
-use super::copy::{CopyError, EntryCopier};
-use super::metrics::Metrics;
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
+use crate::replication::copy::{CopyError, EntryCopier};
+use crate::replication::metrics::Metrics;
 use magnetar_common::collections::HashSet;
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_proto_base::ids::{EntryId, LedgerId};

@@ -1,21 +1,20 @@
 //! Scans the metadata of all ledgers. The scan is paged because the metadata may not fit in memory, and
 //! throttled to limit the load on the metadata store.
 
-use super::share::WorkShare;
-use magnetar_common::clock::SharedClock;
-use magnetar_common::metadata::{MetadataError, SharedMetadata};
+use crate::clock::SharedClock;
+use crate::metadata::{MetadataError, SharedMetadata};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use magnetar_proto_bookkeeper::paths::{ROOT, parse_ledger_path};
 use std::time::Duration;
 
 /// Maximum number of ledger metadata records that one request reads.
-const PAGE_SIZE: usize = 500;
+pub const PAGE_SIZE: usize = 500;
 /// Delay between two pages, which limits a scan to 5,000 records per second.
 const PAGE_DELAY: Duration = Duration::from_millis(100);
 
 /// A resumable scan over the metadata of all ledgers.
-pub(crate) struct LedgerScan {
+pub struct LedgerScan {
     store: SharedMetadata,
     clock: SharedClock,
     /// The first digit of the ledger directories that are being scanned. Scanning by digit skips the other
@@ -24,26 +23,28 @@ pub(crate) struct LedgerScan {
     after: Option<String>,
     pages: u64,
     pause: Duration,
+    undecodable: Vec<LedgerId>,
 }
 
 impl LedgerScan {
-    pub(crate) fn new(store: SharedMetadata, clock: SharedClock) -> Self {
-        Self { store, clock, digit: 0, after: None, pages: 0, pause: PAGE_DELAY }
+    /// Creates a scan that starts at the first ledger.
+    pub fn new(store: SharedMetadata, clock: SharedClock) -> Self {
+        Self { store, clock, digit: 0, after: None, pages: 0, pause: PAGE_DELAY, undecodable: Vec::new() }
     }
 
-    /// Throttles the scan to this bookie's share of the cluster-wide rate. Use this for scans that every
-    /// bookie runs.
-    pub(super) fn within(self, share: WorkShare) -> Self {
-        Self { pause: PAGE_DELAY.max(share.time_for(PAGE_SIZE)), ..self }
+    /// Slows the scan down, so that it waits at least `pause` between two pages.
+    pub fn with_pause(self, pause: Duration) -> Self {
+        Self { pause: PAGE_DELAY.max(pause), ..self }
     }
 
-    /// Returns the next non-empty page of ledgers, or `None` at the end. A ledger whose metadata cannot be
-    /// decoded is logged, skipped and counted in `unreadable`. After an error, calling this again retries the
-    /// same page. Cancel-safe.
-    pub(crate) async fn next(
-        &mut self,
-        unreadable: &mut u64,
-    ) -> Result<Option<Vec<(LedgerId, LedgerMetadata)>>, MetadataError> {
+    /// Returns the ledgers that were skipped so far, because their metadata cannot be decoded.
+    pub fn undecodable(&self) -> &[LedgerId] {
+        &self.undecodable
+    }
+
+    /// Returns the next non-empty page of ledgers, or `None` at the end. After an error, calling this again
+    /// retries the same page. Cancel-safe.
+    pub async fn next(&mut self) -> Result<Option<Vec<(LedgerId, LedgerMetadata)>>, MetadataError> {
         while self.digit < 10 {
             if self.pages > 0 && self.after.is_some() {
                 self.clock.sleep(self.pause).await;
@@ -61,7 +62,7 @@ impl LedgerScan {
                 match LedgerMetadata::decode(&value.bytes) {
                     Ok(record) => ledgers.push((ledger, record)),
                     Err(error) => {
-                        *unreadable += 1;
+                        self.undecodable.push(ledger);
                         tracing::warn!(%ledger, %error, "could not decode a ledger's metadata; skipping the ledger, which may be \
                              under-replicated");
                     }
@@ -78,9 +79,9 @@ impl LedgerScan {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::SystemClock;
+    use crate::metadata::{Expect, MemoryStore};
     use bytes::Bytes;
-    use magnetar_common::clock::SystemClock;
-    use magnetar_common::metadata::{Expect, MemoryStore};
     use magnetar_proto_base::ids::EntryId;
     use magnetar_proto_bookkeeper::BookieId;
     use magnetar_proto_bookkeeper::entry::DigestType;
@@ -115,11 +116,12 @@ mod tests {
             put(key, Bytes::new()).await;
         }
         let mut walk = LedgerScan::new(store.clone(), Arc::new(SystemClock::default()));
-        let (mut met, mut unreadable) = (Vec::new(), 0);
-        while let Some(page) = walk.next(&mut unreadable).await.expect("a page") {
+        let mut met = Vec::new();
+        while let Some(page) = walk.next().await.expect("a page") {
             met.extend(page.into_iter().map(|(ledger, _)| ledger.0));
         }
         met.sort_unstable();
-        assert_eq!((met, unreadable), (ids, 1));
+        assert_eq!(met, ids);
+        assert_eq!(walk.undecodable(), [LedgerId(77_777)]);
     }
 }

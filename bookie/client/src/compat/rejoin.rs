@@ -1,4 +1,5 @@
-//! Makes it safe for an empty bookie to serve under an id that existing ledgers use.
+//! Makes it safe for an empty bookie to serve under an id that existing ledgers use. A bookie that is
+//! started as repairable protects its ledgers itself, and does not need this module.
 //!
 //! Such a bookie would report entries that it once acknowledged as absent, and recovery treats those
 //! responses as proof of absence. Before the bookie registers, every open ledger that uses it is therefore
@@ -8,13 +9,13 @@
 //! reach an ack quorum with this bookie and one that the recovery missed. The other bookies are therefore
 //! fenced again.
 
-use super::queue::Queue;
-use super::walk::LedgerScan;
 use crate::client::Client;
 use crate::error::LedgerError;
 use crate::last_segment::LastSegment;
+use crate::replication::queue::Queue;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
+use magnetar_common::ledger_scan::LedgerScan;
 use magnetar_common::metadata::MetadataError;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
@@ -60,8 +61,8 @@ pub async fn before_serving(client: &Client, bookie: &BookieId) -> Result<u64, R
     let (store, clock) = (client.metadata_store(), &client.env().clock);
     let queue = Queue::new(store.clone());
     let mut walk = LedgerScan::new(store.clone(), clock.clone());
-    let (mut unreadable, mut named) = (0, 0);
-    while let Some(page) = walk.next(&mut unreadable).await? {
+    let mut named = 0;
+    while let Some(page) = walk.next().await? {
         let mut settling = FuturesUnordered::new();
         for (ledger, record) in page {
             if !record.segments.values().any(|ensemble| ensemble.contains(bookie)) {
@@ -79,7 +80,7 @@ pub async fn before_serving(client: &Client, bookie: &BookieId) -> Result<u64, R
             settled?;
         }
     }
-    match unreadable {
+    match walk.undecodable().len() as u64 {
         0 => Ok(named),
         unreadable => Err(RejoinError::Unknown(unreadable, bookie.clone())),
     }
