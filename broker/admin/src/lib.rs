@@ -54,6 +54,7 @@ mod protocols;
 mod publishing;
 mod redirect;
 mod replay;
+mod replicas;
 mod request_body;
 mod resource_groups;
 mod resource_quotas;
@@ -151,6 +152,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(history::routes())
         .merge(dynamic_configuration::routes())
         .merge(bookies::routes())
+        .merge(replicas::routes())
         .merge(resource_groups::routes())
         .merge(resource_quotas::routes())
         .merge(health::routes())

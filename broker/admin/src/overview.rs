@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::OriginalUri;
 use axum::http::{Method, StatusCode};
 use axum::{Extension, Json};
-use futures::future::join;
+use futures::future::{join, join4};
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::balance::BrokerRecord;
 use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
@@ -67,8 +67,9 @@ async fn overview(
         last.0.clone()
     };
     let summary = cluster_summary(service.clone(), uri, params);
-    let (summary, (storage, old)) = join(summary, join(storage, super::transactions::alerts(&service))).await;
-    Ok(Json(Overview::new(summary?.0, storage, old)))
+    let (summary, storage, replicas, old) =
+        join4(summary, storage, service.recent_replicas(), super::transactions::alerts(&service)).await;
+    Ok(Json(Overview::new(summary?.0, storage, &replicas, old)))
 }
 
 async fn cluster_summary(service: Service, uri: OriginalUri, params: Params) -> AdminResult<Json<Summary>> {

@@ -15,6 +15,7 @@ pub mod config;
 pub mod controller;
 pub mod coordinator;
 pub mod deletion;
+pub mod losses;
 pub mod namespace;
 pub mod protocol;
 pub mod replication;

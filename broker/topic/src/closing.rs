@@ -5,17 +5,23 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join, join4};
 use futures::{StreamExt, stream};
+use magnetar_broker_log::cursor::StoredCursor;
 use magnetar_broker_log::cursor::{CursorError, CursorStore};
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger};
 use magnetar_common::clock::SharedClock;
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::metadata::Op;
+use magnetar_common::topic_name::TopicName;
 
 use super::actor::Topic;
+use super::compaction;
 use super::compaction::Compaction;
 use super::departed::Departed;
 use super::error::TopicError;
 use super::log::Log;
 use super::mailbox::Reply;
+use super::opening::TopicEnv;
 use super::request::CloseReason;
 
 /// Timeout for in-flight appends to become durable before the producers are disconnected. A healthy ledger
@@ -250,17 +256,53 @@ impl Topic {
             durability.delete().await?;
         }
         let Topic { base, subscriptions, compaction, .. } = self;
-        let (env, config) = (&base.env.managed_ledgers, &base.env.config);
         if let Some(mut compaction) = compaction {
-            compaction.delete(&env.ledgers, &of).await?;
+            compaction.delete(&base.env.managed_ledgers.ledgers, &of).await?;
         }
         subscriptions.delete_all().await?;
         let Log::Stored(ml) = base.log else { return Ok(()) };
-        // Also delete cursors whose creation got no response and that this topic therefore does not track. A
+        // The list also has the cursors whose creation got no response and that this topic therefore does not track. A
         // new topic with the same name would otherwise inherit them.
-        for left in cursors {
-            CursorStore::remove(env, config, ml.name(), left).await.map_err(failed)?;
-        }
-        ml.delete().await.map_err(|error| TopicError::Persistence(error.to_string()))
+        delete_log(&base.env, *ml, cursors).await
     }
+}
+
+/// Deletes a stored topic without loading it, and writes `mark` first. No bookie is needed, so this works for a topic
+/// that has lost its ledgers. Fails with [`TopicError::NotFound`] if a condition does not hold.
+#[magnetar_common::boxed]
+pub async fn delete_unloaded(
+    env: TopicEnv,
+    name: TopicName,
+    conditions: Conditions,
+    mark: Option<Op>,
+) -> Result<(), TopicError> {
+    let failed = |error: &dyn Display| TopicError::NotReady(format!("could not delete the topic: {error}"));
+    let ml_name = name.managed_ledger_name();
+    let taken = ManagedLedger::open_for_deletion(
+        env.managed_ledgers.clone(),
+        &ml_name,
+        env.config.clone(),
+        &conditions,
+    );
+    let mut ml = taken.await.map_err(|error| failed(&error))?.ok_or(TopicError::NotFound)?;
+    if let Some(mark) = mark {
+        ml.write_as_owner(mark).await.map_err(|error| failed(&error))?;
+    }
+    let mut cursors =
+        CursorStore::list(&env.managed_ledgers, &ml_name).await.map_err(|error| failed(&error))?;
+    ml.check_owner().await.map_err(|error| failed(&error))?;
+    if let Some(at) = cursors.iter().position(|cursor| cursor.name == compaction::CURSOR) {
+        compaction::delete_unloaded(&env, &name, ml.ledgers(), cursors.remove(at)).await?;
+    }
+    delete_log(&env, ml, cursors).await
+}
+
+/// Deletes the listed cursors, and then the managed ledger.
+async fn delete_log(env: &TopicEnv, ml: ManagedLedger, cursors: Vec<StoredCursor>) -> Result<(), TopicError> {
+    for cursor in cursors {
+        let removed = CursorStore::remove(&env.managed_ledgers, &env.config, ml.name(), cursor).await;
+        removed.map_err(|error| TopicError::Persistence(error.to_string()))?;
+    }
+    crash_points::reached(CrashPoint::CursorsDeleted).await;
+    ml.delete().await.map_err(|error| TopicError::Persistence(error.to_string()))
 }

@@ -61,6 +61,7 @@ pub use admin::is_reserved_property;
 pub use client::{
     AckError, Addressee, Attached, Client, ConnectionId, Delivery, Encoded, Receipt, TakesRuns,
 };
+pub use closing::delete_unloaded;
 pub use compaction::{
     CURSOR as COMPACTION_CURSOR, CompactionState, CompactionStatus, Summary as CompactionSummary,
 };

@@ -7,6 +7,7 @@ use futures::future::{join, join3};
 use magnetar_broker_log::cursor::{CursorStore, TakenOver};
 use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger, MlConfig, MlEnv};
 use magnetar_common::Environment;
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::runtime::chained;
 use magnetar_common::topic_name::{Domain, TopicName};
@@ -125,12 +126,19 @@ pub async fn open_if(
         let cursors = cursors.map_err(|error| not_ready("list the cursors", &error))?;
         let unopened = |error| not_ready("open the managed ledger", &error);
         let found = found.map_err(unopened)?;
+        if !cursors.is_empty() {
+            let holds = conditions.hold(&env.managed_ledgers.metadata).await;
+            if !holds.map_err(|error| not_ready("check that this broker may load the topic", &error))? {
+                return Err(TopicError::NotFound);
+            }
+        }
+        crash_points::reached(CrashPoint::TopicRead).await;
         // Cursor ledgers use the same bookie isolation groups as the topic's ledgers.
         env.config.isolation = policies.isolation.clone();
         let quorums = env.config.quorums;
         let mut config = env.config.clone();
         config.quorums = policies.quorums.unwrap_or(quorums);
-        let taking = take_over_cursors(&env.managed_ledgers, &config, &ml_name, cursors);
+        let taking = take_over_cursors(&env.managed_ledgers, &config, &ml_name, cursors, &conditions);
         let opening =
             ManagedLedger::open_if(env.managed_ledgers.clone(), &ml_name, config.clone(), found, &conditions);
         let (ml, cursors) = join(opening, taking).await;

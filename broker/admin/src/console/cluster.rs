@@ -1,6 +1,7 @@
 //! Renders the console's cluster-wide pages: the overview, brokers and bookies, and tenants.
 
 use axum::http::StatusCode;
+use magnetar_broker_core::losses::Census;
 use magnetar_common::text::{count, size};
 use maud::{Markup, html};
 use serde_json::{Map, Value};
@@ -12,7 +13,6 @@ use super::visit::PageRequest;
 use crate::survey::{Bookie, BookieState, Overview, Row};
 
 const TENANTS_MAX: usize = 100;
-const LEDGERS_SHOWN: usize = 50;
 
 pub(super) async fn overview(visit: PageRequest) -> Content {
     let Overview { health, alerts, summary, .. } =
@@ -50,7 +50,7 @@ pub(super) async fn overview(visit: PageRequest) -> Content {
 
 pub(super) async fn members(visit: PageRequest) -> Content {
     let Overview { summary, storage, .. } = visit.get("/admin/v2/broker-stats/overview?limit=0").await?;
-    let ledgers = &storage.under_replicated_ledgers;
+    let census = visit.get::<Census>("/admin/v2/bookies/replicas?cached=true").await;
     let brokers = html! {
         @for broker in &summary.brokers {
             tr {
@@ -70,15 +70,32 @@ pub(super) async fn members(visit: PageRequest) -> Content {
                 p.alert { "The metadata store is unavailable: " (error) }
             } @else {
                 (bookies(&storage.bookies))
-                h2 { "Under-replicated ledgers" }
-                p.state.good[ledgers.is_empty()] {
-                    @if ledgers.is_empty() { "No ledger is marked as under-replicated." }
-                    @for ledger in ledgers.iter().take(LEDGERS_SHOWN) { (ledger) " " }
-                    @if ledgers.len() > LEDGERS_SHOWN { "and at least " (ledgers.len() - LEDGERS_SHOWN) " more" }
+                h2 { "Replicas" }
+                @match &census {
+                    Ok(census) => (replicas(census)),
+                    Err(error) => p.alert { (error.reason) },
                 }
             }
         }
     })
+}
+
+fn replicas(census: &Census) -> Markup {
+    let rows = html! {
+        @for ledger in &census.worst {
+            tr {
+                th scope="row" { (ledger.ledger) }
+                td { (ledger.owner) } td { (ledger.replicas) " of " (ledger.write_quorum) } td { (ledger.state()) }
+            }
+        }
+    };
+    html! {
+        p.state.good[census.under_replicated + census.misplaced + census.undecodable == 0] { (census.figures()) "." }
+        @if census.is_paused { p.alert { "Auto-recovery is paused." } }
+        @if !census.worst.is_empty() {
+            (table("Ledgers that need attention", &["Ledger", "Topic", "Good replicas", "State"], rows))
+        }
+    }
 }
 
 fn bookies(bookies: &[Bookie]) -> Markup {

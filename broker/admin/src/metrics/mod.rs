@@ -10,6 +10,7 @@ mod kafka;
 mod lines;
 mod object_stores;
 mod protocols;
+mod storage;
 mod transactions;
 
 use std::collections::HashSet;
@@ -67,7 +68,12 @@ async fn register_broker(registry: &mut Registry, service: &Arc<BrokerService>) 
     for monitoring in service.protocols.iter().filter_map(|protocol| protocol.monitoring()) {
         protocols::add(registry, monitoring.summary_metrics());
     }
-    let (probe, ()) = tokio::join!(health::probe(service), transactions::register(registry, service));
+    let (probe, storage, ()) = tokio::join!(
+        health::probe(service),
+        storage::metrics(service),
+        transactions::register(registry, service)
+    );
+    protocols::add(registry, storage);
     health::register(registry, service, probe);
     service.tier.iter().for_each(|tier| object_stores::register(registry, tier));
 }

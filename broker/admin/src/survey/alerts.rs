@@ -1,6 +1,7 @@
 //! Derives alerts for operators from the cluster summary, each with its cause and a suggested fix. This
 //! module does no I/O.
 
+use magnetar_broker_core::losses::Census;
 use magnetar_common::text::{age, count, size};
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,7 @@ fn alert(what: impl Into<String>, advice: impl Into<String>) -> Alert {
     Alert { what: what.into(), advice: advice.into(), topic: None }
 }
 
-pub(super) fn of(summary: &Summary, storage: &Storage) -> Vec<Alert> {
+pub(super) fn of(summary: &Summary, storage: &Storage, replicas: &Result<Census, String>) -> Vec<Alert> {
     let mut alerts = Vec::new();
     alerts.extend(
         storage
@@ -29,6 +30,7 @@ pub(super) fn of(summary: &Summary, storage: &Storage) -> Vec<Alert> {
             .as_ref()
             .map(|error| alert("The metadata store is unavailable", format!("{error}; check etcd"))),
     );
+    alerts.extend(replicas.iter().filter_map(loss_alert));
     alerts.extend(storage.lack.as_ref().map(|lack| alert("Too few bookies are writable", lack)));
     for broker in &summary.brokers {
         let advice = broker
@@ -38,16 +40,56 @@ pub(super) fn of(summary: &Summary, storage: &Storage) -> Vec<Alert> {
         alerts.extend(advice.map(|advice| alert(format!("Broker {} is not responding", broker.id), advice)));
     }
     alerts.extend(storage.bookies.iter().filter_map(bookie_alert));
-    if !storage.under_replicated_ledgers.is_empty() {
-        alerts.push(alert(
-            "Some ledgers are under-replicated",
-            "a bookie was lost; the other bookies re-replicate its ledgers if enough of them are running; \
-             see `magnetar bookie under-replicated`",
-        ));
+    match replicas {
+        Ok(census) => alerts.extend(replica_alerts(census)),
+        Err(reason) if storage.error.is_none() => alerts.push(alert(
+            "The state of the replicas is unknown",
+            format!("{reason}; run `magnetar admin bookies replicas`"),
+        )),
+        Err(_) => {}
     }
     alerts.extend(
         summary.troubled.iter().map(|row| Alert { topic: Some(row.name.clone()), ..topic_alert(row) }),
     );
+    alerts
+}
+
+fn loss_alert(census: &Census) -> Option<Alert> {
+    let advice = format!(
+        "{}; start the missing bookies. If their data is lost for good, run `magnetar admin bookies accept-loss`",
+        census.figures()
+    );
+    (census.without_replica() + census.unrecoverable > 0)
+        .then(|| alert("Some ledgers are unavailable", advice))
+}
+
+fn replica_alerts(census: &Census) -> Vec<Alert> {
+    let mut alerts = Vec::new();
+    if census.under_replicated > 0 {
+        let advice = format!("{}; see `magnetar admin bookies replicas`", census.figures());
+        alerts.push(alert("Some ledgers are under-replicated", advice));
+    }
+    if census.undecodable > 0 {
+        let advice = format!(
+            "the metadata of {} ledgers cannot be decoded; check the bookies' logs",
+            census.undecodable
+        );
+        alerts.push(alert("The replicas of some ledgers are unknown", advice));
+    }
+    if census.is_paused {
+        alerts.push(alert(
+            "Auto-recovery is paused",
+            "lost replicas are not restored; run `magnetar admin bookies resume-recovery`",
+        ));
+    }
+    if census.misplaced > 0 {
+        let advice = format!(
+            "{} ledgers would not survive the loss of a rack; they move in the background, or sooner with `magnetar bookie \
+             rebalance`",
+            census.misplaced
+        );
+        alerts.push(alert("Some ledgers are in too few racks", advice));
+    }
     alerts
 }
 

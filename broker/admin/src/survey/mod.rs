@@ -8,6 +8,7 @@ mod alerts;
 mod storage;
 mod summary;
 
+use magnetar_broker_core::losses::Census;
 use serde::{Deserialize, Serialize};
 
 pub use alerts::Alert;
@@ -28,8 +29,13 @@ pub struct Overview {
 }
 
 impl Overview {
-    pub(crate) fn new(summary: Summary, storage: Storage, transactions: Vec<Alert>) -> Overview {
-        let mut alerts = alerts::of(&summary, &storage);
+    pub(crate) fn new(
+        summary: Summary,
+        storage: Storage,
+        replicas: &Result<Census, String>,
+        transactions: Vec<Alert>,
+    ) -> Overview {
+        let mut alerts = alerts::of(&summary, &storage, replicas);
         alerts.extend(transactions);
         let health = match &alerts[..] {
             [] => "All is well: every broker and bookie is responding, and no topic is blocked or throttled."

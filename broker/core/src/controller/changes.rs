@@ -10,6 +10,7 @@
 //! Two segments therefore never accept the same key at the same time, and messages are delayed only during
 //! steps 4 and 5.
 
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::topic_name::TopicName;
 
 use super::control::Control;
@@ -68,6 +69,7 @@ impl Control<'_> {
 
     async fn finish(&mut self, change: Change) -> Result<(), ChangeError> {
         let found: Vec<Subscriptions> = order_all(self.service, self.parents(&change), &Order::Seal).await?;
+        crash_points::reached(CrashPoint::SegmentSealed).await;
         let layout = &self.record.layout;
         // Until it is sealed, a regular topic accepts new subscriptions without the controller, so the
         // children may be missing some.

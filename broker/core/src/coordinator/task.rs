@@ -106,11 +106,15 @@ async fn replay(machine: &mut impl StateMachine, topic: &Handle, clock: &SharedC
         match reader.read(next, keyed::ENTRY_BYTES, Isolation::Uncommitted).await? {
             Read::Entries(entries) => {
                 for entry in entries {
+                    next = entry.end_index();
+                    // A marker stands for records whose loss an operator has accepted.
+                    if entry.summary.marker_type.is_some_and(|kind| kind >= 0) {
+                        continue;
+                    }
                     let unknown = |UnknownRecord| Failure::UnknownRecord(entry.position);
                     for (key, value) in keyed::decode(&entry).ok_or(UnknownRecord).map_err(unknown)? {
                         machine.restore(key, value).map_err(unknown)?;
                     }
-                    next = entry.end_index();
                 }
             }
             Read::Gap(end) => next = end,

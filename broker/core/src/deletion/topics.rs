@@ -6,6 +6,7 @@ use axum::http::Method;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_topic::{CloseReason, TopicError};
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::topic_name::{Domain, TopicName};
 
 use crate::namespace::{LoadError, Mode, StoreError, Target};
@@ -43,6 +44,7 @@ impl BrokerService {
     /// Finishes the deletion of a topic whose log is already deleted. The caller blocks new loads of the
     /// topic.
     pub(super) async fn finish_topic(self: &Arc<Self>, target: &Target) -> Result<(), StoreError> {
+        crash_points::reached(CrashPoint::LogDeleted).await;
         match self.store.mark_of(target).await? {
             Some(mark) => self.finish(&mark).await,
             None => Ok(()),

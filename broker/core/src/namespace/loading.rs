@@ -5,6 +5,7 @@ use futures::future::BoxFuture;
 use magnetar_broker_log::managed_ledger::Conditions;
 pub use magnetar_broker_topic::Purpose;
 use magnetar_broker_topic::{Handle, TopicError};
+use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::TopicName;
 
 /// Loads a topic: recovers its managed ledger, reads its cursors and starts its task. Loading fences the
@@ -22,6 +23,16 @@ pub trait LoadTopic: Send + Sync + 'static {
         _conditions: Conditions,
     ) -> BoxFuture<'static, Result<Handle, TopicError>> {
         self.load(topic, purpose)
+    }
+
+    /// Deletes a topic that could not be loaded, and writes `mark` first. Returns `None` if this loader cannot do that.
+    fn delete_unloaded(
+        &self,
+        _topic: TopicName,
+        _conditions: Conditions,
+        _mark: Option<Op>,
+    ) -> Option<BoxFuture<'static, Result<(), TopicError>>> {
+        None
     }
 
     /// Runs after the topic has been added to the registry, from which point it receives policy changes.

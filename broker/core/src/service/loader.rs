@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::Conditions;
 use magnetar_broker_topic::{Handle, TopicEnv, TopicError};
+use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::TopicName;
 
 use crate::namespace::{LoadTopic, Purpose, refresh_policies};
@@ -39,6 +40,15 @@ impl LoadTopic for Loader {
             opened
         }
         .boxed()
+    }
+
+    fn delete_unloaded(
+        &self,
+        topic: TopicName,
+        conditions: Conditions,
+        mark: Option<Op>,
+    ) -> Option<BoxFuture<'static, Result<(), TopicError>>> {
+        Some(magnetar_broker_topic::delete_unloaded(self.0.clone(), topic, conditions, mark).boxed())
     }
 
     /// Rereads the topic's policies, because it missed any change that happened before it was added to the

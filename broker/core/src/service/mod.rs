@@ -91,6 +91,7 @@ pub struct BrokerService {
     /// The connections to the topics of other brokers.
     pub(crate) relay: Relay,
     census: census::CensusCache,
+    pub(crate) replicas: crate::losses::RecentCount,
     /// The links to other clusters.
     #[doc(hidden)]
     pub replication: crate::replication::Links,
@@ -156,6 +157,7 @@ impl BrokerService {
             searches: Default::default(),
             relay: Relay::default(),
             census: Default::default(),
+            replicas: Default::default(),
             replication: Default::default(),
             meters: Arc::default(),
             history: Default::default(),

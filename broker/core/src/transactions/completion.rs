@@ -8,6 +8,7 @@ use futures::stream::FuturesUnordered;
 use futures::{StreamExt, stream};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_topic::transactions::{Decision, Participant};
+use magnetar_common::crash_points::{self, CrashPoint};
 
 use super::routing;
 use super::table::Table;
@@ -62,6 +63,7 @@ async fn complete(service: &Arc<BrokerService>, coordinator: &Coordinator<Table>
     let Completion { decision, recipients } = completion;
     let mut left = Vec::from_iter(recipients);
     let mut delay = RETRY_DELAY_MIN;
+    crash_points::reached(CrashPoint::TransactionDecided).await;
     loop {
         // Each round calls every recipient once, so that unavailable ones cannot hold up the others for long.
         let calls = stream::iter(left).map(|recipient| Box::pin(failed(service, decision, recipient)));
@@ -82,6 +84,7 @@ async fn failed(
 ) -> Option<Participant> {
     let Err(error) = routing::end_at(service, &recipient, decision).await else {
         FAILURES.succeeded();
+        crash_points::reached(CrashPoint::TransactionEndedInTopic).await;
         return None;
     };
     FAILURES.failed(service.clock.now(), &format!("transaction {}", decision.id), &error);

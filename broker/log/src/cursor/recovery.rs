@@ -6,7 +6,7 @@ use super::error::CursorError;
 use super::snapshot::Snapshot;
 use super::state::Cursor;
 use super::store::{CursorStore, StoredCursor};
-use crate::managed_ledger::{LedgerList, MlConfig, MlEnv};
+use crate::managed_ledger::{Conditions, LedgerList, MlConfig, MlEnv};
 
 /// Maximum number of attempts to take a cursor over. An attempt fails if the previous owner has just started
 /// a new cursor ledger. That happens once at most, unless two brokers are competing for the topic.
@@ -54,14 +54,33 @@ impl CursorStore {
         config: &MlConfig,
         managed_ledger: &str,
         name: &str,
+        found: Option<StoredCursor>,
+    ) -> Result<TakenOver, CursorError> {
+        Self::take_over_if(env, config, managed_ledger, name, found, &Conditions::NONE).await
+    }
+
+    /// Does the same as [`take_over`](Self::take_over), but fails with `Fenced` instead of touching a cursor that was
+    /// written after the conditions ceased to hold. The caller must have checked them after it listed `found`.
+    pub async fn take_over_if(
+        env: &MlEnv,
+        config: &MlConfig,
+        managed_ledger: &str,
+        name: &str,
         mut found: Option<StoredCursor>,
+        conditions: &Conditions,
     ) -> Result<TakenOver, CursorError> {
         let mut attempt = 1;
         loop {
             let mut store = Self::at(env, config, managed_ledger, name);
             let head = match found.take() {
                 Some(found) => store.decode_head(found.head)?,
-                None => store.load_head().await?,
+                None => {
+                    let head = store.load_head().await?;
+                    if !conditions.hold(&env.metadata).await? {
+                        return Err(CursorError::Fenced(name.to_owned()));
+                    }
+                    head
+                }
             };
             let snapshot = store.recover_snapshot(head).await?;
             match store.write_final_head(snapshot.clone()).await {

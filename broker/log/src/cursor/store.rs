@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version};
 use magnetar_common::{layout, topic_name};
 use magnetar_ledger::{Draft, Event, LedgerError, Reader, Writer};
@@ -83,6 +84,12 @@ impl StoredCursor {
         let head = Head::decode(&self.head.bytes).map_err(|error| error.for_cursor(&self.name))?;
         let inline = head.snapshot.filter(|_| head.ledger.is_none());
         Ok(inline.map(|snapshot| Cursor::restore(&snapshot, ledgers)))
+    }
+
+    /// Returns the state that the cursor had when its record was last written. A cursor ledger may have a newer one.
+    pub fn recorded_state(&self, ledgers: &LedgerList) -> Option<Cursor> {
+        let snapshot = Head::decode(&self.head.bytes).ok()?.snapshot?;
+        Some(Cursor::restore(&snapshot, ledgers))
     }
 }
 
@@ -386,11 +393,12 @@ impl CursorStore {
     }
 
     /// Returns the newest complete record of a cursor ledger. A record that a crash cut short is skipped,
-    /// because it was never confirmed.
+    /// because it was never confirmed. Returns `None` if an operator has accepted the loss of that record.
     async fn newest_record(&self, reader: &Reader) -> Result<Option<Bytes>, CursorError> {
         let mut end = reader.last_entry();
         while let Some(last) = end {
-            let (index, complete) = match self.pieces(reader, last, last).await?.pop() {
+            let Some(mut pieces) = self.pieces(reader, last, last).await? else { return Ok(None) };
+            let (index, complete) = match pieces.pop() {
                 Some(Piece::Whole(record)) => return Ok(Some(record)),
                 Some(Piece::Part { index, count, .. }) => (u64::from(index), index + 1 == count),
                 None => return Err(self.corrupt(DecodeError::MissingLastEntry)),
@@ -398,23 +406,27 @@ impl CursorStore {
             let first = last.0.checked_sub(index).map(EntryId);
             let first = first.ok_or_else(|| self.corrupt(DecodeError::MissingPart { index: 0 }))?;
             if complete {
-                let record = parts::join(self.pieces(reader, first, last).await?);
-                return record.map(Some).map_err(|error| self.corrupt(error));
+                let Some(pieces) = self.pieces(reader, first, last).await? else { return Ok(None) };
+                return parts::join(pieces).map(Some).map_err(|error| self.corrupt(error));
             }
             end = first.prev();
         }
         Ok(None)
     }
 
+    /// Returns `None` if one of the entries is empty, which means that it stands for a lost one.
     async fn pieces(
         &self,
         reader: &Reader,
         first: EntryId,
         last: EntryId,
-    ) -> Result<Vec<Piece>, CursorError> {
+    ) -> Result<Option<Vec<Piece>>, CursorError> {
         let entries = reader.read(first, last, usize::MAX).await?;
+        if entries.iter().any(|(_, entry)| entry.is_empty()) {
+            return Ok(None);
+        }
         let pieces = entries.into_iter().map(|(_, entry)| parts::parse(entry));
-        pieces.collect::<Result<_, _>>().map_err(|error| self.corrupt(error))
+        pieces.collect::<Result<_, _>>().map(Some).map_err(|error| self.corrupt(error))
     }
 
     /// Writes the head. If the state fits, it is stored in the head and the cursor ledger is deleted. The
@@ -440,6 +452,7 @@ impl CursorStore {
         let draft = self.draft_ledger(wait_for_bookies).await?;
         let mut writer = self.create_next_ledger(draft, &snapshot).await?;
         append(&mut writer, record).await?;
+        crash_points::reached(CrashPoint::CursorLedgerWritten).await;
         self.put_head(Some(writer.id()), snapshot).await?;
         *self.writer.get_mut() = Some(Box::new(writer));
         Ok(())

@@ -125,7 +125,12 @@ impl ManagedLedger {
     /// Removes a closed ledger that no bookie stores from the list, so that subscriptions do not wait forever
     /// for its entries. This happens when the metadata store is restored from a backup that was taken before
     /// the ledger was trimmed. A ledger that was offloaded instead is read from its objects.
+    ///
+    /// An open ledger is reported only if an operator has closed it. The topic must then be loaded again to learn its end.
     pub(super) fn on_ledger_missing(&mut self, ledger: LedgerId) {
+        if self.ledgers().get(ledger).is_some_and(|info| info.state == LedgerState::Open) {
+            return self.fail(MlError::Fenced(self.name.clone()));
+        }
         let is_closed =
             |info: &LedgerInfo| matches!(info.state, LedgerState::Closed { .. }) && !info.is_released();
         if self.ledgers().get(ledger).is_some_and(is_closed) && !self.search_objects(ledger) {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_proto::ids::LedgerId;
 use magnetar_proto::pulsar::managed_ledger::OffloadContext;
 
@@ -236,6 +237,7 @@ impl ManagedLedger {
                 let (name, source) = (self.name.clone(), Source::Log(self.reader()));
                 let upload = async move {
                     tier.upload(&name, &source, &object, shape, created_ms.await?).await?;
+                    crash_points::reached(CrashPoint::LedgerUploaded).await;
                     Ok(Some(object))
                 };
                 upload.boxed()

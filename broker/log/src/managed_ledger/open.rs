@@ -23,7 +23,7 @@ pub async fn exists(metadata: &SharedMetadata, name: &str) -> Result<bool, MlErr
 }
 
 /// Metadata checks that are part of the transaction that takes a managed ledger over. They keep a topic from being opened
-/// or created once its deletion has begun, however long ago the caller decided to open it.
+/// or created once its deletion has begun or another broker owns it, however long ago the caller decided to open it.
 #[derive(Clone, Debug)]
 pub struct Conditions {
     pub to_open: Vec<Op>,
@@ -38,6 +38,29 @@ impl Conditions {
 
     /// Conditions that open the managed ledger only if it already exists.
     pub const EXISTING: Conditions = Conditions { to_open: Vec::new(), to_create: None };
+
+    /// Returns whether the checks of `to_open` hold now.
+    ///
+    /// Fencing a ledger cannot be part of a transaction. A caller therefore reads a record, then calls this method, and
+    /// then fences only the ledgers in that record. Those cannot belong to a later owner.
+    pub async fn hold(&self, metadata: &SharedMetadata) -> Result<bool, MetadataError> {
+        if self.to_open.is_empty() {
+            return Ok(true);
+        }
+        match metadata.transact(self.to_open.clone()).await {
+            Ok(_) => Ok(true),
+            Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The use for which a managed ledger is taken over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    Serving,
+    /// Open ledgers are not recovered, and a corrupt record counts as empty.
+    Deletion,
 }
 
 /// The result of [`ManagedLedger::look`]: the stored record, if there is one, and an id reserved for the next
@@ -94,7 +117,8 @@ impl ManagedLedger {
         found: Found,
         conditions: &Conditions,
     ) -> Result<Option<Self>, MlError> {
-        let Some((info, draft)) = take_over(&env, name, &config, found, conditions).await? else {
+        let Some((info, draft)) = take_over(&env, name, &config, found, conditions, Use::Serving).await?
+        else {
             return Ok(None);
         };
         let mut opened = Self::from_parts(env, name, config, info);
@@ -103,6 +127,19 @@ impl ManagedLedger {
             opened.start_using(writer);
         }
         Ok(Some(opened))
+    }
+
+    /// Takes the managed ledger over without a request to a bookie, so that it can be [deleted](Self::delete) even if
+    /// it cannot be opened. The result must not be read or appended to. Returns `None` if a condition does not hold.
+    pub async fn open_for_deletion(
+        env: MlEnv,
+        name: &str,
+        config: MlConfig,
+        conditions: &Conditions,
+    ) -> Result<Option<Self>, MlError> {
+        let found = Self::look(&env, name, false).await?;
+        let taken = take_over(&env, name, &config, found, conditions, Use::Deletion).await?;
+        Ok(taken.map(|(info, _)| Self::from_parts(env, name, config, info)))
     }
 }
 
@@ -117,6 +154,7 @@ async fn take_over(
     config: &MlConfig,
     mut found: Found,
     conditions: &Conditions,
+    intended: Use,
 ) -> Result<Option<(InfoStore, Option<(Draft, Version)>)>, MlError> {
     let key = layout::managed_ledger(name);
     for _ in 0..TAKE_OVER_ATTEMPTS {
@@ -127,8 +165,9 @@ async fn take_over(
             checks.extend_from_slice(to_create);
         }
         let Recovered { mut record, pages, unused_pages, empty } =
-            match recover(env, name, config, &found).await {
-                Ok(recovered) => recovered,
+            match recover(env, name, config, &found, conditions, intended).await {
+                Ok(Some(recovered)) => recovered,
+                Ok(None) => return Ok(None),
                 // The previous owner deletes an empty ledger or a page when it removes it from the record. If the record has
                 // changed since it was read, that explains why one is missing, so the takeover is retried with the new record.
                 Err(error @ (MlError::Ledger(LedgerError::NoSuchLedger(_)) | MlError::Corrupt { .. })) => {
@@ -183,7 +222,9 @@ async fn take_over(
                 };
                 return Ok(Some((info, draft)));
             }
-            Err(MetadataError::Conflict { key }) if checks.iter().any(|check| check.key() == key) => {
+            Err(MetadataError::Conflict { key } | MetadataError::NotFound { key })
+                if checks.iter().any(|check| check.key() == key) =>
+            {
                 return Ok(None);
             }
             Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => {
@@ -195,7 +236,7 @@ async fn take_over(
     Err(MlError::Fenced(name.to_owned()))
 }
 
-/// A record whose ledgers are all closed.
+/// A record whose ledgers are all closed, unless it is about to be deleted.
 struct Recovered {
     record: Record,
     pages: Pages,
@@ -204,17 +245,37 @@ struct Recovered {
     empty: Vec<LedgerId>,
 }
 
-async fn recover(env: &MlEnv, name: &str, config: &MlConfig, found: &Found) -> Result<Recovered, MlError> {
+/// Returns `None` if a condition does not hold. No ledger is fenced in that case.
+async fn recover(
+    env: &MlEnv,
+    name: &str,
+    config: &MlConfig,
+    found: &Found,
+    conditions: &Conditions,
+    intended: Use,
+) -> Result<Option<Recovered>, MlError> {
     let (mut record, pages) = match &found.record {
-        Some(value) => Pages::read(&env.metadata, name, &value.bytes).await?,
+        Some(value) => match Pages::read(&env.metadata, name, &value.bytes).await {
+            Err(error @ MlError::Corrupt { .. }) if intended == Use::Deletion => {
+                tracing::warn!(%error, "deleting a topic whose record is corrupt; its ledgers stay on the bookies");
+                (Record::default(), Pages::default())
+            }
+            read => read?,
+        },
         None => (Record { incarnation: Some(env.random.next_u64()), ..Record::default() }, Pages::default()),
     };
     let mut unused_pages = PageChanges::default();
     if pages.may_have_unused(found.record.as_ref().map_or(0, |value| value.bytes.len())) {
         unused_pages = pages.unused(&env.metadata, name).await?;
     }
-    let empty = recover_open_ledgers(env, config, &mut record).await?;
-    Ok(Recovered { record, pages, unused_pages, empty })
+    let mut empty = Vec::new();
+    if intended == Use::Serving && record.list.iter().any(|(_, info)| info.state == LedgerState::Open) {
+        if !conditions.hold(&env.metadata).await? {
+            return Ok(None);
+        }
+        empty = recover_open_ledgers(env, config, &mut record).await?;
+    }
+    Ok(Some(Recovered { record, pages, unused_pages, empty }))
 }
 
 /// Prepares the metadata of a new ledger for appends. Returns `None` if no ledger can be created now.

@@ -4,6 +4,7 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use magnetar_ledger::replication::loss::LOST_ENTRIES;
 use magnetar_ledger::{Client, LedgerError, Reader};
 use magnetar_proto::ids::{EntryId, LedgerId, Position};
 use parking_lot::{Mutex, MutexGuard};
@@ -145,12 +146,18 @@ impl Shared {
         Ok(read.map_err(|error| unreadable(error.to_string()))?)
     }
 
-    /// Handles a failed read: evicts the cached reader, and reports the ledger if no bookie stores it.
+    /// Handles a failed read: evicts the cached reader. Reports a closed ledger if no bookie stores it, and an open one
+    /// if an operator has closed it by accepting a loss.
     async fn on_failed(&self, id: LedgerId, error: &LedgerError) {
         // The reader's metadata may be stale, because re-replication moves entries to other bookies.
         self.cache().retain(|reader| reader.id() != id);
-        if matches!(error, LedgerError::NoSuchEntry(..)) && matches!(self.client.is_gone(id).await, Ok(true))
-        {
+        let is_open = self.view().open.iter().any(|reader| reader.id() == id);
+        let is_missing = if is_open {
+            self.client.metadata(id).await.is_ok_and(|record| record.custom.contains_key(LOST_ENTRIES))
+        } else {
+            matches!(error, LedgerError::NoSuchEntry(..)) && matches!(self.client.is_gone(id).await, Ok(true))
+        };
+        if is_missing {
             // If the channel is full, the next failed read reports the ledger again.
             _ = self.missing_ledgers.try_send(id);
         }

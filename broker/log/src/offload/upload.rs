@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_common::budget::Ticket;
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_ledger::Reader;
 use magnetar_proto::bookkeeper::metadata_format::LedgerMetadataFormat;
 use magnetar_proto::bookkeeper::metadata_format::ledger_metadata_format::{DigestType, Segment, State};
@@ -136,6 +137,7 @@ impl Tier {
             metadata: metadata(shape, created_ms),
             has_checksums: true,
         };
+        crash_points::reached(CrashPoint::DataObjectUploaded).await;
         store.put(&object.index(), vec![index.encode(ledger)], attributes("index")).await
     }
 

@@ -10,6 +10,7 @@ use magnetar_broker_core::client::{Consumer, ConsumerOptions};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::{InitialPosition, SubscriptionType, Timer};
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_proto::ids::Position;
 use magnetar_proto::pulsar::api::KeyValue;
 use magnetar_proto_rocketmq::message::Place;
@@ -130,7 +131,10 @@ async fn handle(
         None => {
             tracing::warn!(topic = %partition.name, %position, "skipping an entry that no broker has written; only brokers may write to this topic")
         }
-        Some(found) if log == Log::Delayed => found.release(rocket).await?,
+        Some(found) if log == Log::Delayed => {
+            found.release(rocket).await?;
+            crash_points::reached(CrashPoint::HeldMessageReleased).await;
+        }
         Some(found)
             if checks >= CHECKS_MAX
                 || now_ms > found.metadata.publish_time.saturating_add(HALF_AGE_MS_MAX) =>

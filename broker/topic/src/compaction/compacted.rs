@@ -20,6 +20,10 @@ use crate::error::TopicError;
 /// one needs no binary search.
 const ENDS_MAX: usize = 64;
 
+/// Limits of one read that passes lost entries.
+const GAP_READ_ENTRIES: u64 = 1_000;
+const GAP_READ_BYTES: usize = 64 << 10;
+
 /// Maximum batch size for which a bit set of the remaining messages is built. A larger batch can only have
 /// got its `compacted_batch_indexes` from its producer, and the bit set could take 256 MiB.
 const BIT_SET_MESSAGES_MAX: usize = 1 << 24;
@@ -136,10 +140,7 @@ impl Compacted {
                     }
                 }
             }
-            let last = match count.checked_sub(1) {
-                Some(last) => self.read_entries(last, 1, 1).await?.pop(),
-                None => None,
-            };
+            let last = self.last_before(count).await?;
             let end_index = |bytes: &Bytes| Some(Stamp::of(bytes)?.index? + 1);
             let next = self.read_entries(count, 1, 1).await?.pop();
             Ok::<_, LedgerError>(CompactedExpiry {
@@ -189,28 +190,52 @@ impl Compacted {
         max_entries: usize,
         max_bytes: usize,
     ) -> Result<Vec<(Position, Bytes)>, LedgerError> {
-        let read = self.read_stored(first, max_entries, max_bytes).await?;
+        let (read, end) = self.read_stored(first, max_entries, max_bytes).await?;
+        if let Some(last) = read.last() {
+            self.remember(after(last.position), end);
+        }
         Ok(read.into_iter().map(|stored| (stored.position, stored.bytes)).collect())
     }
 
-    /// Reads and decodes entries with all their stored fields, including expired entries.
+    /// Reads and decodes entries with all their stored fields, including expired entries. Also returns the id after the
+    /// last entry that was read. Empty entries stand for lost ones, and are skipped.
     pub(super) async fn read_stored(
         &self,
         first: u64,
         max_entries: usize,
         max_bytes: usize,
-    ) -> Result<Vec<CompactedEntry>, LedgerError> {
+    ) -> Result<(Vec<CompactedEntry>, u64), LedgerError> {
         let reader = self.reader().await?;
-        let Some(last) = reader.last_entry().filter(|last| first <= last.0) else { return Ok(Vec::new()) };
-        let last = last.0.min(first.saturating_add(max_entries as u64 - 1));
-        let read = reader.read(EntryId(first), EntryId(last), max_bytes).await;
-        let read = read.inspect_err(|_| self.forget())?;
-        let messages: Vec<_> =
-            read.into_iter().map(|(id, stored)| self.decode(id, stored)).collect::<Result<_, _>>()?;
-        if let Some(end) = messages.last() {
-            self.remember(after(end.position), first + messages.len() as u64);
+        let end = reader.last_entry().map_or(0, |last| last.0 + 1);
+        let mut entries = Vec::new();
+        let mut next = first;
+        let mut wanted = max_entries as u64;
+        let mut bytes_wanted = max_bytes;
+        while entries.is_empty() && next < end {
+            let last = end.min(next.saturating_add(wanted)) - 1;
+            let read = reader.read(EntryId(next), EntryId(last), bytes_wanted).await;
+            for (id, stored) in read.inspect_err(|_| self.forget())? {
+                if entries.len() < max_entries {
+                    next = id.0 + 1;
+                    entries.extend((!stored.is_empty()).then(|| self.decode(id, stored)).transpose()?);
+                }
+            }
+            wanted = wanted.max(GAP_READ_ENTRIES);
+            bytes_wanted = bytes_wanted.max(GAP_READ_BYTES);
         }
-        Ok(messages)
+        Ok((entries, next))
+    }
+
+    /// Returns the last entry before the id `end` that is not lost.
+    async fn last_before(&self, end: u64) -> Result<Option<(Position, Bytes)>, LedgerError> {
+        let reader = self.reader().await?;
+        for id in (0..end).rev().map(EntryId) {
+            let read = reader.read(id, id, 1).await.inspect_err(|_| self.forget())?;
+            if let Some((_, stored)) = read.into_iter().find(|(_, stored)| !stored.is_empty()) {
+                return self.decode(id, stored).map(|entry| Some((entry.position, entry.bytes)));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the position of the first message published at or after `unix_ms`.
@@ -232,8 +257,8 @@ impl Compacted {
         let unreadable = |error: LedgerError| TopicError::Persistence(error.to_string());
         let reader = self.reader().await.map_err(unreadable)?;
         let Some(entry) = reader.last_entry() else { return Ok(None) };
-        let read = self.read_entries(entry.0, 1, 1).await.map_err(unreadable)?;
-        let last = read.last().filter(|(position, _)| Some(*position) > self.expired());
+        let read = self.last_before(entry.0 + 1).await.map_err(unreadable)?;
+        let last = read.as_ref().filter(|(position, _)| Some(*position) > self.expired());
         Ok(last.map(|(position, bytes)| LastMessage { position: *position, batch_index: last_index(bytes) }))
     }
 
@@ -250,12 +275,12 @@ impl Compacted {
         // Invariant: `is_before` is true for the entries below `low`, and false from `high` on.
         while low < high {
             let middle = low + (high - low) / 2;
-            let read =
-                reader.read(EntryId(middle), EntryId(middle), 1).await.inspect_err(|_| self.forget())?;
-            let (id, stored) =
-                read.into_iter().next().ok_or(LedgerError::NoSuchEntry(reader.id(), EntryId(middle)))?;
-            let CompactedEntry { position, bytes, .. } = self.decode(id, stored)?;
-            if is_before(position, bytes) { low = middle + 1 } else { high = middle }
+            let (mut read, next) = self.read_stored(middle, 1, 1).await?;
+            if read.pop().is_some_and(|entry| is_before(entry.position, entry.bytes)) {
+                low = next;
+            } else {
+                high = middle;
+            }
         }
         Ok(low)
     }

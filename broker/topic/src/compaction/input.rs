@@ -39,8 +39,8 @@ impl<'a> Input<'a> {
             return Err(JobError::Closed);
         }
         if let Some((former, first)) = &mut self.former {
-            let mut entries = former.read_stored(*first, READ_ENTRIES, READ_BYTES).await?;
-            *first += entries.len() as u64;
+            let (mut entries, next) = former.read_stored(*first, READ_ENTRIES, READ_BYTES).await?;
+            *first = next;
             if !entries.is_empty() {
                 entries.retain(|entry| Some(entry.position) > self.job.expired);
                 return Ok(Some(entries));

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::{MlError, MlReader};
 use magnetar_broker_message::Expansion;
 use magnetar_common::clock::SharedClock;
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_ledger::{Client, LedgerError, LedgerOptions, Writer};
 use magnetar_proto::ids::{LedgerId, Position};
 use magnetar_proto::pulsar::entry::EntryError;
@@ -178,6 +179,7 @@ impl Job {
         self.record(ledger).await?;
         let written = self.write(newest, &mut writer).await?;
         writer.close().await?;
+        crash_points::reached(CrashPoint::CompactedLedgerWritten).await;
         Ok(written)
     }
 

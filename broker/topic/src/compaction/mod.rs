@@ -20,6 +20,7 @@
 
 mod compacted;
 mod content;
+mod deleting;
 mod entry;
 mod input;
 mod job;
@@ -33,6 +34,7 @@ mod summary;
 mod thinning;
 
 pub(crate) use compacted::{Compacted, CompactedExpiry, surviving_messages};
+pub(crate) use deleting::delete_unloaded;
 pub(crate) use job::Event;
 pub(crate) use state::Compaction;
 pub use state::{CURSOR, CompactionState, CompactionStatus};

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::cursor::{Cursor, CursorStore, StoredCursor, TakenOver};
 use magnetar_broker_log::managed_ledger::Capture;
-use magnetar_broker_log::managed_ledger::{MlConfig, MlEnv};
+use magnetar_broker_log::managed_ledger::{Conditions, MlConfig, MlEnv};
 
 use super::Subscriptions;
 use super::durability::Durability;
@@ -104,12 +104,16 @@ pub(crate) fn take_over_cursors(
     config: &MlConfig,
     managed_ledger: &str,
     cursors: Vec<StoredCursor>,
+    conditions: &Conditions,
 ) -> BoxFuture<'static, Result<Vec<TakenOver>, TopicError>> {
     let take_over = |found: StoredCursor| {
         let (env, config, managed_ledger) = (env.clone(), config.clone(), managed_ledger.to_owned());
+        let conditions = conditions.clone();
         async move {
             let name = found.name.clone();
-            let taken = CursorStore::take_over(&env, &config, &managed_ledger, &name, Some(found)).await;
+            let taken =
+                CursorStore::take_over_if(&env, &config, &managed_ledger, &name, Some(found), &conditions)
+                    .await;
             taken.map_err(|error| TopicError::NotReady(format!("could not recover cursor {name}: {error}")))
         }
         .boxed()

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
+use magnetar_common::metadata::Op;
 use magnetar_common::metadata::Value;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
@@ -75,8 +76,22 @@ impl Ownership for Cluster {
         Box::pin(async move {
             match lease {
                 _ if is_heartbeat(topic) => Ok(true),
-                Some(lease) => self.is_recorded_owner(topic, lease).await,
+                Some(lease) => Ok(self.record_unchanged(topic, lease).await?.is_some()),
                 None => Ok(false),
+            }
+        })
+    }
+
+    fn owner_checks<'a>(
+        &'a self,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<Option<Vec<Op>>, StoreError>> {
+        let lease = *self.session.borrow();
+        Box::pin(async move {
+            match lease {
+                _ if is_heartbeat(topic) => Ok(Some(Vec::new())),
+                Some(lease) => Ok(self.record_unchanged(topic, lease).await?.map(|check| vec![check])),
+                None => Ok(None),
             }
         })
     }

@@ -27,6 +27,7 @@ mod table;
 mod tests;
 
 use futures::future::BoxFuture;
+use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::TopicName;
 
 pub use boundaries::Boundaries;
@@ -92,6 +93,15 @@ pub trait Ownership: Send + Sync + 'static {
     /// has ended. The default suits a broker that is the only one.
     fn continuity_check<'a>(&'a self, _topic: &'a TopicName) -> BoxFuture<'a, Result<bool, StoreError>> {
         Box::pin(async { Ok(true) })
+    }
+
+    /// Returns the checks that hold while this broker stays the topic's owner, or `None` if the metadata store does not
+    /// name this broker as the owner now. The default suits a broker that is the only one.
+    fn owner_checks<'a>(
+        &'a self,
+        _topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<Option<Vec<Op>>, StoreError>> {
+        Box::pin(async { Ok(Some(Vec::new())) })
     }
 
     /// Returns whether other brokers may serve topics too.

@@ -147,21 +147,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns whether the ownership record of the topic's bundle belongs to `lease`.
-    pub(super) async fn is_recorded_owner(
+    /// Returns a check that the ownership record of the topic's bundle stays as it is, or `None` if that record does not
+    /// belong to `lease`.
+    pub(super) async fn record_unchanged(
         &self,
         topic: &TopicName,
         lease: LeaseId,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<Option<Op>, StoreError> {
         let (namespace, hash) = (topic.namespace(), topic.bundle_hash());
-        let Some(range) = self.table.range(namespace, hash) else { return Ok(false) };
-        let mut record = self.metadata.get(&layout::bundle_owner(namespace, range)).await?;
+        let Some(range) = self.table.range(namespace, hash) else { return Ok(None) };
+        let mut key = layout::bundle_owner(namespace, range);
+        let mut record = self.metadata.get(&key).await?;
         if record.is_none() {
             // A split replaces the record before it updates the table.
-            let range = self.boundaries.read(namespace).await?.bundles.of_hash(hash);
-            record = self.metadata.get(&layout::bundle_owner(namespace, range)).await?;
+            key =
+                layout::bundle_owner(namespace, self.boundaries.read(namespace).await?.bundles.of_hash(hash));
+            record = self.metadata.get(&key).await?;
         }
-        Ok(record.is_some_and(|record| record.lease == Some(lease)))
+        let own = record.filter(|record| record.lease == Some(lease));
+        Ok(own.map(|record| Op::Check { key, expect: Expect::Version(record.version) }))
     }
 
     /// Closes the topics that another broker opened while the bundle had no ownership record of this broker.

@@ -28,6 +28,8 @@ enum TopicToDelete {
     Served(Handle),
     /// The topic was loaded for the deletion alone. No client gets this handle, so a half-deleted topic accepts no message.
     Private(Handle),
+    /// The topic is stored, but its load failed with this error. Only a forced deletion goes on.
+    Unloadable(TopicError),
 }
 
 impl TopicRegistry {
@@ -69,10 +71,11 @@ impl TopicRegistry {
         }
         self.check_owned(topic).await?;
         let _permit = self.loads.acquire().await;
-        match self.loader.load_if(topic.clone(), Purpose::Read, Conditions::EXISTING).await {
+        let load = |conditions| self.loader.load_if(topic.clone(), Purpose::Read, conditions);
+        match self.while_owner(topic, Conditions::EXISTING, load).await {
             Ok(handle) => deleting.found = TopicToDelete::Private(handle),
             Err(TopicError::NotFound) => {}
-            Err(error) => return Err(error.into()),
+            Err(error) => deleting.found = TopicToDelete::Unloadable(error),
         }
         Ok(deleting)
     }
@@ -103,8 +106,13 @@ impl DeletionGuard<'_> {
     /// Deletes the log and the subscriptions if the topic's state allows it for `reason`. `mark` is written
     /// first. Fails with `NotFound` if the topic does not exist.
     pub(crate) async fn delete(&mut self, reason: CloseReason, mark: Option<Op>) -> Result<(), LoadError> {
-        let (TopicToDelete::Served(handle) | TopicToDelete::Private(handle)) = &self.found else {
-            return Err(LoadError::NotFound(self.topic.clone()));
+        let handle = match &self.found {
+            TopicToDelete::Served(handle) | TopicToDelete::Private(handle) => handle,
+            TopicToDelete::Nothing => return Err(LoadError::NotFound(self.topic.clone())),
+            TopicToDelete::Unloadable(error) if matches!(reason, CloseReason::Delete { force: true }) => {
+                return self.delete_unloaded(error, mark).await;
+            }
+            TopicToDelete::Unloadable(error) => return Err(error.clone().into()),
         };
         // Ownership is checked again, because a broker that was paused past its lease would delete the next
         // owner's data.
@@ -115,6 +123,22 @@ impl DeletionGuard<'_> {
         }
         self.registry.forget(handle, self.topic);
         self.registry.slots().departed.insert(self.topic.clone());
+        Ok(())
+    }
+
+    async fn delete_unloaded(&self, load_error: &TopicError, mark: Option<Op>) -> Result<(), LoadError> {
+        let (registry, topic) = (self.registry, self.topic);
+        let delete =
+            |conditions| match registry.loader.delete_unloaded(topic.clone(), conditions, mark.clone()) {
+                Some(deletion) => deletion,
+                None => Box::pin(std::future::ready(Err(load_error.clone()))),
+            };
+        match registry.while_owner(topic, Conditions::EXISTING, delete).await {
+            Err(TopicError::NotFound) => return Err(LoadError::NotFound(topic.clone())),
+            deleted => deleted?,
+        }
+        tracing::warn!(%topic, error = %load_error, "deleted a topic that could not be loaded, because the deletion was forced");
+        registry.slots().departed.insert(topic.clone());
         Ok(())
     }
 

@@ -29,6 +29,8 @@ use super::store::NamespaceStore;
 /// Maximum number of attempts to load a topic while the records that it depends on keep changing.
 const LOAD_ATTEMPTS: usize = 8;
 
+const NO_LONGER_OWNER: &str = "this broker no longer owns the topic; look it up again";
+
 /// Maximum number of concurrent topic loads. It is high enough to hide the latency of the metadata store and
 /// bookies, and low enough that taking over thousands of topics does not starve the loaded ones.
 const CONCURRENT_LOADS_MAX: usize = 64;
@@ -499,16 +501,47 @@ impl TopicRegistry {
         conditions: Conditions,
     ) -> Result<Handle, TopicError> {
         let stayed_owner = self.ownership.continuity_check(topic);
-        let handle = self.loader.load_if(topic.clone(), purpose, conditions).await?;
+        let load = |conditions| self.loader.load_if(topic.clone(), purpose, conditions);
+        let handle = self.while_owner(topic, conditions, load).await?;
         let reason = match stayed_owner.await {
             Ok(true) => return Ok(handle),
-            Ok(false) => "this broker no longer owns the topic; look it up again".to_owned(),
+            Ok(false) => NO_LONGER_OWNER.to_owned(),
             Err(error) => format!("could not check that this broker still owns the topic: {error}"),
         };
         if let Err(error) = handle.close(CloseReason::Unload).await {
             tracing::debug!(%topic, %error, "topic was not closed cleanly; its next load recovers it");
         }
         Err(TopicError::NotReady(reason))
+    }
+
+    /// Runs a takeover of the topic with the further condition that this broker stays its owner. A broker that was paused
+    /// past its lease would otherwise fence the next owner. Fails with `NotFound` only if one of `conditions` fails.
+    async fn while_owner<T>(
+        &self,
+        topic: &TopicName,
+        conditions: Conditions,
+        take_over: impl Fn(Conditions) -> BoxFuture<'static, Result<T, TopicError>>,
+    ) -> Result<T, TopicError> {
+        let mut failed_with = None;
+        for _ in 0..LOAD_ATTEMPTS {
+            let checks = self.ownership.owner_checks(topic).await.map_err(|error| {
+                TopicError::NotReady(format!(
+                    "could not check that this broker still owns the topic: {error}"
+                ))
+            })?;
+            let Some(checks) = checks else { break };
+            if failed_with.as_ref() == Some(&checks) {
+                return Err(TopicError::NotFound);
+            }
+            let mut conditions = conditions.clone();
+            conditions.to_open.extend_from_slice(&checks);
+            match take_over(conditions).await {
+                // A split changes the ownership record without changing the owner.
+                Err(TopicError::NotFound) => failed_with = Some(checks),
+                outcome => return outcome,
+            }
+        }
+        Err(TopicError::NotReady(NO_LONGER_OWNER.to_owned()))
     }
 
     fn settle(&self, topic: &TopicName, result: &Result<Handle, TopicError>) {

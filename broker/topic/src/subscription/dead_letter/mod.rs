@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use magnetar_broker_log::managed_ledger::LedgerList;
 use magnetar_broker_message::Entry;
+use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::ids::Position;
 
@@ -148,6 +149,9 @@ impl Subscription {
             (cx.topic.events.clone(), self.name.clone(), self.dead_letters.token());
         tokio::spawn(async move {
             let result = store.await;
+            if result.is_ok() {
+                crash_points::reached(CrashPoint::DeadLetterStored).await;
+            }
             // If the topic has closed meanwhile, its next owner finds the entry unacknowledged.
             done.send(DeadLetterDone { subscription, token, position, result });
         });

@@ -1,0 +1,75 @@
+//! Keeps the last count of the cluster's replicas, so that scrapes and dashboards do not each scan every ledger.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::{Census, Scope, count_replicas};
+use crate::service::BrokerService;
+
+/// A count is reused for this many times its own duration, and at least for `REUSE_MIN`.
+const REUSE_FACTOR: u32 = 20;
+const REUSE_MIN: Duration = Duration::from_secs(2);
+/// Time for which a caller waits for a new count. It is well below Prometheus's default scrape timeout.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// Time for which an expired count is still returned while the next one is running.
+const GRACE_PERIOD: Duration = Duration::from_secs(300);
+
+#[derive(Default)]
+pub(crate) struct RecentCount {
+    /// The last outcome, and the time at which it expires.
+    last: Mutex<Option<(Result<Census, String>, Duration)>>,
+    /// The lock that lets a broker run one count at a time.
+    counting: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl RecentCount {
+    fn valid_at(&self, time: Duration) -> Option<Result<Census, String>> {
+        let last = self.last.lock();
+        last.as_ref().filter(|(_, expires)| time < *expires).map(|(outcome, _)| outcome.clone())
+    }
+}
+
+impl BrokerService {
+    /// Counts the replicas in `scope` now. Returns the reason if they are unknown.
+    pub async fn count_replicas(&self, scope: Scope<'_>) -> Result<Census, String> {
+        let _turn = self.replicas.counting.lock().await;
+        self.count_in_turn(scope).await
+    }
+
+    /// Returns a recent count of the cluster's replicas, or the reason why they are unknown. Takes two seconds at most.
+    pub async fn recent_replicas(self: &Arc<Self>) -> Result<Census, String> {
+        if let Some(outcome) = self.replicas.valid_at(self.clock.now()) {
+            return outcome;
+        }
+        // The count runs in a task of its own, because in a large cluster it outlasts every caller.
+        if let Ok(turn) = Arc::clone(&self.replicas.counting).try_lock_owned() {
+            let service = Arc::clone(self);
+            tokio::spawn(async move {
+                _ = service.count_in_turn(Scope::Cluster).await;
+                drop(turn);
+            });
+        }
+        tokio::select! {
+            biased;
+            _ = self.replicas.counting.lock() => {}
+            () = self.clock.sleep(WAIT_MAX) => {}
+        }
+        let outcome = self.replicas.valid_at(self.clock.now().saturating_sub(GRACE_PERIOD));
+        outcome.unwrap_or_else(|| Err("the replicas are still being counted".to_owned()))
+    }
+
+    async fn count_in_turn(&self, scope: Scope<'_>) -> Result<Census, String> {
+        let client = self.ledgers.as_ref().ok_or("this broker has no bookies")?;
+        let started = self.clock.now();
+        let outcome = count_replicas(client, scope).await.map_err(|error| error.to_string());
+        if matches!(scope, Scope::Cluster) {
+            let now = self.clock.now();
+            let reuse =
+                if outcome.is_ok() { REUSE_MIN.max(REUSE_FACTOR * (now - started)) } else { REUSE_MIN };
+            *self.replicas.last.lock() = Some((outcome.clone(), now + reuse));
+        }
+        outcome
+    }
+}
