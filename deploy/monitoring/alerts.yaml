@@ -51,13 +51,54 @@ groups:
         annotations:
           summary: "A disk of bookie {{ $labels.instance }} is over 85 % full"
           description: "Add disk space, or find the largest topics with: magnetar admin topics list --sort size"
+      - alert: MagnetarStandaloneDiskFilling
+        expr: magnetar_disk_free_bytes / magnetar_disk_size_bytes < 0.15
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.bookie }} in standalone {{ $labels.instance }} is over 85 % full"
+          description: "Add disk space, or find the largest topics with: magnetar admin topics list --sort size"
+      - alert: MagnetarDiskFailed
+        expr: magnetar_bookie_failed_dirs > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Bookie {{ $labels.instance }} has lost a ledger disk"
+          description: "Its replicas are restored on the remaining disks. Replace the disk, and run: magnetar bookie readmit ID"
+      - alert: MagnetarLedgersUnavailable
+        expr: max(magnetar_ledgers{replicas="0"}) > 0 or max(magnetar_ledgers_unrecoverable) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Some ledgers cannot be read or recovered"
+          description: "Start the missing bookies. If their data is lost for good, run: magnetar admin bookies accept-loss"
+      - alert: MagnetarReplicasUnknown
+        expr: max(magnetar_replicas_known) < 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replicas of the ledgers cannot be counted"
+          description: "Find the cause with: magnetar admin bookies replicas"
+      - alert: MagnetarRecoveryPaused
+        expr: max(magnetar_repair_paused) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "Auto-recovery is paused, so lost replicas are not restored"
+          description: "Resume it with: magnetar admin bookies resume-recovery"
+      - alert: MagnetarLedgersMisplaced
+        expr: max(magnetar_ledgers_misplaced) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "Some ledgers are in too few racks"
+          description: "They would not survive the loss of a rack. Move them faster with: magnetar bookie rebalance --rate 64MiB"
       - alert: MagnetarLedgersLackCopies
-        expr: max(auditor_NUM_UNDER_REPLICATED_LEDGERS) > 0
+        expr: max(magnetar_ledgers_under_replicated) > 0 or max(auditor_NUM_UNDER_REPLICATED_LEDGERS) > 0
         for: 30m
         labels: {severity: critical}
         annotations:
           summary: "Some ledgers are under-replicated"
-          description: "Re-replication needs a writable bookie that does not hold these ledgers yet. List them with: magnetar bookie under-replicated"
+          description: "To replace a lost bookie, re-replication needs a writable one that does not hold these ledgers yet. List them with: magnetar admin bookies replicas"
       - alert: MagnetarDamagedEntries
         expr: delta(magnetar_bookie_damaged_entries[1h]) > 0
         for: 1m

@@ -8,6 +8,7 @@ mod call;
 mod convert;
 mod output;
 mod path;
+pub(crate) mod replicas;
 mod summary;
 pub(crate) mod top;
 mod verb;

@@ -1,11 +1,12 @@
 //! Formats admin API responses as text tables or as JSON.
 
 use magnetar_broker::survey::Summary;
+use magnetar_broker_core::losses::{Census, Preview};
 use magnetar_common::text::printable;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::summary;
+use super::{replicas, summary};
 
 /// The output format of `magnetar admin`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -26,7 +27,15 @@ impl Output {
         match self {
             Output::Json => serde_json::to_string_pretty(&value).unwrap_or_else(|_| response.to_owned()),
             Output::Table => {
-                Summary::deserialize(&value).map_or_else(|_| table(&value), |found| summary::table(&found))
+                if let Ok(found) = Summary::deserialize(&value) {
+                    summary::table(&found)
+                } else if let Ok(found) = Census::deserialize(&value) {
+                    replicas::census(&found)
+                } else if let Ok(found) = Preview::deserialize(&value) {
+                    replicas::loss(&found)
+                } else {
+                    table(&value)
+                }
             }
         }
     }

@@ -24,6 +24,8 @@ pub(super) struct Verb {
     pub(super) body: fn(&Values) -> Result<Option<Value>>,
     /// An argument name and the path template that replaces `path` when that argument is given.
     pub(super) instead: Option<(&'static str, &'static str)>,
+    /// The name of the argument without which the command only shows what it would do, by a GET of the same path.
+    pub(super) confirmation: Option<&'static str>,
 }
 
 /// One command-line argument of an admin command.
@@ -123,7 +125,7 @@ macro_rules! methods {
                 about: &'static str,
             ) -> Verb {
                 let (method, query, instead) = (Method::$method, &[], None);
-                Verb { name, about, method, path, args, query, body: empty, instead }
+                Verb { name, about, method, path, args, query, body: empty, instead, confirmation: None }
             }
         )*
     };
@@ -143,6 +145,10 @@ impl Verb {
     /// Uses `path` instead of the default path when the argument `name` is given.
     pub(super) const fn or(self, name: &'static str, path: &'static str) -> Self {
         Verb { instead: Some((name, path)), ..self }
+    }
+
+    pub(super) const fn confirmed_by(self, name: &'static str) -> Self {
+        Verb { confirmation: Some(name), ..self }
     }
 
     pub(super) fn command(&self) -> Command {
@@ -187,7 +193,9 @@ impl Verb {
                 separator = '&';
             }
         }
-        Ok(Call { method: self.method, path, body: (self.body)(&values)? })
+        let is_preview = self.confirmation.is_some_and(|name| values.find(name).is_none());
+        let method = if is_preview { Method::Get } else { self.method };
+        Ok(Call { method, path, body: (self.body)(&values)? })
     }
 
     /// Checks that every name in the path templates and the query is a declared argument.

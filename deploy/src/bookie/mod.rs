@@ -4,7 +4,7 @@
 //! depending on the bookie's internals.
 
 pub(crate) mod address;
-mod recovery;
+pub(crate) mod recovery;
 pub(crate) mod start;
 
 use std::net::{IpAddr, SocketAddr};
@@ -50,7 +50,7 @@ pub(crate) struct Config {
 /// A running bookie with its connection to the cluster.
 pub(crate) struct Role {
     bookie: Bookie,
-    recovery: Option<Recovery>,
+    recovery: Recovery,
     /// The advertised address, as `host[:port]`.
     advertised: String,
     /// The metadata store connection. It outlives the bookie, which needs it to deregister.
@@ -90,11 +90,9 @@ impl Role {
         };
         let client = ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let client = Client::new(store.clone(), env.clone(), client).await?;
-        let bookie = start::start(bookie, &store, &env, &client, emptied).await?;
-        let recovery = match config.auto_recovery {
-            Some(settings) => Some(Recovery::start(client, &bookie, settings).await?),
-            None => None,
-        };
+        let if_lost = |id: &str| format!("run `magnetar bookie readmit {id}`, then start the bookie again");
+        let bookie = start::start(bookie, &store, &env, if_lost).await?;
+        let recovery = Recovery::start(client, &bookie, config.auto_recovery).await?;
         Ok(Self { bookie, recovery, advertised: advertise, _metadata: store })
     }
 
@@ -115,17 +113,15 @@ impl Role {
 
     /// Serves until a stop signal arrives, then shuts down gracefully. Returns an error if the bookie becomes
     /// unable to store entries durably; the next start replays the journal.
-    pub(crate) async fn serve(mut self, mut signals: StopSignals) -> anyhow::Result<()> {
+    pub(crate) async fn serve(self, mut signals: StopSignals) -> anyhow::Result<()> {
         tokio::select! {
             () = signals.received() => {}
-            () = recovery::follow_draining(self.recovery.as_ref(), &self.bookie) => {}
+            () = self.recovery.follow_draining(&self.bookie) => {}
             error = self.bookie.failed() => anyhow::bail!("{error}; check the bookie's disk, then restart it"),
         }
         signals.exit_on_second_signal();
         tracing::info!("stopping");
-        if let Some(recovery) = self.recovery.take() {
-            recovery.stop().await;
-        }
+        self.recovery.stop().await;
         match tokio::time::timeout(STOP_MAX, self.bookie.shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -137,13 +133,4 @@ impl Role {
         }
         Ok(())
     }
-}
-
-/// Returns the error message for a known bookie that has empty directories and has not been readmitted.
-fn emptied(bookie: &BookieId) -> String {
-    format!(
-        "bookie {bookie} is known to the cluster, but its data directories are empty; mount its disk or \
-         restore its data. If the data is lost, run `magnetar bookie readmit {bookie}`, then start the \
-         bookie again"
-    )
 }

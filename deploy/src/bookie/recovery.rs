@@ -1,4 +1,4 @@
-//! Runs auto-recovery inside a bookie's process: the auditor, the replication worker and the integrity check.
+//! Runs the repair tasks of one bookie: the reports of its own damage, and its part in auto-recovery.
 //!
 //! This module only starts and stops those tasks and applies drain requests to the bookie; it does not track
 //! under-replicated ledgers.
@@ -6,68 +6,64 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use magnetar_bookie::{Bookie, FoundDamage, Welcome};
+use magnetar_bookie::Bookie;
 use magnetar_ledger::Client;
-use magnetar_ledger::replication::{AutoRecovery, Settings, rejoin};
+use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings};
+use tokio::task::JoinSet;
 
 /// Timeout for stopping auto-recovery. After it, other bookies take over the unfinished work when this
 /// process's lease expires.
 const STOP_MAX: Duration = Duration::from_secs(3);
 
-/// The running auto-recovery tasks.
-pub(super) struct Recovery(AutoRecovery);
+/// The running tasks. Dropping this value aborts them.
+pub(crate) struct Recovery {
+    auto_recovery: Option<AutoRecovery>,
+    _reporter: JoinSet<()>,
+}
 
 impl Recovery {
-    /// Starts auto-recovery for a bookie that is already serving.
-    pub(super) async fn start(client: Client, bookie: &Bookie, settings: Settings) -> anyhow::Result<Self> {
-        let damage: FoundDamage = bookie.found_damage();
-        let damaged = Box::new(move || damage.entries());
-        let recovery = AutoRecovery::start(client, bookie.id().clone(), settings, damaged);
-        let recovery = recovery.await.context("cannot start re-replication")?;
-        let metrics = recovery.metrics();
-        bookie.add_metrics(move || metrics.render());
-        Ok(Self(recovery))
+    /// Starts the tasks for a bookie that is already serving. Without `settings` it takes no part in auto-recovery, but
+    /// still reports its damage.
+    pub(crate) async fn start(
+        client: Client,
+        bookie: &Bookie,
+        settings: Option<Settings>,
+    ) -> anyhow::Result<Self> {
+        let grace = settings.clone().unwrap_or_default().open_ledger_grace;
+        let mut reporter = JoinSet::new();
+        reporter
+            .spawn(DamageReporter::new(client.clone(), bookie.id().clone(), bookie.damage(), grace).run());
+        let mut auto_recovery = None;
+        if let Some(settings) = settings {
+            let started = AutoRecovery::start_for(client, bookie.id().clone(), settings).await;
+            let metrics = auto_recovery.insert(started.context("cannot start re-replication")?).metrics();
+            bookie.add_metrics(move || metrics.render());
+        }
+        Ok(Self { auto_recovery, _reporter: reporter })
     }
 
-    /// Stops auto-recovery, so that other bookies can take over its work immediately.
-    pub(super) async fn stop(self) {
-        if tokio::time::timeout(STOP_MAX, self.0.stop()).await.is_err() {
+    /// Stops the tasks, so that other bookies can take over their work immediately.
+    pub(crate) async fn stop(self) {
+        let Some(auto_recovery) = self.auto_recovery else { return };
+        if tokio::time::timeout(STOP_MAX, auto_recovery.stop()).await.is_err() {
             tracing::warn!(
                 "re-replication did not stop in time; other bookies take over when its lease expires"
             );
         }
     }
-}
 
-/// Returns a startup hook for a bookie without data. If ledgers still reference the bookie's id, the hook
-/// marks them for re-replication before the bookie serves under that id.
-pub(super) fn welcome(client: Client) -> Welcome {
-    Box::new(move |bookie| {
-        Box::pin(async move {
-            match rejoin::before_serving(&client, &bookie).await {
-                Ok(0) => Ok(()),
-                Ok(ledgers) => {
-                    tracing::warn!(%bookie, ledgers, "existing ledgers reference this bookie, which has no data; they are marked for \
-                         re-replication");
-                    Ok(())
+    /// Keeps the bookie read-only while an operator has requested a drain. Never returns.
+    pub(super) async fn follow_draining(&self, bookie: &Bookie) {
+        if let Some(auto_recovery) = &self.auto_recovery {
+            let mut draining = auto_recovery.draining();
+            loop {
+                let wanted = *draining.borrow_and_update();
+                bookie.set_draining(wanted);
+                if draining.changed().await.is_err() {
+                    break;
                 }
-                Err(error) => Err(error.to_string()),
-            }
-        })
-    })
-}
-
-/// Keeps the bookie read-only while an operator has requested a drain. Never returns.
-pub(super) async fn follow_draining(recovery: Option<&Recovery>, bookie: &Bookie) {
-    if let Some(Recovery(recovery)) = recovery {
-        let mut draining = recovery.draining();
-        loop {
-            let wanted = *draining.borrow_and_update();
-            bookie.set_draining(wanted);
-            if draining.changed().await.is_err() {
-                break;
             }
         }
+        std::future::pending().await
     }
-    std::future::pending().await
 }

@@ -1,51 +1,33 @@
-//! Starts a bookie against a cluster's metadata, including a bookie that lost its disk.
+//! Starts a bookie, and explains why one with empty directories may not start.
 //!
-//! The bookie and standalone roles both use this module. `magnetar_ledger::replication` decides whether the
-//! bookie may start.
+//! The bookie and standalone roles both use this module.
 
-use anyhow::Context;
 use magnetar_bookie::{Bookie, Config, IdentityError, StartError};
 use magnetar_common::Environment;
 use magnetar_common::metadata::SharedMetadata;
-use magnetar_ledger::Client;
-use magnetar_ledger::replication::readmission;
-use magnetar_proto::bookkeeper::BookieId;
 
-use super::recovery;
-
-/// Starts a bookie. A known bookie with empty directories rejoins only if it has been readmitted; otherwise
-/// this fails with the message that `emptied` returns.
+/// Starts a bookie whose damage the caller passes to re-replication. A known bookie with empty directories starts only if
+/// it has been readmitted. Otherwise the error ends with the advice that `if_lost` returns for the bookie's id.
 pub(crate) async fn start(
     config: Config,
     store: &SharedMetadata,
     env: &Environment,
-    client: &Client,
-    emptied: impl FnOnce(&BookieId) -> String,
+    if_lost: impl FnOnce(&str) -> String,
 ) -> anyhow::Result<Bookie> {
-    let welcome = recovery::welcome(client.clone());
-    let started = Bookie::start_if_welcome(config.clone(), store.clone(), env.clone(), welcome).await;
-    let bookie = match started {
-        Err(StartError::Identity(IdentityError::DataLost { bookie })) => {
-            let readmitted = readmission::readmit(client, &bookie).await?;
-            let ledgers = readmitted.with_context(|| emptied(&bookie))?;
-            tracing::warn!(%bookie, ledgers, "this bookie has lost its data; its ledgers are marked for re-replication");
-            Bookie::start(config, store.clone(), env.clone()).await?
-        }
-        Err(StartError::Identity(IdentityError::Missing { dir })) if dir == config.journal_dir => {
-            let ledgers: Vec<_> = config.ledger_dirs.iter().map(|dir| dir.display().to_string()).collect();
-            anyhow::bail!(
-                "the journal directory {} is empty, and the ledgers in {} are incomplete without it; \
-                 restore the journal. If it is lost, also remove these ledger directories, then run \
-                 `magnetar bookie readmit ID`",
-                dir.display(),
-                ledgers.join(", ")
-            )
-        }
-        started => started?,
-    };
-    // The bookie either has its data or has rejoined, so any readmission record is obsolete.
-    if let Err(error) = readmission::withdraw(store, bookie.id()).await {
-        tracing::warn!(bookie = %bookie.id(), %error, "could not remove this bookie's readmission record; retrying at the next start");
+    match Bookie::start_repairable(config.clone(), store.clone(), env.clone()).await {
+        Err(StartError::Identity(IdentityError::DataLost { bookie })) => anyhow::bail!(
+            "bookie {bookie} is known to the cluster, but its data directories are empty ({}); mount its disk or restore \
+             its data. If the data is lost, {}",
+            config.journal_dir.display(),
+            if_lost(bookie.as_str())
+        ),
+        Err(StartError::Identity(IdentityError::Missing { dir })) => anyhow::bail!(
+            "the {} directory {} is empty although other directories of this bookie are not; mount its disk or restore its \
+             data. If the disk was replaced, leave the other directories as they are and {}",
+            if dir == config.journal_dir { "journal" } else { "ledger" },
+            dir.display(),
+            if_lost(config.bookie_id.as_ref().map_or("ID", |id| id.as_str()))
+        ),
+        started => Ok(started?),
     }
-    Ok(bookie)
 }

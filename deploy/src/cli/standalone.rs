@@ -31,6 +31,10 @@ pub(crate) struct Args {
     /// directory, otherwise the number that it already has]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) bookies: Option<u32>,
+    /// Take empty or missing bookie directories for replaced disks. Use it for one start after a disk was lost,
+    /// because it would also take an unmounted disk for a new one
+    #[arg(long)]
+    pub(super) readmit: bool,
     /// Metadata store; standalone supports only "embedded"
     #[arg(long, default_value = "embedded", value_name = "STORE")]
     pub(super) metadata: String,
@@ -92,6 +96,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         broker_port: args.broker_port,
         http_port: args.http_port,
         bookies: args.bookies,
+        readmits: args.readmit,
         advertise: args.advertise.map(|host| host.to_string()),
         cluster: args.cluster,
     };

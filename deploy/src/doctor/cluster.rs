@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use magnetar_broker::survey::{Broker, Overview};
+use magnetar_broker_core::losses::Census;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::{Environment, layout};
 
@@ -40,6 +41,7 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
     let mut findings = vec![clocks(&answering, asked_ms, clock.unix_ms()), versions(&answering)];
     findings
         .extend(alerts.iter().map(|alert| Finding::new("cluster", &alert.what).warn_if(true, &alert.advice)));
+    findings.push(replicas(rest.get("/admin/v2/bookies/replicas")));
     findings.push(match rest.text("/admin/v2/brokers/health") {
         Ok(_) => Finding::new("storage", "a test message was stored and read back"),
         Err(error) => Finding::new("storage", error).fail(
@@ -47,6 +49,24 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
         ),
     });
     findings
+}
+
+fn replicas(counted: anyhow::Result<Census>) -> Finding {
+    let census = match counted {
+        Ok(census) => census,
+        Err(error) => {
+            let finding = Finding::new("replicas", format!("their state is unknown: {error}"));
+            return finding.warn_if(true, "check etcd, and connect to a broker of this version");
+        }
+    };
+    let finding = Finding::new("replicas", census.figures());
+    if census.without_replica() + census.unrecoverable > 0 {
+        finding.fail("start the missing bookies; if their data is lost for good, run `magnetar admin bookies accept-loss`")
+    } else if census.under_replicated + census.undecodable > 0 {
+        finding.fail("run `magnetar admin bookies replicas`, which shows what each ledger waits for")
+    } else {
+        finding
+    }
 }
 
 /// Checks for clock skew between this machine and the brokers. Each broker read its clock between `asked_ms`

@@ -1,7 +1,5 @@
-//! Starts the bookies of a standalone concurrently, and then rebuilds any bookie whose directory was removed
-//! from the others' replicas.
-//!
-//! `magnetar_ledger::replication` determines which entries must be copied.
+//! Starts the bookies of a standalone concurrently. A bookie whose directory was removed starts empty, and auto-recovery
+//! then restores its replicas from the others.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,8 +8,7 @@ use anyhow::Context;
 use magnetar_bookie::{Bookie, Config};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::{Environment, layout, memory};
-use magnetar_ledger::replication::{self, Settings, readmission};
-use magnetar_ledger::{Client, ClientConfig};
+use magnetar_ledger::replication::readmission;
 use magnetar_proto::bookkeeper::BookieId;
 use tokio::task::JoinSet;
 
@@ -36,33 +33,39 @@ pub(super) async fn known(data_dir: &DataDir, metadata: &SharedMetadata) -> anyh
     Ok(numbers.map(|number| number + 1).fold(data_dir.bookies(), u32::max))
 }
 
-/// Starts `count` bookies and returns once all are serving.
+/// Starts `count` bookies and returns once all are serving. With `readmits`, any of their directories may be empty.
 pub(super) async fn start(
     count: u32,
+    readmits: bool,
     data_dir: &DataDir,
     metadata: &SharedMetadata,
     env: &Environment,
 ) -> anyhow::Result<Vec<Bookie>> {
-    let lost = lost(count, data_dir, metadata).await?;
-    if !lost.is_empty() {
-        check_others(&lost, data_dir, metadata, env).await?;
+    let mut removed = Vec::new();
+    let mut readmitted = Vec::new();
+    for number in 0..count {
+        let is_known = metadata.get(&layout::cookie(&id(number)?)).await?.is_some();
+        // An unmounted disk leaves an empty directory, so only a missing one shows that the user wants a rebuild.
+        if is_known && !data_dir.has_bookie(number) {
+            removed.push(number);
+        }
+        if is_known && (readmits || !data_dir.has_bookie(number)) {
+            readmitted.push(id(number)?);
+        }
     }
-    let client = Client::new(metadata.clone(), env.clone(), ClientConfig::default()).await?;
+    if !removed.is_empty() && !readmits {
+        check_others(&removed, data_dir, metadata, env).await?;
+    }
+    for id in &readmitted {
+        readmission::allow(metadata, id).await?;
+    }
     let mut starting = JoinSet::new();
-    for number in (0..count).filter(|number| !lost.contains(number)) {
+    for number in 0..count {
         let config = config(number, data_dir)?;
-        let folder = data_dir.bookie(number);
-        let (metadata, env, client) = (metadata.clone(), env.clone(), client.clone());
+        let (metadata, env) = (metadata.clone(), env.clone());
         starting.spawn(async move {
-            let emptied = |_: &BookieId| {
-                let folder = folder.display();
-                let otherwise = match count {
-                    1 => "start over with another --data-dir".to_owned(),
-                    _ => format!("remove {folder}, and the next start rebuilds it from the other bookies"),
-                };
-                format!("its directory {folder} is empty; mount its disk or restore its data. If the data is lost, {otherwise}")
-            };
-            let started = start::start(config, &metadata, &env, &client, emptied).await;
+            let started =
+                start::start(config, &metadata, &env, |_| "start once with --readmit".to_owned()).await;
             started.with_context(|| format!("bookie {number}"))
         });
     }
@@ -70,34 +73,7 @@ pub(super) async fn start(
     while let Some(started) = starting.join_next().await {
         bookies.push(started??);
     }
-    for number in lost {
-        readmission::allow(metadata, &id(number)?).await?;
-        let not_readmitted = |id: &BookieId| format!("bookie {id} has not been readmitted");
-        let bookie = start::start(config(number, data_dir)?, metadata, env, &client, not_readmitted).await;
-        bookies.push(bookie.with_context(|| {
-            format!(
-                "cannot rebuild bookie {number}, whose directory {} is missing",
-                data_dir.bookie(number).display()
-            )
-        })?);
-    }
     Ok(bookies)
-}
-
-/// Re-replicates the ledgers that this or an earlier start marked as under-replicated. Returns when none
-/// remain.
-pub(super) async fn restore_replicas(client: Client) {
-    let copied = match id(0) {
-        Ok(me) => replication::copy_marked(&client, me, &Settings::default()).await,
-        Err(_) => return,
-    };
-    match copied {
-        Ok(false) => {}
-        Ok(true) => tracing::info!("re-replication is complete; every bookie has all of its replicas"),
-        Err(error) => {
-            tracing::warn!(%error, "could not check for under-replicated ledgers; the check is repeated at the next start")
-        }
-    }
 }
 
 fn config(number: u32, data_dir: &DataDir) -> anyhow::Result<Config> {
@@ -118,21 +94,6 @@ fn id(number: u32) -> anyhow::Result<BookieId> {
     BookieId::new(&format!("{ID_PREFIX}{number}")).context("invalid bookie id")
 }
 
-/// Returns the numbers of the bookies to rebuild. A bookie qualifies if it has a cookie but the user removed
-/// its directory; an unmounted disk leaves an empty directory and does not count. A bookie also qualifies if
-/// an interrupted rebuild left its readmission record.
-async fn lost(count: u32, data_dir: &DataDir, metadata: &SharedMetadata) -> anyhow::Result<Vec<u32>> {
-    let mut lost = Vec::new();
-    for number in 0..count {
-        let id = id(number)?;
-        let is_gone = !data_dir.has_bookie(number) && metadata.get(&layout::cookie(&id)).await?.is_some();
-        if is_gone || readmission::is_allowed(metadata, &id).await? {
-            lost.push(number);
-        }
-    }
-    Ok(lost)
-}
-
 /// Fails if the remaining bookies do not hold all data of the lost ones, because the user may still be able
 /// to restore the directories.
 async fn check_others(
@@ -148,7 +109,7 @@ async fn check_others(
     anyhow::ensure!(
         at_stake.is_nothing(),
         "missing: {}; the other bookies do not hold all of that data ({} ledgers are affected). Restore \
-         the missing directories, or start over with another --data-dir",
+         the missing directories. If they are lost, start once with --readmit, or start over with another --data-dir",
         folders.join(", "),
         at_stake.ledgers.len() as u64 + at_stake.unreadable
     );

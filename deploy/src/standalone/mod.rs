@@ -23,11 +23,13 @@ use magnetar_common::Environment;
 use magnetar_common::identity::AuthConfig;
 use magnetar_common::metadata::{EmbeddedStore, SharedMetadata};
 use magnetar_common::net::PrivateNetwork;
-use tokio::task::{JoinHandle, JoinSet};
+use magnetar_ledger::replication::Settings;
+use tokio::task::JoinSet;
 
 use self::copied::RunningMarker;
 use self::data_dir::DataDir;
 pub(crate) use self::signals::StopSignals;
+use crate::bookie::recovery::Recovery;
 
 /// Timeout for the broker's shutdown, whose own steps are limited to 3.5 s in total. Together with
 /// `BOOKIES_STOP_MAX` it stays below the documented shutdown time of five seconds.
@@ -47,6 +49,8 @@ pub(crate) struct Config {
     /// Number of bookies. `None` means the number that the data directory already has, or one for a new
     /// directory.
     pub(crate) bookies: Option<u32>,
+    /// Whether empty or missing directories of known bookies are taken for replaced disks.
+    pub(crate) readmits: bool,
     pub(crate) advertise: Option<String>,
     pub(crate) cluster: String,
     pub(crate) tls: Option<TlsPorts>,
@@ -66,8 +70,8 @@ pub(crate) struct Standalone {
     store: EmbeddedStore,
     metadata: SharedMetadata,
     ready_line: String,
-    /// The task that re-replicates ledgers to rebuilt bookies. Unfinished work resumes at the next start.
-    copying: JoinHandle<()>,
+    /// The repair tasks of each bookie. Unfinished work resumes at the next start.
+    recoveries: Vec<Recovery>,
     /// Holds the lock on the data directory until shutdown is complete.
     data_dir: DataDir,
     marker: RunningMarker,
@@ -93,7 +97,7 @@ impl Standalone {
                 Some(count) => count,
                 None => bookies::known(&data_dir, &metadata).await?.max(1),
             };
-            let bookies = bookies::start(count, &data_dir, &metadata, &bookie_env).await?;
+            let bookies = bookies::start(count, config.readmits, &data_dir, &metadata, &bookie_env).await?;
             let ledgers =
                 magnetar_ledger::Client::new(metadata.clone(), bookie_env, Default::default()).await;
             let ledgers = ledgers.context("cannot start the ledger client")?;
@@ -127,7 +131,10 @@ impl Standalone {
             auth: config.auth,
             ..BrokerConfig::default()
         };
-        let copying = tokio::spawn(bookies::restore_replicas(ledgers.clone()));
+        let mut recoveries = Vec::new();
+        for bookie in &bookies {
+            recoveries.push(Recovery::start(ledgers.clone(), bookie, Some(Settings::default())).await?);
+        }
         let broker = Broker::start_with(
             broker_config,
             metadata.clone(),
@@ -141,7 +148,7 @@ impl Standalone {
             crate::traces::export(&broker, endpoint);
         }
         let ready_line = format!("magnetar standalone ready {}", crate::broker::addresses(&broker));
-        Ok(Self { broker, bookies, store, metadata, ready_line, copying, data_dir, marker })
+        Ok(Self { broker, bookies, store, metadata, ready_line, recoveries, data_dir, marker })
     }
 
     /// Returns the ready line, from which scripts read the addresses to connect to.
@@ -167,8 +174,9 @@ impl Standalone {
 
     /// Shuts down the broker, then the bookies, then the metadata store.
     async fn stop(self) -> anyhow::Result<()> {
-        let Self { broker, bookies, store, metadata, ready_line: _, copying, data_dir, marker } = self;
-        copying.abort();
+        let Self { broker, bookies, store, metadata, ready_line: _, recoveries, data_dir, marker } = self;
+        // The embedded store drops their leases when it closes.
+        drop(recoveries);
         if tokio::time::timeout(BROKER_STOP_MAX, broker.shutdown()).await.is_err() {
             tracing::warn!(
                 "the broker did not shut down in time; its topics will be recovered at the next start"

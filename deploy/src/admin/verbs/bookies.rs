@@ -3,10 +3,12 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use crate::admin::verb::{Arg, Values, Verb, delete, get, option, post};
+use crate::admin::verb::{Arg, Values, Verb, delete, get, option, post, put};
 
 const BOOKIE: Arg =
     option("bookie", Some('b'), "Id of the bookie, as shown by `bookies list-bookies`").required();
+
+const TOPIC: Arg = option("topic", Some('t'), "Look only at this topic, with its partitions");
 
 fn rack_info(values: &Values) -> Result<Option<Value>> {
     Ok(Some(json!({"rack": values.get("rack")?, "hostname": values.find("hostname")})))
@@ -14,6 +16,18 @@ fn rack_info(values: &Values) -> Result<Option<Value>> {
 
 pub(super) const VERBS: &[Verb] = &[
     get("list-bookies", "/bookies/all", &[], "List all bookies, including stopped ones"),
+    get("replicas", "/bookies/replicas", &[TOPIC], "Show how many good replicas the ledgers have, and what is being repaired")
+        .query(&[("topic", "topic")]),
+    put("pause-recovery", "/bookies/recovery-pause", &[], "Stop restoring and moving replicas, e.g. during maintenance"),
+    delete("resume-recovery", "/bookies/recovery-pause", &[], "Resume restoring and moving replicas"),
+    post(
+        "accept-loss",
+        "/bookies/losses",
+        &[TOPIC, option("confirm", None, "Give the entries up for good; the value is the code that the preview shows")],
+        "Show the entries that no running bookie has; with --confirm, give them up so that their topics work again",
+    )
+    .query(&[("topic", "topic"), ("confirm", "confirm")])
+    .confirmed_by("confirm"),
     get("racks-placement", "/bookies/racks-info", &[], "Show the rack and group of each bookie"),
     get("get-bookie-rack", "/bookies/racks-info/{bookie}", &[BOOKIE], "Show the rack of a bookie"),
     post(

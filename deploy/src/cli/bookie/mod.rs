@@ -51,9 +51,9 @@ enum Tool {
     /// Allow a bookie that lost its disk to rejoin with empty directories; its data is re-replicated from
     /// other bookies
     ///
-    /// Run this once, then start the bookie with its old id. Its open ledgers are first closed without it,
-    /// because it would report entries that it had acknowledged as absent. A bookie that still has its data
-    /// is not affected and starts normally.
+    /// Run this after replacing any of the bookie's disks, then start it with its old id. That one start takes
+    /// empty directories for new disks, and keeps the data in the others. The missing entries are restored from
+    /// other bookies. A bookie that still has its data starts normally.
     Readmit(cluster::readmit::Args),
     /// Move closed ledgers from fuller to emptier bookies, and show the progress
     ///

@@ -27,7 +27,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<PathBuf>,
     /// Directories for ledger storage, comma-separated, ideally one per disk; required, and created if they
-    /// do not exist. Their order must never change
+    /// do not exist. Their order must never change; add a new one at the end
     #[arg(long, value_name = "DIR", value_delimiter = ',')]
     ledger_dir: Vec<PathBuf>,
     /// IP address to listen on

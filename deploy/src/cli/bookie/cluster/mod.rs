@@ -9,10 +9,45 @@ pub(super) mod readmit;
 pub(super) mod rebalance;
 pub(super) mod under_replicated;
 
+use std::path::PathBuf;
+
+use anyhow::Context;
 use magnetar_common::metadata::SharedMetadata;
+use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
 use magnetar_common::{Environment, layout};
+use magnetar_ledger::{Client, ClientConfig};
 
 use crate::cli::metadata;
+
+/// The flags of a tool that connects to the bookies.
+#[derive(Debug, clap::Args)]
+struct BookieTls {
+    /// PEM file with the CA certificates of the bookies [default: connect without TLS]
+    #[arg(long, value_name = "FILE")]
+    tls_ca: Option<PathBuf>,
+    /// PEM file with the certificate to present to the bookies
+    #[arg(long, value_name = "FILE")]
+    tls_cert: Option<PathBuf>,
+    /// PEM file with the private key of --tls-cert
+    #[arg(long, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
+}
+
+impl BookieTls {
+    /// Connects to the metadata store, and returns a client for the bookies.
+    async fn connect(self, metadata: metadata::Args) -> anyhow::Result<Client> {
+        anyhow::ensure!(
+            self.tls_cert.is_some() == self.tls_key.is_some(),
+            "--tls-cert and --tls-key must be given together"
+        );
+        let identity =
+            self.tls_cert.zip(self.tls_key).map(|(certificate, key)| TlsIdentity { certificate, key });
+        let tls = self.tls_ca.map(|ca| TlsClientConfig { ca, identity });
+        let (store, env) = connect(metadata).await?;
+        let client = Client::new(store, env, ClientConfig { tls, ..ClientConfig::default() });
+        client.await.context("cannot start the ledger client")
+    }
+}
 
 /// Connects to the metadata store. Fails if the store contains no cluster, because the tools would otherwise
 /// report misleading empty results.

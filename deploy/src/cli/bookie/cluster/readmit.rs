@@ -26,7 +26,7 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     readmission::allow(&store, &bookie).await?;
     print_line(&format!(
         "bookie {bookie} may rejoin with empty directories; start it, and follow its re-replication with \
-         `magnetar bookie under-replicated`"
+         `magnetar admin bookies replicas`"
     ));
     let at_stake = readmission::at_stake(&store, &env.clock, &[bookie].into()).await?;
     if !at_stake.is_nothing() {

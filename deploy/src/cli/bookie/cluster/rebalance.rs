@@ -1,16 +1,14 @@
 //! Implements `magnetar bookie rebalance`, which evens out the stored data of the bookies.
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
+use magnetar_common::Environment;
 use magnetar_common::text::{age, size};
 use magnetar_ledger::replication::rebalance::{self, Progress, Settings, Usage};
-use magnetar_ledger::{Client, ClientConfig};
 
-use super::{connect, print_line};
+use super::{BookieTls, print_line};
 use crate::cli::{metadata, units};
 
 /// Minimum interval between two lines of progress.
@@ -30,27 +28,13 @@ pub(in crate::cli::bookie) struct Args {
     /// Show what would be moved, without moving it
     #[arg(long)]
     dry_run: bool,
-    /// PEM file with the CA certificates of the bookies [default: connect without TLS]
-    #[arg(long, value_name = "FILE")]
-    tls_ca: Option<PathBuf>,
-    /// PEM file with the certificate to present to the bookies
-    #[arg(long, value_name = "FILE")]
-    tls_cert: Option<PathBuf>,
-    /// PEM file with the private key of --tls-cert
-    #[arg(long, value_name = "FILE")]
-    tls_key: Option<PathBuf>,
+    #[command(flatten)]
+    tls: BookieTls,
 }
 
 pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    ensure!(
-        args.tls_cert.is_some() == args.tls_key.is_some(),
-        "--tls-cert and --tls-key must be given together"
-    );
-    let identity = args.tls_cert.zip(args.tls_key).map(|(certificate, key)| TlsIdentity { certificate, key });
-    let tls = args.tls_ca.map(|ca| TlsClientConfig { ca, identity });
-    let (store, env) = connect(args.metadata).await?;
-    let client = Client::new(store, env.clone(), ClientConfig { tls, ..ClientConfig::default() });
-    let client = client.await.context("cannot start the ledger client")?;
+    let client = args.tls.connect(args.metadata).await?;
+    let env = Environment::system();
     let tolerance = f64::from(args.tolerance) / 100.0;
     let settings = Settings { bytes_per_second: args.rate, tolerance, is_dry_run: args.dry_run };
 
@@ -66,6 +50,10 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     };
     let progress = rebalance::run(&client, settings, report).await;
     let progress = progress.context("the rebalance has stopped; run the command again to resume it")?;
+    if progress.misplaced.found > 0 {
+        let (found, moved) = (progress.misplaced.found, progress.misplaced.moved);
+        print_line(&format!("{found} ledgers were in too few racks; {moved} of them were moved"));
+    }
     if progress.moves > 0 {
         let verb = if args.dry_run { "would move" } else { "moved" };
         print_line(&format!("{verb} {} in {} ledger replicas", size(progress.moved_bytes), progress.moves));
