@@ -42,6 +42,8 @@ pub enum Rule {
     MemberIsKept,
     /// After the faults have ended, every request succeeds and every backlog drains.
     ClusterRecovers,
+    /// The replicas that the cluster reports are readable on the disks, and lost ones are restored.
+    ReplicasAreTrue,
     /// Responses follow the protocol.
     ProtocolIsFollowed,
 }

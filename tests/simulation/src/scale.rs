@@ -29,6 +29,7 @@ pub(crate) fn plan(brokers: usize) -> Plan {
         is_alone: false,
         bookies: brokers * BOOKIES_PER_BROKER,
         racks: RACKS,
+        ledger_disks: 1,
         quorums: [3, 3, 2],
         lease: bookie.lease_ttl,
         latency: Duration::from_micros(500),

@@ -17,10 +17,12 @@ const DISK_BYTES: u64 = 1 << 30;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time by which a broker's isolation outlasts its power, so that nothing that was held back gets through.
 const CUT_OVERLAP: Duration = Duration::from_millis(1);
+/// The time for which a process waits at a crash point to be killed.
+const KILL_TIME: Duration = Duration::from_millis(1);
 
 impl Cluster {
-    /// Injects a fault, and returns when it has ended.
-    pub(crate) async fn inject(&self, fault: &Fault) {
+    /// Injects a fault, and returns when it has ended. Fails if the cluster does not report and repair lost storage.
+    pub(crate) async fn inject(&self, fault: &Fault) -> Result<(), String> {
         let dice = &self.world.dice;
         match *fault {
             Fault::Kill { ref nodes, downtime } => {
@@ -46,7 +48,9 @@ impl Cluster {
                 sleep(duration).await;
             }
             Fault::InterruptWriter { nth, is_killed, duration } => {
-                let Some(node) = within(WRITE_TIMEOUT, self.broker_after_write(nth)).await else { return };
+                let Some(node) = within(WRITE_TIMEOUT, self.broker_after_write(nth)).await else {
+                    return Ok(());
+                };
                 if is_killed {
                     self.kill(node, duration)
                 } else {
@@ -54,6 +58,19 @@ impl Cluster {
                 }
                 sleep(duration).await;
             }
+            Fault::Interrupt { point, timeout, is_killed, duration } => {
+                let servers = || self.brokers.iter().chain(&self.bookies);
+                let hosts = servers().map(|server| server.host.address).collect();
+                let pause = if is_killed { KILL_TIME } else { duration };
+                let Some(address) = within(timeout, self.world.pause_at(point, hosts, pause)).await else {
+                    return Ok(());
+                };
+                if let Some(server) = servers().find(|server| is_killed && server.host.address == address) {
+                    self.kill(server.node, duration);
+                }
+                sleep(duration).await;
+            }
+            Fault::LoseStorage { bookie, loss } => return self.lose_storage(bookie, loss).await,
             Fault::Partition { node, ref from, one_way, duration } => {
                 for other in from {
                     self.world.cut(self.host(node), self.host(*other), duration);
@@ -90,6 +107,7 @@ impl Cluster {
             Fault::SkewClock { node, skew_ms } => self.host(node).set_clock_skew(skew_ms),
             Fault::Rebalance { pause_at, pause, duration } => self.rebalance(pause_at, pause, duration).await,
         }
+        Ok(())
     }
 
     async fn rebalance(&self, pause_at: Duration, pause: Duration, duration: Duration) {
@@ -139,7 +157,7 @@ impl Cluster {
         self.kill(node, downtime);
     }
 
-    fn kill(&self, node: Node, downtime: Duration) {
+    pub(super) fn kill(&self, node: Node, downtime: Duration) {
         let mut state = self.server(node).state.lock();
         state.down_until = state.down_until.max(now() + downtime);
         state.process.iter().for_each(|process| process.kill());

@@ -1,7 +1,9 @@
 //! Real brokers and bookies on simulated hosts, with a supervisor that restarts them.
 
 mod faults;
+mod losses;
 mod objects;
+mod replicas;
 mod roles;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -48,6 +50,8 @@ pub(crate) struct Cluster {
     objects: MemoryObjects,
     brokers: Vec<Arc<Server>>,
     bookies: Vec<Arc<Server>>,
+    /// The lock that a loss of storage holds until it is repaired.
+    losing: tokio::sync::Mutex<()>,
 }
 
 /// A host that runs one broker or one bookie.
@@ -57,6 +61,8 @@ struct Server {
     host: Arc<Host>,
     /// Asks the running process to shut down cleanly.
     terminate: Notify,
+    /// Asks a running bookie to verify its entry logs now.
+    scrub: Notify,
     state: Mutex<ServerState>,
 }
 
@@ -68,6 +74,8 @@ struct ServerState {
     /// The fate of unsynced writes, if the power was cut since the last start.
     power_cut: Option<Unsynced>,
     down_until: Duration,
+    /// The interval of a bookie's integrity check from its next start on, if that is not the default.
+    integrity_interval: Option<Duration>,
 }
 
 impl Cluster {
@@ -84,6 +92,7 @@ impl Cluster {
                 cluster: site.name,
                 host,
                 terminate: Notify::new(),
+                scrub: Notify::new(),
                 state: Mutex::default(),
             })
         };
@@ -96,6 +105,7 @@ impl Cluster {
             clients: Arc::clone(clients),
             plan: Arc::clone(plan),
             objects: MemoryObjects::default(),
+            losing: Default::default(),
             brokers: (0..plan.cluster.brokers).map(|n| server(Node::Broker(n), "broker", 1, n)).collect(),
             bookies: (0..plan.cluster.bookies).map(|n| server(Node::Bookie(n), "bookie", 2, n)).collect(),
         });

@@ -11,7 +11,7 @@ use magnetar_broker::service::{Additions, AmqpPorts, Broker, RocketMqSettings};
 use magnetar_broker_log::offload::MemoryObjects;
 use magnetar_common::Environment;
 use magnetar_common::metadata::SharedMetadata;
-use magnetar_ledger::replication::{AutoRecovery, Settings};
+use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings};
 use magnetar_ledger::{Client, ClientConfig};
 
 use super::{AMQP_PORT, HTTP_PORT, KAFKA_PORT, PULSAR_PORT, ROCKETMQ_PORT, Server};
@@ -78,6 +78,21 @@ fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Bo
     })
 }
 
+pub(super) fn bookie_config(server: &Server, plan: &ClusterPlan) -> magnetar_bookie::Config {
+    let Node::Bookie(index) = server.node else { unreachable!("only bookies have this configuration") };
+    let ledger_dirs = (0..plan.ledger_disks).map(|disk| format!("/ledgers-{disk}").into()).collect();
+    magnetar_bookie::Config {
+        bind: SocketAddr::new(server.host.address, BOOKIE_PORT),
+        rack: (plan.racks > 1).then(|| format!("/rack-{}", index % plan.racks)),
+        segment_bytes: 64 << 10,
+        free_bytes_min: 1 << 20,
+        gc_interval: plan.gc_interval,
+        gc_grace: Duration::from_secs(3),
+        lease_ttl: plan.lease,
+        ..magnetar_bookie::Config::new("/journal".into(), ledger_dirs)
+    }
+}
+
 async fn run_bookie(
     server: &Server,
     plan: &ClusterPlan,
@@ -86,33 +101,37 @@ async fn run_bookie(
     ledgers: Client,
 ) -> Exit {
     let dice = Dice::new(environment.random.next_u64());
-    let Node::Bookie(index) = server.node else { unreachable!("only bookies run this function") };
-    let config = magnetar_bookie::Config {
-        bind: SocketAddr::new(server.host.address, BOOKIE_PORT),
-        rack: (plan.racks > 1).then(|| format!("/rack-{}", index % plan.racks)),
-        segment_bytes: 64 << 10,
-        free_bytes_min: 1 << 20,
-        gc_interval: plan.gc_interval,
-        gc_grace: Duration::from_secs(3),
-        lease_ttl: plan.lease,
-        ..magnetar_bookie::Config::new("/journal".into(), vec!["/ledgers".into()])
-    };
-    let bookie = ThreadlessBookie::start(config, metadata, environment).await?;
+    let bookie = ThreadlessBookie::start(bookie_config(server, plan), metadata, environment).await?;
+    let defaults = Settings::default();
     let settings = Settings {
         lost_bookie_delay: plan.lost_bookie_delay,
         open_ledger_grace: Duration::from_secs(5),
         lease_ttl: plan.lease,
-        ..Settings::default()
+        integrity_interval: server.state.lock().integrity_interval.unwrap_or(defaults.integrity_interval),
+        ..defaults
     };
-    let damage = bookie.bookie().found_damage();
     let id = bookie.bookie().id().clone();
-    let recovery = AutoRecovery::start(ledgers, id, settings, Box::new(move || damage.entries()));
+    let reporter = DamageReporter::new(
+        ledgers.clone(),
+        id.clone(),
+        bookie.bookie().damage(),
+        settings.open_ledger_grace,
+    );
+    let recovery = AutoRecovery::start_for(ledgers, id, settings);
+    let scrub = async {
+        loop {
+            server.scrub.notified().await;
+            bookie.scrub();
+        }
+    };
     let recover = async {
         let _running = recovery.await?;
         std::future::pending().await
     };
     tokio::select! {
         exit = recover => return exit,
+        () = reporter.run() => {}
+        () = scrub => {}
         () = drive_disks(server, &bookie, &dice, plan.sync_latency) => {}
         error = bookie.bookie().failed() => return Err(error.into()),
         () = server.terminate.notified() => {}

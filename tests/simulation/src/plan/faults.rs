@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use magnetar_common::crash_points::CrashPoint;
+
 /// A machine of the cluster, or the machine of all clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Node {
@@ -44,6 +46,18 @@ pub(crate) enum Fault {
         is_killed: bool,
         duration: Duration,
     },
+    /// The server that next reaches the point is killed or paused there, unless none does within `timeout`.
+    Interrupt {
+        point: CrashPoint,
+        timeout: Duration,
+        is_killed: bool,
+        duration: Duration,
+    },
+    /// A bookie loses data. The fault begins once the previous loss is repaired, and ends once this one is.
+    LoseStorage {
+        bookie: usize,
+        loss: StorageLoss,
+    },
     Partition {
         node: Node,
         from: Vec<Node>,
@@ -79,6 +93,25 @@ pub(crate) enum Fault {
         pause: Duration,
         duration: Duration,
     },
+}
+
+/// The part of a bookie's storage that is lost.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StorageLoss {
+    /// The machine stays away until its ledgers have moved. It is then forgotten, and returns as a new bookie.
+    Machine,
+    /// Every disk is replaced, and the bookie is readmitted.
+    AllDisks,
+    JournalDisk,
+    /// A ledger disk is replaced while the bookie is stopped.
+    LedgerDisk,
+    /// A ledger disk fails under the running bookie, and is replaced after the repair.
+    LedgerDiskInUse,
+    DeletedLog,
+    TruncatedLog,
+    BytesOfLog,
+    /// The process dies, and a part of a journal segment is then unreadable.
+    BytesOfJournal,
 }
 
 /// The largest difference between a host's wall clock and true time.

@@ -40,6 +40,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) bookies: usize,
     /// The number of racks, to which the bookies are assigned in turn.
     pub(crate) racks: usize,
+    /// The number of ledger directories of each bookie.
+    pub(crate) ledger_disks: usize,
     /// Ensemble size, write quorum and ack quorum.
     pub(crate) quorums: [u32; 3],
     pub(crate) lease: Duration,

@@ -59,6 +59,9 @@ pub(crate) async fn run(context: &Arc<Context>) -> Option<()> {
     for topic in 0..context.plan.topics.len() {
         phase(context, "the expiry of a subscription", context.check_subscription_expiry(topic)).await?;
     }
+    if let Err(details) = context.cluster.check_replicas().await {
+        context.history.wrong(Rule::ReplicasAreTrue, details);
+    }
     if context.plan.steps.iter().any(|step| matches!(step.action, Action::DeleteTenants)) {
         teardown::run(context, tasks, tasks_at_start).await?;
     }

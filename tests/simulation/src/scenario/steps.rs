@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use magnetar_test_history::Event;
+use magnetar_test_history::{Event, Rule};
 use tokio::task::JoinSet;
 
 use super::phase;
@@ -130,11 +130,13 @@ pub(super) async fn perform(context: &Context, step: &Step) {
         Action::Operate { topic, ref operation } => context.operate(dice, topic, operation).await,
         Action::Inject(ref fault) => {
             // A fault does most harm just after something was confirmed, while more is still on its way.
-            if !matches!(fault, Fault::InterruptWriter { .. }) && dice.percent(60) {
+            if !matches!(fault, Fault::InterruptWriter { .. } | Fault::Interrupt { .. }) && dice.percent(60) {
                 within(Duration::from_secs(3), context.history.next_confirmation()).await;
             }
             context.history.note(format!("step {} injects its fault", step.id));
-            context.cluster.inject(fault).await;
+            if let Err(details) = context.cluster.inject(fault).await {
+                context.history.wrong(Rule::ReplicasAreTrue, details);
+            }
         }
         Action::Idle(time) => sleep(time).await,
         Action::Suspend(time) => {

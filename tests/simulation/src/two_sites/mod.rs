@@ -32,7 +32,7 @@ async fn inject_faults(site: &Context) {
         Action::Inject(Fault::Rebalance { .. }) => None,
         Action::Inject(fault) => Some(async move {
             sleep_until(start + step.at).await;
-            site.cluster.inject(fault).await;
+            site.cluster.inject(fault).await.expect("lost storage is reported and repaired");
         }),
         _ => None,
     });

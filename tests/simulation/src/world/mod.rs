@@ -9,6 +9,7 @@ mod network;
 mod scheduler;
 mod time;
 mod traffic;
+mod traps;
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -95,6 +96,7 @@ pub(crate) struct World {
     cut_until: Mutex<BTreeMap<(IpAddr, IpAddr), Duration>>,
     sockets: Mutex<network::Sockets>,
     processes: Mutex<Vec<Arc<Process>>>,
+    traps: Mutex<Vec<traps::Trap>>,
     /// A hash of everything that was sent, with its time. Two runs with the same hash behaved identically.
     trace: Mutex<DefaultHasher>,
 }
@@ -108,6 +110,7 @@ impl World {
             cut_until: Mutex::default(),
             sockets: Mutex::default(),
             processes: Mutex::default(),
+            traps: Mutex::default(),
             trace: Mutex::default(),
         })
     }

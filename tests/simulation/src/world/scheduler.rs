@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::{AbortHandle, JoinHandle};
 
-use super::{Host, World, machine, now, time};
+use super::{Host, World, machine, now, time, traps};
 use crate::system_calls::advance_to;
 
 /// The longest time between two turns of a process. Tokio does not expose the deadlines of its own timers, so those
@@ -119,6 +119,7 @@ impl World {
 /// Runs the world until `main` has finished.
 pub(crate) fn run(world: &Arc<World>, host: &Arc<Host>, main: impl Future<Output = ()> + Send + 'static) {
     machine::install(world);
+    traps::install(world);
     let (main, _handle) = world.spawn(host, main);
     while !main.has_ended() {
         let processes = world.processes.lock().clone();

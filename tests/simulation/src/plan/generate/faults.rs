@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use magnetar_common::crash_points::CrashPoint;
+
 use super::{Focus, Generator};
-use crate::plan::{Action, CLOCK_SKEW_MAX, Fault, Node, Operation, Stage};
+use crate::plan::{Action, CLOCK_SKEW_MAX, Fault, Node, Operation, Stage, StorageLoss};
 
 /// The kinds of faults that a seed can enable.
 #[derive(Clone, Copy)]
@@ -86,6 +88,57 @@ impl Generator {
             };
             self.add(Stage::Turbulence, self.any_time(), Action::Inject(fault));
         }
+    }
+
+    pub(super) fn add_storage_losses(&mut self) {
+        self.plan.cluster.racks = self.dice.pick(&[1, 2, 3]);
+        self.plan.cluster.ledger_disks = self.dice.pick(&[1, 2, 2]);
+        let [ensemble, _, ack_quorum] = self.plan.cluster.quorums;
+        // An entry that only one bookie has acknowledged does not survive the loss of a disk.
+        if ack_quorum < 2 || !self.dice.percent(40) {
+            return;
+        }
+        let cluster = &self.plan.cluster;
+        let losses = [
+            (usize::from(cluster.bookies > ensemble as usize), StorageLoss::Machine),
+            (1, StorageLoss::AllDisks),
+            (1, StorageLoss::JournalDisk),
+            (1, StorageLoss::LedgerDisk),
+            (2 * (cluster.ledger_disks - 1), StorageLoss::LedgerDiskInUse),
+            (1, StorageLoss::DeletedLog),
+            (1, StorageLoss::TruncatedLog),
+            (2, StorageLoss::BytesOfLog),
+            (1, StorageLoss::BytesOfJournal),
+        ];
+        for _ in 0..self.dice.pick(&[1, 3, 6]) {
+            let bookie = self.dice.index(self.plan.cluster.bookies);
+            let fault = Fault::LoseStorage { bookie, loss: self.dice.weighted(&losses) };
+            self.add(Stage::Turbulence, self.any_time(), Action::Inject(fault));
+        }
+    }
+
+    pub(super) fn add_crash_points(&mut self, deletes_tenants: bool) {
+        let percent = self.dice.pick(&[0, 0, 25, 60]);
+        for point in CrashPoint::ALL.iter().copied() {
+            if self.dice.percent(percent) {
+                let at = self.any_time() / self.dice.pick(&[2, 10]);
+                let fault = self.interruption(point, self.plan.duration - at);
+                self.add(Stage::Turbulence, at, Action::Inject(fault));
+            }
+        }
+        if deletes_tenants && self.dice.percent(percent) {
+            let point =
+                self.dice.pick(&[CrashPoint::TopicRead, CrashPoint::CursorsDeleted, CrashPoint::LogDeleted]);
+            let fault = self.interruption(point, Duration::from_secs(5));
+            self.add(Stage::Teardown, Duration::ZERO, Action::Inject(fault));
+        }
+    }
+
+    fn interruption(&self, point: CrashPoint, timeout: Duration) -> Fault {
+        let is_killed = self.dice.percent(50);
+        // A pause beyond the lease makes the process a former owner, which goes on from the point.
+        let shortest = if is_killed { Duration::ZERO } else { self.plan.cluster.lease };
+        Fault::Interrupt { point, timeout, is_killed, duration: shortest + self.dice.millis(0..=5_000) }
     }
 
     fn fault(&self, kind: Kind) -> Fault {

@@ -82,6 +82,8 @@ impl Plan {
         generator.add_object_store();
         generator.add_queues();
         generator.add_rocketmq();
+        generator.add_storage_losses();
+        generator.add_crash_points(deletes_tenants);
         generator.plan
     }
 }
@@ -94,6 +96,7 @@ fn cluster(dice: &Dice) -> ClusterPlan {
         is_alone: brokers == 1 && dice.percent(50),
         bookies: quorums[0] as usize + dice.index(3),
         racks: 1,
+        ledger_disks: 1,
         quorums,
         lease: dice.millis(2_000..=10_000),
         latency: dice.pick(&[100, 1_000, 5_000].map(Duration::from_micros)),
