@@ -69,12 +69,23 @@ impl IdentityClaim {
                 dir.may_be_new = is_readmitted || at > cookie.ledger_dirs;
             }
         }
-        let inspect = |storage: &Arc<dyn Storage>, dirs: &[DataDir]| {
+        let has_cookie = cookie.is_some();
+        let inspect = move |storage: &Arc<dyn Storage>, dirs: &[DataDir]| {
             let dirs = identity::present(&**storage, dirs.to_vec());
             identity::reject_foreign_dirs(&**storage, &dirs)?;
             let locks = identity::lock(storage, &dirs)?;
             let found = identity::inspect(storage, &dirs)?;
-            let has_journal = dirs[0].inspect(&**storage)?.0.is_some();
+            let mut has_journal = true;
+            for (at, dir) in dirs.iter().enumerate() {
+                if dir.inspect(&**storage)?.0.is_some() {
+                    continue;
+                }
+                // The cookie is written last, so this is no interrupted first start, even if the others hold no data.
+                if has_cookie && !dir.may_be_new && found != FoundIdentity::Empty {
+                    return Err(IdentityError::Missing { dir: dir.path.clone() });
+                }
+                has_journal &= at > 0;
+            }
             Ok((dirs, locks, found, has_journal))
         };
         let (dirs, locks, found, has_journal) = self.with_dirs(&dirs, inspect).await?;

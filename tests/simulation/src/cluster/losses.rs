@@ -1,6 +1,7 @@
 //! Destroys parts of a bookie's storage, plays the operator who replaces its disks, and waits for the repair.
 
 use std::path::{Path, PathBuf};
+use std::sync::Weak;
 use std::time::Duration;
 
 use magnetar_common::storage::{MemoryStorage, Storage, Unsynced};
@@ -89,6 +90,11 @@ impl Cluster {
         wait_until("the bookie could be readmitted", is_allowed).await
     }
 
+    fn runs_without_damage(&self, bookie: usize) -> bool {
+        let damage = self.bookies[bookie].state.lock().damage.as_ref().and_then(Weak::upgrade);
+        damage.is_some_and(|damage| damage.damaged_ledgers().is_empty())
+    }
+
     /// Waits until the replicas that the bookie held are readable again, and the cluster reports no lack.
     async fn wait_for_repair(
         &self,
@@ -108,8 +114,11 @@ impl Cluster {
             if census.under_replicated > 0 || !inspector.is_registered(bookie).await {
                 last_admitted = now();
             } else {
-                let Some(missing) = inspector.first_missing(&held).await else { return Ok(()) };
-                if now() > last_admitted + DETECTION_TIME_MAX {
+                let missing = inspector.first_missing(&held).await;
+                if missing.is_none() && self.runs_without_damage(bookie) {
+                    return Ok(());
+                }
+                if let Some(missing) = missing.filter(|_| now() > last_admitted + DETECTION_TIME_MAX) {
                     return Err(format!(
                         "after {loss:?} on bookie {bookie}, {missing:?} is lost but reported as good"
                     ));

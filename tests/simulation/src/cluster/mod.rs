@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use magnetar_broker::broker::BrokerService;
 use magnetar_broker_log::offload::MemoryObjects;
+use magnetar_common::local_damage::LocalDamage;
 use magnetar_common::metadata::MetadataStore;
 use magnetar_common::storage::{MemoryStorage, Unsynced};
 use magnetar_proto::bookkeeper::paths;
@@ -70,6 +71,8 @@ struct Server {
 struct ServerState {
     process: Option<Arc<Process>>,
     service: Weak<BrokerService>,
+    /// The damage that a running bookie knows of.
+    damage: Option<Weak<dyn LocalDamage>>,
     disk: MemoryStorage,
     /// The fate of unsynced writes, if the power was cut since the last start.
     power_cut: Option<Unsynced>,

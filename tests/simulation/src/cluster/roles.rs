@@ -111,12 +111,9 @@ async fn run_bookie(
         ..defaults
     };
     let id = bookie.bookie().id().clone();
-    let reporter = DamageReporter::new(
-        ledgers.clone(),
-        id.clone(),
-        bookie.bookie().damage(),
-        settings.open_ledger_grace,
-    );
+    let damage = bookie.bookie().damage();
+    server.state.lock().damage = Some(Arc::downgrade(&damage));
+    let reporter = DamageReporter::new(ledgers.clone(), id.clone(), damage, settings.open_ledger_grace);
     let recovery = AutoRecovery::start_for(ledgers, id, settings);
     let scrub = async {
         loop {
