@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use magnetar_broker_core::transactions;
 use magnetar_proto::kafka::frame::Header;
 use magnetar_proto::kafka::messages::offset_commit_request::{
     OffsetCommitRequestData, OffsetCommitRequestPartition,
@@ -212,8 +213,13 @@ impl Context {
         requires_stable: bool,
     ) -> Result<Vec<OffsetFetchResponseTopics>, KafkaError> {
         let (coordinator, group) = self.coordinator(group).await?;
-        let (offsets, mut unstable) = coordinator.offsets(group).await?;
+        let (offsets, mut unstable) = coordinator.offsets(group.clone()).await?;
         unstable.retain(|_| requires_stable);
+        if !unstable.is_empty() {
+            for transaction in coordinator.pending_transactions(group).await? {
+                transactions::wake_coordinator(&self.service, transaction).await;
+            }
+        }
         let is_all = requested.is_none();
         let requested = requested.unwrap_or_else(|| {
             let mut all = BTreeMap::<_, Vec<_>>::new();

@@ -22,6 +22,7 @@ mod timeout_limit;
 use std::sync::Arc;
 
 use magnetar_broker_topic::transactions::TransactionError;
+use magnetar_broker_topic::transactions::TransactionId;
 use magnetar_common::topic_name::TopicName;
 
 pub use self::assignments::assignments;
@@ -62,6 +63,14 @@ impl Default for Transactions {
 /// a request. Returns when `stop` is signalled.
 pub async fn run(service: Arc<BrokerService>, stop: Signal) {
     service.transactions.coordinators.keep_running(&service, &stop).await;
+}
+
+/// Has a broker assigned to the coordinator of a transaction, which then completes the transaction or lets it time out.
+/// A coordinator whose broker has crashed may otherwise stay stopped until a producer needs it.
+pub async fn wake_coordinator(service: &BrokerService, id: TransactionId) {
+    if let Ok(shard) = u32::try_from(id.coordinator) {
+        service.serving(&STATE_TOPIC.shard_topic(shard)).await;
+    }
 }
 
 /// Returns whether the name is that of the state topic, or of one of its partitions.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use magnetar_broker_core::coordinator::{self, Unavailable};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::PublishQuota;
-use magnetar_broker_topic::transactions::Decision;
+use magnetar_broker_topic::transactions::{Decision, TransactionId};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto::kafka::Code;
@@ -345,6 +345,14 @@ impl Coordinator {
             Ok(group
                 .map(|group| (group.offsets().clone(), group.pending.partitions().cloned().collect()))
                 .unwrap_or_default())
+        })
+        .await
+    }
+
+    /// Returns the transactions that have pending offsets in a group.
+    pub(crate) async fn pending_transactions(&self, name: GroupName) -> Result<Vec<TransactionId>, Code> {
+        self.call(move |table| {
+            Ok(table.groups.get(&name).map(|group| group.pending.transactions()).unwrap_or_default())
         })
         .await
     }

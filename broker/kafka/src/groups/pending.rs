@@ -43,6 +43,10 @@ impl PendingOffsets {
         self.0.values().flat_map(Offsets::keys)
     }
 
+    pub(super) fn transactions(&self) -> Vec<TransactionId> {
+        self.0.keys().copied().collect()
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.0.values().map(bytes_of).sum()
     }
