@@ -42,6 +42,7 @@ LONG = (
     "chaos::ledger::",
     "journeys::added_bookies",
     "journeys::every_action",
+    "journeys::lost_",
     "journeys::offloaded",
     "journeys::prometheus",
     "journeys::replicated",

@@ -88,6 +88,16 @@ fn prometheus_fires_each_alert_for_its_cause() -> Result<()> {
 }
 
 #[test]
+fn lost_disks_are_reported_repaired_and_replaced() -> Result<()> {
+    run("repair", etcd::program().map(drop))
+}
+
+#[test]
+fn lost_entries_can_be_accepted_or_deleted() -> Result<()> {
+    run("losses", etcd::program().map(drop))
+}
+
+#[test]
 fn added_bookies_and_brokers_get_their_share() -> Result<()> {
     run("scaling", etcd::program().map(drop))
 }

@@ -91,10 +91,10 @@ class Stage(contextlib.ExitStack):
         wait_for(lambda: "holds no cluster" in self.attempt(f"bookie under-replicated {flag}").stderr)
         return flag
 
-    def bookie(self, etcd, name, flags="", **options):
+    def bookie(self, etcd, name, flags="", disks=("ledgers",), **options):
         """Starts a bookie, whose directories are named after it. A restarted one gets the same ports."""
         port, http = self.ports.setdefault(name, (self.closed_port(), self.closed_port()))
-        places = f"--bookie-id {name} --journal-dir {name}/journal --ledger-dir {name}/ledgers"
+        places = f"--bookie-id {name} --journal-dir {name}/journal --ledger-dir {','.join(f'{name}/{disk}' for disk in disks)}"
         return self.serve(f"bookie {etcd} --bind 127.0.0.1 --port {port} --http-port {http} {places} {flags}", **options)
 
     def broker(self, line="standalone"):

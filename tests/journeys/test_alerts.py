@@ -7,6 +7,7 @@ import json
 import os
 import re
 import resource
+import shutil
 import signal
 import subprocess
 import time
@@ -51,8 +52,8 @@ class Alerts(unittest.TestCase):
         on.spawn(flags, os.environ["MAGNETAR_PROMETHEUS"], subprocess.DEVNULL)
         wait_for(lambda: len(self.ask("query?query=up==1").get("result", [])) == 4)
 
-    def write_targets(self):
-        for role, processes in (("brokers", [self.on.process]), ("bookies", self.bookies)):
+    def write_targets(self, *further_brokers):
+        for role, processes in (("brokers", [self.on.process, *further_brokers]), ("bookies", self.bookies)):
             targets = [process.told["http"].removeprefix("http://") for process in processes]
             (self.on.folder / f"{role}.json").write_text(json.dumps([{"targets": targets}]))
 
@@ -118,7 +119,18 @@ class Alerts(unittest.TestCase):
                 path.write_bytes(path.read_bytes().replace(b"intact", b"broken", 1))
             self.bookies[number] = on.bookie(self.etcd, f"b{number}", QUICK)
         on.spawn("client consume damaged -s s")
-        self.expect("DamagedEntries")
+        self.expect("DamagedEntries", "LedgersUnavailable")
+        on.admin("bookies pause-recovery")
+        self.expect("RecoveryPaused")
+
+    def stage_failed_disk_and_new_rack(self):
+        on = self.on
+        self.bookies.append(on.bookie(self.etcd, "far", f"{QUICK} --rack /far/away", disks=("one", "two")))
+        self.write_targets()
+        shutil.rmtree(on.folder / "far/two")
+        self.expect("DiskFailed", "LedgersMisplaced")
+        self.bookies.pop().terminate()
+        self.write_targets()
 
     def stage_object_store(self):
         on, store = self.on, self.on.folder / "store"
@@ -142,7 +154,7 @@ class Alerts(unittest.TestCase):
         on = self.on
         script = 'mkdir small; mount -t tmpfs -o size=100m none small && fallocate -l 88m small/filler && exec "$0" "$@"'
         if on.spawn("-m true", "unshare").wait() != 0:
-            self.fired.add("DiskFilling")
+            self.fired.update(["DiskFilling", "StandaloneDiskFilling"])
             return
         places = "--bookie-id small --journal-dir small-journal --ledger-dir small/ledgers --free-space-min 1MiB"
         line = f"-m sh -c '{script}' {BINARY} bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places} {QUICK}"
@@ -152,6 +164,11 @@ class Alerts(unittest.TestCase):
         address = self.bookies[-1].told["http"].removeprefix("http://")
         wait_for(lambda: any(alert["labels"]["instance"] == address for alert in self.ask("alerts")["alerts"]))
         self.bookies.pop().kill()
+        line = f"-m sh -c '{script.replace('small', 'alone')}' {BINARY} standalone --data-dir alone/data --broker-port 0 --http-port 0"
+        standalone = on.serve(line, program="unshare")
+        self.write_targets(standalone)
+        self.expect("StandaloneDiskFilling")
+        standalone.kill()
 
     def test_each_alert_fires_for_its_cause_and_none_before(self):
         on = self.on
@@ -160,6 +177,7 @@ class Alerts(unittest.TestCase):
         self.stage_slowness()
         self.stage_object_store()
         self.stage_damage()
+        self.stage_failed_disk_and_new_rack()
         self.stage_filling_disk()
         pid = self.bookies[1].pid
         limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
@@ -171,6 +189,6 @@ class Alerts(unittest.TestCase):
         on.run(f"bookie drain b0 {self.etcd} --no-wait")
         self.expect("BookieReadOnly")
         on.etcd_process.kill()
-        self.expect("MetadataStoreDown")
+        self.expect("MetadataStoreDown", "ReplicasUnknown")
         self.expect("ServerErrors", meanwhile=lambda: on.open(TOPICS))
         self.assertEqual(self.fired, set(re.findall(r"alert: Magnetar(\w+)", RULES)))

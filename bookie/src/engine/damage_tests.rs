@@ -15,8 +15,8 @@ use crate::entry_log::Unreadable;
 use crate::journal::record;
 use crate::testing::{add, body, instance};
 
-const JOURNAL: &str = "/journal";
-const LEDGERS: &str = "/ledgers";
+pub(super) const JOURNAL: &str = "/journal";
+pub(super) const LEDGERS: &str = "/ledgers";
 
 /// Returns the step between tested byte offsets. `tests/run full` tests every offset. Other runs test every
 /// seventh offset, which still covers every position within a word.
@@ -35,7 +35,7 @@ fn limits() -> Limits {
     }
 }
 
-fn open(storage: &MemoryStorage) -> (Arc<Engine<u64>>, mpsc::Receiver<u64>) {
+pub(super) fn open(storage: &MemoryStorage) -> (Arc<Engine<u64>>, mpsc::Receiver<u64>) {
     let (send, done) = mpsc::channel();
     let disk = Disk {
         storage: Arc::new(storage.clone()),
@@ -51,13 +51,13 @@ fn open(storage: &MemoryStorage) -> (Arc<Engine<u64>>, mpsc::Receiver<u64>) {
 
 /// The result of reading an entry from the engine.
 #[derive(Debug, PartialEq, Eq)]
-enum ReadOutcome {
+pub(super) enum ReadOutcome {
     Body(Bytes),
     Unreadable,
     Absent,
 }
 
-fn read_entry(engine: &Engine<u64>, ledger: u64, entry: u64) -> ReadOutcome {
+pub(super) fn read_entry(engine: &Engine<u64>, ledger: u64, entry: u64) -> ReadOutcome {
     match engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
         Lookup::Cached(body) => ReadOutcome::Body(body),
         Lookup::OnDisk(place) => match place.read(1, 0) {
@@ -70,15 +70,15 @@ fn read_entry(engine: &Engine<u64>, ledger: u64, entry: u64) -> ReadOutcome {
 }
 
 /// A bookie's files, with some entries in entry logs and some only in the journal.
-struct Store {
-    storage: MemoryStorage,
-    entries: BTreeMap<(u64, u64), Bytes>,
+pub(super) struct Store {
+    pub(super) storage: MemoryStorage,
+    pub(super) entries: BTreeMap<(u64, u64), Bytes>,
 }
 
 impl Store {
     /// Creates a store with `flushed` entries in entry logs and `journalled` entries only in the journal,
     /// spread over three ledgers. Each journalled entry is written in its own batch.
-    fn new(flushed: u64, journalled: u64, payload: usize) -> Self {
+    pub(super) fn new(flushed: u64, journalled: u64, payload: usize) -> Self {
         let storage = MemoryStorage::new();
         for dir in [JOURNAL, LEDGERS] {
             storage.create_dir_all(Path::new(dir)).unwrap();
@@ -103,7 +103,7 @@ impl Store {
         Store { storage, entries }
     }
 
-    fn path(&self, dir: &str, which: impl Fn(&str) -> bool) -> PathBuf {
+    pub(super) fn path(&self, dir: &str, which: impl Fn(&str) -> bool) -> PathBuf {
         let names = self.storage.list(Path::new(dir)).unwrap();
         Path::new(dir).join(names.iter().rfind(|name| which(name)).unwrap())
     }

@@ -7,12 +7,14 @@ use std::time::Duration;
 use futures::FutureExt;
 use magnetar_common::clock::ManualClock;
 use magnetar_common::layout;
-use magnetar_common::metadata::{Expect, WatchEvent};
+use magnetar_common::metadata::{Expect, Op, WatchEvent};
+use magnetar_proto::bookkeeper::metadata_format;
 use magnetar_proto::bookkeeper::paths::ledger_path;
 use magnetar_proto::ids::LedgerId;
 
 use super::test_cluster::{Cluster, NAME, append, payload, read_all};
 use super::*;
+use crate::cursor::{Cursor, CursorStore};
 
 async fn open_with(cluster: &Cluster, env: MlEnv) -> Result<ManagedLedger, MlError> {
     let found = ManagedLedger::look(&cluster.env, NAME, true).await.unwrap();
@@ -243,4 +245,44 @@ async fn a_fenced_owner_changes_nothing_when_it_closes() {
     assert_eq!(record_version(&cluster).await, version);
     assert_eq!(read_all(&new).await.len(), 3);
     cluster.stop().await;
+}
+
+/// Returns conditions that hold until the returned key is deleted, as the ownership of a bundle does.
+async fn ownership(cluster: &Cluster) -> (Conditions, &'static str) {
+    let key = "/owner";
+    let version = cluster.env.metadata.put(key, bytes::Bytes::new(), Expect::Missing).await.unwrap();
+    let check = Op::Check { key: key.to_owned(), expect: Expect::Version(version) };
+    (Conditions { to_open: vec![check], to_create: None }, key)
+}
+
+#[tokio::test]
+async fn a_former_owner_that_loads_late_fences_neither_the_ledger_nor_the_cursor_of_the_next_owner() {
+    for has_read_early in [true, false] {
+        let cluster = Cluster::start().await;
+        let (env, config) = (&cluster.env, MlConfig::default());
+        let first = open_to_write(&cluster).await;
+        let snapshot = Cursor::new(MarkDelete::before(LedgerId(0))).snapshot();
+        CursorStore::create(env, &config, NAME, "s", snapshot.clone(), Default::default()).await.unwrap();
+        first.close().await.unwrap();
+        let (conditions, key) = ownership(&cluster).await;
+        let mut found = ManagedLedger::look(env, NAME, true).await.unwrap();
+        let listed = CursorStore::list(env, NAME).await.unwrap().pop();
+
+        env.metadata.delete(key, Expect::Any).await.unwrap();
+        let mut next = open_to_write(&cluster).await;
+        append(&mut next, 0..2).await;
+        let (mut cursor, ..) =
+            CursorStore::recover(env, &config, NAME, "s", None, next.ledgers()).await.unwrap();
+        if !has_read_early {
+            found = ManagedLedger::look(env, NAME, true).await.unwrap();
+        }
+        let late = ManagedLedger::open_if(env.clone(), NAME, config.clone(), found, &conditions).await;
+        assert!(late.unwrap().is_none());
+        assert!(CursorStore::take_over_if(env, &config, NAME, "s", listed, &conditions).await.is_err());
+
+        let ledger = *self::listed(&next).last().unwrap();
+        assert_eq!(env.ledgers.metadata(ledger).await.unwrap().state, metadata_format::LedgerState::Open);
+        cursor.persist(snapshot).await.unwrap();
+        cluster.stop().await;
+    }
 }

@@ -1,0 +1,123 @@
+"""A bookie loses a disk, a file or bytes. The cluster reports that, restores the replicas, and takes a new disk."""
+
+import shutil
+import unittest
+
+from stage import Stage, metric, scrape, wait_for
+
+QUICK = "--journal-segment 8MiB --journal-limit 16MiB --session-timeout 3 --open-ledger-grace 2"
+DISKS = ("one", "two")
+
+
+class Repair(unittest.TestCase):
+    def start(self, bookies=3, flags=lambda number: "", broker=""):
+        self.on = on = self.enterContext(Stage())
+        self.etcd, self.flags, self.bookies, self.sent = on.etcd(), flags, {}, []
+        for number in range(bookies):
+            self.start_bookie(number)
+        on.broker(f"broker {self.etcd} --lease 20 {broker}")
+        on.admin("topics create-subscription t -s s")
+        return on
+
+    def start_bookie(self, number, disks=DISKS):
+        self.bookies[number] = self.on.bookie(self.etcd, f"b{number}", f"{QUICK} {self.flags(number)}", disks)
+
+    def stop_bookie(self, number):
+        self.bookies[number].terminate()
+        self.bookies[number].wait()
+
+    def store(self, count):
+        """Publishes messages into a closed ledger, and restarts bookie 0, which writes them to an entry log."""
+        values = [f"message {len(self.sent) + number}" for number in range(count)]
+        self.on.send("t", values)
+        self.sent += values
+        self.on.admin("topics unload t")
+        self.stop_bookie(0)
+        self.start_bookie(0)
+
+    def replicas(self, flags=""):
+        return self.on.admin(f"bookies replicas {flags}")
+
+    def wait_for_repair(self):
+        def is_repaired():
+            return metric(scrape(self.bookies[0]), "magnetar_bookie_damaged_ledgers") == 0 and self.replicas()["underReplicated"] == 0
+
+        wait_for(is_repaired, self.replicas)
+
+    def read_without_bookies_1_and_2(self):
+        for number in (1, 2):
+            self.stop_bookie(number)
+        consumer = self.on.client.subscribe("t", "s")
+        self.assertEqual([consumer.receive(60_000).data().decode() for _ in self.sent], self.sent)
+
+    def logs(self, disk):
+        return sorted((self.on.folder / "b0" / disk).glob("*.elog"))
+
+    def test_a_failed_disk_is_reported_everywhere_and_repaired_once_recovery_is_resumed(self):
+        on = self.start()
+        for _ in range(3):
+            self.store(50)
+        failed = next(disk for disk in DISKS if self.logs(disk))
+        on.admin("bookies pause-recovery")
+        shutil.rmtree(on.folder / "b0" / failed)
+        wait_for(lambda: self.replicas("--topic t")["ledgersByReplicas"].get("2"))
+        self.assertRegex(on.run("admin bookies replicas"), r"(?s)is paused.*/t +2 of 3 +waits for repair; incomplete on b0")
+        doctor = on.attempt("doctor")
+        self.assertNotEqual(doctor.returncode, 0)
+        self.assertRegex(doctor.stdout, r"replicas.* with 2")
+        wait_for(lambda: metric(scrape(on.process), 'magnetar_ledgers{replicas="2"'))
+        self.assertIn("incomplete on b0", on.text("/console/cluster"))
+        self.assertIn("No entry is lost", on.run("admin bookies accept-loss"))
+        self.assertIn("does not exist", on.attempt("admin bookies replicas --topic mistyped").stderr)
+        on.admin("bookies resume-recovery")
+        self.wait_for_repair()
+        self.read_without_bookies_1_and_2()
+
+    def test_disks_are_replaced_and_added_one_at_a_time_and_an_unmounted_one_is_refused(self):
+        on = self.start()
+        self.store(50)
+        for disk in ("journal", *DISKS):
+            self.on.send("t", [disk])
+            self.sent.append(disk)
+            self.bookies[0].kill()
+            shutil.rmtree(on.folder / "b0" / disk)
+            (on.folder / "b0" / disk).mkdir()
+            self.assertRaisesRegex(AssertionError, f"b0/{disk} is empty.*bookie readmit b0", self.start_bookie, 0)
+            wait_for(lambda: on.attempt(f"bookie readmit b0 {self.etcd}").returncode == 0)
+            self.start_bookie(0)
+            self.wait_for_repair()
+        self.stop_bookie(0)
+        self.start_bookie(0, (*DISKS, "three"))
+        self.stop_bookie(0)
+        (on.folder / "b0/three").rename(on.folder / "unmounted")
+        (on.folder / "b0/three").mkdir()
+        self.assertRaisesRegex(AssertionError, "b0/three is empty", self.start_bookie, 0, (*DISKS, "three"))
+        shutil.rmtree(on.folder / "b0/three")
+        (on.folder / "unmounted").rename(on.folder / "b0/three")
+        self.start_bookie(0, (*DISKS, "three"))
+        self.read_without_bookies_1_and_2()
+
+    def test_any_number_of_corrupt_entries_is_repaired(self):
+        on = self.start()
+        self.store(30_000)
+        self.stop_bookie(0)
+        for log in self.logs("one") + self.logs("two"):
+            log.write_bytes(log.read_bytes().replace(b"message", b"garbage"))
+        self.start_bookie(0)
+        # One failed read is enough to have the whole entry log verified.
+        wait_for(lambda: on.browse("t --num 100") and metric(scrape(self.bookies[0]), "magnetar_bookie_damaged_entries"))
+        wait_for(lambda: metric(scrape(self.bookies[0]), "magnetar_bookie_damaged_entries") > 20_000)
+        self.wait_for_repair()
+        self.read_without_bookies_1_and_2()
+
+    def test_ledgers_that_were_written_while_a_rack_was_away_are_reported_and_moved(self):
+        on = self.start(flags=lambda number: f"--rack /r/{number // 3}")
+        on.admin("bookies pause-recovery")
+        self.store(50)
+        for number in (3, 4, 5):
+            self.start_bookie(number)
+        wait_for(lambda: self.replicas("--topic t")["misplaced"] == 1, self.replicas)
+        on.admin("bookies resume-recovery")
+        wait_for(lambda: self.replicas("--topic t")["misplaced"] == 0, self.replicas, seconds=120)
+        self.stop_bookie(0)
+        self.read_without_bookies_1_and_2()
