@@ -70,7 +70,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Some ledgers cannot be read or recovered"
-          description: "Start the missing bookies. If their data is lost for good, run: magnetar admin bookies accept-loss"
+          description: "Start any bookie that is not running. If the data is lost for good, run: magnetar admin bookies accept-loss"
       - alert: MagnetarReplicasUnknown
         expr: max(magnetar_replicas_known) < 1
         for: 15m

@@ -108,6 +108,46 @@ class Standalone(unittest.TestCase):
         on.send("t", ["new"])
         self.assertEqual(texts(receive(on.client.subscribe("t", "s"), 1)), ["new"])
 
+    def test_an_open_ledger_whose_end_is_unknown_stays_listed_and_its_offsets_are_not_used_again(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 1")
+        settings = {"bootstrap.servers": on.process.told["kafka"]}
+        producer = rdkafka.Producer(settings)
+        for value in VALUES:
+            producer.produce("t", value)
+        producer.flush(SOON)
+        del producer
+        on.send("bystander", ["kept"])
+        on.process.kill()
+        self.restart(lambda: shutil.rmtree(on.folder / "data/bookie-0/journal"), "--readmit")
+        wait_for(lambda: on.admin("bookies replicas --topic t")["unrecoverable"])
+        for _ in range(50):
+            self.assertRegex(on.run("admin bookies accept-loss"), r"(?s)(?=.*/bystander )(?=.*/t-partition-0 )")
+        self.accept(entries=0)
+        on.send("t", ["new"])
+        fetcher = rdkafka.Consumer({"bootstrap.servers": on.process.told["kafka"], "group.id": "g", "auto.offset.reset": "error"})
+        self.addCleanup(fetcher.close)
+        fetcher.assign([rdkafka.TopicPartition("t", 0, len(VALUES))])
+        record = fetcher.poll(SOON)
+        self.assertEqual((record.value(), record.offset()), (b"new", 1 << 30))
+
+    def test_an_offloaded_ledger_is_dropped_from_the_bookies_only_if_its_objects_are_intact(self):
+        on = self.on
+        self.restart(lambda: None, "--object-store store")
+        for topic in ("gone", "intact"):
+            on.send(topic, VALUES)
+            on.admin(f"topics set-offload-policies {topic} --size 0 --lag -1")
+            on.admin(f"topics unload {topic}")
+            wait_for(lambda topic=topic: on.admin(f"topics stats-internal {topic}")["ledgers"][0].get("offloaded"))
+            if topic == "gone":
+                for stored in (on.folder / "store").glob("*-ledger-*"):
+                    stored.unlink()
+        self.restart(self.corrupt, "--object-store store")
+        readers = [on.client.create_reader(topic, pulsar.MessageId.earliest) for topic in ("gone", "intact")]
+        self.accept(entries=8)
+        for reader, expected in zip(readers, (KEPT, VALUES), strict=True):
+            self.assertEqual(texts(reader.read_next(SOON * 1000) for _ in expected), expected)
+
 
 class TwoBookiesLost(unittest.TestCase):
     def test_topics_whose_open_ledgers_have_lost_their_quorum_are_deleted_or_keep_what_survives(self):

@@ -151,7 +151,7 @@ fn losing_a_change_that_freed_journal_segments_is_detected() {
 }
 
 #[test]
-fn losing_a_change_that_removed_logs_is_detected_and_the_rewritten_log_is_kept() {
+fn losing_a_change_that_removed_logs_keeps_the_rewritten_log() {
     let (memory, storage, store) = new();
     store.add(1, 0..5);
     store.add(2, 0..5);
@@ -166,7 +166,7 @@ fn losing_a_change_that_removed_logs_is_detected_and_the_rewritten_log_is_kept()
         let again = Store::open(&storage);
         again.holds(1, 0..5);
         let absent = again.engine.turn().lookup(LedgerId(1), Some(EntryId(5)));
-        assert!(matches!(absent, Lookup::Unknown));
+        assert!(matches!(absent, Lookup::NoEntry), "the rewritten log has every entry of the removed one");
         again.engine.close().unwrap();
     }
 }

@@ -303,8 +303,8 @@ fn entries_of_a_failed_ledger_directory_are_not_reported_absent() {
     let lost = (0..50).filter(|entry| matches!(lookup(*entry), Lookup::Unknown)).count();
     assert_eq!(
         lost,
-        25 + 5,
-        "the unknown entries are the gaps and the entries of the log in the lost directory"
+        20 + 5,
+        "the unknown entries are the gaps before the last entry, and the entries of the log in the lost directory"
     );
     again.add(1, 50..55);
     assert!(again.engine.flush_now().unwrap());

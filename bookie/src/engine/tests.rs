@@ -286,14 +286,14 @@ fn a_flipped_bit_in_a_log_is_noticed_or_harmless_and_never_an_absence() {
 }
 
 #[test]
-fn a_missing_log_makes_absences_unknown() {
+fn a_missing_log_makes_only_its_own_entries_unknown() {
     let (storage, running) = new();
     running.add(1, 0..2);
     running.engine.close().unwrap();
     storage.remove(&files(&storage, LEDGERS, ".elog")[0]).unwrap();
     let again = open(&storage).unwrap();
     assert!(matches!(again.lookup(1, Some(0)), Lookup::Unknown));
-    assert!(matches!(again.lookup(5, Some(0)), Lookup::Unknown));
+    assert!(matches!(again.lookup(5, Some(0)), Lookup::NoLedger), "the log cannot have held this ledger");
     again.add(1, [2]);
     again.holds(1, [2]);
 }

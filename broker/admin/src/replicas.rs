@@ -65,7 +65,14 @@ async fn accept(service: Service, params: Params) -> AdminResult<Json<Preview>> 
     })?;
     let topic = topic(&service, &params).await?;
     let client = service.ledgers.as_ref().ok_or_else(|| unavailable("this broker has no bookies"))?;
-    match losses::accept(client, topic.as_ref().map_or(Scope::Cluster, Scope::Topic), code).await {
+    match losses::accept(
+        client,
+        service.tier.as_deref(),
+        topic.as_ref().map_or(Scope::Cluster, Scope::Topic),
+        code,
+    )
+    .await
+    {
         Ok(accepted) => Ok(Json(accepted)),
         Err(error @ LossError::Changed) => Err(AdminError::conflict(error.to_string())),
         Err(error) => Err(unavailable(error).with_hint("a new preview shows what is left to accept")),

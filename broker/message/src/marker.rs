@@ -20,6 +20,9 @@ const ABORT: i32 = 22;
 /// The marker type of offsets that have no message. It is part of the stored format, and a client must not publish it.
 pub const GAP: i32 = 1_001;
 
+/// Maximum number of offsets of one gap marker. A Kafka batch has the same limit.
+pub const GAP_OFFSETS_MAX: u64 = 1 << 20;
+
 /// The marker types that Pulsar reserves for transactions. A client must not publish them.
 pub const TRANSACTION_MARKERS: RangeInclusive<i32> = 20..=ABORT;
 

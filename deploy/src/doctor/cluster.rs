@@ -61,7 +61,7 @@ fn replicas(counted: anyhow::Result<Census>) -> Finding {
     };
     let finding = Finding::new("replicas", census.figures());
     if census.without_replica() + census.unrecoverable > 0 {
-        finding.fail("start the missing bookies; if their data is lost for good, run `magnetar admin bookies accept-loss`")
+        finding.fail("start any bookie that is not running; if the data is lost for good, run `magnetar admin bookies accept-loss`")
     } else if census.under_replicated + census.undecodable > 0 {
         finding.fail("run `magnetar admin bookies replicas`, which shows what each ledger waits for")
     } else {

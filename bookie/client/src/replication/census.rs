@@ -94,7 +94,7 @@ impl LedgerReplicas {
     pub fn state(&self) -> String {
         let lacking = Vec::from_iter(self.lacking.iter().map(String::as_str)).join(", ");
         match &self.repaired_by {
-            _ if self.is_unrecoverable => format!("cannot be recovered without {lacking}"),
+            _ if self.is_unrecoverable => format!("cannot be recovered without the data of {lacking}"),
             _ if self.replicas == 0 => format!("has entries that only {lacking} had"),
             Some(bookie) => format!("being repaired by {bookie}"),
             None if self.is_misplaced => "in too few racks".to_owned(),

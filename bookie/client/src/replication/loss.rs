@@ -153,8 +153,14 @@ async fn is_readable(
 /// Begins to accept a loss that an operator has seen. Closes the ledger after its newest surviving entry, records the
 /// loss, and replaces the unavailable bookies where others can take their place. Returns the entries that
 /// [`write_placeholders`] must replace. Fails if a further bookie has become unavailable. Can be repeated after a failure.
+///
+/// If the ledger's end is unknown, `padding` further entries are added and returned. They stand for the unknown ones.
 #[magnetar_common::boxed]
-pub async fn accept<'a>(client: &'a Client, seen: &'a Loss) -> Result<Vec<Range<u64>>, LedgerError> {
+pub async fn accept<'a>(
+    client: &'a Client,
+    seen: &'a Loss,
+    padding: u64,
+) -> Result<Vec<Range<u64>>, LedgerError> {
     let (store, ledger) = (client.metadata_store(), seen.ledger);
     let begin = |record: &LedgerMetadata| Ok(record::begin_recovery(record));
     let current = metadata::update(store, ledger, metadata::read(store, ledger).await?, begin).await?;
@@ -167,8 +173,15 @@ pub async fn accept<'a>(client: &'a Client, seen: &'a Loss) -> Result<Vec<Range<
         return Err(LedgerError::NotEnoughBookies { ledger, reason });
     }
     let mut accepted = loss.record.clone();
+    let mut lost = loss.entries.clone();
     if accepted.state == LedgerState::InRecovery {
-        let last_entry = EntryId(loss.end).prev();
+        let end = loss.end + if loss.unknown_from.is_some() { padding } else { 0 };
+        match lost.last_mut() {
+            Some(last) if last.end == loss.end => last.end = end,
+            _ if end > loss.end => lost.push(loss.end..end),
+            _ => {}
+        }
+        let last_entry = EntryId(end).prev();
         accepted.state =
             LedgerState::Closed { last_entry, length: length_before(client, &loss, loss.end).await? };
     }
@@ -190,7 +203,7 @@ pub async fn accept<'a>(client: &'a Client, seen: &'a Loss) -> Result<Vec<Range<
     };
     metadata::update(store, ledger, current, change).await?;
     tracing::warn!(%ledger, entries = loss.ranges().join(","), "an operator has accepted the loss of entries");
-    Ok(loss.entries)
+    Ok(lost)
 }
 
 /// Fences the ledger on every registered bookie of its last ensemble.

@@ -127,6 +127,15 @@ impl Repair<'_> {
                         first_error.get_or_insert(error);
                     }
                 }
+            } else if record.state == LedgerState::InRecovery && !plan.abandoned && !plan.fragments.is_empty()
+            {
+                // A suspect may have every known entry and still not know where the ledger ends. Only a successful
+                // recovery shows that nothing is lost, so the mark stays until then.
+                self.client.recover(self.ledger, &record.password).await?;
+                sound.clear();
+                failed.clear();
+                first_error = None;
+                replans += 1;
             } else if !plan.abandoned {
                 return first_error.map_or(Ok(RepairOutcome::Complete), Err);
             } else if !may_recover {

@@ -336,7 +336,7 @@ fn a_flipped_bit_costs_at_most_one_entry_which_verification_names_and_a_repair_r
 }
 
 #[test]
-fn a_log_without_its_index_reports_absence_only_if_every_record_is_intact() {
+fn a_log_without_its_index_loses_only_its_damaged_records() {
     for device in DEVICES {
         let (disk, log, stored) = adopted(device);
         let intact = disk.read(&log).unwrap();
@@ -359,7 +359,10 @@ fn a_log_without_its_index_reports_absence_only_if_every_record_is_intact() {
             let bookie = Bookie::open(disk.crash(Unsynced::Kept), device, &stored);
             assert!(lost.contains(&bookie.unreadable().len()), "case {case}: {:?}", bookie.unreadable());
             let beyond = bookie.engine.turn().lookup(LedgerId(BUSY), Some(EntryId(1_000)));
-            assert_eq!(matches!(beyond, Lookup::NoEntry), is_complete, "case {case}");
+            assert!(
+                matches!(beyond, Lookup::NoEntry),
+                "case {case}: the checkpoint records where the ledger ends"
+            );
             assert_eq!(repair(&disk).refused == 0, is_complete, "case {case}");
         }
     }

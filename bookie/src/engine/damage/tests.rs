@@ -39,7 +39,7 @@ fn damaged(engine: &Engine<u64>) -> Vec<u64> {
 #[test]
 fn a_lost_log_damages_only_its_ledgers_until_their_entries_are_restored() {
     for (harm, is_running) in HARMS.into_iter().flat_map(|harm| [(harm, true), (harm, false)]) {
-        let original = Store::new(60, 0, 100);
+        let original = Store::new(60, 1, 100);
         let log = original.path(LEDGERS, |name| name.ends_with(".elog"));
         let (engine, done) = open(&original.storage);
         store(&engine, &done, add(9, 0));
@@ -82,14 +82,14 @@ fn a_lost_log_damages_only_its_ledgers_until_their_entries_are_restored() {
         for (&(ledger, entry), body) in &original.entries {
             assert_eq!(read_entry(&engine, ledger, entry), ReadOutcome::Body(body.clone()));
         }
-        assert_eq!(read_entry(&engine, 1, 20), ReadOutcome::Absent);
+        assert_eq!(read_entry(&engine, 1, 21), ReadOutcome::Absent);
         engine.abandon();
     }
 }
 
 #[test]
 fn damage_that_was_found_during_a_repair_is_not_forgotten() {
-    let original = Store::new(60, 0, 100);
+    let original = Store::new(60, 1, 100);
     let logs = original.storage.list(Path::new(LEDGERS)).unwrap();
     let logs = Vec::from_iter(
         logs.iter().filter(|name| name.ends_with(".elog")).map(|name| Path::new(LEDGERS).join(name)),

@@ -56,7 +56,7 @@ pub(super) fn of(summary: &Summary, storage: &Storage, replicas: &Result<Census,
 
 fn loss_alert(census: &Census) -> Option<Alert> {
     let advice = format!(
-        "{}; start the missing bookies. If their data is lost for good, run `magnetar admin bookies accept-loss`",
+        "{}; start any bookie that is not running. If the data is lost for good, run `magnetar admin bookies accept-loss`",
         census.figures()
     );
     (census.without_replica() + census.unrecoverable > 0)

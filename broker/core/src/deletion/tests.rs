@@ -526,6 +526,7 @@ fn every_kind_of_metadata_key_is_deleted_with_its_owner_or_belongs_to_the_cluste
         "/ledgers/",
         "/counters/",
         "/magnetar/cluster",
+        "/magnetar/lost",
         "/magnetar/moved",
         "/magnetar/backup-lock",
         "/magnetar/kafka/nodes",

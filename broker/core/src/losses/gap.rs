@@ -16,6 +16,12 @@ use magnetar_proto::pulsar::stamp::Stamp;
 /// Maximum size of one read while messages are counted.
 const READ_BYTES: usize = 4 << 20;
 
+/// The offsets that follow the lost end of an open ledger skip this many, which is more than one ledger can have used. A
+/// consumer whose position is in the lost part would otherwise miss the new messages that got the same offsets.
+const TAIL_OFFSETS: u64 = 1 << 30;
+/// Number of markers that take up [`TAIL_OFFSETS`].
+pub(super) const TAIL_MARKERS: u64 = TAIL_OFFSETS / marker::GAP_OFFSETS_MAX;
+
 /// The markers for one range of lost entries.
 #[derive(Debug)]
 pub(super) struct Gap {
@@ -50,17 +56,21 @@ impl Gap {
         let began_ms = list.map_or(0, |list| list.span(reader.id()).0);
         let publish_ms = before.as_ref().or(after.as_ref()).map_or(began_ms, |entry| entry.publish_ms);
         let mut gap = Gap { entries, offsets: entries, publish_ms, stamped: None };
+        let is_all_of_indexed =
+            before.is_none() && after.is_none() && list.is_some_and(|list| list.next_index().is_some());
         let before = before.and_then(|entry| entry.stamped);
         let after = after.and_then(|entry| entry.stamped);
         if let Some(indexes) = indexes.filter(|indexes| !indexes.is_stamped) {
             gap.offsets = share_of_counted(reader, indexes, lost).await?;
-        } else if indexes.is_some() || before.is_some() || after.is_some() {
+        } else if indexes.is_some() || is_all_of_indexed || before.is_some() || after.is_some() {
             let end = after.as_ref().map(|(offsets, _)| offsets.start).or(indexes.map(|indexes| indexes.end));
             let first = (before.as_ref().map(|(offsets, _)| offsets.end))
                 .or(indexes.map(|indexes| indexes.first))
                 .or(list.and_then(|list| first_offset_of_open(list, reader.id())))
                 .unwrap_or(end.unwrap_or(0).saturating_sub(entries));
-            gap.offsets = end.map_or(entries, |end| end.saturating_sub(first).max(entries));
+            gap.offsets = end
+                .map_or(TAIL_OFFSETS.min(entries * marker::GAP_OFFSETS_MAX), |end| end.saturating_sub(first))
+                .max(entries);
             let stamp = Stamp {
                 stored_ms: before.as_ref().or(after.as_ref()).map_or(began_ms, |(_, stamp)| stamp.stored_ms),
                 time_max_ms: before.and_then(|(_, stamp)| stamp.time_max_ms).or(Some(0)),

@@ -10,7 +10,8 @@ mod recent;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use magnetar_broker_log::managed_ledger::{MlError, StoredLedgers};
+use magnetar_broker_log::managed_ledger::{LedgerInfo, MlError, StoredLedgers};
+use magnetar_broker_log::offload::{ObjectError, Tier};
 use magnetar_common::layout;
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::TopicName;
@@ -102,6 +103,12 @@ pub enum LossError {
         "the code does not match the loss as it is now, so nothing was changed; look at the preview again"
     )]
     Changed,
+    #[error("ledger {0} is also offloaded, and its objects cannot be checked: {1}")]
+    Objects(u64, ObjectError),
+    #[error(
+        "ledger {0} is also offloaded; use `magnetar admin bookies accept-loss` on a broker that has the object store"
+    )]
+    NoObjectStore(u64),
     #[error(transparent)]
     Ledger(#[from] LedgerError),
     #[error(transparent)]
@@ -117,14 +124,19 @@ pub async fn preview(client: &Client, scope: Scope<'_>) -> Result<Preview, LossE
 /// Accepts the loss whose preview has this code, and returns that preview. Every entry that a running bookie has is kept.
 /// If the call fails or is cancelled, a new preview shows the remainder.
 #[magnetar_common::boxed]
-pub async fn accept<'a>(client: &'a Client, scope: Scope<'a>, code: &'a str) -> Result<Preview, LossError> {
+pub async fn accept<'a>(
+    client: &'a Client,
+    tier: Option<&'a Tier>,
+    scope: Scope<'a>,
+    code: &'a str,
+) -> Result<Preview, LossError> {
     let losses = loss::find(client, &|record| scope.owner_name(record)).await?;
     let preview = describe(client, &losses).await?;
     if preview.code != code {
         return Err(LossError::Changed);
     }
     for loss in &losses {
-        accept_one(client, loss).await?;
+        accept_one(client, tier, loss).await?;
     }
     Ok(Preview { is_accepted: true, ..preview })
 }
@@ -146,10 +158,18 @@ async fn describe(client: &Client, losses: &[Loss]) -> Result<Preview, LossError
         }
         let owner = Owner::of(&loss.record);
         let effect = match &owner {
-            Owner::Messages(topic) if is_offloaded(stored_ledgers(client, topic).await?.as_ref(), loss) => {
-                "nothing is lost, because the object store has the ledger"
+            Owner::Messages(topic)
+                if offloaded(stored_ledgers(client, topic).await?.as_ref(), loss).is_some() =>
+            {
+                "nothing is lost if the object store's copy is intact"
+            }
+            Owner::Messages(topic) | Owner::Compacted(topic) if topic.namespace().tenant() == "pulsar" => {
+                "the lost commits of groups or transactions are forgotten"
             }
             Owner::Messages(_) | Owner::Compacted(_) => "readers skip the lost messages",
+            Owner::Cursor(_, name) if name.starts_with("__") || name.starts_with("pulsar.") => {
+                "the topic's own state returns to an older one"
+            }
             Owner::Cursor(..) => "acknowledged messages may be delivered again",
             Owner::Unknown => "the lost entries become empty",
         };
@@ -174,21 +194,26 @@ async fn stored_ledgers(client: &Client, topic: &TopicName) -> Result<Option<Sto
     }
 }
 
-fn is_offloaded(stored: Option<&StoredLedgers>, loss: &Loss) -> bool {
-    stored.and_then(|stored| stored.list().get(loss.ledger)).is_some_and(|info| info.is_offloaded())
+fn offloaded<'a>(stored: Option<&'a StoredLedgers>, loss: &Loss) -> Option<&'a LedgerInfo> {
+    stored?.list().get(loss.ledger).filter(|info| info.is_offloaded())
 }
 
-async fn accept_one(client: &Client, loss: &Loss) -> Result<(), LossError> {
+async fn accept_one(client: &Client, tier: Option<&Tier>, loss: &Loss) -> Result<(), LossError> {
     let owner = Owner::of(&loss.record);
     let stored = match &owner {
         Owner::Messages(topic) => stored_ledgers(client, topic).await?,
         _ => None,
     };
-    if is_offloaded(stored.as_ref(), loss) {
-        // Readers turn to the objects when the bookies fail them, which placeholders would prevent.
-        return Ok(client.delete(loss.ledger).await?);
+    if let Some(info) = offloaded(stored.as_ref(), loss) {
+        let tier = tier.ok_or(LossError::NoObjectStore(loss.ledger.0))?;
+        let is_intact = tier.has_intact_copy(loss.ledger, info).await;
+        if is_intact.map_err(|error| LossError::Objects(loss.ledger.0, error))? {
+            // Readers turn to the objects when the bookies fail them, which placeholders would prevent.
+            return Ok(client.delete(loss.ledger).await?);
+        }
     }
-    let lost = loss::accept(client, loss).await?;
+    let has_offsets = stored.as_ref().is_some_and(|stored| stored.list().next_index().is_some());
+    let lost = loss::accept(client, loss, if has_offsets { gap::TAIL_MARKERS } else { 0 }).await?;
     for (at, range) in lost.iter().enumerate() {
         let mut gap = None;
         if matches!(owner, Owner::Messages(_)) {

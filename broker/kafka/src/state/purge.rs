@@ -186,6 +186,7 @@ impl Kafka {
 fn unavailable(shard: u32, reason: impl std::fmt::Display) -> StoreError {
     let topic = shard_topic(shard);
     StoreError::Unplaced(format!(
-        "could not delete the Kafka groups and offsets that are stored in {topic}: {reason}"
+        "could not delete the Kafka groups and offsets that are stored in {topic}: {reason}; if this persists, that topic \
+         may have lost entries, which `magnetar admin bookies accept-loss` shows"
     ))
 }

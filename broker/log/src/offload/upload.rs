@@ -15,6 +15,7 @@ use super::object::{ObjectRef, Shape};
 use super::read::{OpenObject, damaged};
 use super::store::{Attributes, ObjectError, Store, Upload};
 use super::tier::Tier;
+use crate::managed_ledger::LedgerInfo;
 use crate::managed_ledger::MlReader;
 
 /// Size of each part of an upload but the last. A smaller object is written in one request.
@@ -139,6 +140,18 @@ impl Tier {
         };
         crash_points::reached(CrashPoint::DataObjectUploaded).await;
         store.put(&object.index(), vec![index.encode(ledger)], attributes("index")).await
+    }
+
+    /// Reads the objects that the record of an offloaded ledger names, and returns whether they have every entry.
+    pub async fn has_intact_copy(&self, ledger: LedgerId, info: &LedgerInfo) -> Result<bool, ObjectError> {
+        let Some(object) = info.offload.as_ref().and_then(|context| ObjectRef::of(ledger, context)) else {
+            return Ok(false);
+        };
+        match self.verify(&object, Shape::of(info)).await {
+            Ok(()) => Ok(true),
+            Err(ObjectError::NotFound(_) | ObjectError::Damaged { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Reads a ledger's objects completely from the store, and checks all entries.

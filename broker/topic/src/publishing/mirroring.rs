@@ -19,9 +19,6 @@ use crate::actor::Topic;
 use crate::base::Base;
 use crate::{BATCH_BYTES_MAX, Handle, TopicError};
 
-/// Maximum number of offsets of one gap marker. A Kafka batch has the same limit.
-const GAP_OFFSETS_MAX: u64 = 1 << 20;
-
 /// All records that the source has within a range of offsets.
 #[derive(Debug, Default)]
 pub struct Copies {
@@ -101,7 +98,7 @@ impl Publishing {
     /// Takes up the offsets before `end`. Returns false if the rest must wait.
     fn append_gap(&mut self, end: u64, base: &mut Base) -> Result<bool, TopicError> {
         while let missing @ 1.. = end.saturating_sub(next_index(base)?) {
-            let gap = marker::build_gap(missing.min(GAP_OFFSETS_MAX) as u32, base.now_ms());
+            let gap = marker::build_gap(missing.min(marker::GAP_OFFSETS_MAX) as u32, base.now_ms());
             if !self.append_copy(gap, None, base)? {
                 return Ok(false);
             }

@@ -50,7 +50,7 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
 async fn forget_by_force(client: &Client, bookie: &BookieId, code: Option<&str>) -> anyhow::Result<ExitCode> {
     drain::check_stopped(client.metadata_store(), bookie).await?;
     let loss = match code {
-        Some(code) => losses::accept(client, Scope::Bookie(bookie), code).await?,
+        Some(code) => losses::accept(client, None, Scope::Bookie(bookie), code).await?,
         None => losses::preview(client, Scope::Bookie(bookie)).await?,
     };
     print_line(&replicas::loss(&loss));
