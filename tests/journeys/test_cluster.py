@@ -87,9 +87,12 @@ class Cluster(unittest.TestCase):
         self.assertGreater(len(named_metrics()), 20)
         for path in ("/metrics/", "/metrics/summary"):
             def missing():
-                scraped = self.on.text(path) + of_bookie
-                # Only a broker with an object store has the others, and the tests of the alerts cover them.
+                # The leader has the metrics of the replicas.
+                with urllib.request.urlopen(self.other.told["http"] + path) as answer:
+                    scraped = self.on.text(path) + answer.read().decode() + of_bookie
+                # Only a standalone or a broker with an object store has the others, and the tests of the alerts cover them.
                 expected = named_metrics() - {"magnetar_object_store_failing", "magnetar_offload_unreadable_ledger"}
+                expected -= {"magnetar_disk_free_bytes", "magnetar_disk_size_bytes"}
                 return [name for name in expected if not re.search(f"^{name}[{{ ]", scraped, re.M)]
 
             wait_for(lambda: not missing(), missing)

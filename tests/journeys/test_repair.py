@@ -121,3 +121,24 @@ class Repair(unittest.TestCase):
         wait_for(lambda: self.replicas("--topic t")["misplaced"] == 0, self.replicas, seconds=120)
         self.stop_bookie(0)
         self.read_without_bookies_1_and_2()
+
+    def test_a_bookie_that_has_only_its_journal_refuses_to_start_without_it(self):
+        on = self.start()
+        on.send("t", ["only in the journal"])
+        self.bookies[0].kill()
+        (on.folder / "b0/journal").rename(on.folder / "unmounted")
+        (on.folder / "b0/journal").mkdir()
+        self.assertRaisesRegex(AssertionError, "b0/journal is empty", self.start_bookie, 0)
+
+    def test_a_restart_does_not_bring_back_the_ledgers_that_a_rebalance_has_moved(self):
+        on = self.start(broker="--ledger-entries-max 10")
+        self.store(200)
+        before = metric(scrape(self.bookies[0]), "bookie_entries_count")
+        for number in (3, 4, 5):
+            self.start_bookie(number)
+        on.run(f"bookie rebalance {self.etcd}")
+        after = metric(scrape(self.bookies[0]), "bookie_entries_count")
+        self.assertLess(after, before)
+        self.bookies[0].kill()
+        self.start_bookie(0)
+        self.assertEqual(metric(scrape(self.bookies[0]), "bookie_entries_count"), after)

@@ -81,11 +81,11 @@ fn a_standalone_rebuilds_the_deleted_folder_of_a_bookie_from_the_others() -> Res
         std::fs::remove_dir_all(folder(dir.path(), round))?;
         server.restart()?;
         wait::until("re-replication finishes", STEP_TIMEOUT, || {
-            server
-                .log()
-                .iter()
-                .any(|line| line.contains("every bookie has all of its replicas"))
-                .then_some(())
+            let has_repaired = |line: &String| line.contains("has all its entries of damaged ledgers again");
+            let replicas = ["admin", "--admin-url", &server.http_url(), "bookies", "replicas"];
+            let report = Command::new(binary()).args(replicas).output().ok()?.stdout;
+            let is_complete = String::from_utf8_lossy(&report).contains("under-replicated: 0");
+            (server.log().iter().any(has_repaired) && is_complete).then_some(())
         });
     }
     // All three original folders have been deleted by now, so this reads only re-replicated data.

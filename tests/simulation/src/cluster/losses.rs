@@ -18,8 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const DETECTION_TIME_MAX: Duration = Duration::from_secs(60);
 /// The time in which a loss must be repaired. It covers the longest delay after which a bookie counts as lost.
 const REPAIR_TIME_MAX: Duration = Duration::from_secs(900);
-/// A journal segment that has no data beyond this offset may hold no more than its header.
-const SEGMENT_HEADER_BYTES: usize = 4096;
+/// The first bytes of a journal segment that is not merely preallocated.
+const STARTED_SEGMENT: &[u8] = b"MAGJRNL";
 
 impl Cluster {
     pub(super) async fn lose_storage(&self, bookie: usize, loss: StorageLoss) -> Result<(), String> {
@@ -183,11 +183,11 @@ fn damage_log(disk: &MemoryStorage, dir: &Path, loss: StorageLoss, dice: &Dice) 
     disk.overwrite(&path, &bytes).expect("the file was just listed");
 }
 
-/// Damages a segment that has a successor with records. Damage at the very end of a journal looks like a write that a
+/// Damages a segment that has a successor. Damage at the very end of a journal looks like a write that a
 /// power cut has interrupted, so no bookie can detect it.
 fn damage_journal(disk: &MemoryStorage, dir: &Path, dice: &Dice) {
     let mut segments = files(&disk.crash(Unsynced::Lost), dir, "journal-");
-    segments.retain(|(_, bytes)| used_length(bytes) > SEGMENT_HEADER_BYTES);
+    segments.retain(|(_, bytes)| bytes.starts_with(STARTED_SEGMENT));
     segments.pop();
     if segments.is_empty() {
         return;
