@@ -72,7 +72,7 @@ groups:
           summary: "Some ledgers cannot be read or recovered"
           description: "Start any bookie that is not running. If the data is lost for good, run: magnetar admin bookies accept-loss"
       - alert: MagnetarReplicasUnknown
-        expr: max(magnetar_replicas_known) < 1
+        expr: max(magnetar_replicas_known) < 1 or (absent(magnetar_replicas_known) and count(magnetar_metadata_up) > 0)
         for: 15m
         labels: {severity: warning}
         annotations:

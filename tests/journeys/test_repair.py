@@ -10,12 +10,12 @@ DISKS = ("one", "two")
 
 
 class Repair(unittest.TestCase):
-    def start(self, bookies=3, flags=lambda number: "", broker=""):
+    def start(self, bookies=3, flags=lambda number: ""):
         self.on = on = self.enterContext(Stage())
         self.etcd, self.flags, self.bookies, self.sent = on.etcd(), flags, {}, []
         for number in range(bookies):
             self.start_bookie(number)
-        on.broker(f"broker {self.etcd} --lease 20 {broker}")
+        on.broker(f"broker {self.etcd} --lease 20")
         on.admin("topics create-subscription t -s s")
         return on
 
@@ -131,14 +131,15 @@ class Repair(unittest.TestCase):
         self.assertRaisesRegex(AssertionError, "b0/journal is empty", self.start_bookie, 0)
 
     def test_a_restart_does_not_bring_back_the_ledgers_that_a_rebalance_has_moved(self):
-        on = self.start(broker="--ledger-entries-max 10")
-        self.store(200)
-        before = metric(scrape(self.bookies[0]), "bookie_entries_count")
+        on = self.start()
+        for _ in range(8):
+            self.store(25)
+        before = metric(scrape(self.bookies[0]), "bookie_ledgers_count")
         for number in (3, 4, 5):
             self.start_bookie(number)
         on.run(f"bookie rebalance {self.etcd}")
-        after = metric(scrape(self.bookies[0]), "bookie_entries_count")
+        after = metric(scrape(self.bookies[0]), "bookie_ledgers_count")
         self.assertLess(after, before)
         self.bookies[0].kill()
         self.start_bookie(0)
-        self.assertEqual(metric(scrape(self.bookies[0]), "bookie_entries_count"), after)
+        self.assertEqual(metric(scrape(self.bookies[0]), "bookie_ledgers_count"), after)
