@@ -162,6 +162,8 @@ class TwoBookiesLost(unittest.TestCase):
             consumer = on.client.subscribe(topic, "s")
             on.send(topic, VALUES)
             consumer.acknowledge(consumer.receive(SOON * 1000))
+        on.admin("topics compact deleted")
+        wait_for(lambda: on.admin("topics compaction-status deleted")["status"] == "SUCCESS")
         wait_for(lambda: on.backlog("accepted", "s") == len(VALUES) - 1)
         for process in (on.process, *bookies[:2]):
             process.kill()
@@ -175,6 +177,7 @@ class TwoBookiesLost(unittest.TestCase):
 
         on.admin("topics delete deleted --force")
         on.admin("namespaces delete public/doomed --force")
+        self.assertNotRegex(on.run("admin bookies replicas"), "deleted|doomed")
         preview = on.run("admin bookies accept-loss")
         self.assertNotRegex(preview, "deleted|doomed")
         self.assertRegex(preview, r"(?s)default/accepted +\d+ +10- .*start them if you can: b0, b1")

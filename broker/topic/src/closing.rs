@@ -292,7 +292,7 @@ pub async fn delete_unloaded(
         CursorStore::list(&env.managed_ledgers, &ml_name).await.map_err(|error| failed(&error))?;
     ml.check_owner().await.map_err(|error| failed(&error))?;
     if let Some(at) = cursors.iter().position(|cursor| cursor.name == compaction::CURSOR) {
-        compaction::delete_unloaded(&env, &name, ml.ledgers(), cursors.remove(at)).await?;
+        compaction::delete_unloaded(&env, &name, ml.ledgers(), cursors.remove(at), &conditions).await?;
     }
     delete_log(&env, ml, cursors).await
 }

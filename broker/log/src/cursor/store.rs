@@ -85,12 +85,6 @@ impl StoredCursor {
         let inline = head.snapshot.filter(|_| head.ledger.is_none());
         Ok(inline.map(|snapshot| Cursor::restore(&snapshot, ledgers)))
     }
-
-    /// Returns the state that the cursor had when its record was last written. A cursor ledger may have a newer one.
-    pub fn recorded_state(&self, ledgers: &LedgerList) -> Option<Cursor> {
-        let snapshot = Head::decode(&self.head.bytes).ok()?.snapshot?;
-        Some(Cursor::restore(&snapshot, ledgers))
-    }
 }
 
 /// Persists the state of one cursor.
