@@ -9,7 +9,7 @@ use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::{Environment, layout};
 
 use super::Finding;
-use crate::admin::Rest;
+use crate::admin::{Refused, Rest};
 use crate::metadata;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -52,11 +52,16 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
 }
 
 fn replicas(counted: anyhow::Result<Census>) -> Finding {
-    let census = match counted {
-        Ok(census) => census,
+    let census = match Refused::tolerate(404, counted) {
+        Ok(Some(census)) => census,
+        // The manual has operators run this command before an upgrade, so an older broker is no failure.
+        Ok(None) => {
+            let finding =
+                Finding::new("replicas", "their state is unknown, because this broker cannot count them");
+            return finding.warn_if(true, "run `magnetar bookie under-replicated`, or upgrade the brokers");
+        }
         Err(error) => {
-            let finding = Finding::new("replicas", format!("their state is unknown: {error}"));
-            return finding.warn_if(true, "check etcd, and connect to a broker of this version");
+            return Finding::new("replicas", format!("their state is unknown: {error}")).fail("check etcd");
         }
     };
     let finding = Finding::new("replicas", census.figures());
@@ -122,6 +127,12 @@ pub(crate) async fn etcd(settings: &metadata::Settings) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn replicas_that_cannot_be_counted_are_a_failure() {
+        assert!(replicas(Err(anyhow::anyhow!("no response"))).is_failure());
+        assert!(!replicas(Ok(Census::default())).is_failure());
+    }
 
     #[test]
     fn a_clock_or_a_version_that_differs_is_named_and_a_slow_answer_is_not() {
