@@ -76,6 +76,8 @@ impl<'a> Loader<'a> {
         for (ledger, end) in recorded_ends {
             self.state.ledgers.compare_with_row(ledger, end, has_lost_log);
         }
+        self.state.ledgers.retire_unused_bad_copies();
+        self.state.forget_copies_in_removed_logs();
         self.covered = JournalCoverage { sequence, floor };
         Ok(ReplayFrom { floor: Some(floor), sequence })
     }

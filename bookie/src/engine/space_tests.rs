@@ -276,6 +276,21 @@ impl Running {
 }
 
 #[test]
+fn a_bookie_that_starts_with_lost_data_on_a_full_disk_becomes_writable_when_there_is_space() {
+    let storage = storage();
+    storage.create(&Path::new(DIRS[0]).join(crate::identity::DATA_LOST)).unwrap();
+    let running = open(&storage, &DIRS[1..]);
+    storage.set_free(0);
+    running.engine.limit_loss_to(&[LedgerId(1)]).unwrap();
+    assert!(running.engine.is_incomplete());
+    storage.set_free(100 * RESERVE);
+    running.engine.check_space();
+    running.engine.save_damage().unwrap();
+    running.add(2, 0..3);
+    assert!(matches!(running.engine.turn().lookup(LedgerId(1), Some(EntryId(0))), Lookup::Unknown));
+}
+
+#[test]
 fn entries_of_a_failed_ledger_directory_are_not_reported_absent() {
     let storage = storage();
     let running = open(&storage, &DIRS[1..]);

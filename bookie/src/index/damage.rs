@@ -1,7 +1,8 @@
 //! Records which entries of each ledger the bookie cannot vouch for.
 //!
 //! Damage is part of a ledger's checkpoint row, so it survives a restart. It ends when re-replication has restored
-//! the entries, or when the ledger is dropped.
+//! the entries, or when the ledger is dropped. The bad copies stay in the row for as long as their entry log exists,
+//! because the index falls back to them at startup if the log with their replacements is lost.
 
 use std::ops::RangeInclusive;
 
@@ -75,6 +76,16 @@ impl Damage {
     }
 }
 
+/// Combines a ledger's damage and its retired bad copies for its checkpoint row.
+pub(super) fn to_store(current: Option<&Damage>, retired: Option<&Damage>) -> Option<Damage> {
+    let Some(retired) = retired else { return current.cloned() };
+    let mut all = current.cloned().unwrap_or_default();
+    for bad in &retired.bad_copies {
+        all.add(*bad);
+    }
+    Some(all)
+}
+
 /// A ledger's damage, and the value of [`Ledgers::damage_version`] when it last grew.
 #[derive(Debug, Default)]
 pub(super) struct VersionedDamage {
@@ -145,9 +156,34 @@ impl Ledgers {
             known.mark_changed();
             for bad in damage.bad_copies {
                 known.runs.remove(bad.log, EntryId(bad.first), EntryId(bad.last), &mut self.usage);
+                self.retired.entry(repaired.ledger).or_default().add(bad);
             }
         }
         true
+    }
+
+    /// Retires the restored bad copies that the index does not use. Runs at startup, once the logs are in the index.
+    pub(crate) fn retire_unused_bad_copies(&mut self) {
+        self.damaged.retain(|ledger, VersionedDamage { damage, .. }| {
+            let Some(known) = self.table.get(*ledger) else { return false };
+            for bad in std::mem::take(&mut damage.bad_copies) {
+                let parts = known.runs.within(EntryId(bad.first), EntryId(bad.last));
+                if parts.iter().any(|part| part.log() == bad.log) {
+                    damage.bad_copies.push(bad);
+                } else {
+                    self.retired.entry(*ledger).or_default().add(bad);
+                }
+            }
+            *damage != Damage::default()
+        });
+    }
+
+    /// Forgets the retired bad copies of the entry logs that no longer exist.
+    pub(crate) fn forget_retired_copies(&mut self, exists: impl Fn(u64) -> bool) {
+        self.retired.retain(|_, retired| {
+            retired.bad_copies.retain(|bad| exists(bad.log));
+            !retired.bad_copies.is_empty()
+        });
     }
 
     /// Removes a ledger's entries in one log from the index, and records that they may be lost.

@@ -49,6 +49,8 @@ pub(crate) struct Ledgers {
     gone: Vec<LedgerId>,
     damaged: BTreeMap<LedgerId, VersionedDamage>,
     damage_version: u64,
+    /// Bad copies that the index no longer uses, but that are still in their entry logs.
+    retired: BTreeMap<LedgerId, Damage>,
 }
 
 /// The error returned when a request's master key differs from the ledger's recorded key.
@@ -178,6 +180,7 @@ impl Ledgers {
     pub(crate) fn forget(&mut self, ledger: LedgerId, now_ms: u64) {
         let Some(old) = self.table.remove(ledger) else { return };
         self.damaged.remove(&ledger);
+        self.retired.remove(&ledger);
         for part in old.runs.parts() {
             self.usage.remove(part);
         }
@@ -199,6 +202,7 @@ impl Ledgers {
     /// higher than the id of every entry log, so that a restart does not find the entries again.
     pub(crate) fn empty(&mut self, ledger: LedgerId, next_log: u64) {
         self.damaged.remove(&ledger);
+        self.retired.remove(&ledger);
         if let Some(known) = self.table.get_mut(ledger) {
             known.set_first_log(next_log);
             let runs = std::mem::take(&mut known.runs);
@@ -241,6 +245,7 @@ impl Ledgers {
             let changed = ledger.is_changed();
             if changed || all {
                 let damage = self.damaged.get(&ledger.id).map(|known| &known.damage);
+                let damage = damage::to_store(damage, self.retired.get(&ledger.id));
                 take(row(&self.keys, ledger, damage), changed);
                 ledger.mark_checkpointed();
             }
@@ -262,8 +267,8 @@ impl Ledgers {
 }
 
 /// Builds the checkpoint row of a ledger.
-fn row(keys: &Keys, ledger: &Ledger, damage: Option<&Damage>) -> LedgerRow {
-    let entries_end = ledger.entries_end().max(damage.map_or(0, |damage| damage.lost_below));
+fn row(keys: &Keys, ledger: &Ledger, damage: Option<Damage>) -> LedgerRow {
+    let entries_end = ledger.entries_end().max(damage.as_ref().map_or(0, |damage| damage.lost_below));
     LedgerRow {
         ledger: ledger.id,
         fenced: ledger.fenced().is_some(),
@@ -274,7 +279,7 @@ fn row(keys: &Keys, ledger: &Ledger, damage: Option<&Damage>) -> LedgerRow {
         notes: Notes {
             entries_end: Some(entries_end).filter(|end| *end != UNBOUNDED),
             first_log: ledger.first_log(),
-            damage: damage.cloned().map(Box::new),
+            damage: damage.map(Box::new),
         },
     }
 }

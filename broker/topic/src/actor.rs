@@ -291,6 +291,9 @@ impl Topic {
             let is_compacted =
                 self.compaction.as_ref().is_some_and(|compaction| compaction.compacted().is_some());
             index.settle(self.base.log.ledgers(), is_compacted);
+            if !is_compacted && self.is_compacting() {
+                self.pin_start_index();
+            }
         }
     }
 

@@ -16,7 +16,7 @@ mod log_files;
 mod tests;
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
@@ -41,12 +41,21 @@ pub(super) struct DamageTracker {
     saved_version: AtomicU64,
     /// Number of ledgers whose damage was repaired since the bookie started.
     repaired_ledgers: AtomicU64,
+    /// Whether the loss of unknown records has been limited to some ledgers, and no checkpoint says so yet.
+    has_unsaved_limit: AtomicBool,
     log_checks: Mutex<LogChecks>,
 }
 
 impl State {
     pub(super) fn has_lost_log(&self) -> bool {
         !self.damaged_logs.is_empty() || !self.incomplete_logs.is_empty()
+    }
+
+    /// Forgets the retired bad copies of entry logs that no checkpoint lists.
+    pub(super) fn forget_copies_in_removed_logs(&mut self) {
+        let is_listed =
+            |log| self.logs.contains_key(&log) || self.damaged_logs.iter().any(|row| row.log == log);
+        self.ledgers.forget_retired_copies(is_listed);
     }
 
     /// Forgets the damage of ledgers that turn out to have every entry up to the end of their damage.
@@ -129,8 +138,12 @@ impl<T: Send + 'static> Engine<T> {
         self.damage.repaired_ledgers.load(Ordering::Relaxed)
     }
 
-    /// Writes a checkpoint if damage was found since the last call. Blocks on disk I/O.
+    /// Writes a checkpoint if damage was found since the last call, or if the disks were full during
+    /// [`Self::limit_loss_to`]. Blocks on disk I/O.
     pub(crate) fn save_damage(&self) -> Result<(), FatalError> {
+        if self.damage.has_unsaved_limit.load(Ordering::Relaxed) {
+            self.save_limit()?;
+        }
         let version = self.lock().ledgers.damage_version();
         if version > self.damage.saved_version.load(Ordering::Relaxed)
             && self.write_checkpoint(&mut self.flush.hold())?
@@ -166,7 +179,7 @@ impl<T: Send + 'static> Engine<T> {
 
     /// Limits the loss of unknown records to `assigned`, which must include every ledger whose metadata lists this
     /// bookie. These ledgers are fenced, because a lost record may have been a fence. The bookie then accepts other
-    /// ledgers again, unless its disks are full. No request may be served yet. Blocks on disk I/O.
+    /// ledgers again, as soon as its disks have space. No request may be served yet. Blocks on disk I/O.
     pub(crate) fn limit_loss_to(&self, assigned: &[LedgerId]) -> Result<(), FatalError> {
         {
             let mut state = self.lock();
@@ -177,6 +190,11 @@ impl<T: Send + 'static> Engine<T> {
             // The checkpoint must cover the lost records, or the next start would find them missing again.
             state.journal_bytes = state.journal_bytes.max(1);
         }
+        self.damage.has_unsaved_limit.store(true, Ordering::Relaxed);
+        self.save_limit()
+    }
+
+    fn save_limit(&self) -> Result<(), FatalError> {
         if !self.flush_now()? {
             return Ok(());
         }
@@ -186,6 +204,7 @@ impl<T: Send + 'static> Engine<T> {
             return Ok(());
         }
         self.remove_loss_marker().map_err(FatalError::checkpoint)?;
+        self.damage.has_unsaved_limit.store(false, Ordering::Relaxed);
         self.set_read_only(ReadOnlyReason::Incomplete, false);
         Ok(())
     }

@@ -8,6 +8,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::engine::damage_tests::{LEDGERS, ReadOutcome, Store, open, read_entry};
 use crate::engine::{Add, Engine};
+use crate::entry_log::Unreadable;
 use crate::testing::add;
 
 /// A way to lose entries of an entry log.
@@ -102,5 +103,28 @@ fn damage_that_was_found_during_a_repair_is_not_forgotten() {
     engine.check_log_files();
     engine.forget_damage(&repaired).unwrap();
     assert_eq!(damaged(&engine), [1, 2, 3]);
+    engine.abandon();
+}
+
+#[test]
+fn a_replaced_bad_copy_is_not_vouched_for_when_its_replacement_is_lost() {
+    let original = Store::new(60, 1, 100);
+    let (engine, done) = open(&original.storage);
+    let (ledger, entry) = (LedgerId(1), EntryId(3));
+    let log = engine.lock().ledgers.get(ledger).unwrap().runs().find(entry).unwrap().log();
+    engine.flush_now().unwrap();
+    assert!(engine.note_unreadable(ledger, entry, log, &Unreadable::Damaged { offset: 0 }));
+    store(&engine, &done, Add { body: original.entries[&(1, 3)].clone(), ..add(1, 3) });
+    engine.forget_damage(&engine.damaged_ledgers()).unwrap();
+    engine.close().unwrap();
+
+    let (engine, _done) = open(&original.storage);
+    assert_eq!(damaged(&engine), [0; 0], "the repair survives a restart");
+    engine.close().unwrap();
+
+    HARMS[0](&original.storage, &original.path(LEDGERS, |name| name.ends_with(".elog")));
+    let (engine, _done) = open(&original.storage);
+    assert_eq!(damaged(&engine), [1]);
+    assert!(!engine.lock().entries(ledger).unwrap().contains(&entry));
     engine.abandon();
 }

@@ -155,6 +155,7 @@ impl<T: Send + 'static> Engine<T> {
             self.lock().logs.extend(logs.into_iter().map(|open| (open.log.id, open)));
             return Ok(0);
         }
+        self.lock().forget_copies_in_removed_logs();
         let mut bytes = 0;
         for row in logs.iter().map(OpenLog::row) {
             let live_entries = self.lock().ledgers.usage_of(row.log).entries;

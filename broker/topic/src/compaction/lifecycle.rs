@@ -201,10 +201,8 @@ impl Topic {
             self.index_now().await?;
         }
         self.ensure_compaction().await?;
-        if let (None, Some(index)) = (self.compacted(), &mut self.base.index) {
-            // Pin the current start index. A compacted ledger reaches back to index 0, and the start must not
-            // move back.
-            index.move_start(self.base.log.stored_mut()?, None, Some(index.start()));
+        if self.compacted().is_none() {
+            self.pin_start_index();
         }
         let (ml, former) = (self.base.log.stored()?, self.compacted());
         let (list, horizon) = (ml.ledgers(), former.as_ref().map(Compacted::horizon));
@@ -257,6 +255,14 @@ impl Topic {
         tokio::spawn(job.run());
         compaction.running = Some(RunningJob { serial, stop, stage: Stage::Reading });
         Ok(())
+    }
+
+    /// Keeps the start index from moving back when the first compacted ledger appears, which reaches back to index 0.
+    /// A trim can advance the start while that ledger is being written.
+    pub(crate) fn pin_start_index(&mut self) {
+        if let (Some(index), Ok(ml)) = (&mut self.base.index, self.base.log.stored_mut()) {
+            index.move_start(ml, None, Some(index.start()));
+        }
     }
 
     pub(crate) fn on_compaction(&mut self, Event { serial, progress }: Event) {

@@ -1,6 +1,7 @@
 //! Serves the requests on a subscription whose consumers are not connected to the topic, because they read by index.
 
 use std::cmp::Ordering;
+use std::time::Duration;
 
 use magnetar_proto::ids::Position;
 
@@ -31,6 +32,14 @@ impl Subscriptions {
             subscription.note_active(base.now_ms());
             subscription.first_position(base.log.ledgers())
         }))
+    }
+
+    /// Returns the first position of a subscription's backlog and the message TTL, or `None` if the TTL does not apply.
+    pub(crate) fn expiring_backlog(&self, name: &str, base: &Base) -> Option<(Position, Duration)> {
+        let ttl = base.policies.message_ttl?;
+        let subscription = self.by_name.get(name)?;
+        let is_exempt = subscription.exempt_until_ms(base) > base.now_ms();
+        (!is_exempt).then(|| (subscription.first_position(base.log.ledgers()), ttl))
     }
 
     pub(crate) fn set_at_ms(&self, name: &str) -> Option<u64> {

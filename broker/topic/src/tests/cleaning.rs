@@ -204,6 +204,19 @@ async fn the_first_reader_by_index_sees_no_expired_entry_that_a_subscription_kee
 }
 
 #[tokio::test]
+async fn the_index_of_a_subscription_is_past_its_expired_entries_right_after_a_load() {
+    let world = world_with(TopicPolicies { message_ttl: Some(MINUTE), ..Default::default() }).await;
+    let topic = world.topic().await;
+    topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
+    topic.index().await.unwrap();
+    Peer::producing(&topic).await.send_all(["a", "b"]).await;
+    assert_eq!(topic.subscription_index("s").await.unwrap(), Some(0));
+    topic.close(CloseReason::Unload).await.unwrap();
+    world.clock.advance(MINUTE * 2);
+    assert_eq!(world.topic().await.subscription_index("s").await.unwrap(), Some(2));
+}
+
+#[tokio::test]
 async fn a_size_limit_keeps_the_newest_entries_that_reach_it() {
     let world = world_with(retained(None, Some(2_500))).await;
     let topic = world.topic().await;

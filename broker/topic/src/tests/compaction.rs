@@ -302,6 +302,32 @@ async fn deleting_or_truncating_a_topic_leaves_no_compacted_ledger() {
     until("every ledger is gone", || async { ledgers_in_store(&world).await == 0 }).await;
 }
 
+#[tokio::test]
+async fn the_start_index_does_not_move_back_if_the_log_is_trimmed_during_the_first_compaction() {
+    let world = with_small_ledgers().await;
+    let topic = world.topic().await;
+    let bounds = topic.index().await.unwrap();
+    hold(&topic).await;
+    let mut producer = Peer::producing(&topic).await;
+    publish(&mut producer, &[("a", "old"); 5]).await;
+    compact(&topic).await;
+    // A truncation does this, and its trim may have to wait.
+    topic.run(|topic| Box::pin(topic.forget_compacted())).await.unwrap();
+    publish(&mut producer, &[("a", "new")]).await;
+
+    let slot = world.env.compactions.acquire().await.unwrap();
+    topic.compact().await.unwrap();
+    topic.delete_subscription("holds", false).await.unwrap();
+    until("the old ledger is trimmed", || async {
+        topic.trim().await.unwrap();
+        bounds.borrow().start == 5
+    })
+    .await;
+    drop(slot);
+    assert_eq!(ended(&topic).await, CompactionState::Success);
+    assert_eq!(bounds.borrow().start, 5);
+}
+
 /// Simulates repeated broker crashes at any step of a compaction, by opening the topic again while the old
 /// instance keeps running.
 #[tokio::test]

@@ -404,7 +404,7 @@ impl Topic {
         self.compacted().map(|compacted| compacted.summary()).unwrap_or_default()
     }
 
-    fn is_compacting(&self) -> bool {
+    pub(crate) fn is_compacting(&self) -> bool {
         self.compaction.as_deref().is_some_and(Compaction::is_running)
     }
 }

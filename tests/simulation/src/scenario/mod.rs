@@ -15,6 +15,10 @@ use crate::world::{now, sleep, sleep_until, within};
 
 /// The time that a healthy cluster gets for each phase.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The journal syncs that a queue may wait for with each entry of its backlog, in addition to [`PHASE_TIMEOUT`]. A
+/// consumer with a prefetch of 1 commits one transaction for each message, so a slow disk limits it to a few a second.
+const SYNCS_PER_QUEUED_ENTRY: u32 = 20;
 /// The time after which a request that got no response can no longer take effect.
 const REQUEST_LIFETIME: Duration = Duration::from_secs(45);
 /// The time in which a changed policy reaches every broker of a healthy cluster.
@@ -69,9 +73,18 @@ pub(crate) async fn run(context: &Arc<Context>) -> Option<()> {
 }
 
 async fn phase<T>(context: &Context, name: &str, work: impl Future<Output = T>) -> Option<T> {
-    let outcome = within(PHASE_TIMEOUT, work).await;
+    phase_within(context, name, PHASE_TIMEOUT, work).await
+}
+
+async fn phase_within<T>(
+    context: &Context,
+    name: &str,
+    timeout: Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let outcome = within(timeout, work).await;
     if outcome.is_none() {
-        let details = format!("a healthy cluster did not finish {name} within {PHASE_TIMEOUT:?}");
+        let details = format!("a healthy cluster did not finish {name} within {timeout:?}");
         context.history.wrong(Rule::ClusterRecovers, details);
     }
     outcome
@@ -130,12 +143,14 @@ async fn drain_subscriptions(context: &Context) -> Option<()> {
         context.history.record(Event::Drained { reader, holding: None });
     }
     for (reader, queue) in context.plan.queues() {
+        let backlog = phase(context, "the count of a backlog", context.queue_backlog(queue.topic)).await?;
+        let timeout = PHASE_TIMEOUT + context.plan.cluster.sync_latency * SYNCS_PER_QUEUED_ENTRY * backlog;
         let drained = async {
-            while !context.is_queue_drained(queue.topic).await {
+            while context.queue_backlog(queue.topic).await > 0 {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        phase(context, &format!("the backlog of queue {reader}"), drained).await?;
+        phase_within(context, &format!("the backlog of queue {reader}"), timeout, drained).await?;
         context.history.record(Event::Drained { reader, holding: None });
     }
     Some(())

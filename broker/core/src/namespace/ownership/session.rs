@@ -114,19 +114,18 @@ impl Cluster {
 
     async fn replace_lease(self: &Arc<Self>) -> Result<Lease, MetadataError> {
         let lease = self.metadata.grant_lease(self.lease).await?;
-        let mut outcomes = stream::iter(self.table.all())
-            .map(|bundle| self.reaffirm(bundle, lease.id()))
-            .buffer_unordered(CONCURRENCY);
-        while let Some(outcome) = outcomes.next().await {
+        let checks = stream::iter(self.table.all()).map(|bundle| self.reaffirm(bundle, lease.id()));
+        // Every check runs to its end, even if another one has failed.
+        let outcomes: Vec<_> = checks.buffer_unordered(CONCURRENCY).collect().await;
+        for outcome in outcomes {
             outcome?;
         }
-        drop(outcomes);
         self.announce(lease.id()).await?;
         Ok(lease)
     }
 
     /// Reclaims a held bundle under this lease. If another broker owns it, closes its topics immediately and
-    /// stops serving it.
+    /// stops serving it. Not cancel-safe: the bundle would stay in the table as being released.
     pub(super) async fn reaffirm(&self, bundle: Bundle, lease: LeaseId) -> Result<(), MetadataError> {
         let lock = self.lock_bundle(&bundle).await;
         // A bundle that is already being released is left to that release.

@@ -284,6 +284,58 @@ async fn a_lost_lease_costs_only_the_bundles_that_another_broker_took() {
     assert_eq!(registered.lease, *a.cluster.session.borrow());
 }
 
+/// A loader whose loads fail, each after it has acquired a permit.
+struct BlockedLoader(Arc<Semaphore>);
+
+impl LoadTopic for BlockedLoader {
+    fn load(&self, topic: TopicName, purpose: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>> {
+        let permits = Arc::clone(&self.0);
+        async move {
+            permits.acquire().await.expect("never closed").forget();
+            NoTopics.load(topic, purpose).await
+        }
+        .boxed()
+    }
+}
+
+#[tokio::test]
+async fn a_lost_bundle_is_given_up_even_if_another_bundle_cannot_be_reclaimed_at_first() {
+    let memory = store().await;
+    let store =
+        Arc::new(FailingStore { store: Arc::new(memory.clone()), left: usize::MAX.into(), applies: false });
+    let loads = Arc::new(Semaphore::new(0));
+    let loader = Arc::new(BlockedLoader(Arc::clone(&loads)));
+    let a = broker_loading(store.clone(), Environment::system(), loader).await;
+    let names = topics_of_all_bundles();
+    for topic in &names {
+        find(&[&a], 0, topic).await;
+    }
+    let held = a.cluster.held();
+    // The bundle cannot be closed while this topic is being loaded.
+    let name = names.iter().find(|name| held[0].1.contains(name.bundle_hash())).expect("a topic");
+    let mut loading = Box::pin(a.topics.get_or_load(name, true));
+    until("the load has begun", async || {
+        assert!(futures::poll!(&mut loading).is_pending());
+        !a.topics.of_bundle(&held[0].0, held[0].1).is_empty()
+    })
+    .await;
+
+    store.left.store(0, std::sync::atomic::Ordering::Release);
+    let lease = a.cluster.session.borrow().expect("a lease");
+    memory.expire(lease);
+    let theirs = memory.grant_lease(Duration::from_secs(600)).await.expect("granted");
+    let key = layout::bundle_owner(&held[0].0, held[0].1);
+    memory.put_ephemeral(&key, "{}".into(), Expect::Missing, theirs.id()).await.expect("taken");
+    until("the release has begun", async || a.cluster.table.state(&held[0]) == Some(table::State::Releasing))
+        .await;
+
+    store.left.store(usize::MAX, std::sync::atomic::Ordering::Release);
+    loads.add_permits(1);
+    assert!(loading.await.is_err());
+    until("another lease", async || a.cluster.session.borrow().is_some_and(|now| now != lease)).await;
+    assert_eq!(a.cluster.table.all(), held[1..].to_vec());
+}
+
 #[tokio::test]
 async fn an_externally_deleted_ownership_record_is_rewritten() {
     let store = store().await;

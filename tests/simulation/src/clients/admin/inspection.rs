@@ -111,15 +111,16 @@ impl Context {
         true
     }
 
-    /// Returns whether an AMQP queue and the queue of its dead letters have no backlog.
-    pub(crate) async fn is_queue_drained(&self, topic: TopicId) -> bool {
+    /// Returns the backlog of an AMQP queue and of the queue of its dead letters, in entries.
+    pub(crate) async fn queue_backlog(&self, topic: TopicId) -> u32 {
+        let mut backlog = 0;
         for queue in [amqp::QUEUE, amqp::DEAD_LETTERS] {
             let path = format!("persistent/{}/{queue}/stats", self.plan.topics[topic].namespace);
-            if self.admin("GET", &path, NO_BODY).await.body["subscriptions"]["amqp"]["msgBacklog"] != 0 {
-                return false;
-            }
+            let stats = self.admin("GET", &path, NO_BODY).await.body;
+            // A backlog that cannot be read does not count as empty.
+            backlog += stats["subscriptions"]["amqp"]["msgBacklog"].as_u64().map_or(1, |count| count as u32);
         }
-        true
+        backlog
     }
 
     /// Requires that the topic has its unused subscription until that expires, and waits for its deletion afterwards.
