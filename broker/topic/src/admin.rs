@@ -339,6 +339,9 @@ impl Handle {
     /// disconnected and the new position is durable.
     #[magnetar_common::boxed]
     pub async fn seek(&self, key: ConsumerKey, target: SeekTarget) -> Result<(), TopicError> {
+        if let Some(name) = self.run_sync(move |topic| Ok(topic.subscriptions.of(key).cloned())).await? {
+            self.end_decided_transactions(name).await?;
+        }
         self.run(move |topic| {
             async move {
                 let name = topic.subscriptions.of(key).cloned();
@@ -353,6 +356,7 @@ impl Handle {
     /// Moves the cursor of the named subscription, like [`Self::seek`].
     #[magnetar_common::boxed]
     pub async fn reset_cursor(&self, subscription: &str, target: SeekTarget) -> Result<(), TopicError> {
+        self.end_decided_transactions(subscription.into()).await?;
         let name = subscription.to_owned();
         self.run(move |topic| async move { topic.reset_cursor(&name, target).await }.boxed()).await
     }

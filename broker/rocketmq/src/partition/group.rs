@@ -326,6 +326,7 @@ impl Group {
         } else {
             next
         };
+        self.remove_expired(partition, &mut selected).await?;
         let status = match selected.is_empty() {
             false => Pulled::Messages,
             true if next > pull.offset => Pulled::Filtered,
@@ -335,6 +336,20 @@ impl Group {
             answer: Answer::Pulled { status, next, bounds },
             payload: partition.encode(rocket, &selected),
         })
+    }
+
+    /// Removes the messages that have exceeded the topic's TTL, and returns them.
+    pub(super) async fn remove_expired(
+        &self,
+        partition: &Partition,
+        messages: &mut Vec<Found>,
+    ) -> Outcome<Vec<Found>> {
+        if messages.is_empty() {
+            return Ok(Vec::new());
+        }
+        let entries = messages.iter().map(|found| (found.part.position, found.message.stored_ms)).collect();
+        let mut expired = partition.topic.expired(&self.name, entries).await?.into_iter();
+        Ok(messages.extract_if(.., |_| expired.next() == Some(true)).collect())
     }
 
     /// Waits until a pull from `offset`, or a pop if that is `None`, may find something.

@@ -120,8 +120,12 @@ impl Group {
         Ok(())
     }
 
-    /// Keeps the messages that the group's subscription has not acknowledged, and forgets the others.
+    /// Keeps the messages that the group's subscription has not acknowledged and that have not expired, and forgets the
+    /// others.
     async fn keep_unacknowledged(&self, partition: &Partition, messages: &mut Vec<Found>) -> Outcome {
+        for expired in self.remove_expired(partition, messages).await? {
+            self.with_flights(|flights| flights.remove(expired.offset));
+        }
         if !messages.is_empty() {
             let positions = messages.iter().map(|found| found.part.position).collect();
             let mut left = partition.topic.unacknowledged(&self.name, positions).await?.into_iter();

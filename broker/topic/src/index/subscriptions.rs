@@ -13,16 +13,13 @@ use super::{IndexReader, Locator, Read};
 use crate::delivery::after;
 use crate::request::{Acked, Acks, SeekTarget, StartPosition};
 use crate::subscription::Way;
-use crate::upkeep::millis;
 use crate::{AckError, AckWaiter, Handle, TopicError};
 
 impl Handle {
     /// Returns the index of the first entry that a subscription has not acknowledged in full, or `None` if there is no such
     /// subscription. The topic must be indexed. The call counts as a use of the subscription, which postpones its expiry.
-    /// Entries that have exceeded the message TTL count as acknowledged.
     #[magnetar_common::boxed]
     pub async fn subscription_index(&self, subscription: &str) -> Result<Option<u64>, TopicError> {
-        self.apply_ttl(subscription).await?;
         let name = subscription.to_owned();
         let found = self.run(move |topic| {
             async move {
@@ -49,37 +46,25 @@ impl Handle {
         }
     }
 
-    /// Expires a subscription's backlog now. The background check may be late, above all right after a load.
-    async fn apply_ttl(&self, subscription: &str) -> Result<(), TopicError> {
-        let name = subscription.to_owned();
-        let due = self.run_sync(move |topic| {
-            let Some((from, ttl)) = topic.subscriptions.expiring_backlog(&name, &topic.base) else {
-                return Ok(None);
-            };
-            if topic.upkeep.is_known_to_be_younger(from, ttl, &topic.base) {
-                return Ok(None);
-            }
-            Ok(Some((topic.base.age_search()?, from, ttl)))
-        });
-        let Some((search, from, ttl)) = due.await? else { return Ok(()) };
-        let Some(last) = search.last_older(from, millis(ttl) + 1).await? else { return Ok(()) };
-        self.run_sync(move |topic| {
-            let is_unchanged = topic.base.policies.message_ttl == Some(ttl);
-            if let Some(last) = Some(last).min(topic.base.readable_up_to()).filter(|_| is_unchanged) {
-                let exempt = topic.subscriptions.exempt(&topic.base);
-                topic.subscriptions.expire_up_to(last, &exempt, &topic.base);
-                topic.base.due.release = true;
-            }
-            Ok(())
-        })
-        .await
-    }
-
     /// Returns a time that changes whenever the subscription is reset, or `None` if there is no such subscription.
     #[doc(hidden)]
     pub async fn subscription_set_at_ms(&self, subscription: &str) -> Result<Option<u64>, TopicError> {
         let name = subscription.to_owned();
         self.run_sync(move |topic| Ok(topic.subscriptions.set_at_ms(&name))).await
+    }
+
+    /// Returns, for each position and timestamp of an entry, whether the message TTL keeps it from the subscription. The
+    /// cursor passes such entries only later: after a load, and behind an open transaction.
+    pub async fn expired(
+        &self,
+        subscription: &str,
+        entries: Vec<(Position, u64)>,
+    ) -> Result<Vec<bool>, TopicError> {
+        let name = subscription.to_owned();
+        self.run_sync(move |topic| {
+            Ok(topic.subscriptions.expired(&name, &entries, &topic.base.context(None)))
+        })
+        .await
     }
 
     /// Returns, for each entry, `None` if the subscription has acknowledged it, and otherwise the bit set of its

@@ -74,9 +74,14 @@ impl Subscription {
         if before < self.set_at_ms { 0 } else { before }
     }
 
-    fn has_expired(&self, entry: &Entry, cx: &Context<'_>) -> bool {
+    /// Returns whether the entry at `position`, whose own timestamp is `time_ms`, has exceeded the TTL.
+    pub(super) fn has_expired(&self, position: Position, time_ms: u64, cx: &Context<'_>) -> bool {
         let before = self.expired_before_ms(cx);
-        before > 0 && cx.topic.ages.span(cx.ledgers(), entry.position, cx.now_ms).time_of(entry) < before
+        if before == 0 {
+            return false;
+        }
+        let span = cx.topic.ages.span(cx.ledgers(), position, cx.now_ms);
+        span.if_plausible(time_ms).unwrap_or(span.latest()) < before
     }
 
     /// Sends as many entries as the consumers' permits and the dispatch rate limits of the subscription and
@@ -382,7 +387,7 @@ impl Subscription {
         if self.cursor.pending().cumulative().is_some_and(|(_, ack)| position <= ack.position) {
             return Outcome::Refused;
         }
-        if !self.read_compacted && self.has_expired(entry, cx) {
+        if !self.read_compacted && self.has_expired(entry.position, entry.time_ms(), cx) {
             self.counters.expired.add(u64::from(entry.summary.num_messages), entry.bytes.len());
             self.counters.last_expire_ms = cx.now_ms;
             self.ack_entry(position, cx);

@@ -132,7 +132,7 @@ impl Subscriptions {
 impl Subscription {
     /// Returns the time until which this subscription's backlog cannot expire, in ms since 1970. After a
     /// creation or seek, old entries get a full TTL.
-    pub(super) fn exempt_until_ms(&self, base: &Base) -> u64 {
+    fn exempt_until_ms(&self, base: &Base) -> u64 {
         base.policies.expiry().map_or(0, |age| self.set_at_ms.saturating_add(millis(age)))
     }
 

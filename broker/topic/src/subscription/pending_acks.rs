@@ -77,6 +77,11 @@ impl Subscriptions {
         self.by_name.get(name).is_some_and(|found| found.cursor.pending().owners().contains(&id.into()))
     }
 
+    pub(crate) fn pending_transactions(&self, name: &str) -> Vec<TransactionId> {
+        let Some(subscription) = self.by_name.get(name) else { return Vec::new() };
+        subscription.cursor.pending().owners().into_iter().map(TransactionId::from).collect()
+    }
+
     /// Counts the pending acknowledgements by transaction and subscription.
     pub(crate) fn count_pending(&self) -> BTreeMap<TransactionId, BTreeMap<String, PendingAckStats>> {
         let mut counts = BTreeMap::<_, BTreeMap<_, PendingAckStats>>::new();

@@ -1,7 +1,6 @@
 //! Serves the requests on a subscription whose consumers are not connected to the topic, because they read by index.
 
 use std::cmp::Ordering;
-use std::time::Duration;
 
 use magnetar_proto::ids::Position;
 
@@ -34,12 +33,12 @@ impl Subscriptions {
         }))
     }
 
-    /// Returns the first position of a subscription's backlog and the message TTL, or `None` if the TTL does not apply.
-    pub(crate) fn expiring_backlog(&self, name: &str, base: &Base) -> Option<(Position, Duration)> {
-        let ttl = base.policies.message_ttl?;
-        let subscription = self.by_name.get(name)?;
-        let is_exempt = subscription.exempt_until_ms(base) > base.now_ms();
-        (!is_exempt).then(|| (subscription.first_position(base.log.ledgers()), ttl))
+    pub(crate) fn expired(&self, name: &str, entries: &[(Position, u64)], cx: &Context<'_>) -> Vec<bool> {
+        let subscription = self.by_name.get(name);
+        let has_expired = |&(position, time_ms): &(Position, u64)| {
+            subscription.is_some_and(|found| found.has_expired(position, time_ms, cx))
+        };
+        entries.iter().map(has_expired).collect()
     }
 
     pub(crate) fn set_at_ms(&self, name: &str) -> Option<u64> {

@@ -204,16 +204,20 @@ async fn the_first_reader_by_index_sees_no_expired_entry_that_a_subscription_kee
 }
 
 #[tokio::test]
-async fn the_index_of_a_subscription_is_past_its_expired_entries_right_after_a_load() {
+async fn a_reader_by_index_learns_which_entries_have_exceeded_the_ttl_right_after_a_load() {
     let world = world_with(TopicPolicies { message_ttl: Some(MINUTE), ..Default::default() }).await;
     let topic = world.topic().await;
     topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
-    topic.index().await.unwrap();
-    Peer::producing(&topic).await.send_all(["a", "b"]).await;
-    assert_eq!(topic.subscription_index("s").await.unwrap(), Some(0));
-    topic.close(CloseReason::Unload).await.unwrap();
-    world.clock.advance(MINUTE * 2);
-    assert_eq!(world.topic().await.subscription_index("s").await.unwrap(), Some(2));
+    let mut producer = Peer::producing(&topic).await;
+    let mut entries = Vec::new();
+    for text in ["old", "young"] {
+        entries.push((producer.send_all([text]).await[0], world.env.environment.clock.unix_ms()));
+        world.clock.advance(MINUTE * 2 / 3);
+    }
+    let topic = world.reload(&topic).await;
+    assert_eq!(topic.expired("s", entries.clone()).await.unwrap(), [true, false]);
+    topic.reset_cursor("s", SeekTarget::Id(StartPosition::Earliest)).await.unwrap();
+    assert_eq!(topic.expired("s", entries).await.unwrap(), [false, false], "a seek renews the TTL");
 }
 
 #[tokio::test]

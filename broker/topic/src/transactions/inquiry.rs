@@ -9,11 +9,44 @@ use futures::{StreamExt, stream};
 
 use super::{Event, Status, TransactionId};
 use crate::actor::Topic;
+use crate::error::TopicError;
+use crate::handle::Handle;
+use crate::request::Name;
 
 const INQUIRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent requests of one inquiry.
 const CONCURRENCY: usize = 16;
+
+impl Handle {
+    /// Applies the outcomes that the coordinators have decided for the transactions with pending acknowledgements in
+    /// a subscription. A client may know of a commit before the topic does, and that commit must not acknowledge
+    /// messages after a seek that the client makes to replay them.
+    pub(crate) async fn end_decided_transactions(&self, subscription: Name) -> Result<(), TopicError> {
+        let ask = move |topic: &mut Topic| {
+            let mut requests = Vec::new();
+            if let Some(coordinators) = topic.base.env.elsewhere.coordinators() {
+                for id in topic.subscriptions.pending_transactions(&subscription) {
+                    requests.push((id, coordinators.status(id)));
+                }
+            }
+            Ok(requests)
+        };
+        for (id, request) in self.run_sync(ask).await? {
+            let status = request.await.map_err(|error| {
+                TopicError::NotReady(format!("the outcome of transaction {id} is unknown: {error}"))
+            })?;
+            if let Status::Ended(outcome) = status {
+                self.run_sync(move |topic| {
+                    topic.end_transaction(id, outcome, None);
+                    Ok(())
+                })
+                .await?;
+            }
+        }
+        Ok(())
+    }
+}
 
 impl Topic {
     pub(super) fn inquire_if_due(&mut self) {

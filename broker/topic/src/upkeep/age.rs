@@ -78,7 +78,10 @@ impl StorageTimes {
 impl Span {
     /// Returns the entry's own timestamp if it is plausible for this time range.
     pub(crate) fn plausible_time(self, entry: &Entry) -> Option<u64> {
-        let claimed = entry.time_ms();
+        self.if_plausible(entry.time_ms())
+    }
+
+    pub(crate) fn if_plausible(self, claimed: u64) -> Option<u64> {
         (claimed + CLIENT_DELAY_TOLERANCE_MS >= self.earliest && claimed <= self.latest).then_some(claimed)
     }
 

@@ -63,11 +63,6 @@ impl Upkeep {
         }
     }
 
-    /// Returns whether the last check shows that the entries from `from` on are younger than `age`.
-    pub(crate) fn is_known_to_be_younger(&self, from: Position, age: Duration, base: &Base) -> bool {
-        self.oldest.is_some_and(|(at, stored_ms)| at <= from && stored_ms + millis(age) >= base.now_ms())
-    }
-
     /// Starts a background check of the backlog's age, unless the result of the last check is still valid.
     pub(super) fn check_age(&mut self, parts: &mut TopicParts<'_>) {
         if self.is_checking_age {

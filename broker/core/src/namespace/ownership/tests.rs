@@ -315,8 +315,8 @@ async fn a_lost_bundle_is_given_up_even_if_another_bundle_cannot_be_reclaimed_at
     let name = names.iter().find(|name| held[0].1.contains(name.bundle_hash())).expect("a topic");
     let mut loading = Box::pin(a.topics.get_or_load(name, true));
     until("the load has begun", async || {
-        assert!(futures::poll!(&mut loading).is_pending());
-        !a.topics.of_bundle(&held[0].0, held[0].1).is_empty()
+        assert!((&mut loading).now_or_never().is_none());
+        Arc::strong_count(&loads) == 3
     })
     .await;
 

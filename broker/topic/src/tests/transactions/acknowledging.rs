@@ -115,6 +115,19 @@ async fn a_commit_after_a_rewind_does_not_skip_the_replayed_messages() {
 }
 
 #[tokio::test]
+async fn a_rewind_replays_the_messages_of_a_commit_that_has_not_reached_the_topic() {
+    let mut stage = Stage::start().await;
+    let sent = stage.producer.send_all(["0", "1"]).await;
+    let mut consumer = Peer::consuming(&stage.topic, SubscriptionType::Exclusive).await;
+    consumer.messages(2).await;
+    ack_in(1, &consumer, false, whole(&sent[1..])).await.unwrap();
+    stage.decisions.outcomes.lock().insert(id(1), Committed);
+    stage.topic.reset_cursor("s", SeekTarget::Id(StartPosition::Earliest)).await.unwrap();
+    stage.end(1, Committed).await;
+    assert_eq!(stage.backlog().await, 2);
+}
+
+#[tokio::test]
 async fn a_deleted_subscription_confirms_the_outcome() {
     let mut stage = Stage::start().await;
     let sent = stage.write_plain("0").await;
