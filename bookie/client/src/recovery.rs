@@ -10,6 +10,7 @@ use crate::protocol::record;
 use crate::protocol::recovery::{Action, Recovered, RecoveryFailure, RecoveryMachine};
 use crate::protocol::writer::WriterFailure;
 use crate::reader::Reader;
+use crate::replication::queue::Queue;
 use crate::reused_ids;
 use crate::sending::EnsembleSender;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -18,7 +19,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::v2::Flags;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of entries that recovery probes or rewrites concurrently. Recovery may have to process
 /// every entry that the writer had in flight.
@@ -58,7 +59,27 @@ pub(crate) async fn recover(
         };
         record::close_recovered(record, state, &attempt.segments).map_err(damaged)
     };
-    Ok(metadata::update(client.metadata_store(), id, current, close).await?.metadata)
+    let before = current.metadata.last_segment().1.to_vec();
+    let closed = metadata::update(client.metadata_store(), id, current, close).await?.metadata;
+    let mut replacements = BTreeSet::from_iter(attempt.segments.into_values().flatten());
+    replacements.retain(|bookie| !before.contains(bookie));
+    if !replacements.is_empty() {
+        have_checked(client, id, &replacements).await;
+    }
+    Ok(closed)
+}
+
+/// Asks re-replication to check that the replacements have their entries. A recovery ends with an ack quorum, so a
+/// replacement may have stored nothing, although the metadata no longer shows that a replica was lost.
+async fn have_checked(client: &Client, id: LedgerId, replacements: &BTreeSet<BookieId>) {
+    let queue = Queue::new(client.metadata_store().clone());
+    if let Err(error) = queue.mark(id, replacements, true, client.env().clock.unix_ms()).await {
+        tracing::warn!(
+            ledger = %id,
+            %error,
+            "could not ask for a check of a recovered ledger's new bookies; the next integrity check covers them"
+        );
+    }
 }
 
 /// The state of one recovery attempt, including its own ensemble. Recovery replaces failed bookies as a

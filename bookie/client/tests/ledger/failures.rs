@@ -5,6 +5,7 @@ use crate::silent::FaultyStore;
 use magnetar_common::Environment;
 use magnetar_ledger::{Client, ClientConfig, LedgerOptions, Writer};
 use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::underreplication::mark_path;
 use std::time::Duration;
 
 /// Returns options for an ensemble of two bookies, both of which must acknowledge every entry.
@@ -32,6 +33,8 @@ async fn a_recovery_replaces_a_bookie_without_which_no_ack_quorum_is_left() {
     assert_eq!(read_all(&reader, last).await, payloads(last + 1));
     let after = other.metadata(id).await.expect("metadata");
     assert!(last == 99 || after.last_segment().1 != before.last_segment().1, "{after:?}");
+    let is_marked = cluster.metadata.get(&mark_path(id)).await.expect("get").is_some();
+    assert_eq!(is_marked, after.last_segment().1 != before.last_segment().1, "a replacement is checked");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
