@@ -200,6 +200,13 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
         self.state.entries(ledger)
     }
 
+    /// Returns false if every entry that the bookie has of the ledger is known to be durable.
+    pub(crate) fn may_have_unsynced_entries(&self, ledger: LedgerId) -> bool {
+        let journal = &self.engine.journal.queue;
+        let is_synced = self.records.is_empty() && journal.durable() >= journal.last_assigned();
+        !is_synced && self.state.cache.entries_of(ledger).next().is_some()
+    }
+
     /// Ends the turn and queues its records for the journal. `token` is completed once these records and all
     /// earlier ones are durable, even if the turn produced no records. `permit` is the write cache capacity
     /// reserved for the accepted entries.

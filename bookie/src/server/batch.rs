@@ -261,7 +261,16 @@ impl<'a> TurnOutput<'a> {
                     }
                     None => response::entries(&header, Code::NoLedger, ledger, None),
                 };
-                self.reply(RequestKind::ListEntries, reply);
+                match reply {
+                    // Re-replication counts a listed entry as a replica, so a power cut must not take it back.
+                    Reply::V3(response) if turn.may_have_unsynced_entries(ledger) => {
+                        self.tally.when_durable(RequestKind::ListEntries);
+                        let before = self.frames.len();
+                        v3::encode(&response, &mut self.frames);
+                        self.pending_bytes += self.frames.len() - before;
+                    }
+                    reply => self.reply(RequestKind::ListEntries, reply),
+                }
             }
             Request::Force { reply } => {
                 self.tally.when_durable(RequestKind::Force);

@@ -373,3 +373,23 @@ async fn large_entries_and_a_small_cache_push_back_but_lose_nothing() {
     }
     bookie.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn an_entry_that_is_not_durable_is_never_listed() {
+    let fixture = Fixture::new();
+    let bookie = fixture.start().await.unwrap();
+    let mut client = Client::connect(&bookie).await;
+    fixture.storage.fail_syncs("/journal".as_ref());
+    let list = v3::Request {
+        get_list_of_entries_of_ledger_request: Some(GetListOfEntriesOfLedgerRequest { ledger_id: 1 }),
+        ..request(OperationType::GetListOfEntriesOfLedger)
+    };
+    // Both requests are in one write, so they arrive before the journal fails.
+    let mut frames = bytes::BytesMut::new();
+    magnetar_proto_bookkeeper::v2::encode_request(&add(1, 0), &mut frames);
+    v3::encode(&list, &mut frames);
+    client.send(&frames).await;
+    bookie.failed().await;
+    assert!(bookie.shutdown().await.is_err());
+    assert_eq!(client.frame().await, None);
+}
