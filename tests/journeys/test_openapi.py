@@ -27,7 +27,7 @@ class OpenApi(Case):
         delete = self.paths["/admin/v2/persistent/{tenant}/{namespace}/{topic}"]["delete"]
         self.assertIn({"name": "force", "in": "query", "schema": {"type": "boolean"}}, delete["parameters"])
 
-    @unittest.skipUnless(os.environ.get("MAGNETAR_TEST_FULL"), "Schemathesis takes minutes")
+    @unittest.skipUnless(os.environ.get("MAGNETAR_TEST_FULL"), "Schemathesis takes minutes; see tests/run full")
     def test_schemathesis_finds_no_server_error_and_no_contradiction(self):
         venv = ROOT / "target/schemathesis"
         if not venv.exists():

@@ -7,6 +7,9 @@ use anyhow::{Result, ensure};
 
 use crate::{etcd, process};
 
+/// A test whose reason for skipping names this command is left to the long run on purpose.
+const LONG_RUN: &str = "tests/run full";
+
 /// Runs `test_SUITE.py` in a folder below `tests/`. Prints the reason and skips the suite if `needs` is an
 /// error or Python is not set up.
 pub fn run_suite(folder: &str, suite: &str, needs: Result<(), String>) -> Result<()> {
@@ -18,12 +21,18 @@ pub fn run_suite(folder: &str, suite: &str, needs: Result<(), String>) -> Result
         }
     };
     let output = Command::new(python)
-        .args(["-B", "-m", "unittest", &format!("test_{suite}")])
+        .args(["-B", "-m", "unittest", "-v", &format!("test_{suite}")])
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder))
         .env("MAGNETAR_BIN", process::binary())
         .envs(etcd::program().map(|program| ("MAGNETAR_ETCD", program)))
         .output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{report}");
+    for line in report.lines() {
+        if line.contains(" ... skipped ") && !line.contains(LONG_RUN) {
+            println!("SKIPPED {folder} {suite}: {line}");
+        }
+    }
     println!("RAN {folder} {suite}");
     Ok(())
 }

@@ -39,7 +39,7 @@ class Sessions(unittest.TestCase):
         partition = struct.pack(">ih6siiqi", 1, 6, b"orders", 1, 0, 0, 1 << 20)
         self.assertIsNotNone(peer.ask(frame(1, 4, struct.pack(">iiiib", -1, 30_000, 1, 1 << 20, 0) + partition)))
 
-    @unittest.skipUnless(os.environ.get("MAGNETAR_TEST_FULL"), "takes a minute")
+    @unittest.skipUnless(os.environ.get("MAGNETAR_TEST_FULL"), "takes a minute; see tests/run full")
     def test_a_connection_is_closed_when_its_key_is_removed(self):
         peer = self.logged_in(self.on.token_of("shop"))
         (self.on.folder / "secret.key").write_bytes(os.urandom(32))
