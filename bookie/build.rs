@@ -1,5 +1,4 @@
-//! Generates the gRPC control service. `$PROTOC` (set in .cargo/config.toml) selects the protobuf compiler;
-//! see the script `proto/protoc`.
+//! Generates the gRPC control service.
 
 const SCHEMA: &str = "../proto/schema/bookie_control.proto";
 
@@ -7,7 +6,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed={SCHEMA}");
     let descriptors = std::path::PathBuf::from(std::env::var("OUT_DIR")?).join("bookie_control.bin");
     tonic_prost_build::configure()
-        .build_transport(false)
         .file_descriptor_set_path(descriptors)
         .compile_protos(&[SCHEMA], &["../proto/schema"])?;
     Ok(())

@@ -1,10 +1,8 @@
-//! Implements the broker, which serves the Pulsar protocol, the admin REST API and the Kafka protocol, owns
-//! topics, and stores them in ledgers.
+//! Provides the released Rust interface of the broker, which serves clients, owns topics and stores them in ledgers.
 //!
-//! `deploy` starts the broker as a role, and tests start it in their own process. [`service`] starts and
-//! stops the internal crates below this folder. Every other module only re-exports, by name, the released
-//! items of those crates. The broker must never depend on a bookie's internals (it reaches bookies only over
-//! the network, through the ledger client) or on a particular metadata store.
+//! This crate is a facade over the internal crates below this folder. Each module re-exports, by name, the items that
+//! are unchanged since their release, and takes the others from `frozen`. Nothing in the product may depend on this
+//! crate. See `docs/rust-interface.md`.
 
 pub mod access;
 pub mod admin;
@@ -15,6 +13,7 @@ mod compat;
 pub mod config;
 pub mod cursor;
 pub mod dispatch;
+mod frozen;
 pub mod managed_ledger;
 pub mod metrics;
 pub mod namespace;
@@ -24,6 +23,3 @@ pub mod schemas;
 pub mod service;
 pub mod survey;
 pub mod topic;
-
-#[cfg(test)]
-mod crate_order;

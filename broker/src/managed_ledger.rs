@@ -3,6 +3,9 @@
 
 pub use magnetar_broker_log::managed_ledger::{
     AppendErrorKind, AppendRefused, Conditions, Found, Indexes, LedgerInfo, LedgerList, LedgerState,
-    ManagedLedger, MarkDelete, MlConfig, MlEnv, MlError, MlEvent, MlReader, MlStats, Quorums, Refusal,
-    Retention, StoredLedgers, TOPIC_EPOCH_PROPERTY, exists,
+    ManagedLedger, MarkDelete, MlConfig, MlEnv, MlError, MlEvent, MlReader, MlStats, Quorums, Retention,
+    StoredLedgers, TOPIC_EPOCH_PROPERTY, exists,
 };
+
+/// The released name of [`AppendErrorKind`].
+pub use self::AppendErrorKind as Refusal;

@@ -2,11 +2,12 @@
 //! lists every policy.
 
 pub use magnetar_broker_topic::policies::{
-    AUTO_SCALE, Action, AgeQuota, AutoScale, Ceilings, DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY,
-    DeadLetterPolicies, DeadLetterPolicy, Fixed, GRANTS, Grants, Inactive, Keeps, Kind, POLICIES, Policy,
-    PolicyError, PolicySource, QuotaAction, RESOURCE_GROUP, Rate, ResourceGroup, StorageQuota, TopicPolicies,
-    Traffic,
+    AUTO_SCALE, Action, AgeQuota, AutoScale, DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, DeadLetterPolicy,
+    GRANTS, Grants, Inactive, Keeps, Kind, POLICIES, Policy, PolicyError, QuotaAction, RESOURCE_GROUP, Rate,
+    ResourceGroup, StorageQuota, Traffic,
 };
+
+pub use crate::frozen::{Ceilings, DeadLetterPolicies, Fixed, PolicySource, TopicPolicies};
 
 #[expect(deprecated, reason = "re-exports deprecated items at their released paths")]
 pub use crate::compat::{ENTRY_FILTERS, RecentPolicies, StoredPolicies, are_entry_filters, follow};

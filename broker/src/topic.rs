@@ -2,14 +2,17 @@
 
 pub use magnetar_broker_message::{Entry, Format};
 pub use magnetar_broker_topic::{
-    AccessMode, AckError, AckWaiter, Acked, Acks, AddProducer, Addressee, AtRest, Attached, Backlog, Client,
-    CloseReason, CompactionState, CompactionStats, CompactionStatus, ConnectionId, ConsumerKey,
-    ConsumerStats, CursorInternalStats, Delivery, Departed, Encoded, Handle, Holder, InProcess, IndexStats,
-    InitialPosition, InternalStats, KeySharedPolicy, LastMessageId, LedgerInternalStats, PUBLISH_COST_BYTES,
-    PeekedEntry, ProducerKey, ProducerNames, ProducerReady, Publish, PublisherStats, Purpose, Receipt,
-    ResourceGroups, Returned, SeekTarget, SequenceError, StartPosition, StoreElsewhere, Subscribe,
-    SubscriptionStats, SubscriptionType, TailBudget, TakesRuns, TopicEnv, TopicError, TopicEvent,
-    TopicLimits, TopicStats, Welcome, Why, open, returned,
+    AckError, Acked, Acks, Addressee, AtRest, Attached, CloseReason, CompactionState, CompactionStats,
+    CompactionStatus, ConnectionId, ConsumerKey, ConsumerStats, CursorInternalStats, Delivery, Departed,
+    Encoded, Holder, IndexStats, InitialPosition, InternalStats, KeySharedPolicy, LastMessageId,
+    LedgerInternalStats, PUBLISH_COST_BYTES, PeekedEntry, ProducerKey, ProducerNames, ProducerReady,
+    PublisherStats, Purpose, Receipt, ResourceGroups, Returned, SequenceError, SubscriptionStats, TailBudget,
+    TakesRuns, TopicLimits, TopicStats, Welcome, Why, returned,
+};
+
+pub use crate::frozen::{
+    AccessMode, AckWaiter, AddProducer, Backlog, Client, Handle, InProcess, Publish, SeekTarget,
+    StartPosition, StoreElsewhere, Subscribe, SubscriptionType, TopicEnv, TopicError, TopicEvent, open,
 };
 
 /// The released name of [`TopicEvent`].

@@ -3,8 +3,9 @@
 //! A bookie calls [`register`], and the ledger client watches a [`BookieDirectory`]. Keys and records use
 //! BookKeeper's format, so Apache's clients find Magnetar's bookies and vice versa.
 
-use crate::layout;
+use crate::format_version::{self, FormatVersion};
 use crate::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Value, Version, Watch, WatchEvent};
+use crate::{layout, version};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use magnetar_proto_bookkeeper::BookieId;
@@ -21,6 +22,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 const BOOKIE_PROTOCOL: &str = "bookie-rpc";
 /// The registration property that holds the bookie's rack.
 const RACK: &str = "rack";
+/// The registration property that holds the bookie's release.
+const VERSION: &str = "magnetar.version";
 /// The endpoint extension that marks support for START_TLS.
 const TLS: &str = "tls";
 /// Delay before a failed listing of bookies is retried. It is short compared with the time that a ledger
@@ -59,7 +62,11 @@ impl ServiceInfo {
             extensions: if self.tls { vec![TLS.into()] } else { Vec::new() },
             ..Endpoint::default()
         };
-        let properties = self.rack.iter().map(|rack| (RACK.to_owned(), rack.clone())).collect();
+        let mut properties = BTreeMap::from([
+            (VERSION.to_owned(), version::full()),
+            (format_version::PROPERTY.to_owned(), FormatVersion::NEWEST.to_string()),
+        ]);
+        properties.extend(self.rack.iter().map(|rack| (RACK.to_owned(), rack.clone())));
         BookieServiceInfoFormat { endpoints: vec![endpoint], properties }.encode_to_vec().into()
     }
 
@@ -99,6 +106,23 @@ pub async fn register_read_only(
 ) -> Result<(), MetadataError> {
     store.put_ephemeral(&layout::bookie_read_only(id), info.encode(), Expect::Any, lease).await?;
     delete_if_exists(store, &layout::bookie(id)).await
+}
+
+/// Returns the release of a bookie, if it announces one, and the newest format version that it supports. Returns `None`
+/// if the bookie is not registered.
+#[doc(hidden)]
+pub async fn release_of(
+    store: &SharedMetadata,
+    id: &BookieId,
+) -> Result<Option<(Option<String>, FormatVersion)>, MetadataError> {
+    for key in [layout::bookie(id), layout::bookie_read_only(id)] {
+        if let Some(found) = store.get(&key).await? {
+            let mut properties = BookieServiceInfoFormat::decode(found.bytes).unwrap_or_default().properties;
+            let format = FormatVersion::announced(properties.get(format_version::PROPERTY));
+            return Ok(Some((properties.remove(VERSION), format)));
+        }
+    }
+    Ok(None)
 }
 
 async fn delete_if_exists(store: &SharedMetadata, key: &str) -> Result<(), MetadataError> {

@@ -13,12 +13,17 @@ pub mod clock;
 pub mod cluster;
 #[doc(hidden)]
 pub mod collections;
+#[doc(hidden)]
 pub mod crash_points;
 mod environment;
+#[doc(hidden)]
+pub mod format_version;
 pub mod identity;
 mod key_files;
 pub mod layout;
+#[doc(hidden)]
 pub mod ledger_scan;
+#[doc(hidden)]
 pub mod local_damage;
 pub mod memory;
 pub mod metadata;
@@ -35,6 +40,8 @@ pub mod text;
 pub mod topic_name;
 mod unwind_safety;
 pub mod usage;
+#[doc(hidden)]
+pub mod version;
 
 /// Makes an `async fn` return a boxed future, so that its body is compiled once, in its own crate.
 ///

@@ -3,6 +3,8 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
+# The history is not copied, so `--build-arg MAGNETAR_BUILD_COMMIT=...` supplies the commit for `--version`.
+ARG MAGNETAR_BUILD_COMMIT
 RUN cargo build --profile dist --locked -p magnetar && strip target/dist/magnetar
 
 FROM debian:bookworm-slim

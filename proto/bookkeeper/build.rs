@@ -1,4 +1,4 @@
-//! Generates the protobuf messages. `$PROTOC` (set in .cargo/config.toml) names the compiler; see `proto/protoc`.
+//! Generates the protobuf messages.
 
 const SCHEMAS: [&str; 2] = ["../schema/bookkeeper.proto", "../schema/ledger_metadata.proto"];
 
@@ -6,5 +6,7 @@ fn main() -> std::io::Result<()> {
     for schema in SCHEMAS {
         println!("cargo:rerun-if-changed={schema}");
     }
-    prost_build::Config::new().bytes(["."]).btree_map(["."]).compile_protos(&SCHEMAS, &["../schema"])
+    let mut config = tonic_prost_build::Config::new();
+    config.bytes(["."]).btree_map(["."]);
+    tonic_prost_build::configure().compile_with_config(config, &SCHEMAS, &["../schema"])
 }

@@ -1,4 +1,4 @@
-//! Generates the protobuf messages. `$PROTOC` (set in .cargo/config.toml) names the compiler; see `proto/protoc`.
+//! Generates the protobuf messages.
 
 const SCHEMAS: [&str; 2] = ["../schema/pulsar.proto", "../schema/managed_ledger.proto"];
 
@@ -21,11 +21,11 @@ fn main() -> std::io::Result<()> {
     for schema in SCHEMAS {
         println!("cargo:rerun-if-changed={schema}");
     }
-    let mut config = prost_build::Config::new();
+    let mut config = tonic_prost_build::Config::new();
     config.bytes(["."]);
     config.btree_map(["."]);
     for field in BOXED {
         config.boxed(format!(".magnetar.pulsar.BaseCommand.body.{field}"));
     }
-    config.compile_protos(&SCHEMAS, &["../schema"])
+    tonic_prost_build::configure().compile_with_config(config, &SCHEMAS, &["../schema"])
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use bytes::BytesMut;
 use magnetar_common::net::tls::TlsClient;
 use magnetar_common::net::{Network, Stream, TcpNetwork};
-use magnetar_proto::bookkeeper::v3::{self, OperationType};
+use magnetar_proto_bookkeeper::v3::{self, OperationType};
 use magnetar_tests::etcd::{self, Etcd};
 use magnetar_tests::http;
 use magnetar_tests::raw::Connection;

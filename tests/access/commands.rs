@@ -2,8 +2,8 @@
 //! not compile until it has a row.
 
 use anyhow::Result;
-use magnetar_proto::pulsar::api::base_command::Type;
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::api::base_command::Type;
+use magnetar_proto_pulsar::{Command, api};
 use magnetar_tests::raw::Connection;
 use magnetar_tests::secured::{Secured, TOPIC};
 
@@ -62,6 +62,7 @@ fn row(kind: Type) -> Row {
             of!("---cnt-s", CommandAddSubscriptionToTxn: subscription)
         }
         NewTxn => Row::Answered("NewTxnResponse"),
+        WatchTcAssignments => Row::Answered("WatchTcAssignmentsUpdate"),
         TcClientConnectRequest => Row::Answered("TcClientConnectResponse"),
         EndTxn | EndTxnOnPartition | EndTxnOnSubscription => Row::Answered("NotAllowedError"),
         Ack
@@ -70,6 +71,7 @@ fn row(kind: Type) -> Row {
         | Pong
         | AuthResponse
         | ScalableTopicClose
+        | WatchTcAssignmentsClose
         | WatchScalableTopicsClose => Row::Ignored,
         Connect
         | Send
@@ -104,6 +106,7 @@ fn row(kind: Type) -> Row {
         | ScalableTopicUpdate
         | ScalableTopicSubscribeResponse
         | ScalableTopicAssignmentUpdate
+        | WatchTcAssignmentsUpdate
         | WatchScalableTopicsUpdate => Row::Closes,
     }
 }

@@ -3,8 +3,8 @@
 
 use anyhow::Result;
 use magnetar_common::clock::{Clock, SystemClock};
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::{Command, api};
 use magnetar_tests::raw::Connection;
 use magnetar_tests::secured::{Secured, TOPIC, login};
 use serde_json::json;

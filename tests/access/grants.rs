@@ -2,8 +2,8 @@
 //! requests that make the broker act with its own permissions.
 
 use anyhow::Result;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::{Command, api};
 use magnetar_tests::raw::{Connection, metadata};
 use magnetar_tests::secured::{Secured, TOPIC, login};
 use serde_json::json;

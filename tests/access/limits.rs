@@ -2,8 +2,8 @@
 //! accurate the rate limits are.
 
 use anyhow::Result;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::{Command, api};
 use magnetar_tests::raw::metadata;
 use magnetar_tests::secured::{Secrets, Secured, TOPIC};
 use magnetar_tests::{usage, wait};

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use magnetar_common::net::quic::Dialled;
 use magnetar_common::net::tls::TlsClient;
 use magnetar_common::net::{Network, Stream, TcpNetwork};
-use magnetar_proto::pulsar::{Command, api, frame};
+use magnetar_proto_pulsar::{Command, api, frame};
 use magnetar_tests::raw::Connection;
 use magnetar_tests::secured::{Secrets, Secured, TOPIC};
 use magnetar_tests::{http, wait};

@@ -4,8 +4,8 @@ mod cli;
 mod scalable;
 
 use anyhow::{Result, ensure};
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
-use magnetar_proto::pulsar::{Command, entry};
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::{Command, entry};
 use magnetar_tests::http;
 use magnetar_tests::process::Standalone;
 use magnetar_tests::raw::Connection;

@@ -1,8 +1,8 @@
 //! Tests the administration of scalable topics with `magnetar admin`.
 
 use anyhow::{Result, ensure};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::http;
 use magnetar_tests::process::Standalone;
 use magnetar_tests::raw::Connection;

@@ -20,7 +20,7 @@ use magnetar_common::bookies::{ServiceInfo, register};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::metadata::{MemoryStore, SharedMetadata};
 use magnetar_ledger::{Client, ClientConfig, Event, LedgerOptions, Writer};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 
 use magnetar_tests::usage;
 

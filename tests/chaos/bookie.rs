@@ -7,8 +7,8 @@
 
 use super::{rounds, step};
 use anyhow::{Context, Result, bail, ensure};
-use magnetar_proto::bookkeeper::code::Code;
-use magnetar_proto::bookkeeper::v2::{Flags, Response};
+use magnetar_proto_bookkeeper::code::Code;
+use magnetar_proto_bookkeeper::v2::{Flags, Response};
 use magnetar_tests::bookkeeper::{Connection, add, body, read};
 use magnetar_tests::lone::LoneBookie;
 use magnetar_tests::wait;

@@ -7,9 +7,9 @@
 //! `MAGNETAR_CHAOS_HOLES=1000000` sets the number of acknowledgements, and raises the number of kills to 20.
 
 use anyhow::{Context, Result, ensure};
-use magnetar_proto::pulsar::api::MessageIdData;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
-use magnetar_proto::pulsar::{Command, entry};
+use magnetar_proto_pulsar::api::MessageIdData;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::{Command, entry};
 use magnetar_tests::counters::{self, ExpectedSubscription};
 use magnetar_tests::process::Standalone;
 use magnetar_tests::raw::{Connection, metadata};

@@ -13,8 +13,8 @@
 use super::{rounds, step};
 use anyhow::{Context, Result, ensure};
 use magnetar_common::clock::{Clock, SystemClock};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_test_history::{ClientId, Duplicates, Entry, Event, Order, Position, Reader, Session, Source};
 use magnetar_tests::checker::{delivered, number_of, workload};
 use magnetar_tests::counters::{self, ExpectedSubscription};

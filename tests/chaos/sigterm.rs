@@ -1,8 +1,8 @@
 //! Tests that SIGTERM stops the process promptly and flushes messages and cursors.
 
 use anyhow::{Context, Result, ensure};
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
-use magnetar_proto::pulsar::{Command, entry};
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::{Command, entry};
 use magnetar_tests::process::Standalone;
 use magnetar_tests::raw::Connection;
 use std::time::Duration;
@@ -29,7 +29,7 @@ fn a_stop_with_clients_connected_flushes_messages_and_cursors_and_exits_with_zer
             _ => None,
         })?;
         // The acks request no receipt. A clean shutdown must persist them anyway.
-        connection.send(Command::Ack(magnetar_proto::pulsar::api::CommandAck {
+        connection.send(Command::Ack(magnetar_proto_pulsar::api::CommandAck {
             consumer_id: 1,
             message_id: vec![id],
             ..Default::default()

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
 use magnetar_common::open_files;
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::{Command, api};
 use magnetar_tests::raw::Connection;
 
 use super::custom_standalone::{CustomStandalone, publish_one, standalone};

@@ -4,8 +4,8 @@
 //! after space is available. `MAGNETAR_FULL_DISKS` sets how often the disks are filled.
 
 use anyhow::{Context, Result};
-use magnetar_proto::bookkeeper::code::Code;
-use magnetar_proto::bookkeeper::v2::Response;
+use magnetar_proto_bookkeeper::code::Code;
+use magnetar_proto_bookkeeper::v2::Response;
 use magnetar_tests::bookkeeper::{Connection, add, body};
 use magnetar_tests::disk::{self, Disk};
 use magnetar_tests::lone::LoneBookie;

@@ -1,9 +1,9 @@
 //! Tests the data, policies and metrics of topics that no client uses.
 
 use anyhow::{Result, ensure};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::MessageIdData;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::MessageIdData;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::http;
 use magnetar_tests::process::Standalone;
 use magnetar_tests::raw::Connection;

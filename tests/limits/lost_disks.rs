@@ -3,8 +3,8 @@
 
 use anyhow::{Context, Result, ensure};
 use magnetar_common::clock::SystemClock;
-use magnetar_proto::pulsar::Command as Frame;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::Command as Frame;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::cluster::{Cluster, Layout};
 use magnetar_tests::etcd::{self, Etcd};
 use magnetar_tests::process::{Standalone, binary, free_ports};

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{CommandGetTopicsOfNamespace, command_get_topics_of_namespace::Mode};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{CommandGetTopicsOfNamespace, command_get_topics_of_namespace::Mode};
 use magnetar_tests::checker::owner;
 use magnetar_tests::cluster::{Broker, Cluster, Layout};
 use magnetar_tests::raw::Connection;

@@ -2,8 +2,8 @@
 //! ids are allocated a second time.
 
 use anyhow::{Context, Result};
-use magnetar_proto::pulsar::api::{MessageIdData, command_subscribe::SubType};
-use magnetar_proto::pulsar::{Command, entry};
+use magnetar_proto_pulsar::api::{MessageIdData, command_subscribe::SubType};
+use magnetar_proto_pulsar::{Command, entry};
 use magnetar_tests::cluster::Broker;
 use magnetar_tests::etcd::{self, Etcd};
 use magnetar_tests::process::free_ports;

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto::pulsar::api::{CommandPing, MessageMetadata, ServerError};
-use magnetar_proto::pulsar::{Command, entry, frame};
+use magnetar_proto_pulsar::api::{CommandPing, MessageMetadata, ServerError};
+use magnetar_proto_pulsar::{Command, entry, frame};
 use magnetar_tests::process::Standalone;
 use magnetar_tests::raw::Connection;
 use magnetar_tests::wait;

@@ -2,8 +2,8 @@
 //! entry, `repair` makes the rest usable, and the bookie then serves it.
 
 use anyhow::{Context, Result, ensure};
-use magnetar_proto::bookkeeper::code::Code;
-use magnetar_proto::bookkeeper::v2::Response;
+use magnetar_proto_bookkeeper::code::Code;
+use magnetar_proto_bookkeeper::v2::Response;
 use magnetar_tests::bookkeeper::{Connection, add, body};
 use magnetar_tests::lone::LoneBookie;
 use magnetar_tests::process;

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto::bookkeeper::code::Code;
-use magnetar_proto::bookkeeper::entry::{BodyHeader, Digest, DigestType};
-use magnetar_proto::bookkeeper::frame::Decoder;
-use magnetar_proto::bookkeeper::v2::{Flags, Request, Response, decode_response, encode_request};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::code::Code;
+use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest, DigestType};
+use magnetar_proto_bookkeeper::frame::Decoder;
+use magnetar_proto_bookkeeper::v2::{Flags, Request, Response, decode_response, encode_request};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;

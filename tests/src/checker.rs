@@ -3,11 +3,11 @@
 use crate::publisher::{Connection, Log, message};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use magnetar_proto::pulsar::api::{
+use magnetar_proto_pulsar::api::{
     CommandFlow, CommandGetLastMessageId, CommandSubscribe, command_lookup_topic_response::LookupType,
     command_subscribe,
 };
-use magnetar_proto::pulsar::{Command, entry};
+use magnetar_proto_pulsar::{Command, entry};
 use magnetar_test_history::{
     ClientId, Duplicates, Event, Order, Position, Producer, Reader, Session, Source, Topic, Workload,
 };
@@ -111,7 +111,7 @@ pub async fn read_each(
             request_id: 1,
             durable: Some(false),
             initial_position: Some(command_subscribe::InitialPosition::Earliest as i32),
-            start_message_id: Some(magnetar_proto::pulsar::api::MessageIdData {
+            start_message_id: Some(magnetar_proto_pulsar::api::MessageIdData {
                 ledger_id: u64::MAX,
                 entry_id: u64::MAX,
                 ..Default::default()
@@ -151,6 +151,6 @@ pub async fn read_each(
     }
 }
 
-fn parts_of(frame: magnetar_proto::pulsar::frame::Frame) -> (Command, Option<Bytes>) {
+fn parts_of(frame: magnetar_proto_pulsar::frame::Frame) -> (Command, Option<Bytes>) {
     (frame.command, frame.payload)
 }

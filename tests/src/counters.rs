@@ -5,8 +5,8 @@
 
 use crate::{checker, http};
 use anyhow::{Context, Result, bail, ensure};
-use magnetar_proto::pulsar::entry;
-use magnetar_proto::pulsar::message::summarize_entry;
+use magnetar_proto_pulsar::entry;
+use magnetar_proto_pulsar::message::summarize_entry;
 use serde_json::Value;
 use std::time::Duration;
 

@@ -8,11 +8,11 @@
 use anyhow::{Context, Result, bail};
 use bytes::BytesMut;
 use magnetar_common::clock::{Clock, SystemClock};
-use magnetar_proto::pulsar::api::{
+use magnetar_proto_pulsar::api::{
     CommandConnect, CommandLookupTopic, CommandProducer, CommandSend, CommandSendReceipt, MessageMetadata,
     command_lookup_topic_response::LookupType,
 };
-use magnetar_proto::pulsar::{Command, entry, frame};
+use magnetar_proto_pulsar::{Command, entry, frame};
 use magnetar_test_history::{Entry, Event, Message, Position};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -5,11 +5,11 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::pulsar::api::{
+use magnetar_proto_pulsar::api::{
     CommandAck, CommandConnect, CommandFlow, CommandProducer, CommandSend, CommandSubscribe, MessageIdData,
     MessageMetadata, command_ack, command_subscribe,
 };
-use magnetar_proto::pulsar::{Command, entry, frame};
+use magnetar_proto_pulsar::{Command, entry, frame};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use magnetar_common::identity::keys::{self, Algorithm};
 use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
-use magnetar_proto::pulsar::api::CommandConnect;
+use magnetar_proto_pulsar::api::CommandConnect;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 use tempfile::TempDir;

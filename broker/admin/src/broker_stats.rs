@@ -78,7 +78,7 @@ async fn standalone_report(service: &Service) -> BrokerRecord {
     let handles = service.topics.loaded();
     let mut record = BrokerRecord {
         broker_id: brokers::id(service).to_owned(),
-        broker_version_string: concat!("magnetar-", env!("CARGO_PKG_VERSION")).to_owned(),
+        broker_version_string: format!("magnetar-{}", magnetar_common::version::full()),
         persistent_topics_enabled: true,
         load_report_type: "LocalBrokerData".into(),
         web_service_url: service.advertised.http_url.clone(),

@@ -8,7 +8,7 @@ use axum::response::{NoContent, Response};
 use magnetar_broker_core::access::{Caller, Permission, Scope};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::policies::{DEAD_LETTER_POLICIES, DeadLetterPolicy};
-use magnetar_proto::pulsar::entry;
+use magnetar_proto_pulsar::entry;
 use serde_json::{Map, Value};
 
 use super::error::{AdminError, AdminResult};

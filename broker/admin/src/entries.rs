@@ -11,9 +11,9 @@ use magnetar_broker_message::contents::open_within;
 use magnetar_broker_message::{Entry, Expansion, Form};
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_broker_topic::{Handle, InternalStats, LedgerInternalStats, PeekedEntry};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::api::MessageMetadata;
-use magnetar_proto::pulsar::{entry, message};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::api::MessageMetadata;
+use magnetar_proto_pulsar::{entry, message};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -19,7 +19,7 @@ use magnetar_broker_message::Format;
 use magnetar_broker_topic::{Handle, InitialPosition, SubscriptionType};
 use magnetar_common::bookies::Bookies;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::{api, entry};
+use magnetar_proto_pulsar::{api, entry};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 

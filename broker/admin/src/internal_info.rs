@@ -6,10 +6,10 @@ use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::bookkeeper::paths::ledger_path;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::paths::ledger_path;
 use serde_json::{Map, Value, json};
 
 use super::error::AdminResult;

@@ -24,7 +24,7 @@ use super::targets::{self, OwnerRequest, TOPICS_AT_A_TIME};
 use super::{Routes, Service};
 
 /// The name under which the Kafka protocol handler is registered.
-const PROTOCOL: &str = "kafka";
+pub(crate) const PROTOCOL: &str = "kafka";
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/kafkaGroups", get(Lookup, list))
@@ -91,7 +91,7 @@ async fn groups(
     topic: &TopicName,
     is_local: bool,
 ) -> AdminResult<Vec<KafkaGroup>> {
-    let Some(stored) = service.groups_of(PROTOCOL).filter(|_| service.config.kafka.is_some()) else {
+    let Some(stored) = service.groups_of(PROTOCOL).filter(|_| service.serves(PROTOCOL)) else {
         return Ok(Vec::new());
     };
     let found = stored.of_topic(service, topic).await?;

@@ -75,6 +75,7 @@ mod top;
 mod topics;
 mod transactions;
 mod unsupported;
+pub mod upgrade;
 mod v1;
 mod websocket;
 mod why;
@@ -118,6 +119,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
             .merge(subscriptions::routes())
             .merge(entries::routes())
             .merge(dead_letters::routes())
+            .merge(upgrade::routes())
             .merge(messages::owner_routes())
             .merge(replay::routes())
             .merge(offload::topic_routes())

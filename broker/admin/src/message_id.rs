@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use magnetar_broker_topic::StartPosition;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

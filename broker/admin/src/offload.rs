@@ -7,7 +7,7 @@ use magnetar_broker_log::offload::{ObjectError, Store};
 use magnetar_broker_topic::policies::offload::{
     DELETION_LAG, Limit, OFFLOAD_POLICIES, THRESHOLD_BYTES, THRESHOLD_SECONDS, chosen_store,
 };
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

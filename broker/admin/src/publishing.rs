@@ -14,8 +14,8 @@ use magnetar_broker_core::namespace::version_bytes;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::api::schema::Type;
-use magnetar_proto::pulsar::{api, entry};
+use magnetar_proto_pulsar::api::schema::Type;
+use magnetar_proto_pulsar::{api, entry};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 

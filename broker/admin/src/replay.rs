@@ -13,7 +13,7 @@ use magnetar_broker_core::client::{BatchWriter, EntrySchema, ProducerOptions};
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::{Acked, Handle, History, Returned, returned_within};
 use magnetar_common::topic_name::{TopicName, encode};
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

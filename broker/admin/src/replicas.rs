@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use axum::response::NoContent;
 use magnetar_broker_core::losses::{self, Census, LossError, Preview, Scope};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::TopicName;
 
 use super::error::{AdminError, AdminResult};
@@ -75,6 +76,7 @@ async fn accept(service: Service, params: Params) -> AdminResult<Json<Preview>> 
     {
         Ok(accepted) => Ok(Json(accepted)),
         Err(error @ LossError::Changed) => Err(AdminError::conflict(error.to_string())),
+        Err(LossError::Metadata(MetadataError::Refused(reason))) => Err(AdminError::precondition(reason)),
         Err(error) => Err(unavailable(error).with_hint("a new preview shows what is left to accept")),
     }
 }

@@ -9,7 +9,7 @@ use magnetar_broker_core::namespace::{PolicyCache, SchemaRecord};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::schemas::Rule;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -11,9 +11,9 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::{CompactionStatus, Timeline};
 use magnetar_common::bundles::{BundleRange, InvalidRange};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::bookkeeper::paths::ledger_path;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::paths::ledger_path;
 use serde_json::Value;
 
 use super::error::{AdminError, AdminResult, not_implemented};

@@ -48,7 +48,9 @@ async fn diagnose_subscription(
         // The name may be a Kafka group. Groups are looked up only for a whole topic, because a request for a
         // partition is one part of such a diagnosis.
         Err(error)
-            if error.is_not_found() && service.config.kafka.is_some() && topic.partition().is_none() =>
+            if error.is_not_found()
+                && service.serves(kafka_groups::PROTOCOL)
+                && topic.partition().is_none() =>
         {
             kafka_groups::why(&service, &caller, &topic, &name).await?.ok_or(error).map(Json)
         }

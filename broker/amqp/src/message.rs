@@ -7,10 +7,10 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use magnetar_broker_message::{Expansion, contents};
-use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::entry;
 use magnetar_proto_amqp::properties::{Properties, Property};
 use magnetar_proto_amqp::{ShortString, Table, Value, table};
+use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::entry;
 
 /// The names of the entry's properties. They are part of the stored format.
 const PREFIX: &str = "amqp.";

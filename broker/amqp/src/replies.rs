@@ -64,7 +64,7 @@ pub(crate) fn is_address(name: &str) -> bool {
 
 /// Returns a short name for a broker that does not reveal its URL.
 fn broker_name(url: &str) -> String {
-    let sums = [magnetar_proto::checksum::crc32c, magnetar_proto::checksum::murmur3_32]
+    let sums = [magnetar_proto_base::checksum::crc32c, magnetar_proto_base::checksum::murmur3_32]
         .map(|sum| sum(url.as_bytes()).to_be_bytes());
     BASE64_URL_SAFE_NO_PAD.encode(sums.as_flattened())
 }

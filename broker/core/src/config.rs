@@ -5,16 +5,17 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{MlConfig, Quorums};
-use magnetar_common::address::HostPort;
 use magnetar_common::identity::{AuthConfig, CredentialsFrom};
 use magnetar_common::memory::{self, fitting};
 use magnetar_common::net::tls::{TlsClientConfig, TlsConfig};
-use magnetar_common::topic_name::NamespaceName;
-use magnetar_proto::pulsar::frame::MAX_MESSAGE_SIZE;
+use magnetar_proto_pulsar::frame::{MAX_FRAME_SIZE, MAX_MESSAGE_SIZE};
 
 /// Memory allowance per connection, from which the default connection limit is derived. An idle connection
 /// uses 12 KB in the broker and as much in the kernel. A slow reader uses at least 16 KiB more.
 const CONNECTION_BYTES: u64 = 64 << 10;
+
+// A bookie must accept every entry that a broker accepts.
+const _: () = assert!(magnetar_proto_bookkeeper::frame::MAX_FRAME_SIZE >= MAX_FRAME_SIZE);
 
 /// Whether other brokers share the metadata store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,26 +40,6 @@ pub struct TlsPorts {
     pub required: bool,
 }
 
-/// The configuration of the Kafka listeners. Port 0 selects any free port.
-#[derive(Clone, Debug)]
-pub struct KafkaConfig {
-    pub port: Option<KafkaPort>,
-    /// The Kafka port with TLS. It uses the certificate files of [`BrokerConfig::tls`].
-    pub tls_port: Option<KafkaPort>,
-    /// The default namespace for consumer groups and for topic names without a namespace. A client can choose
-    /// another one when it authenticates.
-    pub namespace: NamespaceName,
-    /// Default number of partitions for a topic that is created without a partition count.
-    pub partitions: u32,
-}
-
-#[derive(Clone, Debug)]
-pub struct KafkaPort {
-    pub number: u16,
-    /// The address that is advertised to clients. `None` means the broker's host and the bound port.
-    pub advertise: Option<HostPort>,
-}
-
 /// The configuration of a broker. Sizes are in bytes. The defaults suit one broker with three bookies, and
 /// the default buffer sizes shrink on machines with little memory.
 #[derive(Clone, Debug)]
@@ -78,8 +59,6 @@ pub struct BrokerConfig {
     pub http_port: u16,
     /// The TLS ports, or `None` if TLS is disabled.
     pub tls: Option<TlsPorts>,
-    /// The Kafka listeners, or `None` if the Kafka protocol is disabled.
-    pub kafka: Option<KafkaConfig>,
     /// The authentication and authorization settings. With `None`, every client has all permissions.
     pub auth: Option<AuthConfig>,
     /// The TLS settings for connections to other brokers. If set, this broker never connects to them without
@@ -144,7 +123,6 @@ impl Default for BrokerConfig {
             broker_port: 6650,
             http_port: 8080,
             tls: None,
-            kafka: None,
             auth: None,
             peer_tls: None,
             peer_credentials: CredentialsFrom::Nowhere,

@@ -1,6 +1,6 @@
 //! Defines the interface through which a wire protocol plugs into a broker.
 //!
-//! A protocol crate implements [`Protocol`], and the list of protocols in `magnetar-broker` names it. The
+//! A protocol crate implements [`Protocol`], and the list of protocols in `magnetar-broker-server` names it. The
 //! broker then binds the protocol's ports, terminates TLS, limits its connections and includes its state in
 //! deletions. This module must never depend on a protocol's frames.
 

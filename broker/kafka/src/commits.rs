@@ -4,20 +4,20 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use magnetar_broker_core::transactions;
-use magnetar_proto::kafka::frame::Header;
-use magnetar_proto::kafka::messages::offset_commit_request::{
+use magnetar_proto_kafka::frame::Header;
+use magnetar_proto_kafka::messages::offset_commit_request::{
     OffsetCommitRequestData, OffsetCommitRequestPartition,
 };
-use magnetar_proto::kafka::messages::offset_commit_response::{
+use magnetar_proto_kafka::messages::offset_commit_response::{
     OffsetCommitResponseData, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use magnetar_proto::kafka::messages::offset_delete_request::OffsetDeleteRequestData;
-use magnetar_proto::kafka::messages::offset_delete_response::{
+use magnetar_proto_kafka::messages::offset_delete_request::OffsetDeleteRequestData;
+use magnetar_proto_kafka::messages::offset_delete_response::{
     OffsetDeleteResponseData, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
-use magnetar_proto::kafka::messages::offset_fetch_request::OffsetFetchRequestData;
-use magnetar_proto::kafka::messages::offset_fetch_response::*;
-use magnetar_proto::kafka::{Code, Text, text};
+use magnetar_proto_kafka::messages::offset_fetch_request::OffsetFetchRequestData;
+use magnetar_proto_kafka::messages::offset_fetch_response::*;
+use magnetar_proto_kafka::{Code, Text, text};
 
 use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
 use super::error::{KafkaError, RETRIABLE, error_fields};

@@ -7,16 +7,16 @@ use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_log::managed_ledger::Retention;
 use magnetar_broker_topic::policies::cleanup::Setting;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::frame::Header;
-use magnetar_proto::kafka::messages::describe_configs_request::DescribeConfigsRequestData;
-use magnetar_proto::kafka::messages::describe_configs_response::{
+use magnetar_proto_kafka::frame::Header;
+use magnetar_proto_kafka::messages::describe_configs_request::DescribeConfigsRequestData;
+use magnetar_proto_kafka::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResponseData, DescribeConfigsResult, DescribeConfigsSynonym,
 };
-use magnetar_proto::kafka::messages::{
+use magnetar_proto_kafka::messages::{
     alter_configs_request, alter_configs_response, incremental_alter_configs_request,
     incremental_alter_configs_response,
 };
-use magnetar_proto::kafka::{Code, text};
+use magnetar_proto_kafka::{Code, text};
 use serde_json::{Map, Value};
 
 use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};

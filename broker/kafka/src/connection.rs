@@ -15,11 +15,10 @@ use magnetar_broker_core::transactions::Origin;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::net::{Link, Stream, vectored};
 use magnetar_common::shutdown::Signal;
-use magnetar_proto::kafka::frame::{Header, LENGTH_BYTES, RequestError};
-use magnetar_proto::kafka::messages::api_versions_response;
-use magnetar_proto::kafka::text;
-use magnetar_proto::kafka::transactions;
-use magnetar_proto::kafka::{Api, Code, ProtocolError, produce};
+use magnetar_proto_kafka::frame::{Header, LENGTH_BYTES, RequestError};
+use magnetar_proto_kafka::messages::api_versions_response;
+use magnetar_proto_kafka::text;
+use magnetar_proto_kafka::{Api, Code, ProtocolError, produce};
 use tokio::io::AsyncReadExt;
 
 use super::context::{Context, Operation};
@@ -256,12 +255,6 @@ impl Connection {
         if let Some(mechanism) = self.authentication.take_bare_mechanism() {
             return self.authentication.on_bare_message(mechanism, &frame, &mut self.out).await;
         }
-        if let Some(header) = transactions::Header::read(&mut frame)? {
-            self.finish_produce_requests().await?;
-            let context = self.authentication.context().await?;
-            let _deferred = self.authentication.defer_close();
-            return Box::pin(context.handle_transaction_request(&header, frame, &mut self.out)).await;
-        }
         let (header, versions) = match Header::read(&mut frame) {
             Err(RequestError::LaterApiVersions(header)) => (header, Code::UnsupportedVersion),
             header => (header?, Code::None),
@@ -307,14 +300,12 @@ impl Connection {
         use api_versions_response::{
             ApiVersion, ApiVersionsResponseData, FinalizedFeatureKey, SupportedFeatureKey,
         };
-        let api_keys = Api::announced().chain(transactions::Api::announced()).map(
-            |(api_key, min_version, max_version)| ApiVersion {
-                api_key,
-                min_version,
-                max_version,
-                ..Default::default()
-            },
-        );
+        let api_keys = Api::announced().map(|(api_key, min_version, max_version)| ApiVersion {
+            api_key,
+            min_version,
+            max_version,
+            ..Default::default()
+        });
         let mut response = ApiVersionsResponseData {
             error_code: code.code(),
             api_keys: api_keys.collect(),

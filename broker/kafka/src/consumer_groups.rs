@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use magnetar_proto::kafka::frame::Header;
-use magnetar_proto::kafka::messages::consumer_group_describe_request::ConsumerGroupDescribeRequestData;
-use magnetar_proto::kafka::messages::consumer_group_describe_response::{
+use magnetar_proto_kafka::frame::Header;
+use magnetar_proto_kafka::messages::consumer_group_describe_request::ConsumerGroupDescribeRequestData;
+use magnetar_proto_kafka::messages::consumer_group_describe_response::{
     self as described, ConsumerGroupDescribeResponseData, DescribedGroup, Member,
 };
-use magnetar_proto::kafka::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequestData;
-use magnetar_proto::kafka::messages::consumer_group_heartbeat_response::{
+use magnetar_proto_kafka::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequestData;
+use magnetar_proto_kafka::messages::consumer_group_heartbeat_response::{
     Assignment, ConsumerGroupHeartbeatResponseData, TopicPartitions,
 };
-use magnetar_proto::kafka::{Code, id_of, text, uuid};
+use magnetar_proto_kafka::{Code, id_of, text, uuid};
 use regex::RegexBuilder;
 
 use super::REQUEST_ITEMS_MAX;

@@ -12,7 +12,7 @@ use magnetar_broker_core::transactions::{Origin, is_state_topic};
 use magnetar_broker_topic::Handle;
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::KafkaHandler;
 use super::error::{KafkaError, RETRIABLE};

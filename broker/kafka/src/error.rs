@@ -5,8 +5,8 @@ use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::ListError;
 use magnetar_broker_core::service::partitions::ChangeError;
 use magnetar_broker_topic::{SequenceError, TopicError};
-use magnetar_proto::kafka::batch::BatchError;
-use magnetar_proto::kafka::{Code, Text, text};
+use magnetar_proto_kafka::batch::BatchError;
+use magnetar_proto_kafka::{Code, Text, text};
 
 /// The error code for failures that a retry on this or another broker may fix. It is the only code that all
 /// clients retry for every kind of request.

@@ -13,10 +13,10 @@ use magnetar_broker_message::{Entry, Form};
 use magnetar_broker_topic::Isolation;
 use magnetar_broker_topic::{IndexReader, Read};
 use magnetar_common::budget::Ticket;
-use magnetar_proto::kafka::fetch::{self, Partition};
-use magnetar_proto::kafka::frame::{Header, RequestError};
-use magnetar_proto::kafka::messages::fetch_request::FetchRequestData;
-use magnetar_proto::kafka::{Code, Text, batch};
+use magnetar_proto_kafka::fetch::{self, Partition};
+use magnetar_proto_kafka::frame::{Header, RequestError};
+use magnetar_proto_kafka::messages::fetch_request::FetchRequestData;
+use magnetar_proto_kafka::{Code, Text, batch};
 
 use super::REQUEST_ITEMS_MAX;
 use super::connection::CloseReason;

@@ -6,28 +6,28 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_proto::kafka::frame::Header;
-use magnetar_proto::kafka::messages::delete_groups_request::DeleteGroupsRequestData;
-use magnetar_proto::kafka::messages::delete_groups_response::{
+use magnetar_proto_kafka::frame::Header;
+use magnetar_proto_kafka::messages::delete_groups_request::DeleteGroupsRequestData;
+use magnetar_proto_kafka::messages::delete_groups_response::{
     DeletableGroupResult, DeleteGroupsResponseData,
 };
-use magnetar_proto::kafka::messages::describe_groups_request::DescribeGroupsRequestData;
-use magnetar_proto::kafka::messages::describe_groups_response::{
+use magnetar_proto_kafka::messages::describe_groups_request::DescribeGroupsRequestData;
+use magnetar_proto_kafka::messages::describe_groups_response::{
     DescribeGroupsResponseData, DescribedGroup, DescribedGroupMember,
 };
-use magnetar_proto::kafka::messages::heartbeat_request::HeartbeatRequestData;
-use magnetar_proto::kafka::messages::heartbeat_response::HeartbeatResponseData;
-use magnetar_proto::kafka::messages::join_group_request::JoinGroupRequestData;
-use magnetar_proto::kafka::messages::join_group_response::{JoinGroupResponseData, JoinGroupResponseMember};
-use magnetar_proto::kafka::messages::leave_group_request::{
+use magnetar_proto_kafka::messages::heartbeat_request::HeartbeatRequestData;
+use magnetar_proto_kafka::messages::heartbeat_response::HeartbeatResponseData;
+use magnetar_proto_kafka::messages::join_group_request::JoinGroupRequestData;
+use magnetar_proto_kafka::messages::join_group_response::{JoinGroupResponseData, JoinGroupResponseMember};
+use magnetar_proto_kafka::messages::leave_group_request::{
     LeaveGroupRequestData, MemberIdentity as LeavingMember,
 };
-use magnetar_proto::kafka::messages::leave_group_response::{LeaveGroupResponseData, MemberResponse};
-use magnetar_proto::kafka::messages::list_groups_request::ListGroupsRequestData;
-use magnetar_proto::kafka::messages::list_groups_response::{ListGroupsResponseData, ListedGroup};
-use magnetar_proto::kafka::messages::sync_group_request::SyncGroupRequestData;
-use magnetar_proto::kafka::messages::sync_group_response::SyncGroupResponseData;
-use magnetar_proto::kafka::{Code, Text, text};
+use magnetar_proto_kafka::messages::leave_group_response::{LeaveGroupResponseData, MemberResponse};
+use magnetar_proto_kafka::messages::list_groups_request::ListGroupsRequestData;
+use magnetar_proto_kafka::messages::list_groups_response::{ListGroupsResponseData, ListedGroup};
+use magnetar_proto_kafka::messages::sync_group_request::SyncGroupRequestData;
+use magnetar_proto_kafka::messages::sync_group_response::SyncGroupResponseData;
+use magnetar_proto_kafka::{Code, Text, text};
 
 use super::context::Context;
 use super::error::{KafkaError, error_fields};

@@ -9,6 +9,7 @@
 //! paths.
 
 mod commits;
+mod config;
 mod configs;
 mod connection;
 mod consumer_groups;
@@ -35,11 +36,11 @@ mod transactions;
 use std::ops::Range;
 use std::sync::Arc;
 
-use magnetar_broker_core::config::KafkaConfig;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::memory::fitting;
 
+pub use config::{KafkaConfig, KafkaPort};
 use nodes::Node;
 pub use registration::KafkaProtocol;
 use state::Kafka;

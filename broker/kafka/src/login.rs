@@ -11,12 +11,12 @@ use magnetar_broker_core::transactions::Origin;
 use magnetar_common::identity::Rejected;
 use magnetar_common::net::Link;
 use magnetar_common::shutdown::{Gate, GateGuard, Signal};
-use magnetar_proto::kafka::frame::Header;
-use magnetar_proto::kafka::messages::sasl_authenticate_request::SaslAuthenticateRequestData;
-use magnetar_proto::kafka::messages::sasl_authenticate_response::SaslAuthenticateResponseData;
-use magnetar_proto::kafka::messages::sasl_handshake_request::SaslHandshakeRequestData;
-use magnetar_proto::kafka::messages::sasl_handshake_response::SaslHandshakeResponseData;
-use magnetar_proto::kafka::{Code, text};
+use magnetar_proto_kafka::frame::Header;
+use magnetar_proto_kafka::messages::sasl_authenticate_request::SaslAuthenticateRequestData;
+use magnetar_proto_kafka::messages::sasl_authenticate_response::SaslAuthenticateResponseData;
+use magnetar_proto_kafka::messages::sasl_handshake_request::SaslHandshakeRequestData;
+use magnetar_proto_kafka::messages::sasl_handshake_response::SaslHandshakeResponseData;
+use magnetar_proto_kafka::{Code, text};
 
 use super::KafkaHandler;
 use super::connection::CloseReason;

@@ -11,18 +11,18 @@ use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_core::transactions;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::frame::Header;
-use magnetar_proto::kafka::messages::describe_cluster_request::DescribeClusterRequestData;
-use magnetar_proto::kafka::messages::describe_cluster_response::{
+use magnetar_proto_kafka::frame::Header;
+use magnetar_proto_kafka::messages::describe_cluster_request::DescribeClusterRequestData;
+use magnetar_proto_kafka::messages::describe_cluster_response::{
     DescribeClusterBroker, DescribeClusterResponseData,
 };
-use magnetar_proto::kafka::messages::find_coordinator_request::FindCoordinatorRequestData;
-use magnetar_proto::kafka::messages::find_coordinator_response::{Coordinator, FindCoordinatorResponseData};
-use magnetar_proto::kafka::messages::metadata_request::{MetadataRequestData, MetadataRequestTopic};
-use magnetar_proto::kafka::messages::metadata_response::{
+use magnetar_proto_kafka::messages::find_coordinator_request::FindCoordinatorRequestData;
+use magnetar_proto_kafka::messages::find_coordinator_response::{Coordinator, FindCoordinatorResponseData};
+use magnetar_proto_kafka::messages::metadata_request::{MetadataRequestData, MetadataRequestTopic};
+use magnetar_proto_kafka::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponseData, MetadataResponsePartition, MetadataResponseTopic,
 };
-use magnetar_proto::kafka::{Code, Text, id_of, text, uuid};
+use magnetar_proto_kafka::{Code, Text, id_of, text, uuid};
 
 use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
 use super::error::{KafkaError, error_fields};

@@ -7,14 +7,14 @@ use futures::FutureExt;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_topic::Isolation;
-use magnetar_proto::kafka::Code;
-use magnetar_proto::kafka::frame::Header;
-use magnetar_proto::kafka::messages::delete_records_request::DeleteRecordsRequestData;
-use magnetar_proto::kafka::messages::delete_records_response::{
+use magnetar_proto_kafka::Code;
+use magnetar_proto_kafka::frame::Header;
+use magnetar_proto_kafka::messages::delete_records_request::DeleteRecordsRequestData;
+use magnetar_proto_kafka::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsResponseData, DeleteRecordsTopicResult,
 };
-use magnetar_proto::kafka::messages::list_offsets_request::ListOffsetsRequestData;
-use magnetar_proto::kafka::messages::list_offsets_response::{
+use magnetar_proto_kafka::messages::list_offsets_request::ListOffsetsRequestData;
+use magnetar_proto_kafka::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsResponseData, ListOffsetsTopicResponse,
 };
 

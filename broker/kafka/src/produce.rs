@@ -13,15 +13,15 @@ use magnetar_broker_topic::TopicError;
 use magnetar_broker_topic::meters::Meters;
 use magnetar_broker_topic::transactions::{Claim, ProducerEpoch};
 use magnetar_broker_topic::{Bounds, Converter};
-use magnetar_proto::kafka::batch::{self, Sequence};
-use magnetar_proto::kafka::frame::Header;
-use magnetar_proto::kafka::messages::init_producer_id_request::InitProducerIdRequestData;
-use magnetar_proto::kafka::messages::init_producer_id_response::InitProducerIdResponseData;
-use magnetar_proto::kafka::messages::produce_response::{
+use magnetar_proto_kafka::batch::{self, Sequence};
+use magnetar_proto_kafka::frame::Header;
+use magnetar_proto_kafka::messages::init_producer_id_request::InitProducerIdRequestData;
+use magnetar_proto_kafka::messages::init_producer_id_response::InitProducerIdResponseData;
+use magnetar_proto_kafka::messages::produce_response::{
     PartitionProduceResponse, ProduceResponseData, TopicProduceResponse,
 };
-use magnetar_proto::kafka::produce::Produce;
-use magnetar_proto::kafka::{Code, Text, text};
+use magnetar_proto_kafka::produce::Produce;
+use magnetar_proto_kafka::{Code, Text, text};
 use tokio::sync::{mpsc, watch};
 
 use super::REQUEST_ITEMS_MAX;

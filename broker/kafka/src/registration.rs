@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use magnetar_broker_core::config::{BrokerConfig, KafkaPort};
+use magnetar_broker_core::config::BrokerConfig;
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Deleted, Greeting, Group, Groups, GroupsError, HttpServices, Monitoring, Port,
@@ -19,16 +19,16 @@ use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::nodes::Node;
 use super::state::{Kafka, State, TopicDescription};
-use super::{KafkaHandler, connection};
+use super::{KafkaConfig, KafkaHandler, KafkaPort, connection};
 use crate::groups::{CommittedOffset, Description, GroupName, Partition, SHARDS, STATE_TOPIC};
 
 /// The Kafka protocol implementation of one broker.
-#[derive(Default)]
 pub struct KafkaProtocol {
+    config: Option<KafkaConfig>,
     pub(crate) state: Arc<State>,
     /// This broker's Kafka node id and addresses. Set by `register`.
     node: OnceLock<Node>,
@@ -37,6 +37,11 @@ pub struct KafkaProtocol {
 impl KafkaProtocol {
     pub const NAME: &str = "kafka";
 
+    /// Creates the protocol. Without a configuration it has no ports.
+    pub fn new(config: Option<KafkaConfig>) -> Self {
+        KafkaProtocol { config, state: Arc::default(), node: OnceLock::new() }
+    }
+
     pub(crate) fn on(&self, service: &Arc<BrokerService>) -> Kafka {
         Kafka { service: Arc::clone(service), state: Arc::clone(&self.state) }
     }
@@ -44,25 +49,31 @@ impl KafkaProtocol {
     pub(crate) fn is_on(&self) -> bool {
         self.node.get().is_some()
     }
-}
 
-fn configured_port(config: &BrokerConfig, transport: Transport) -> Option<&KafkaPort> {
-    let kafka = config.kafka.as_ref()?;
-    match transport {
-        Transport::Plain => kafka.port.as_ref(),
-        Transport::Tls | Transport::TlsAndQuic | Transport::TlsWithHttp2 => {
-            config.tls.as_ref().and(kafka.tls_port.as_ref())
+    fn configured_port(&self, config: &BrokerConfig, transport: Transport) -> Option<&KafkaPort> {
+        let kafka = self.config.as_ref()?;
+        match transport {
+            Transport::Plain => kafka.port.as_ref(),
+            Transport::Tls | Transport::TlsAndQuic | Transport::TlsWithHttp2 => {
+                config.tls.as_ref().and(kafka.tls_port.as_ref())
+            }
         }
     }
-}
 
-/// Returns the host and port that are advertised to clients for this transport.
-fn advertised(config: &BrokerConfig, bound: &[Port], transport: Transport) -> Option<(String, u16)> {
-    let bound = bound.iter().find(|port| port.transport == transport)?;
-    let advertise = configured_port(config, transport)?.advertise.as_ref();
-    let host = advertise.map_or_else(|| config.advertised_host(), |address| address.host.as_str().to_owned());
-    let port = advertise.and_then(|address| address.port).unwrap_or(bound.number);
-    Some((host.trim_matches(['[', ']']).to_owned(), port))
+    /// Returns the host and port that are advertised to clients for this transport.
+    fn advertised(
+        &self,
+        config: &BrokerConfig,
+        bound: &[Port],
+        transport: Transport,
+    ) -> Option<(String, u16)> {
+        let bound = bound.iter().find(|port| port.transport == transport)?;
+        let advertise = self.configured_port(config, transport)?.advertise.as_ref();
+        let host =
+            advertise.map_or_else(|| config.advertised_host(), |address| address.host.as_str().to_owned());
+        let port = advertise.and_then(|address| address.port).unwrap_or(bound.number);
+        Some((host.trim_matches(['[', ']']).to_owned(), port))
+    }
 }
 
 impl Protocol for KafkaProtocol {
@@ -71,7 +82,8 @@ impl Protocol for KafkaProtocol {
     }
 
     fn ports(&self, config: &BrokerConfig) -> Vec<Port> {
-        let port = |transport| Some(Port { number: configured_port(config, transport)?.number, transport });
+        let port =
+            |transport| Some(Port { number: self.configured_port(config, transport)?.number, transport });
         [Transport::Plain, Transport::Tls].into_iter().filter_map(port).collect()
     }
 
@@ -83,7 +95,7 @@ impl Protocol for KafkaProtocol {
     ) -> BoxFuture<'a, Result<Registration, StoreError>> {
         async move {
             let addresses =
-                [Transport::Plain, Transport::Tls].map(|transport| advertised(config, bound, transport));
+                [Transport::Plain, Transport::Tls].map(|transport| self.advertised(config, bound, transport));
             let node = Node::register(config, metadata, addresses).await?;
             let node = self.node.get_or_init(|| node);
             Ok(Registration {
@@ -96,7 +108,7 @@ impl Protocol for KafkaProtocol {
     }
 
     fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler> {
-        let config = service.config.kafka.clone().expect("the protocol has ports only if it is configured");
+        let config = self.config.clone().expect("the protocol has ports only if it is configured");
         let node = self.node.get().expect("a protocol is registered before it listens");
         KafkaHandler::new(self.on(service), config, node.clone())
     }

@@ -2,9 +2,9 @@
 //! [`Context`].
 
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::kafka::Api;
-use magnetar_proto::kafka::frame::{Header, RequestError};
-use magnetar_proto::kafka::messages::*;
+use magnetar_proto_kafka::Api;
+use magnetar_proto_kafka::frame::{Header, RequestError};
+use magnetar_proto_kafka::messages::*;
 
 use super::REQUEST_ITEMS_MAX;
 use super::connection::CloseReason;
@@ -18,18 +18,17 @@ impl Context {
         mut body: Bytes,
         out: &mut BytesMut,
     ) -> Result<(), CloseReason> {
-        /// Generates the dispatch from rows of the form `API: type => handler`. A request with lists adds
-        /// `, |request| count`, and the count is checked against `REQUEST_ITEMS_MAX`.
+        /// Generates the dispatch from rows of the form `API: type, |request| count => response`. The count of the
+        /// request's items is checked against `REQUEST_ITEMS_MAX`.
         macro_rules! serve {
-            ($($api:ident: $type:ty => $handler:ident $(, |$request:ident| $named:expr)?;)*) => {
+            ($($api:ident: $type:ty, |$request:ident| $items:expr => $response:expr;)*) => {
                 match header.api {
                     $(Api::$api => {
-                        let request = <$type>::read(&mut body, header.version)?;
-                        $(let $request = &request;
-                        if $named > REQUEST_ITEMS_MAX {
+                        let $request = <$type>::read(&mut body, header.version)?;
+                        if $items > REQUEST_ITEMS_MAX {
                             return Err(RequestError::TooMany(REQUEST_ITEMS_MAX).into());
-                        })?
-                        let response = Box::pin(self.$handler(request, header)).await;
+                        }
+                        let response = $response;
                         Ok(header.answer(out, |out, version| response.write(out, version))?)
                     })*
                     Api::Produce | Api::Fetch | Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate => {
@@ -38,36 +37,81 @@ impl Context {
                 }
             };
         }
-        macro_rules! partitions {
-            ($topics:expr) => {
-                $topics.iter().map(|topic| topic.partitions.len().max(1)).sum::<usize>()
-            };
-        }
+        let version = header.version;
         serve! {
-            Metadata: metadata_request::MetadataRequestData => metadata, |r| r.topics.iter().flatten().count();
-            DescribeCluster: describe_cluster_request::DescribeClusterRequestData => describe_cluster;
-            InitProducerId: init_producer_id_request::InitProducerIdRequestData => init_producer_id;
-            ListOffsets: list_offsets_request::ListOffsetsRequestData => list_offsets, |r| partitions!(r.topics);
-            DeleteRecords: delete_records_request::DeleteRecordsRequestData => delete_records, |r| partitions!(r.topics);
-            CreateTopics: create_topics_request::CreateTopicsRequestData => create_topics, |r| r.topics.len();
-            DeleteTopics: delete_topics_request::DeleteTopicsRequestData => delete_topics, |r| r.topics.len() + r.topic_names.len();
-            CreatePartitions: create_partitions_request::CreatePartitionsRequestData => create_partitions, |r| r.topics.len();
-            DescribeConfigs: describe_configs_request::DescribeConfigsRequestData => describe_configs, |r| r.resources.len();
-            AlterConfigs: alter_configs_request::AlterConfigsRequestData => alter_configs, |r| r.resources.len();
-            IncrementalAlterConfigs: incremental_alter_configs_request::IncrementalAlterConfigsRequestData => change_configs, |r| r.resources.len();
-            FindCoordinator: find_coordinator_request::FindCoordinatorRequestData => find_coordinator, |r| r.coordinator_keys.len();
-            JoinGroup: join_group_request::JoinGroupRequestData => join_group;
-            SyncGroup: sync_group_request::SyncGroupRequestData => sync_group, |r| r.assignments.len();
-            Heartbeat: heartbeat_request::HeartbeatRequestData => heartbeat;
-            LeaveGroup: leave_group_request::LeaveGroupRequestData => leave_group, |r| r.members.len();
-            DescribeGroups: describe_groups_request::DescribeGroupsRequestData => describe_groups, |r| r.groups.len();
-            ListGroups: list_groups_request::ListGroupsRequestData => list_groups, |r| r.states_filter.len() + r.types_filter.len();
-            DeleteGroups: delete_groups_request::DeleteGroupsRequestData => delete_groups, |r| r.groups_names.len();
-            OffsetCommit: offset_commit_request::OffsetCommitRequestData => commit_offsets, |r| partitions!(r.topics);
-            OffsetFetch: offset_fetch_request::OffsetFetchRequestData => fetch_offsets, |r| super::commits::count_items(r);
-            OffsetDelete: offset_delete_request::OffsetDeleteRequestData => delete_offsets, |r| partitions!(r.topics);
-            ConsumerGroupHeartbeat: consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequestData => consumer_heartbeat, |r| r.subscribed_topic_names.iter().flatten().count();
-            ConsumerGroupDescribe: consumer_group_describe_request::ConsumerGroupDescribeRequestData => describe_consumers, |r| r.group_ids.len();
+            Metadata: metadata_request::MetadataRequestData,
+                |r| r.topics.iter().flatten().count() => Box::pin(self.metadata(r, header)).await;
+            DescribeCluster: describe_cluster_request::DescribeClusterRequestData,
+                |r| 1 => Box::pin(self.describe_cluster(r, header)).await;
+            InitProducerId: init_producer_id_request::InitProducerIdRequestData,
+                |r| 1 => Box::pin(self.init_producer_id(r, header)).await;
+            ListOffsets: list_offsets_request::ListOffsetsRequestData,
+                |r| total(&r.topics, |topic| topic.partitions.len()) => Box::pin(self.list_offsets(r, header)).await;
+            DeleteRecords: delete_records_request::DeleteRecordsRequestData,
+                |r| total(&r.topics, |topic| topic.partitions.len()) => Box::pin(self.delete_records(r, header)).await;
+            CreateTopics: create_topics_request::CreateTopicsRequestData,
+                |r| r.topics.len() => Box::pin(self.create_topics(r, header)).await;
+            DeleteTopics: delete_topics_request::DeleteTopicsRequestData,
+                |r| r.topics.len() + r.topic_names.len() => Box::pin(self.delete_topics(r, header)).await;
+            CreatePartitions: create_partitions_request::CreatePartitionsRequestData,
+                |r| r.topics.len() => Box::pin(self.create_partitions(r, header)).await;
+            DescribeConfigs: describe_configs_request::DescribeConfigsRequestData,
+                |r| r.resources.len() => Box::pin(self.describe_configs(r, header)).await;
+            AlterConfigs: alter_configs_request::AlterConfigsRequestData,
+                |r| r.resources.len() => Box::pin(self.alter_configs(r, header)).await;
+            IncrementalAlterConfigs: incremental_alter_configs_request::IncrementalAlterConfigsRequestData,
+                |r| r.resources.len() => Box::pin(self.change_configs(r, header)).await;
+            FindCoordinator: find_coordinator_request::FindCoordinatorRequestData,
+                |r| r.coordinator_keys.len() => Box::pin(self.find_coordinator(r, header)).await;
+            JoinGroup: join_group_request::JoinGroupRequestData,
+                |r| 1 => Box::pin(self.join_group(r, header)).await;
+            SyncGroup: sync_group_request::SyncGroupRequestData,
+                |r| r.assignments.len() => Box::pin(self.sync_group(r, header)).await;
+            Heartbeat: heartbeat_request::HeartbeatRequestData,
+                |r| 1 => Box::pin(self.heartbeat(r, header)).await;
+            LeaveGroup: leave_group_request::LeaveGroupRequestData,
+                |r| r.members.len() => Box::pin(self.leave_group(r, header)).await;
+            DescribeGroups: describe_groups_request::DescribeGroupsRequestData,
+                |r| r.groups.len() => Box::pin(self.describe_groups(r, header)).await;
+            ListGroups: list_groups_request::ListGroupsRequestData,
+                |r| r.states_filter.len() + r.types_filter.len() => Box::pin(self.list_groups(r, header)).await;
+            DeleteGroups: delete_groups_request::DeleteGroupsRequestData,
+                |r| r.groups_names.len() => Box::pin(self.delete_groups(r, header)).await;
+            OffsetCommit: offset_commit_request::OffsetCommitRequestData,
+                |r| total(&r.topics, |topic| topic.partitions.len()) => Box::pin(self.commit_offsets(r, header)).await;
+            OffsetFetch: offset_fetch_request::OffsetFetchRequestData,
+                |r| super::commits::count_items(&r) => Box::pin(self.fetch_offsets(r, header)).await;
+            OffsetDelete: offset_delete_request::OffsetDeleteRequestData,
+                |r| total(&r.topics, |topic| topic.partitions.len()) => Box::pin(self.delete_offsets(r, header)).await;
+            ConsumerGroupHeartbeat: consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequestData,
+                |r| r.subscribed_topic_names.iter().flatten().count() => Box::pin(self.consumer_heartbeat(r, header)).await;
+            ConsumerGroupDescribe: consumer_group_describe_request::ConsumerGroupDescribeRequestData,
+                |r| r.group_ids.len() => Box::pin(self.describe_consumers(r, header)).await;
+            AddPartitionsToTxn: add_partitions_to_txn_request::AddPartitionsToTxnRequestData,
+                |r| total(&r.v3_and_below_topics, |topic| topic.partitions.len())
+                => Box::pin(self.add_partitions(r, version)).await;
+            AddOffsetsToTxn: add_offsets_to_txn_request::AddOffsetsToTxnRequestData,
+                |r| 1 => Box::pin(self.add_offsets(r, version)).await;
+            EndTxn: end_txn_request::EndTxnRequestData,
+                |r| 1 => Box::pin(self.end_transaction(r, version)).await?;
+            TxnOffsetCommit: txn_offset_commit_request::TxnOffsetCommitRequestData,
+                |r| total(&r.topics, |topic| topic.partitions.len())
+                => Box::pin(self.commit_in_transaction(r, version)).await;
+            WriteTxnMarkers: write_txn_markers_request::WriteTxnMarkersRequestData,
+                |r| total(&r.markers, |marker| total(&marker.topics, |topic| topic.partition_indexes.len()))
+                => Box::pin(self.write_markers(r)).await;
+            DescribeProducers: describe_producers_request::DescribeProducersRequestData,
+                |r| total(&r.topics, |topic| topic.partition_indexes.len())
+                => Box::pin(self.describe_producers(r)).await;
+            DescribeTransactions: describe_transactions_request::DescribeTransactionsRequestData,
+                |r| r.transactional_ids.len() => Box::pin(self.describe_transactions(r)).await;
+            ListTransactions: list_transactions_request::ListTransactionsRequestData,
+                |r| r.state_filters.len() + r.producer_id_filters.len() => Box::pin(self.list_transactions(r)).await;
         }
     }
+}
+
+/// Counts the items of nested lists. An empty inner list counts as one.
+fn total<T>(lists: &[T], items: impl Fn(&T) -> usize) -> usize {
+    lists.iter().map(|list| items(list).max(1)).sum()
 }

@@ -14,7 +14,7 @@ use magnetar_broker_topic::policies::cleanup::{
 pub(super) use magnetar_broker_topic::policies::cleanup::{Configs, items, stored};
 use magnetar_broker_topic::policies::offload::{COPY_DISABLED, LOCAL_BYTES, LOCAL_MS, REMOTE_STORAGE, is_on};
 use magnetar_broker_topic::policies::{TopicPolicies, pulsar_retention};
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 use serde_json::{Map, Value, json};
 
 use super::error::KafkaError;

@@ -6,22 +6,22 @@ use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::{BrokerService, partitions};
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::frame::Header;
-use magnetar_proto::kafka::messages::create_partitions_request::{
+use magnetar_proto_kafka::frame::Header;
+use magnetar_proto_kafka::messages::create_partitions_request::{
     CreatePartitionsRequestData, CreatePartitionsTopic,
 };
-use magnetar_proto::kafka::messages::create_partitions_response::{
+use magnetar_proto_kafka::messages::create_partitions_response::{
     CreatePartitionsResponseData, CreatePartitionsTopicResult,
 };
-use magnetar_proto::kafka::messages::create_topics_request::{CreatableTopic, CreateTopicsRequestData};
-use magnetar_proto::kafka::messages::create_topics_response::{
+use magnetar_proto_kafka::messages::create_topics_request::{CreatableTopic, CreateTopicsRequestData};
+use magnetar_proto_kafka::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult, CreateTopicsResponseData,
 };
-use magnetar_proto::kafka::messages::delete_topics_request::DeleteTopicsRequestData;
-use magnetar_proto::kafka::messages::delete_topics_response::{
+use magnetar_proto_kafka::messages::delete_topics_request::DeleteTopicsRequestData;
+use magnetar_proto_kafka::messages::delete_topics_response::{
     DeletableTopicResult, DeleteTopicsResponseData,
 };
-use magnetar_proto::kafka::{Code, id_of, text, uuid};
+use magnetar_proto_kafka::{Code, id_of, text, uuid};
 use serde_json::{Map, Value, json};
 
 use super::configs::rows;

@@ -5,8 +5,8 @@ use std::io::{Read, Write};
 use bytes::Bytes;
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use flate2::write::{GzEncoder, ZlibEncoder};
-use magnetar_proto::kafka::batch::Codec;
-use magnetar_proto::pulsar::api::CompressionType;
+use magnetar_proto_kafka::batch::Codec;
+use magnetar_proto_pulsar::api::CompressionType;
 
 use super::expansion::Expansion;
 

@@ -1,8 +1,8 @@
 //! Decodes an entry into its metadata and its individual messages. No IO.
 
 use bytes::Bytes;
-use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::{batch, entry};
+use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::{batch, entry};
 use prost::Message;
 
 use super::compression::inflate_within;

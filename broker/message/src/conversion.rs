@@ -14,11 +14,11 @@ use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto::kafka::batch::{self, BatchError, Codec, HEADER_BYTES, Header};
-use magnetar_proto::kafka::record::{self, Record};
-use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::entry::{self, Parts};
-use magnetar_proto::pulsar::message::{Summary, decode_base64, summarize_entry};
+use magnetar_proto_kafka::batch::{self, BatchError, Codec, HEADER_BYTES, Header};
+use magnetar_proto_kafka::record::{self, Record};
+use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::entry::{self, Parts};
+use magnetar_proto_pulsar::message::{Summary, decode_base64, summarize_entry};
 use prost::Message;
 
 use super::compression::{deflate, deflate_records, inflate_records};
@@ -232,18 +232,18 @@ fn pulsar_batch(
         let single = single(&record);
         expansion.take(record.headers.len() * PROPERTY_BYTES + single.encoded_len() + value.len())?;
         let messages = (next..record.offset_delta).map(|_| compacted_out()).chain([(single, value)]);
-        magnetar_proto::pulsar::batch::encode(messages, &mut plain);
+        magnetar_proto_pulsar::batch::encode(messages, &mut plain);
         if is_compacted {
             metadata.compacted_batch_indexes.push(record.offset_delta.cast_signed());
         }
         next = record.offset_delta + 1;
     }
-    magnetar_proto::pulsar::batch::encode((next..offsets).map(|_| compacted_out()), &mut plain);
+    magnetar_proto_pulsar::batch::encode((next..offsets).map(|_| compacted_out()), &mut plain);
     metadata.num_messages_in_batch = Some(offsets.cast_signed());
     metadata.uncompressed_size = Some(u32::try_from(plain.len()).ok()?);
     metadata.compression = (plain.len() > PLAIN_BYTES_MAX).then_some(CompressionType::Zstd as i32);
     let payload = deflate(metadata.compression(), plain.freeze())?;
-    (payload.len() <= magnetar_proto::pulsar::frame::MAX_MESSAGE_SIZE).then_some((metadata, payload))
+    (payload.len() <= magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE).then_some((metadata, payload))
 }
 
 /// Returns the placeholder message for a record that compaction has removed.
@@ -422,7 +422,7 @@ fn record(offset_delta: u32, mut single: SingleMessageMetadata, payload: Bytes, 
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::ids::{EntryId, LedgerId, Position};
+    use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
     use proptest::prelude::*;
 
     use super::*;

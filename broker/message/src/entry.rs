@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto::checksum::crc32c;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::entry::{headers_and_payload, split};
-use magnetar_proto::pulsar::message::{Summary, summarize_entry};
-use magnetar_proto::pulsar::stamp::Stamp;
+use magnetar_proto_base::checksum::crc32c;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::entry::{headers_and_payload, split};
+use magnetar_proto_pulsar::message::{Summary, summarize_entry};
+use magnetar_proto_pulsar::stamp::Stamp;
 
 use crate::conversion;
 

@@ -7,10 +7,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
-use magnetar_proto::kafka::batch;
-use magnetar_proto::pulsar::api::MessageMetadata;
-use magnetar_proto::pulsar::entry;
-use magnetar_proto::pulsar::message::Summary;
+use magnetar_proto_kafka::batch;
+use magnetar_proto_pulsar::api::MessageMetadata;
+use magnetar_proto_pulsar::entry;
+use magnetar_proto_pulsar::message::Summary;
 
 use crate::{Entry, Format};
 

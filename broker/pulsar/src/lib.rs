@@ -9,7 +9,6 @@
 //! paths.
 
 mod auth;
-mod compat;
 mod connection;
 mod discovery;
 mod messaging;
@@ -22,3 +21,5 @@ mod transactions;
 mod wire;
 
 pub use registration::PulsarProtocol;
+pub use wire::server_errors::ToServerError;
+pub use wire::values::{access_mode, subscription_type};

@@ -11,7 +11,7 @@ use magnetar_broker_core::namespace::Owner;
 use magnetar_broker_core::protocol::{ConnectionHandler, Greeting, Port, Protocol, Transport, port_of};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::net::{Link, Stream};
-use magnetar_proto::pulsar::{api, frame};
+use magnetar_proto_pulsar::{api, frame};
 
 use super::connection;
 use crate::outbound::slow_clients::SlowClients;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE, Engine};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::entry;
+use magnetar_proto_pulsar::entry;
 use magnetar_proto_rocketmq::message::{self, Message};
 use magnetar_proto_rocketmq::properties::{
     DELAY_LEVEL, DELAY_MS, DELAY_SECONDS, DUE_AT_MS, FIRST_CHECK_SECONDS, FIRST_ID, FIRST_TOPIC, ID, IS_HALF,

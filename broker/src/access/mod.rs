@@ -2,4 +2,6 @@
 
 pub mod audit;
 
-pub use magnetar_broker_core::access::{Access, Caller, Denied, Login, Permission, Scope, Subscriptions};
+pub use magnetar_broker_core::access::{Caller, Login, Scope, Subscriptions};
+
+pub use crate::frozen::{Access, Denied, Permission};

@@ -3,5 +3,7 @@
 
 pub mod peers;
 
-pub use magnetar_broker_core::service::{BrokerService, Connection, Connections};
+pub use magnetar_broker_core::service::{Connection, Connections};
 pub use magnetar_broker_core::unloaded::Unloaded;
+
+pub use crate::frozen::BrokerService;

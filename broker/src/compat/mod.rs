@@ -1,21 +1,20 @@
 //! Keeps the items that release ec3e3f6 made public and that the broker does not use under these names.
 //!
-//! Only code written against that release uses this module, through re-exports at the released paths. No
-//! other module of the crate may depend on it. Methods live in the `compat` module of the crate that defines
-//! their type.
+//! Only code written against that release uses this module, through re-exports at the released paths.
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use magnetar_broker_core::namespace::{NamespaceStore, PolicyCache, StoreError};
 use magnetar_broker_core::protocol::Protocol;
 use magnetar_broker_core::{balance, service};
 use magnetar_broker_message::schemas::Rule;
 use magnetar_broker_pulsar::PulsarProtocol;
 use magnetar_broker_topic::ConnectionId;
-use magnetar_broker_topic::policies::{PolicyError, PolicySource, TopicPolicies};
+use magnetar_broker_topic::policies::{PolicyError, entry_filters};
 use magnetar_common::net::{ADMISSION_TIME, Link, Stream};
 use magnetar_common::topic_name::TopicName;
+
+use crate::frozen::{self, NamespaceStore, PolicyCache, PolicySource, StoreError, TopicPolicies};
 
 #[deprecated(note = "use `broker::peers`")]
 pub mod peer;
@@ -23,9 +22,17 @@ pub mod peer;
 mod tests;
 
 #[expect(deprecated, reason = "re-exports a deprecated item at its released path")]
-pub use magnetar_broker_core::namespace::compat::follow;
-#[expect(deprecated, reason = "re-exports deprecated items at their released paths")]
-pub use magnetar_broker_topic::compat::{ENTRY_FILTERS, are_entry_filters};
+pub use crate::frozen::follow;
+
+/// The property of a policy record that names its entry filters.
+#[deprecated(note = "use `policies::POLICIES`")]
+pub const ENTRY_FILTERS: &str = entry_filters::ENTRY_FILTERS;
+
+/// Returns whether the value is a record of entry filters that names only built-in filters.
+#[deprecated(note = "use `policies::POLICIES`")]
+pub fn are_entry_filters(value: &serde_json::Value) -> bool {
+    entry_filters::are_entry_filters(value)
+}
 
 #[deprecated(note = "use `namespace::Peers`")]
 pub use magnetar_broker_core::namespace::Peers as Neighbours;
@@ -40,7 +47,7 @@ pub type BundleStats = balance::BundleStats;
 pub type Listener = balance::Listener;
 
 #[deprecated(note = "use `broker::BrokerService`")]
-pub type BrokerService = service::BrokerService;
+pub type BrokerService = frozen::BrokerService;
 
 #[deprecated(note = "use `broker::Connections`")]
 pub type Connections = service::Connections;
@@ -71,11 +78,11 @@ impl PolicySource for StoredPolicies {
 ///
 /// The connection id is ignored: the broker assigns its own id, so that ids cannot collide.
 #[deprecated(note = "use `service::Broker`, which serves the connections to its ports")]
-pub async fn serve(service: Arc<service::BrokerService>, stream: Stream, _connection: ConnectionId) {
+pub async fn serve(service: Arc<frozen::BrokerService>, stream: Stream, _connection: ConnectionId) {
     let link = Link::plain(&stream.peer);
     if !service.access.is_on() {
         link.admitted.give();
     }
     let login_deadline = service.clock.now() + ADMISSION_TIME;
-    PulsarProtocol.listen(&service).serve(stream, link, login_deadline).await;
+    PulsarProtocol.listen(service.inner()).serve(stream, link, login_deadline).await;
 }

@@ -3,13 +3,16 @@
 pub mod topic_list;
 
 pub use magnetar_broker_core::namespace::{
-    AutoCreate, AutoSubscriptionCreation, AutoTopicCreation, BY_CLUSTER, BookieAffinityGroup, Boundaries,
-    BrokerSettings, Brokers, BundleError, Cluster, ClusterData, ClusterSettings, Directory, HandOver,
-    LOOKUPS, LoadError, LoadTopic, Located, LookupOptions, NamespaceStore, Others, Owner, Ownership,
-    PartitionedTopicMetadata, Peers, Policies, PolicyCache, PolicyChanges, Purpose, SchemaRecord,
-    SchemaRegistry, SingleBroker, SplitAt, StoreError, TOPIC_POLICIES, TenantInfo, TopicChange, TopicFeed,
-    TopicFeeds, TopicRegistry, TopicWatch, Written, bootstrap, cluster_name, follow_policies, heartbeat_of,
+    AutoCreate, AutoSubscriptionCreation, AutoTopicCreation, BY_CLUSTER, BookieAffinityGroup, BrokerSettings,
+    Brokers, ClusterData, ClusterSettings, Directory, HandOver, LOOKUPS, Located, LookupOptions, Others,
+    Owner, PartitionedTopicMetadata, Peers, Policies, PolicyChanges, Purpose, SchemaRecord, SingleBroker,
+    SplitAt, TOPIC_POLICIES, TenantInfo, TopicChange, TopicFeed, TopicWatch, Written, heartbeat_of,
     is_heartbeat, recording, topic_policies_key, version_bytes, version_of,
+};
+
+pub use crate::frozen::{
+    Boundaries, BundleError, Cluster, LoadError, LoadTopic, NamespaceStore, Ownership, PolicyCache,
+    SchemaRegistry, StoreError, TopicFeeds, TopicRegistry, bootstrap, cluster_name, follow_policies,
 };
 
 #[expect(deprecated, reason = "re-exports deprecated items at their released paths")]

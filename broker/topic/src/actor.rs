@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MlEvent;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::mpsc;
 
 use super::base::Base;
@@ -115,10 +115,6 @@ impl Topic {
     async fn handle(&mut self, message: Message) {
         match message {
             Message::Publish(publish) => self.publishing.publish(publish, &mut self.base),
-            Message::PublishIn(request) => {
-                let (publish, claim) = *request;
-                self.publishing.publish_among_transactions(publish, Some(claim), &mut self.base);
-            }
             Message::Flow(key, permits) => {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.flow(key, permits, &cx);
@@ -310,7 +306,7 @@ impl Topic {
         if self.base.terminated {
             return Err(TopicError::Terminated);
         }
-        if self.base.policies.is_mirror() {
+        if self.base.policies.is_mirror {
             let reason =
                 "the topic mirrors a Kafka topic, and accepts no messages before `magnetar migrate finish`";
             return Err(TopicError::NotAllowed(reason.into()));

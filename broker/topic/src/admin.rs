@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use magnetar_broker_message::{Entry, Form};
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::actor::Topic;
 use super::compaction::{self, CompactionStatus};

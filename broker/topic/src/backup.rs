@@ -20,15 +20,14 @@ const CAPTURE_TIMEOUT: Duration = Duration::from_secs(2);
 impl Handle {
     /// Captures the topic's log and all its durable cursors at one moment. Every message that was acknowledged before the
     /// call is included. A transaction that was not committed before the call may be captured as aborted.
-    #[doc(hidden)]
     pub async fn capture(&self) -> Result<Capture, TopicError> {
         // A commit is confirmed to its client before the topic learns of it.
         let open =
-            self.run_sync(|topic| Ok((topic.base.env.elsewhere.clone(), topic.base.open_transactions())));
-        let (elsewhere, open) = open.await?;
+            self.run_sync(|topic| Ok((topic.base.env.coordinators.clone(), topic.base.open_transactions())));
+        let (coordinators, open) = open.await?;
         let mut ended = Vec::new();
         for (id, _) in open.into_iter().filter(|(_, outcome)| outcome.is_none()) {
-            let Some(coordinators) = elsewhere.coordinators() else { break };
+            let Some(coordinators) = &coordinators else { break };
             let unknown = |error| {
                 TopicError::NotReady(format!("could not ask for the outcome of transaction {id}: {error}"))
             };

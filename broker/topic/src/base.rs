@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{MlError, Quorums};
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::compaction::Compaction;
 use super::converter::Converter;

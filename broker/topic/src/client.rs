@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_broker_message::Entry;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::error::TopicError;
 use super::request::ProducerReady;

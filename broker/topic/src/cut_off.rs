@@ -3,7 +3,7 @@
 //! No client ever acknowledges their chunks, so without this no subscription would reach the end of the
 //! topic. Their producers never got a receipt for these messages.
 
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::base::Base;
 use super::delivery::Finder;

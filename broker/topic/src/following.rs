@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use magnetar_proto::pulsar::message::summarize_entry;
+use magnetar_proto_pulsar::message::summarize_entry;
 
 use crate::publishing::source_of;
 use crate::{Acked, Acks, Handle, StartPosition, TopicError};
@@ -30,7 +30,6 @@ fn signed((ledger, entry): (u64, u64)) -> SourcePosition {
 impl Handle {
     /// Acknowledges the oldest entries of a subscription for as long as they came from `cluster` and are acknowledged there.
     /// A missing subscription is created at the earliest position. Returns false if the call must be repeated to go on.
-    #[doc(hidden)]
     #[magnetar_common::boxed]
     pub async fn follow_source(
         &self,
@@ -63,7 +62,6 @@ impl Handle {
     }
 
     /// Returns the source position of the last durable entry that came from `cluster`.
-    #[doc(hidden)]
     pub async fn last_from(&self, cluster: &str) -> Result<Option<SourcePosition>, TopicError> {
         let cluster = cluster.to_owned();
         self.run_sync(move |topic| {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::actor::Topic;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use magnetar_broker_message::Entry;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::mpsc;
 
 use super::client::{

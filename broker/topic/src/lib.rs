@@ -17,7 +17,6 @@ mod base;
 mod client;
 mod closing;
 mod compaction;
-pub mod compat;
 mod converter;
 mod cut_off;
 mod delivery;
@@ -38,7 +37,6 @@ mod opening;
 pub mod policies;
 mod policy_changes;
 mod publishing;
-mod pulsar_codes;
 mod rates;
 pub mod replication;
 mod request;
@@ -87,7 +85,7 @@ pub use stats::{
     PublisherStats, SubscriptionStats, TopicStats,
 };
 pub use subscription::{
-    AckWaiter, ConsumerUsage, DeadLetterError, Depth, Returned, StoreElsewhere, check_subscription_name,
+    AckWaiter, ConsumerUsage, DeadLetterError, DeadLetterWriter, Depth, Returned, check_subscription_name,
     dead_letter_notes, returned, returned_within,
 };
 pub use timeline::Timeline;

@@ -5,7 +5,7 @@ use std::future::pending;
 
 use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::{AppendRefused, LedgerList, ManagedLedger, MlEvent};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::error::TopicError;
 

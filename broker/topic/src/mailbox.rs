@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures::future::BoxFuture;
 use magnetar_common::metadata::Op;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::actor::Topic;
@@ -18,7 +18,6 @@ use super::request::{
 };
 use super::subscription::AckWaiter;
 use crate::policies::TopicPolicies;
-use crate::transactions::Claim;
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, TopicError>>;
 
@@ -41,7 +40,6 @@ impl<T> AdmissionReply<T> {
 
 pub(crate) enum Message {
     Publish(Publish),
-    PublishIn(Box<(Publish, Claim)>),
     Flow(ConsumerKey, u32),
     Ack(ConsumerKey, Acks, Option<Box<AckWaiter>>),
     Redeliver(ConsumerKey, Vec<Position>, Option<u64>),

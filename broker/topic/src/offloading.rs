@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use magnetar_broker_log::managed_ledger::{ManagedLedger, OffloadStatus};
 use magnetar_broker_log::offload::ObjectError;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use crate::error::TopicError;
 use crate::handle::Handle;
@@ -27,14 +27,12 @@ pub(crate) fn describe(ml: &ManagedLedger, stats: &mut TopicStats) {
 
 impl Handle {
     /// Starts the upload of the closed ledgers before `before`, and returns without waiting.
-    #[doc(hidden)]
     pub async fn offload(&self, before: LedgerId) -> Result<(), TopicError> {
         if self.name().parse().is_ok_and(|name| stays_on_bookies(&name)) {
             return Err(TopicError::NotAllowed("a system topic is never offloaded".into()));
         }
         self.run_sync(move |topic| {
-            let (tier, store) =
-                (topic.base.env.elsewhere.tier(), topic.base.policies.offload().store.as_deref());
+            let (tier, store) = (topic.base.env.tier.clone(), topic.base.policies.offload().store.as_deref());
             let chosen =
                 tier.ok_or(ObjectError::NoStore).and_then(|tier| tier.for_offloading(store).map(drop));
             chosen.map_err(|error| TopicError::Invalid(error.to_string()))?;
@@ -49,7 +47,6 @@ impl Handle {
     }
 
     /// Returns the ledgers that are stored only in an object store.
-    #[doc(hidden)]
     pub async fn released_ledgers(&self) -> Result<BTreeSet<LedgerId>, TopicError> {
         self.run_sync(|topic| {
             let ledgers = topic.base.log.stored().into_iter().flat_map(|ml| ml.ledgers().iter());
@@ -59,7 +56,6 @@ impl Handle {
     }
 
     /// Returns the progress of offloading, and the first entry that is not in an object store.
-    #[doc(hidden)]
     pub async fn offload_status(&self) -> Result<(OffloadStatus, Position), TopicError> {
         self.run_sync(|topic| {
             let ml = topic.base.log.stored()?;
@@ -73,10 +69,9 @@ impl Handle {
 
     /// Removes a ledger whose only copy is in an object store, so that subscriptions continue after it. Its messages
     /// are lost.
-    #[doc(hidden)]
     pub async fn give_up_ledger(&self, ledger: LedgerId, force: bool) -> Result<(), TopicError> {
         let give_up = self.run_sync(move |topic| {
-let unreadable = topic.base.env.elsewhere.tier().map(|tier| tier.unreadable()).unwrap_or_default();
+let unreadable = topic.base.env.tier.clone().map(|tier| tier.unreadable()).unwrap_or_default();
             let ml = topic.base.log.stored_mut()?;
             if !ml.ledgers().get(ledger).is_some_and(|info| info.is_released()) {
                 let reason = format!("ledger {ledger} is not a ledger of the topic that is stored only in an object store");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::future::{join, join3};
 use magnetar_broker_log::cursor::{CursorStore, TakenOver};
 use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger, MlConfig, MlEnv};
+use magnetar_broker_log::offload::Tier;
 use magnetar_common::Environment;
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::metadata::MetadataError;
@@ -26,12 +27,14 @@ use super::mailbox::mailbox;
 use super::publishing::{DEDUPLICATION_CURSOR, ProducerNames, Publishing};
 use super::rates::ResourceGroups;
 use super::request::Name;
-use super::subscription::{StoreElsewhere, Subscriptions, take_over_cursors};
+use super::subscription::{DeadLetterWriter, Subscriptions, take_over_cursors};
 use super::upkeep::{StorageTimes, Upkeep};
 use crate::admin::SEALED_PROPERTY;
 use crate::dispatch::Limits;
+use crate::meters::Meters;
 use crate::policies::{PolicySource, TopicPolicies};
-use crate::transactions;
+use crate::replication::Replicators;
+use crate::transactions::{self, Coordinators};
 
 /// Dependencies and settings that all topics of a broker share. Cheap to clone.
 #[derive(Clone)]
@@ -51,7 +54,15 @@ pub struct TopicEnv {
     /// Semaphore that limits how many topics are compacted at the same time.
     pub compactions: Arc<Semaphore>,
     /// The writer that stores dead letters in other topics.
-    pub elsewhere: Arc<dyn StoreElsewhere>,
+    pub dead_letters: Arc<dyn DeadLetterWriter>,
+    /// The transaction coordinators. Without them, topics reject transactions.
+    pub coordinators: Option<Arc<dyn Coordinators>>,
+    /// The broker's replicators. Without them, topics are not replicated.
+    pub replicators: Option<Arc<dyn Replicators>>,
+    /// The broker's object stores, if it has any.
+    pub tier: Option<Arc<Tier>>,
+    /// The broker's measurements, to which topics add their own.
+    pub meters: Option<Arc<Meters>>,
     pub groups: Arc<ResourceGroups>,
     /// Channel that receives the names of inactive topics that may be deleted.
     pub unused: mpsc::UnboundedSender<Name>,
@@ -143,7 +154,9 @@ pub async fn open_if(
             ManagedLedger::open_if(env.managed_ledgers.clone(), &ml_name, config.clone(), found, &conditions);
         let (ml, cursors) = join(opening, taking).await;
         let mut ml = ml.map_err(unopened)?.ok_or(TopicError::NotFound)?;
-        env.elsewhere.tier().into_iter().for_each(|tier| ml.set_tier(tier));
+        if let Some(tier) = &env.tier {
+            ml.set_tier(Arc::clone(tier));
+        }
         (Log::Stored(Box::new(ml)), policies, cursors?)
     };
     let (sender, mailbox) = mailbox();
@@ -160,7 +173,7 @@ pub async fn open_if(
         transactions: None,
         replicators: Box::default(),
         unstable_from: None,
-        meters: env.elsewhere.meters().filter(|_| name.namespace().tenant() != "pulsar"),
+        meters: env.meters.clone().filter(|_| name.namespace().tenant() != "pulsar"),
         cut_off: None,
         log,
         index: None,

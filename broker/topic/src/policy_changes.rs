@@ -67,7 +67,7 @@ fn with_timely_snapshots(mut policies: TopicPolicies) -> TopicPolicies {
     let interval = policies.deduplication_snapshot.unwrap_or(DEFAULT_INTERVAL);
     let is_short =
         |limits: Retention| limits.size_bytes.is_some() || limits.time.is_some_and(|time| time < interval);
-    if policies.retention_limits().is_some_and(is_short) || policies.cleanup().compaction.is_some() {
+    if policies.retention_limits().is_some_and(is_short) || policies.cleanup.compaction.is_some() {
         policies.deduplication_snapshot = Some(interval.min(HELD_MAX));
     }
     policies
@@ -84,6 +84,10 @@ fn for_non_persistent(policies: TopicPolicies) -> TopicPolicies {
         delayed_delivery: false,
         compaction_threshold: None,
         dead_letters: DeadLetterPolicies::default(),
+        cleanup: Default::default(),
+        is_mirror: false,
+        offload: None,
+        replication: None,
         filter_by_properties: false,
         dispatch_rate: Rate::default(),
         subscription_dispatch_rate: Rate::default(),

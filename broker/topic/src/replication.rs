@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use futures::FutureExt;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use serde_json::json;
 
 use crate::actor::Topic;
@@ -35,7 +35,7 @@ pub fn is_replicator(name: &str) -> bool {
 }
 
 /// The broker's replicators. No method may block.
-pub trait Replicators {
+pub trait Replicators: Send + Sync {
     /// Returns the name of this broker's cluster.
     fn cluster(&self) -> String;
 
@@ -66,7 +66,6 @@ pub struct Replication {
 }
 
 impl Handle {
-    #[doc(hidden)]
     pub async fn replication(&self) -> Result<Replication, TopicError> {
         self.run_sync(|topic| {
             let clusters =
@@ -81,7 +80,6 @@ impl Handle {
     }
 
     /// Returns whether a subscription's position is replicated, after changing that durably if `wanted` is given.
-    #[doc(hidden)]
     pub async fn replicated(&self, subscription: &str, wanted: Option<bool>) -> Result<bool, TopicError> {
         let name = subscription.to_owned();
         self.run(move |topic| {
@@ -110,7 +108,7 @@ impl Handle {
 impl Base {
     /// Derives the names of the replicators' subscriptions from the policies.
     pub(crate) fn plan_replicators(&mut self) {
-        let Some(own) = self.env.elsewhere.replicators().map(Replicators::cluster) else { return };
+        let Some(own) = self.env.replicators.as_deref().map(Replicators::cluster) else { return };
         let names =
             self.policies.remote_clusters(&own).map(|cluster| Name::from(format!("{PREFIX}{cluster}")));
         let names = Box::from_iter(names);
@@ -120,7 +118,7 @@ impl Base {
 
     fn link(&self, subscription: &str) -> Option<LinkStatus> {
         let name = self.replicators.iter().find(|name| ***name == *subscription)?;
-        Some(self.env.elsewhere.replicators()?.status(&self.name, &name[PREFIX.len()..]))
+        Some(self.env.replicators.as_deref()?.status(&self.name, &name[PREFIX.len()..]))
     }
 
     /// Completes the diagnosis of a replicator's subscription with the state of its link.
@@ -200,12 +198,9 @@ impl Topic {
                 self.subscriptions.properties(name, Some(own_properties()), &mut self.base).await?;
             }
         }
-        self.base
-            .env
-            .elsewhere
-            .replicators()
-            .into_iter()
-            .for_each(|broker| broker.wake(&self.base.name, has_changed));
+        if let Some(replicators) = &self.base.env.replicators {
+            replicators.wake(&self.base.name, has_changed);
+        }
         Ok(())
     }
 

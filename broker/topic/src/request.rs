@@ -8,10 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_broker_message::Format;
 use magnetar_common::budget::Ticket;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::client::{Client, ConnectionId};
 use crate::dispatch::Routing;
+use crate::transactions::Claim;
 
 /// Identifies a producer. A producer id is unique only within its connection.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -154,6 +155,9 @@ pub struct Publish {
     pub headers_and_payload: Bytes,
     /// The entry's share of the publish budget, released once the entry is durable or rejected.
     pub ticket: Ticket,
+    /// The entry's transaction, if it has one. The producer's later entries wait until the coordinator has verified the
+    /// claim. If the coordinator is unavailable, the producer is disconnected.
+    pub transaction: Option<Box<Claim>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -12,8 +12,8 @@ use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::ManualClock;
 use magnetar_common::{Environment, layout};
 use magnetar_ledger::{Client, ClientConfig};
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::{api, entry};
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::{api, entry};
 use magnetar_test_bookies::Bookies;
 
 use crate::policies::{Fixed, TopicPolicies};
@@ -27,7 +27,7 @@ pub const TOPIC: &str = "persistent://public/default/t";
 /// A dead-letter writer that always fails, for tests that have no other topic.
 struct NoOtherTopics;
 
-impl StoreElsewhere for NoOtherTopics {
+impl DeadLetterWriter for NoOtherTopics {
     fn store(
         &self,
         topic: magnetar_common::topic_name::TopicName,
@@ -64,7 +64,11 @@ impl World {
             tail_budget: Arc::new(TailBudget::new(1 << 30)),
             read_budget: Arc::new(TailBudget::new(1 << 30)),
             compactions: Arc::new(tokio::sync::Semaphore::new(1)),
-            elsewhere: Arc::new(NoOtherTopics),
+            dead_letters: Arc::new(NoOtherTopics),
+            coordinators: None,
+            replicators: None,
+            tier: None,
+            meters: None,
             groups: Arc::default(),
             unused: tokio::sync::mpsc::unbounded_channel().0,
         };
@@ -223,6 +227,7 @@ impl Peer {
         };
         self.sent += 1;
         Publish {
+            transaction: None,
             key: self.producer(0),
             sequence_id: metadata.sequence_id,
             highest_sequence_id: None,

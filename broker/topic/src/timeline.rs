@@ -3,7 +3,7 @@
 
 use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use serde::{Deserialize, Serialize};
 
 use super::error::TopicError;

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use magnetar_broker::admin::HINTS;
+use magnetar_broker_admin::HINTS;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use ureq::http::{HeaderValue, Request, Response, header};

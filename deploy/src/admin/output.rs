@@ -1,6 +1,6 @@
 //! Formats admin API responses as text tables or as JSON.
 
-use magnetar_broker::survey::Summary;
+use magnetar_broker_admin::survey::Summary;
 use magnetar_broker_core::losses::{Census, Preview};
 use magnetar_common::text::printable;
 use serde::Deserialize;

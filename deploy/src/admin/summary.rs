@@ -1,6 +1,6 @@
 //! Formats the topics of a cluster summary as a table.
 
-use magnetar_broker::survey::{Row, Summary};
+use magnetar_broker_admin::survey::{Row, Summary};
 use magnetar_common::text::{age, count, printable, size};
 
 use super::output::aligned;

@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::Result;
-use magnetar_broker::survey::Overview;
+use magnetar_broker_admin::survey::Overview;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::text::printable;
 

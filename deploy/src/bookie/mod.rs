@@ -17,7 +17,7 @@ use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::{Environment, cluster};
 use magnetar_ledger::replication::Settings;
 use magnetar_ledger::{Client, ClientConfig};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 
 use self::recovery::Recovery;
 use crate::metadata;

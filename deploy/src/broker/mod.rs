@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Context;
-use magnetar_broker::config::{BrokerConfig, KafkaConfig, Membership, TlsPorts};
-use magnetar_broker::service::{Additions, AmqpPorts, Broker, RocketMqSettings};
+use magnetar_broker_core::config::{BrokerConfig, Membership, TlsPorts};
+use magnetar_broker_server::{Broker, Protocols, Stores};
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::{Environment, cluster};
 
@@ -40,9 +40,7 @@ pub(crate) struct Config {
     pub(crate) ledger_age_max: Duration,
     pub(crate) idle_topics: Duration,
     pub(crate) tls: Option<TlsPorts>,
-    pub(crate) kafka: Option<KafkaConfig>,
-    pub(crate) amqp: AmqpPorts,
-    pub(crate) rocketmq: RocketMqSettings,
+    pub(crate) protocols: Protocols,
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) security: Security,
@@ -101,7 +99,6 @@ impl Role {
             ledger_age_max: config.ledger_age_max,
             idle_topics: Some(config.idle_topics),
             tls: config.tls,
-            kafka: config.kafka,
             auth: config.security.auth,
             peer_tls: config.security.peer_tls.clone(),
             peer_credentials: config.own_credentials,
@@ -110,15 +107,9 @@ impl Role {
         let client = magnetar_ledger::ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let ledgers = magnetar_ledger::Client::new(store.clone(), env.clone(), client);
         let ledgers = ledgers.await.context("cannot start the ledger client")?;
-        let broker = Broker::start_with(
-            broker,
-            store,
-            ledgers,
-            env,
-            Additions { tier, amqp: config.amqp, rocketmq: config.rocketmq },
-        )
-        .await
-        .context("cannot start the broker")?;
+        let stores = Stores { metadata: store, ledgers, tier };
+        let broker =
+            Broker::start(broker, config.protocols, stores, env).await.context("cannot start the broker")?;
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }

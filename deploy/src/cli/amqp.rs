@@ -1,7 +1,7 @@
 //! Declares the AMQP listener flags that `broker` and `standalone` share.
 
 use anyhow::{Result, ensure};
-use magnetar_broker::service::AmqpPorts;
+use magnetar_broker_server::AmqpPorts;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "amqp")]

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use magnetar_broker::config::BrokerConfig;
+use magnetar_broker_core::config::BrokerConfig;
 use magnetar_common::address::{Host, ServiceUrl};
 use magnetar_common::identity::CredentialsFrom;
 
@@ -123,9 +123,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let config = Config {
         otlp_endpoint: args.traces.otlp_endpoint,
         object_stores: args.object_stores.into(),
-        kafka: args.kafka.checked(tls.is_some())?,
-        amqp: args.amqp.checked(tls.is_some())?,
-        rocketmq: args.rocketmq.checked(tls.is_some(), security.auth.is_some())?,
+        protocols: magnetar_broker_server::Protocols {
+            kafka: args.kafka.checked(tls.is_some())?,
+            amqp: args.amqp.checked(tls.is_some())?,
+            rocketmq: args.rocketmq.checked(tls.is_some(), security.auth.is_some())?,
+        },
         tls,
         security,
         own_credentials: args.auth_own_token.map(CredentialsFrom::TokenFile).unwrap_or_default(),

@@ -4,8 +4,8 @@
 use std::io::BufRead;
 
 use anyhow::{Context, Result, bail};
-use magnetar_broker::browse::{Id, Line, Message, Progress, Query};
-use magnetar_broker::schemas::Format;
+use magnetar_broker_admin::browse::{Id, Line, Message, Progress, Query};
+use magnetar_broker_message::schemas::Format;
 use magnetar_common::text::{count, from_hex, printable};
 
 use super::admin::AdminUrl;

@@ -55,7 +55,7 @@ pub(super) async fn run(args: Args) -> Result<()> {
         ("machine.txt".to_owned(), machine),
         ("settings.txt".into(), settings(args.config).unwrap_or_else(|error| error.to_string())),
     ];
-    let mut findings = format!("magnetar {}\n", env!("CARGO_PKG_VERSION"));
+    let mut findings = format!("magnetar {}\n", magnetar_common::version::full());
     status.show("checking");
     args.doctor
         .examine(|finding| {

@@ -208,7 +208,7 @@ fn partition_of(key: Option<&str>, turn: usize, partitions: usize) -> usize {
     match key {
         Some(key) => {
             // The sign bit is cleared because Java's hash is a signed number.
-            let hash = magnetar_proto::checksum::murmur3_32(key.as_bytes()) & 0x7fff_ffff;
+            let hash = magnetar_proto_base::checksum::murmur3_32(key.as_bytes()) & 0x7fff_ffff;
             hash as usize % partitions
         }
         None => turn % partitions,

@@ -48,7 +48,7 @@ use crate::{contexts, output, settings};
 #[derive(Debug, Parser)]
 #[command(
     name = "magnetar",
-    version,
+    version = magnetar_common::version::full(),
     about = "A messaging system compatible with Apache Pulsar and Apache Kafka clients"
 )]
 struct Cli {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use magnetar_broker::service::{AccessKeys, RocketMqSettings};
+use magnetar_broker_server::{AccessKeys, RocketMqSettings};
 use magnetar_common::address::HostPort;
 
 #[derive(Debug, clap::Args)]

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
-use magnetar_broker::config::TlsPorts;
+use magnetar_broker_core::config::TlsPorts;
 use magnetar_common::identity::keys::{self, Algorithm};
 use magnetar_common::identity::{AuthConfig, Roles, TokenConfig};
 use magnetar_common::net::tls::{TlsClientConfig, TlsConfig, TlsIdentity};

@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use magnetar_broker::browse::{Change, Id, Query};
+use magnetar_broker_admin::browse::{Change, Id, Query};
 use magnetar_common::topic_name::encode;
 use serde_json::json;
 use tempfile::TempPath;

@@ -86,9 +86,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     let config = Config {
         otlp_endpoint: args.traces.otlp_endpoint,
         object_stores: args.object_stores.into(),
-        kafka: args.kafka.checked(tls.is_some())?,
-        amqp: args.amqp.checked(tls.is_some())?,
-        rocketmq: args.rocketmq.checked(tls.is_some(), security.auth.is_some())?,
+        protocols: magnetar_broker_server::Protocols {
+            kafka: args.kafka.checked(tls.is_some())?,
+            amqp: args.amqp.checked(tls.is_some())?,
+            rocketmq: args.rocketmq.checked(tls.is_some(), security.auth.is_some())?,
+        },
         tls,
         auth: security.auth,
         data_dir: args.data_dir,

@@ -3,8 +3,8 @@
 //! The batcher uses no connection or clock; the producer decides when to close a batch early.
 
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::pulsar::api::{MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::{batch, entry};
+use magnetar_proto_pulsar::api::{MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::{batch, entry};
 
 /// A message to publish.
 #[derive(Clone, Debug)]
@@ -132,7 +132,7 @@ impl<T> Batcher<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use magnetar_proto::pulsar::message;
+    use magnetar_proto_pulsar::message;
 
     fn message(payload: &'static str) -> Message {
         Message { payload: Bytes::from_static(payload.as_bytes()), key: Some("k".into()) }

@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::net::{ReadHalf, Stream, WriteHalf};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{
     AuthData, CommandAuthResponse, CommandConnect, CommandConnected, CommandMessage, CommandPong,
 };
-use magnetar_proto::pulsar::frame::{self, Decoder, FRAME_PADDING, Frame, MAX_FRAME_SIZE, MAX_MESSAGE_SIZE};
+use magnetar_proto_pulsar::frame::{self, Decoder, FRAME_PADDING, Frame, MAX_FRAME_SIZE, MAX_MESSAGE_SIZE};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc, oneshot};

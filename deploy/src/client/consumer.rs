@@ -4,15 +4,15 @@
 //! interpreted.
 
 use bytes::Bytes;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::command_ack::AckType;
-use magnetar_proto::pulsar::api::command_subscribe::InitialPosition;
-pub(crate) use magnetar_proto::pulsar::api::command_subscribe::SubType;
-use magnetar_proto::pulsar::api::{
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::command_ack::AckType;
+use magnetar_proto_pulsar::api::command_subscribe::InitialPosition;
+pub(crate) use magnetar_proto_pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::api::{
     CommandAck, CommandCloseConsumer, CommandFlow, CommandSubscribe, CompressionType, MessageIdData,
 };
-use magnetar_proto::pulsar::message::Summary;
-use magnetar_proto::pulsar::{batch, entry, message};
+use magnetar_proto_pulsar::message::Summary;
+use magnetar_proto_pulsar::{batch, entry, message};
 use tokio::sync::mpsc;
 
 use super::ClientError;

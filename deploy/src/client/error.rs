@@ -1,6 +1,6 @@
 //! Defines the errors of the built-in Pulsar client. Callers add the context and print them.
 
-use magnetar_proto::pulsar::api::ServerError;
+use magnetar_proto_pulsar::api::ServerError;
 
 /// An error of the built-in Pulsar client. Each message is a single line. The client never retries by itself.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -2,8 +2,8 @@
 //!
 //! Each function uses only the connection that it is given; the caller follows redirects.
 
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{
     CommandLookupTopic, CommandPartitionedTopicMetadata, command_lookup_topic_response,
     command_partitioned_topic_metadata_response,
 };

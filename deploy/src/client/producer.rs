@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use magnetar_common::clock::SharedClock;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{CommandCloseProducer, CommandProducer, CommandSend};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{CommandCloseProducer, CommandProducer, CommandSend};
 use tokio::sync::mpsc;
 
 use super::batcher::{Batcher, Outgoing};

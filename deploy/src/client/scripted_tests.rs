@@ -2,14 +2,14 @@
 
 use bytes::{Bytes, BytesMut};
 use magnetar_common::Environment;
-use magnetar_proto::pulsar::api::{
+use magnetar_proto_pulsar::api::{
     CommandConnected, CommandError, CommandLookupTopicResponse, CommandMessage,
     CommandPartitionedTopicMetadataResponse, CommandPing, CommandProducerSuccess, CommandSendReceipt,
     CommandSuccess, MessageIdData, ServerError, SingleMessageMetadata,
     command_lookup_topic_response::LookupType,
 };
-use magnetar_proto::pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE};
-use magnetar_proto::pulsar::{Command, api::MessageMetadata, batch, entry};
+use magnetar_proto_pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE};
+use magnetar_proto_pulsar::{Command, api::MessageMetadata, batch, entry};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

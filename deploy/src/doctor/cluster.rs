@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use magnetar_broker::survey::{Broker, Overview};
+use magnetar_broker_admin::survey::{Broker, Overview};
+use magnetar_broker_admin::upgrade::UpgradeStatus;
 use magnetar_broker_core::losses::Census;
 use magnetar_common::clock::{Clock, SystemClock};
-use magnetar_common::{Environment, layout};
+use magnetar_common::{Environment, layout, version};
 
 use super::Finding;
 use crate::admin::{Refused, Rest};
 use crate::metadata;
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 const CLOCK_SKEW_MS_MAX: u64 = 2_000;
 const SLOW_ETCD: Duration = Duration::from_millis(100);
 
@@ -38,7 +38,8 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
         }
     };
     let answering: Vec<_> = summary.brokers.into_iter().filter(|broker| broker.error.is_none()).collect();
-    let mut findings = vec![clocks(&answering, asked_ms, clock.unix_ms()), versions(&answering)];
+    let mut findings =
+        vec![clocks(&answering, asked_ms, clock.unix_ms()), versions(rest.get("/admin/v2/upgrade"))];
     findings
         .extend(alerts.iter().map(|alert| Finding::new("cluster", &alert.what).warn_if(true, &alert.advice)));
     findings.push(replicas(rest.get("/admin/v2/bookies/replicas")));
@@ -99,13 +100,40 @@ fn clocks(brokers: &[Broker], asked_ms: u64, answered_ms: u64) -> Finding {
     }
 }
 
-fn versions(brokers: &[Broker]) -> Finding {
-    let all = Vec::from_iter(brokers.iter().map(|broker| broker.version.as_str()).collect::<BTreeSet<_>>());
-    Finding::new(
+fn versions(status: anyhow::Result<UpgradeStatus>) -> Finding {
+    const FINISH: &str = "finish the upgrade so that all run the same release";
+    let own = version::full();
+    let status = match Refused::tolerate(404, status) {
+        Ok(Some(status)) => status,
+        Ok(None) => {
+            let text = format!("this program is release {own}, and the broker runs an earlier one");
+            return Finding::new("versions", text).warn_if(true, FINISH);
+        }
+        Err(error) => {
+            return Finding::new("versions", format!("they are unknown: {error}")).fail("check etcd");
+        }
+    };
+    let running = status.servers.iter().filter(|server| server.format_version.is_some());
+    let releases =
+        BTreeSet::from_iter(running.map(|server| server.version.as_deref().unwrap_or("an unnamed release")));
+    let finding = Finding::new(
         "versions",
-        format!("this program is version {VERSION}; the brokers run {}", all.join(" and ")),
-    )
-    .warn_if(all != [VERSION], "finish the upgrade so that all run the same version")
+        format!(
+            "this program is release {own}; the servers run {}, with format version {}",
+            Vec::from_iter(releases.iter().copied()).join(" and "),
+            status.format_version
+        ),
+    );
+    if releases.len() > 1 {
+        finding.warn_if(true, &format!("{FINISH}; `magnetar admin upgrade status` lists the servers"))
+    } else if status.format_version < status.newest_format_version {
+        finding.warn_if(
+            true,
+            "run `magnetar admin upgrade finalize` once you are sure that you will not roll back",
+        )
+    } else {
+        finding.warn_if(!releases.contains(own.as_str()), "use the servers' release for this program too")
+    }
 }
 
 pub(crate) async fn etcd(settings: &metadata::Settings) -> Finding {
@@ -135,11 +163,25 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_or_a_version_that_differs_is_named_and_a_slow_answer_is_not() {
+    fn a_clock_that_differs_is_named_and_a_slow_answer_is_not() {
         let brokers =
             [Broker { id: "b:1".into(), version: "0.0.1".into(), time_ms: 60_000, ..Broker::default() }];
         assert!(clocks(&brokers, 50_000, 70_000).to_string().starts_with("ok"));
         assert!(clocks(&brokers, 0, 1_000).to_string().contains("b:1 and this machine are 59 s apart"));
-        assert!(versions(&brokers).to_string().contains("finish the upgrade"));
+    }
+
+    #[test]
+    fn a_mixed_cluster_and_an_upgrade_that_is_not_finalised_are_reported() {
+        let finding = |format_version: u32, bookie: Option<String>| {
+            let servers = [Some(version::full()), bookie].map(
+                |version| serde_json::json!({ "name": "server", "version": version, "formatVersion": 2 }),
+            );
+            let status = serde_json::json!({ "formatVersion": format_version, "newestFormatVersion": 2, "servers": servers });
+            versions(Ok(serde_json::from_value(status).unwrap())).to_string()
+        };
+        assert!(finding(2, Some(version::full())).starts_with("ok"));
+        assert!(finding(1, Some(version::full())).contains("upgrade finalize"));
+        assert!(finding(1, None).contains("finish the upgrade"));
+        assert!(finding(2, Some(format!("{} (other)", version::NUMBER))).contains("finish the upgrade"));
     }
 }

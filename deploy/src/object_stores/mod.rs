@@ -14,7 +14,7 @@ use magnetar_common::clock::SharedClock;
 
 use self::location::Location;
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Settings {
     /// The values of `--object-store`.
     pub(crate) stores: Vec<String>,

@@ -9,7 +9,7 @@ use magnetar_bookie::{Bookie, Config};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::{Environment, layout, memory};
 use magnetar_ledger::replication::readmission;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use tokio::task::JoinSet;
 
 use super::data_dir::DataDir;

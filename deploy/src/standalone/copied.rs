@@ -11,8 +11,8 @@ use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_ledger::Client;
-use magnetar_proto::bookkeeper::paths::{ROOT, parse_ledger_path};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::paths::{ROOT, parse_ledger_path};
 
 const FILE: &str = "RUNNING";
 

@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use magnetar_bookie::{Bookie, FatalError};
-use magnetar_broker::config::{BrokerConfig, KafkaConfig, TlsPorts};
-use magnetar_broker::namespace::cluster_name;
-use magnetar_broker::service::{Additions, AmqpPorts, Broker, RocketMqSettings};
-use magnetar_common::Environment;
+use magnetar_broker_core::config::{BrokerConfig, TlsPorts};
+use magnetar_broker_core::namespace::cluster_name;
+use magnetar_broker_server::{Broker, Protocols, Stores};
 use magnetar_common::identity::AuthConfig;
 use magnetar_common::metadata::{EmbeddedStore, SharedMetadata};
 use magnetar_common::net::PrivateNetwork;
+use magnetar_common::{Environment, format_version};
 use magnetar_ledger::replication::Settings;
 use tokio::task::JoinSet;
 
@@ -54,9 +54,7 @@ pub(crate) struct Config {
     pub(crate) advertise: Option<String>,
     pub(crate) cluster: String,
     pub(crate) tls: Option<TlsPorts>,
-    pub(crate) kafka: Option<KafkaConfig>,
-    pub(crate) amqp: AmqpPorts,
-    pub(crate) rocketmq: RocketMqSettings,
+    pub(crate) protocols: Protocols,
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) auth: Option<AuthConfig>,
@@ -93,6 +91,7 @@ impl Standalone {
             let store = EmbeddedStore::open(&data_dir.metadata())
                 .context("cannot open the embedded metadata store")?;
             let metadata: SharedMetadata = Arc::new(store.clone());
+            format_version::check_supported(&metadata).await?;
             let count = match config.bookies {
                 Some(count) => count,
                 None => bookies::known(&data_dir, &metadata).await?.max(1),
@@ -127,7 +126,6 @@ impl Standalone {
             write_quorum,
             ack_quorum: write_quorum / 2 + 1,
             tls: config.tls,
-            kafka: config.kafka,
             auth: config.auth,
             ..BrokerConfig::default()
         };
@@ -135,20 +133,19 @@ impl Standalone {
         for bookie in &bookies {
             recoveries.push(Recovery::start(ledgers.clone(), bookie, Some(Settings::default())).await?);
         }
-        let broker = Broker::start_with(
-            broker_config,
-            metadata.clone(),
-            ledgers,
-            env,
-            Additions { tier, amqp: config.amqp, rocketmq: config.rocketmq },
-        )
-        .await
-        .context("cannot start the broker")?;
+        let stores = Stores { metadata: metadata.clone(), ledgers, tier };
+        let broker = Broker::start(broker_config, config.protocols, stores, env)
+            .await
+            .context("cannot start the broker")?;
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }
         let ready_line = format!("magnetar standalone ready {}", crate::broker::addresses(&broker));
         Ok(Self { broker, bookies, store, metadata, ready_line, recoveries, data_dir, marker })
+    }
+
+    pub(crate) fn broker(&self) -> &Broker {
+        &self.broker
     }
 
     /// Returns the ready line, from which scripts read the addresses to connect to.
@@ -173,7 +170,7 @@ impl Standalone {
     }
 
     /// Shuts down the broker, then the bookies, then the metadata store.
-    async fn stop(self) -> anyhow::Result<()> {
+    pub(crate) async fn stop(self) -> anyhow::Result<()> {
         let Self { broker, bookies, store, metadata, ready_line: _, recoveries, data_dir, marker } = self;
         // The embedded store drops their leases when it closes.
         drop(recoveries);

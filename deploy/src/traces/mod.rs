@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use magnetar_broker::service::Broker;
+use magnetar_broker_server::Broker;
 use magnetar_broker_topic::meters::{Meters, Traced};
 use magnetar_common::Environment;
 use magnetar_common::net::tls::{TlsClientConfig, system_authorities};

@@ -9,7 +9,7 @@ use magnetar_broker_message::{Expansion, Format, conversion};
 use magnetar_broker_topic::meters::{Step, Traced};
 use magnetar_common::random::Random;
 use magnetar_common::text::from_hex;
-use magnetar_proto::checksum::murmur3_32;
+use magnetar_proto_base::checksum::murmur3_32;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value};
 use opentelemetry_proto::tonic::trace::v1::Span;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;

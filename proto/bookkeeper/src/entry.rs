@@ -180,14 +180,15 @@ impl Digest {
         if is_expected { Ok((header, body)) } else { Err(DigestMismatch::OtherEntry) }
     }
 
-    pub(crate) fn matches(&self, parts: &[&[u8]], digest: &[u8]) -> bool {
+    /// Returns whether `digest` is that of the concatenated `parts`.
+    pub fn matches(&self, parts: &[&[u8]], digest: &[u8]) -> bool {
         let mut computed = [0; MAX_DIGEST_BYTES];
         let len = self.write(parts, &mut computed);
         computed[..len] == *digest
     }
 
     /// Writes the digest of the concatenated `parts` to the start of `out`, and returns the digest's length.
-    pub(crate) fn write(&self, parts: &[&[u8]], out: &mut [u8]) -> usize {
+    pub fn write(&self, parts: &[&[u8]], out: &mut [u8]) -> usize {
         let len = self.digest_type.digest_bytes();
         match (self.digest_type, &self.mac) {
             (DigestType::Crc32c, _) => out[..len].copy_from_slice(&crc32c_parts(parts).to_be_bytes()),

@@ -8,7 +8,6 @@
 
 pub mod bookie_id;
 pub mod code;
-mod compat;
 pub mod cookie;
 pub mod entry;
 pub mod frame;

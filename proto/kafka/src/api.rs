@@ -37,6 +37,12 @@ apis! {
     DeleteTopics = 20, 1..=6;
     DeleteRecords = 21, 0..=2;
     InitProducerId = 22, 0..=5;
+    // Later versions are only for requests between Kafka's brokers.
+    AddPartitionsToTxn = 24, 0..=3;
+    AddOffsetsToTxn = 25, 0..=4;
+    EndTxn = 26, 0..=5;
+    WriteTxnMarkers = 27, 1..=1;
+    TxnOffsetCommit = 28, 0..=5;
     DescribeConfigs = 32, 1..=4;
     AlterConfigs = 33, 0..=2;
     SaslAuthenticate = 36, 0..=2;
@@ -45,6 +51,9 @@ apis! {
     IncrementalAlterConfigs = 44, 0..=1;
     OffsetDelete = 47, 0..=0;
     DescribeCluster = 60, 0..=2;
+    DescribeProducers = 61, 0..=0;
+    DescribeTransactions = 65, 0..=0;
+    ListTransactions = 66, 0..=1;
     ConsumerGroupHeartbeat = 68, 0..=1;
     ConsumerGroupDescribe = 69, 0..=1;
 }

@@ -166,19 +166,16 @@ pub fn record_count(batch: &[u8]) -> u32 {
 }
 
 /// Returns whether a batch is part of a transaction. The caller must have validated the header first.
-#[doc(hidden)]
 pub fn is_transactional(batch: &[u8]) -> bool {
     (&batch[ATTRIBUTES_AT..]).get_i16() & TRANSACTIONAL != 0
 }
 
 /// Returns whether the bytes start with a control batch, which has no records for applications.
-#[doc(hidden)]
 pub fn is_control(batch: &[u8]) -> bool {
     batch.len() >= HEADER_BYTES && (&batch[ATTRIBUTES_AT..]).get_i16() & CONTROL != 0
 }
 
 /// Builds the control batch that ends a transaction. It takes one offset.
-#[doc(hidden)]
 pub fn build_control(is_committed: bool, producer_id: i64, epoch: i16, unix_ms: i64) -> Bytes {
     // The key is a version and the outcome. The value is a version and the coordinator's epoch.
     let key = Bytes::copy_from_slice(&[0, 0, 0, u8::from(is_committed)]);

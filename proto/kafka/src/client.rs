@@ -24,13 +24,17 @@ const CLIENT_ID: &str = "magnetar-mirror";
 
 /// A request with the type of its response.
 pub trait Request {
+    /// The type of the request.
     const API: Api;
     /// The versions that have every field which the mirror sets or reads.
     const VERSIONS: RangeInclusive<i16>;
+    /// The body of the response.
     type Response;
 
+    /// Appends the request without its header.
     fn write_body(&self, out: &mut BytesMut, version: i16) -> Result<(), ProtocolError>;
 
+    /// Decodes a response without its header.
     fn read_response(body: &mut Bytes, version: i16) -> Result<Self::Response, ProtocolError>;
 }
 

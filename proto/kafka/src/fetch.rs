@@ -36,7 +36,6 @@ pub fn answer(header: &Header, error: Code, partitions: &[Partition]) -> Vec<Byt
 }
 
 /// Encodes a response like [`answer`]. `stable` yields the last stable offset of each partition.
-#[doc(hidden)]
 pub fn answer_with_stable(
     header: &Header,
     error: Code,

@@ -24,6 +24,7 @@ pub struct Committed {
     pub first: u64,
     /// The offset after the last one that the batch covers. Compaction may have removed some of its records.
     pub end: u64,
+    /// The batch as the source has sent it.
     pub batch: Bytes,
 }
 

@@ -9,16 +9,12 @@
 
 mod api;
 pub mod batch;
-#[doc(hidden)]
 pub mod client;
 pub mod fetch;
-#[doc(hidden)]
 pub mod fetched;
 pub mod frame;
 pub mod produce;
 pub mod record;
-#[doc(hidden)]
-pub mod transactions;
 
 pub use api::Api;
 pub use kacrab_protocol::generated::ErrorCode as Code;
@@ -28,21 +24,26 @@ pub use kacrab_protocol::{KafkaString as Text, KafkaUuid as Uuid, ProtocolError}
 /// that does not exist in the version being written must keep its default value.
 pub mod messages {
     pub use kacrab_protocol::generated::{
-        alter_configs_request, alter_configs_response, api_versions_response,
+        add_offsets_to_txn_request, add_offsets_to_txn_response, add_partitions_to_txn_request,
+        add_partitions_to_txn_response, alter_configs_request, alter_configs_response, api_versions_response,
         consumer_group_describe_request, consumer_group_describe_response, consumer_group_heartbeat_request,
         consumer_group_heartbeat_response, create_partitions_request, create_partitions_response,
         create_topics_request, create_topics_response, delete_groups_request, delete_groups_response,
         delete_records_request, delete_records_response, delete_topics_request, delete_topics_response,
         describe_cluster_request, describe_cluster_response, describe_configs_request,
-        describe_configs_response, describe_groups_request, describe_groups_response, fetch_request,
+        describe_configs_response, describe_groups_request, describe_groups_response,
+        describe_producers_request, describe_producers_response, describe_transactions_request,
+        describe_transactions_response, end_txn_request, end_txn_response, fetch_request,
         find_coordinator_request, find_coordinator_response, heartbeat_request, heartbeat_response,
         incremental_alter_configs_request, incremental_alter_configs_response, init_producer_id_request,
         init_producer_id_response, join_group_request, join_group_response, leave_group_request,
         leave_group_response, list_groups_request, list_groups_response, list_offsets_request,
-        list_offsets_response, metadata_request, metadata_response, offset_commit_request,
-        offset_commit_response, offset_delete_request, offset_delete_response, offset_fetch_request,
-        offset_fetch_response, produce_response, sasl_authenticate_request, sasl_authenticate_response,
-        sasl_handshake_request, sasl_handshake_response, sync_group_request, sync_group_response,
+        list_offsets_response, list_transactions_request, list_transactions_response, metadata_request,
+        metadata_response, offset_commit_request, offset_commit_response, offset_delete_request,
+        offset_delete_response, offset_fetch_request, offset_fetch_response, produce_response,
+        sasl_authenticate_request, sasl_authenticate_response, sasl_handshake_request,
+        sasl_handshake_response, sync_group_request, sync_group_response, txn_offset_commit_request,
+        txn_offset_commit_response, write_txn_markers_request, write_txn_markers_response,
     };
 }
 

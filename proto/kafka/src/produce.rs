@@ -60,7 +60,6 @@ pub fn first_topic(mut body: Bytes, version: i16) -> Option<Text> {
 }
 
 /// Reads the transactional id from the body of a Produce request, if it has one.
-#[doc(hidden)]
 pub fn transactional_id(body: &Bytes, version: i16) -> Option<Text> {
     nullable_name(&mut body.clone(), version >= FIRST_FLEXIBLE).ok()?
 }

@@ -12,7 +12,7 @@ pub type Command = Body;
 macro_rules! commands {
     ($($variant:ident($message:ident $($boxed:ident)?) = $kind:ident,)*) => {
         /// Returns the `BaseCommand` type that corresponds to the command.
-        pub(super) fn kind(command: &Command) -> Type {
+        pub fn kind(command: &Command) -> Type {
             match command {
                 $(Body::$variant(_) => Type::$kind,)*
             }
@@ -104,6 +104,9 @@ commands! {
     WatchScalableTopics(CommandWatchScalableTopics) = WatchScalableTopics,
     WatchScalableTopicsUpdate(CommandWatchScalableTopicsUpdate) = WatchScalableTopicsUpdate,
     WatchScalableTopicsClose(CommandWatchScalableTopicsClose) = WatchScalableTopicsClose,
+    WatchTcAssignments(CommandWatchTcAssignments) = WatchTcAssignments,
+    WatchTcAssignmentsUpdate(CommandWatchTcAssignmentsUpdate) = WatchTcAssignmentsUpdate,
+    WatchTcAssignmentsClose(CommandWatchTcAssignmentsClose) = WatchTcAssignmentsClose,
     ScalableTopicUnsubscribe(CommandScalableTopicUnsubscribe) = ScalableTopicUnsubscribe,
 }
 

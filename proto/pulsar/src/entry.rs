@@ -12,9 +12,6 @@ use prost::Message;
 use super::api::{BrokerEntryMetadata, MessageMetadata};
 use magnetar_proto_base::checksum::crc32c;
 
-#[expect(deprecated, reason = "re-exported at the path of an earlier release")]
-pub use crate::compat::broker_metadata_prefix;
-
 /// The magic number that precedes an entry's checksum.
 pub const MAGIC_CHECKSUM: u16 = 0x0e01;
 

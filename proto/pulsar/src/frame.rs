@@ -13,11 +13,8 @@ use prost::Message;
 
 use super::api::BaseCommand;
 use super::command::{Command, kind};
-use crate::coordinator_watch::WatchRequest;
 use magnetar_proto_base::read_buffer::{PREFIX_BYTES, take_frame};
 
-#[expect(deprecated, reason = "re-exported at the path of an earlier release")]
-pub use crate::compat::MAX_COMMAND_SIZE;
 pub use magnetar_proto_base::read_buffer::FrameTooLarge;
 
 /// The default maximum size of a message, including its metadata. The broker announces its limit in
@@ -64,15 +61,14 @@ pub enum FrameError {
 /// caller's buffer.
 #[derive(Clone, Debug)]
 pub struct Decoder {
-    pub(crate) max_frame: usize,
-    pub(crate) max_command: usize,
+    max_frame: usize,
 }
 
 impl Decoder {
     /// Creates a decoder that accepts frames of up to `max_frame` bytes, excluding the length prefix; see
     /// [`MAX_FRAME_SIZE`]. A command may fill the whole frame.
     pub const fn new(max_frame: usize) -> Self {
-        Self { max_frame, max_command: max_frame }
+        Self { max_frame }
     }
 
     /// Decodes the next frame from `buf`. Returns `Ok(None)` if more bytes are needed, after growing `buf` to
@@ -81,32 +77,10 @@ impl Decoder {
     /// After an error, the buffer's content is unspecified and the connection must be closed.
     pub fn decode(&mut self, buf: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         match take_frame(buf, self.max_frame)? {
-            Some(frame) => decode_frame(frame, self.max_command).map(Some),
+            Some(frame) => decode_frame(frame).map(Some),
             None => Ok(None),
         }
     }
-
-    /// Decodes the next frame like [`Self::decode`], and also accepts the requests that are not a [`Command`].
-    #[doc(hidden)]
-    pub fn decode_request(&mut self, buf: &mut BytesMut) -> Result<Option<Incoming>, FrameError> {
-        let Some(mut frame) = take_frame(buf, self.max_frame)? else { return Ok(None) };
-        match decode_frame(frame.clone(), self.max_command) {
-            Ok(frame) => Ok(Some(Incoming::Frame(frame))),
-            Err(error @ FrameError::UnknownCommand(_)) => {
-                frame.advance(COMMAND_LENGTH_BYTES);
-                WatchRequest::decode(frame).map(|request| Some(Incoming::Watch(request))).ok_or(error)
-            }
-            Err(error) => Err(error),
-        }
-    }
-}
-
-/// Anything that a client may send to a broker.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq)]
-pub enum Incoming {
-    Frame(Frame),
-    Watch(WatchRequest),
 }
 
 /// Appends a frame that contains only a command to `out`.
@@ -125,16 +99,13 @@ pub fn encode_with_payload(command: Command, payload_len: usize, out: &mut Bytes
     command.encode_raw(out);
 }
 
-fn decode_frame(mut frame: Bytes, max_command: usize) -> Result<Frame, FrameError> {
+fn decode_frame(mut frame: Bytes) -> Result<Frame, FrameError> {
     let command_len = frame
         .try_get_u32()
         .map_err(|_| FrameError::Malformed("the frame is too short to contain a command length"))?
         as usize;
     if command_len > frame.len() {
         return Err(FrameError::Malformed("the command is longer than its frame"));
-    }
-    if command_len > max_command {
-        return Err(FrameTooLarge { size: command_len, max: max_command }.into());
     }
     let command = decode_command(frame.split_to(command_len))?;
     let payload = if frame.is_empty() { None } else { Some(frame) };

@@ -9,19 +9,13 @@
 
 pub mod batch;
 pub mod command;
-mod compat;
-#[doc(hidden)]
-pub mod coordinator_watch;
 pub mod entry;
 pub mod frame;
 pub mod message;
 pub mod stamp;
-#[doc(hidden)]
 pub mod transaction_stamp;
 
 pub use command::Command;
-#[expect(deprecated, reason = "re-exported at the path of an earlier release")]
-pub use compat::base64;
 
 /// The protocol messages, generated from `schema/pulsar.proto`. A required field that a peer omitted decodes
 /// to its default value.

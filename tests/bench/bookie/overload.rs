@@ -6,8 +6,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use magnetar_proto::bookkeeper::v2::{Flags, Request, encode_request};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::v2::{Flags, Request, encode_request};
 use tokio::task::LocalSet;
 
 use super::process::{Bookie, Cores, Launch};

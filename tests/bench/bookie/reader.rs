@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, BytesMut};
-use magnetar_proto::bookkeeper::v2::{Flags, Request, encode_request};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::v2::{Flags, Request, encode_request};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 

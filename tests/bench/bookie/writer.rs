@@ -11,9 +11,9 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, BytesMut};
-use magnetar_proto::bookkeeper::entry::{BodyHeader, Digest, DigestType, HEADER_BYTES, MASTER_KEY_BYTES};
-use magnetar_proto::bookkeeper::v2::{Flags, encode_add_header};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest, DigestType, HEADER_BYTES, MASTER_KEY_BYTES};
+use magnetar_proto_bookkeeper::v2::{Flags, encode_add_header};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 

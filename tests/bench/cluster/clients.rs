@@ -3,9 +3,9 @@
 use anyhow::{Context, Result, bail};
 use futures::future::try_join_all;
 use magnetar_common::clock::{Clock, SystemClock};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::CommandProducer;
-use magnetar_proto::pulsar::api::command_lookup_topic_response::LookupType;
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::CommandProducer;
+use magnetar_proto_pulsar::api::command_lookup_topic_response::LookupType;
 use magnetar_tests::publisher::Connection;
 use std::collections::HashMap;
 use std::time::Duration;

@@ -8,8 +8,8 @@
 
 use anyhow::{Context, Result};
 use bytes::BytesMut;
-use magnetar_proto::pulsar::api::{CommandMessage, MessageIdData};
-use magnetar_proto::pulsar::{Command, entry, frame};
+use magnetar_proto_pulsar::api::{CommandMessage, MessageIdData};
+use magnetar_proto_pulsar::{Command, entry, frame};
 use magnetar_tests::raw::{Connection, metadata};
 use magnetar_tests::usage;
 use std::io::Write;

@@ -14,8 +14,8 @@
 //! All results are medians.
 
 use anyhow::Result;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::raw::{Connection, metadata};
 use std::sync::Barrier;
 

@@ -1,7 +1,7 @@
 //! Measures a broker's memory per producer, consumer, subscription and topic.
 
 use anyhow::{Result, ensure};
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::cluster::{Cluster, Layout};
 use magnetar_tests::raw::Connection;
 use magnetar_tests::{http, usage};

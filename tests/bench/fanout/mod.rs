@@ -12,7 +12,7 @@ mod memory;
 mod sharing;
 
 use anyhow::{Context, Result, bail};
-use magnetar_proto::pulsar::Command;
+use magnetar_proto_pulsar::Command;
 use magnetar_tests::raw::Connection;
 
 use crate::load::Load;

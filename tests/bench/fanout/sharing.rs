@@ -1,9 +1,9 @@
 //! Compares Key_Shared with Shared, using one producer, four acknowledging consumers and 1,000 keys.
 
 use anyhow::Result;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
-use magnetar_proto::pulsar::api::{CommandAck, MessageMetadata, command_ack};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::api::{CommandAck, MessageMetadata, command_ack};
 use magnetar_tests::raw::{Connection, metadata};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;

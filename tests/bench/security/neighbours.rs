@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
-use magnetar_proto::pulsar::api;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::api;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::raw::Connection;
 use magnetar_tests::secured::{Secrets, Secured};
 use magnetar_tests::usage;

@@ -7,9 +7,9 @@
 use super::CLUSTER_LOCK;
 use super::failover::unload;
 use anyhow::{Result, ensure};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::CommandRedeliverUnacknowledgedMessages;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::CommandRedeliverUnacknowledgedMessages;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::checker::{owner, read_all};
 use magnetar_tests::cluster::{Broker, Cluster, Layout};
 use magnetar_tests::raw::{Connection, metadata};

@@ -3,8 +3,8 @@
 
 use super::{Run, env_number};
 use anyhow::{Context, Result, ensure};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{CommandLookupTopic, ServerError};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{CommandLookupTopic, ServerError};
 use magnetar_tests::cluster::Layout;
 use magnetar_tests::raw::Connection;
 use magnetar_tests::site::Site;

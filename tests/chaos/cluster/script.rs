@@ -2,8 +2,8 @@
 
 use super::CLUSTER_LOCK;
 use anyhow::{Context, Result, ensure};
-use magnetar_proto::pulsar::Command as Frame;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::Command as Frame;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::process::{binary, free_block};
 use magnetar_tests::publisher::Connection as Client;
 use magnetar_tests::raw::Connection;

@@ -2,7 +2,7 @@
 
 use super::{Run, rounds};
 use anyhow::{Context, Result, ensure};
-use magnetar_proto::pulsar::Command;
+use magnetar_proto_pulsar::Command;
 use magnetar_tests::raw::Connection;
 use magnetar_tests::role::Role;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use super::{Cluster, seconds};
 use anyhow::{Result, ensure};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_ledger::Client;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use magnetar_tests::network::{self, NamespaceStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

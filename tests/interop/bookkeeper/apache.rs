@@ -2,7 +2,7 @@
 //! an etcd with Magnetar.
 
 use anyhow::{Context, Result, bail};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use magnetar_tests::etcd::Etcd;
 use magnetar_tests::{java, process, wait};
 use std::fs::{self, File};

@@ -5,7 +5,7 @@ use super::{Cluster, STEP_TIMEOUT, append, brokers, compare, options};
 use anyhow::{Result, ensure};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_ledger::replication::{AutoRecovery, Settings, drain, status};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 use magnetar_tests::etcd::Etcd;
 use std::time::Duration;
 

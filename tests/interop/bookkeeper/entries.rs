@@ -2,7 +2,7 @@
 //! expects.
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 const SIZES: [usize; 8] = [0, 1, 7, 100, 1_000, 1_024, 4_096, 10_000];
 

@@ -18,7 +18,7 @@ use magnetar_common::Environment;
 use magnetar_common::clock::SystemClock;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, SharedMetadata};
 use magnetar_ledger::{Client, ClientConfig, Event, LedgerOptions, Reader, Writer};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_tests::etcd::Etcd;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use magnetar_common::metadata::{MetadataStore, SharedMetadata};
 use magnetar_common::{Environment, layout};
 use magnetar_ledger::{Client, ClientConfig, Event, LedgerOptions, Reader, Writer};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
 use magnetar_tests::etcd::Etcd;
 use magnetar_tests::process::free_ports;
 use magnetar_tests::role::{Role, failed_start};

@@ -2,7 +2,7 @@
 
 use super::support::{STEP_TIMEOUT, ran};
 use anyhow::{Context, Result, ensure};
-use magnetar_proto::pulsar::Command;
+use magnetar_proto_pulsar::Command;
 use magnetar_tests::checker::owner;
 use magnetar_tests::cluster::{Broker, Cluster, Layout};
 use magnetar_tests::http::{self, HttpResponse};

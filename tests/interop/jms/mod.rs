@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use magnetar_broker_message::selector::{Dialect, Selector};
-use magnetar_proto::pulsar::api::{KeyValue, SingleMessageMetadata};
+use magnetar_proto_pulsar::api::{KeyValue, SingleMessageMetadata};
 use magnetar_tests::python::{run_suite, variable};
 use serde_json::Value;
 

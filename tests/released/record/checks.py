@@ -31,14 +31,17 @@ def own_arguments(generics: Json) -> str:
 class Checks:
     """The checks of one release. Each has a key, by which differences.txt can exclude it."""
 
-    def __init__(self, interface: Interface, excluded: set[str]) -> None:
+    def __init__(self, interface: Interface, excluded: set[str], listed: set[str] | None) -> None:
         self.interface = interface
+        self.listed = listed
         self.excluded = excluded
         self.lines: list[tuple[list[str], str]] = []
         self.differences: list[str] = []
         self.unnameable: list[str] = []
         self.seen_impls: set[Item] = set()
         for target, paths in sorted(interface.paths.items(), key=lambda entry: entry[1][0]):
+            if listed is not None and paths[0] not in listed:
+                continue
             for other in paths if isinstance(target, str) else paths[1:]:
                 self.add(f"use {other}", f"use {other} as _;")
             if isinstance(target, Item):
@@ -65,20 +68,30 @@ class Checks:
         elif kind in ("constant", "static"):
             self.constant(syntax, path, path, inner["type"])
         elif kind == "type_alias":
-            alias = f"v: «{path}»{own_arguments(inner['generics'])}"
-            self.add(
-                f"type {path}", function(syntax.generics(inner["generics"]), alias, syntax.type(inner["type"]), "v")
-            )
+            self.alias(syntax, path, inner)
         elif kind == "trait":
             self.trait(syntax, path, inner)
             self.impls(syntax, path, inner["implementations"])
         elif kind in ("struct", "enum"):
             syntax = replace(syntax, self_type=f"«{path}»{own_arguments(inner['generics'])}")
             is_exhaustive = "non_exhaustive" not in item["attrs"]
+            has_private_part = kind == "struct" and not self.fields(syntax, path, inner["kind"])[1]
+            if self.listed is not None and is_exhaustive and not has_private_part:
+                raise SystemExit(f"{path} could never grow; mark it #[non_exhaustive]")
             (self.struct if kind == "struct" else self.enum)(syntax, path, inner, is_exhaustive=is_exhaustive)
             self.impls(syntax, path, inner["impls"])
         else:
             self.add(f"use {path}", f"use {path} as _;")
+
+    def alias(self, syntax: Syntax, path: str, alias: Json) -> None:
+        try:
+            target = syntax.type(alias["type"])
+        except UnnameableError:
+            self.unnameable.append(path)
+            self.add(f"use {path}", f"use {path} as _;")
+            return
+        value = f"v: «{path}»{own_arguments(alias['generics'])}"
+        self.add(f"type {path}", function(syntax.generics(alias["generics"]), value, target, "v"))
 
     def constant(self, syntax: Syntax, path: str, expression: str, node: Json) -> None:
         self.add(f"const {path}", function(([], []), "", "", f"let _: {syntax.type(node)} = {expression};"))
@@ -139,7 +152,9 @@ class Checks:
             self.typed_call(syntax, path, callee, method, outer)
         except UnnameableError:
             self.unnameable.append(path)
-            self.add(f"fn {path}", function(outer, "", "", f"let _ = {callee};"))
+            # A generic function cannot be named without its arguments.
+            if not any("type" in parameter["kind"] for parameter in method["generics"]["params"]):
+                self.add(f"fn {path}", function(outer, "", "", f"let _ = {callee};"))
 
     def typed_call(self, syntax: Syntax, path: str, callee: str, method: Json, outer: Generics) -> None:
         parameters, predicates = syntax.generics(method["generics"])
@@ -221,6 +236,8 @@ class Checks:
         owner = f"<{syntax.self_type}>" if "<" in syntax.self_type else syntax.self_type
         for member in self.members(syntax, impl["items"]):
             name = f"{path}::{member['name']}"
+            if self.listed is not None and name not in self.listed:
+                continue
             expression = f"{owner}::{identifier(member['name'])}"
             if method := member["inner"].get("function"):
                 self.call(syntax, name, expression, method, generics)

@@ -37,7 +37,7 @@ class Interface:
                     self.definitions[(summary["kind"], *summary["path"])] = Item(file.stem, int(key))
         # An item of another project is identified by the path of its definition.
         self.paths: dict[Item | str, list[str]] = defaultdict(list)
-        for name in released:
+        for name in filter(self.crates.__contains__, released):
             for target, path in self.walk(Item(name, self.crates[name]["root"]), name):
                 self.paths[target].append(path)
         for paths in self.paths.values():

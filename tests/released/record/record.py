@@ -14,12 +14,15 @@ from syntax import MARKED_PATH
 
 CRATE = Path(__file__).resolve().parent.parent
 WORKSPACE = CRATE.parent.parent
-RELEASED = ["magnetar_proto", "magnetar_common", "magnetar_bookie", "magnetar_ledger", "magnetar_broker"]
+RELEASED = ["magnetar_proto", "magnetar_common", "magnetar_bookie", "magnetar_ledger", "magnetar_broker", "magnetar"]
 
 # Only rustdoc gets RUSTC_BOOTSTRAP, which its JSON needs. Cargo would rebuild the dependencies with it.
-RUSTDOC = (
-    '#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" -Z unstable-options --output-format json --document-hidden-items\n'
-)
+RUSTDOC = '#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" -Z unstable-options --output-format json{hidden}\n'
+
+# The promise of these releases includes the items that their documentation hides.
+WITH_HIDDEN_ITEMS = {"ec3e3f6", "0b170d4"}
+# These releases promise every visible item. A later one adds only the items in its additions.txt.
+WITHOUT_LIST = {*WITH_HIDDEN_ITEMS, "6abd530"}
 
 
 def document(commit: str, folder: Path) -> None:
@@ -29,7 +32,8 @@ def document(commit: str, folder: Path) -> None:
         archive = subprocess.run(["git", "archive", commit], cwd=WORKSPACE, check=True, stdout=subprocess.PIPE)
         subprocess.run(["tar", "-xm"], cwd=tree, input=archive.stdout, check=True)
         rustdoc = tree / "rustdoc-json"
-        rustdoc.write_text(RUSTDOC)
+        hidden = " --document-hidden-items" if commit in WITH_HIDDEN_ITEMS else ""
+        rustdoc.write_text(RUSTDOC.format(hidden=hidden))
         rustdoc.chmod(0o755)
         environment = os.environ | {"RUSTDOC": str(rustdoc), "CARGO_TARGET_DIR": str(tree / "target")}
         command = ["cargo", "doc", "--workspace", "--lib", "--no-deps", "--locked"]
@@ -42,6 +46,14 @@ def document(commit: str, folder: Path) -> None:
 def differences(release: str) -> set[str]:
     lines = (CRATE / "differences.txt").read_text().splitlines()
     return {line.removeprefix(f"{release} ") for line in lines if line.startswith(f"{release} ")}
+
+
+def additions(release: str) -> set[str] | None:
+    """Returns the paths that a release adds to the promise, or None if it promises every visible item."""
+    if release in WITHOUT_LIST:
+        return None
+    text = subprocess.check_output(["git", "show", f"{release}:tests/released/additions.txt"], cwd=CRATE, text=True)
+    return {line for line in text.splitlines() if line and not line.startswith("#")}
 
 
 def short_names(paths: set[str]) -> dict[str, str]:
@@ -89,7 +101,7 @@ def main() -> None:
     folder: Path = arguments.json or WORKSPACE / "target/released" / release
     if not folder.exists():
         document(release, folder)
-    checks = Checks(Interface(folder, RELEASED), differences(release))
+    checks = Checks(Interface(folder, RELEASED), differences(release), additions(release))
     if unknown := checks.excluded - set(checks.differences):
         raise SystemExit(f"differences.txt names checks that {release} does not have: {sorted(unknown)}")
     (CRATE / f"src/release_{release}.rs").write_text(program(release, checks))

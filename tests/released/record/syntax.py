@@ -12,6 +12,7 @@ PUBLIC_MODULES = {
     "futures_core::future": "futures::future",
     "http": "axum::http",
     "http_body": "tonic::codegen",
+    "hyper::body": "hyper::body",
     "prost::encoding": "prost::encoding",
     "rustls": "tokio_rustls::rustls",
     "rustls::webpki": "tokio_rustls::rustls::server",

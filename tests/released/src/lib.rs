@@ -12,6 +12,10 @@ mod release_0b170d4;
 #[cfg(not(test))]
 #[rustfmt::skip]
 #[allow(warnings, clippy::all, reason = "generated")]
+mod release_6abd530;
+#[cfg(not(test))]
+#[rustfmt::skip]
+#[allow(warnings, clippy::all, reason = "generated")]
 mod release_ec3e3f6;
 #[cfg(test)]
 mod tests;

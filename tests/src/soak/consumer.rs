@@ -8,12 +8,12 @@ use super::world::{STALL_TIMEOUT, World, count};
 use crate::publisher::Connection;
 use anyhow::{Context, Result, bail};
 use magnetar_common::clock::Clock;
-use magnetar_proto::pulsar::api::command_subscribe::{InitialPosition, SubType};
-use magnetar_proto::pulsar::api::{
+use magnetar_proto_pulsar::api::command_subscribe::{InitialPosition, SubType};
+use magnetar_proto_pulsar::api::{
     CommandAck, CommandCloseConsumer, CommandFlow, CommandMessage, CommandSubscribe, MessageIdData,
     command_ack,
 };
-use magnetar_proto::pulsar::{Command, entry};
+use magnetar_proto_pulsar::{Command, entry};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 

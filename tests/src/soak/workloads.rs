@@ -9,7 +9,7 @@ use super::world::{Verb, World, count};
 use anyhow::{Context, Result};
 use futures::future::{join, join_all};
 use magnetar_common::clock::Clock;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;

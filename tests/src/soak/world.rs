@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::random::{OsRandom, SharedRandom};
 use magnetar_common::shutdown::Signal;
-use magnetar_proto::pulsar::api::command_lookup_topic_response::LookupType;
+use magnetar_proto_pulsar::api::command_lookup_topic_response::LookupType;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};

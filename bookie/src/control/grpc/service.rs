@@ -59,7 +59,7 @@ impl BookieControl for Service {
         Ok(Response::new(GetInfoResponse {
             bookie_id: info.bookie.to_string(),
             instance: info.instance.to_string(),
-            version: env!("CARGO_PKG_VERSION").into(),
+            version: magnetar_common::version::full(),
             address: info.address.clone(),
             state: self.state().into(),
             read_only_reasons: convert::reasons(self.control.mode()),

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use serde::{Deserialize, Serialize};
 
 /// A message id in the form that Pulsar's clients print: `ledger:entry[:partition[:index]]`, with -1 for an

@@ -9,8 +9,8 @@ use magnetar_broker_message::schemas::{Codec, Format};
 use magnetar_broker_message::selector::Selector;
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_common::text::hex;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::message::decode_base64;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::message::decode_base64;
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -250,7 +250,7 @@ fn with_state(note: Option<&str>, state: Option<&str>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use magnetar_proto::pulsar::{api, batch, entry};
+    use magnetar_proto_pulsar::{api, batch, entry};
 
     use super::*;
 

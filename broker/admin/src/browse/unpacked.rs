@@ -8,8 +8,8 @@ use magnetar_broker_message::compression::inflate;
 use magnetar_broker_message::contents::{open as open_entry, single_message_metadata, unbatched_metadata};
 use magnetar_broker_message::schemas::Codec;
 use magnetar_broker_topic::dead_letter_notes as notes;
-use magnetar_proto::pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::{batch, entry};
+use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::{batch, entry};
 
 use super::{Change, Id};
 

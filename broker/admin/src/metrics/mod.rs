@@ -133,7 +133,7 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     for (topic, stats) in &topics {
         families.topic(&service.config.cluster, topic, stats);
     }
-    if service.config.kafka.is_some() {
+    if service.serves(crate::kafka_groups::PROTOCOL) {
         kafka::register(&mut registry, service, &topics).await;
     }
     protocols::register(&mut registry, service).await;

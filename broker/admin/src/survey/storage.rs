@@ -8,7 +8,7 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
 use magnetar_common::metadata::MetadataError;
-use magnetar_proto::bookkeeper::underreplication::{marks_path, parse_mark_path};
+use magnetar_proto_bookkeeper::underreplication::{marks_path, parse_mark_path};
 use serde::{Deserialize, Serialize};
 
 /// Timeout for querying one bookie, and for reading the metadata store.

@@ -14,7 +14,7 @@ use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_broker_topic::{Acked, Acks, Delivery, InitialPosition, SubscriptionType, Timer, TopicError};
 use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::topic_name::Domain;
-use magnetar_proto::pulsar::message::summarize_entry;
+use magnetar_proto_pulsar::message::summarize_entry;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

@@ -2,8 +2,8 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use magnetar_broker_topic::Acked;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::api::MessageIdData;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::api::MessageIdData;
 use prost::Message;
 
 /// Maximum size of a batch that an id may claim. An acknowledgement takes one bit for each message.

@@ -72,7 +72,7 @@ impl Pending {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::ids::{EntryId, LedgerId, Position};
+    use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
     use super::*;
 

@@ -15,7 +15,7 @@ use magnetar_broker_core::session::Charge;
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::{api, entry};
+use magnetar_proto_pulsar::{api, entry};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;

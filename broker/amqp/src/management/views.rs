@@ -44,7 +44,7 @@ pub(super) fn queue(queue: &Queue) -> Value {
 
 /// Returns the name by which a path identifies one of the bindings between a source and a destination.
 pub(super) fn properties_key(key: &str, arguments: &Arguments) -> String {
-    let sum = magnetar_proto::checksum::crc32c(json!(arguments).to_string().as_bytes());
+    let sum = magnetar_proto_base::checksum::crc32c(json!(arguments).to_string().as_bytes());
     match (key, arguments.is_empty()) {
         ("", true) => "~".into(),
         (_, true) => encode(key),

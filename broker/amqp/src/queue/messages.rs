@@ -7,9 +7,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use magnetar_proto::ids::Position;
 use magnetar_proto_amqp::Value;
 use magnetar_proto_amqp::properties::Property;
+use magnetar_proto_base::ids::Position;
 
 use super::{ClientId, ConsumerSpec, Delivery, Settlement};
 use crate::dead_letter::Reason;

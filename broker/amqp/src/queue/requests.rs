@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_broker_topic::{Depth, TopicError};
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::stream::StreamConsumer;
 use super::task::Task;

@@ -9,7 +9,7 @@ mod permission;
 use magnetar_common::identity::{Authenticator, Credentials, Identity, Rejected, Roles, check_role};
 use magnetar_common::net::Link;
 
-pub use self::permission::{Permission, Scope, Subscriptions};
+pub use self::permission::{Permission, REPLICATION, Scope, Subscriptions};
 use crate::namespace::{PolicyCache, StoreError};
 
 /// An authenticated client. Its role is empty if authentication is disabled.

@@ -23,6 +23,8 @@ pub enum Permission {
     Lookup(Scope),
     Produce(Scope),
     Consume(Scope, Subscriptions),
+    /// Permission to replicate into a topic, which a replicator needs in addition to that of a producer.
+    Replicate(TopicName),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,22 +42,17 @@ pub enum Subscriptions {
     All,
 }
 
-/// The name of the subscription whose permission is the permission to replicate into a namespace.
-const REPLICATION: &str = "pulsar.repl";
+/// The permission to replicate is granted and stored as the permission for a subscription of this name. It gives no
+/// access to any subscription.
+pub const REPLICATION: &str = "pulsar.repl";
 
 impl Permission {
-    /// Returns the permission that a replicator needs in addition to that of a producer. It is a case of `Consume`,
-    /// because this enum is released and cannot gain a variant.
-    #[doc(hidden)]
-    pub fn replicate(topic: TopicName) -> Permission {
-        Permission::Consume(Scope::Topic(topic), Subscriptions::Named(REPLICATION.into()))
-    }
-
     /// Returns the tenant to which the permission applies, unless it applies to the whole cluster.
     pub fn tenant(&self) -> Option<&str> {
         match self {
             Self::Superuser | Self::Metrics => None,
             Self::Administer(tenant) => Some(tenant),
+            Self::Replicate(topic) => Some(topic.namespace().tenant()),
             Self::Lookup(scope) | Self::Produce(scope) | Self::Consume(scope, _) => Some(match scope {
                 Scope::Namespace(namespace) => namespace.tenant(),
                 Scope::Topic(topic) => topic.namespace().tenant(),
@@ -77,6 +74,10 @@ impl Permission {
                 let tenant = policies.store().tenant(tenant).await?;
                 return Ok(tenant.is_some_and(|tenant| tenant.admin_roles.contains(role)));
             }
+            Self::Replicate(topic) => {
+                let grants = policies.grants(topic.namespace()).await?;
+                return Ok(grants.list(role, REPLICATION) || grants.administrators.contains(role));
+            }
             Self::Lookup(scope) => (scope, &[Action::Produce, Action::Consume], &Subscriptions::None),
             Self::Produce(scope) => (scope, &[Action::Produce], &Subscriptions::None),
             Self::Consume(scope, subscriptions) => (scope, &[Action::Consume], subscriptions),
@@ -86,9 +87,6 @@ impl Permission {
             Scope::Topic(topic) => (topic.namespace(), Some(topic)),
         };
         let grants = policies.grants(namespace).await?;
-        if matches!(subscriptions, Subscriptions::Named(name) if name == REPLICATION) {
-            return Ok(grants.list(role, REPLICATION) || grants.administrators.contains(role));
-        }
         let may_subscribe = match subscriptions {
             Subscriptions::None => true,
             // Internal cursors are excluded, because deleting the compaction cursor deletes the compacted
@@ -120,10 +118,10 @@ impl fmt::Display for Permission {
             Self::Lookup(scope) => write!(f, "use {scope}"),
             Self::Produce(scope) => write!(f, "produce to {scope}"),
             Self::Consume(scope, Subscriptions::None) => write!(f, "consume from {scope}"),
-            Self::Consume(scope, Subscriptions::Named(name)) if name == REPLICATION => {
+            Self::Replicate(topic) => {
                 write!(
                     f,
-                    "replicate to {scope}, which needs the permission for the subscription {REPLICATION}"
+                    "replicate to {topic}, which needs the permission for the subscription {REPLICATION}"
                 )
             }
             Self::Consume(scope, Subscriptions::Named(name)) => {

@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::managed_ledger::TopicImage;
 use magnetar_broker_log::offload::ObjectError;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::checksum::crc32c_parts;
+use magnetar_proto_base::checksum::crc32c_parts;
 use prost::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

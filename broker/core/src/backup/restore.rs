@@ -8,7 +8,7 @@ use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use serde_json::{Value, json};
 
 use super::catalog::{Contents, Manifest, RESTORED, contents_name};

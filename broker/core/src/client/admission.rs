@@ -5,7 +5,7 @@
 use magnetar_broker_message::schemas::is_of_bytes;
 use magnetar_broker_topic::{ENCRYPTION_REQUIRED, Handle, TopicError};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use super::ClientError;
 use crate::namespace::Purpose;

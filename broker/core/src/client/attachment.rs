@@ -161,11 +161,9 @@ impl Attachment {
                     format: local.format,
                     headers_and_payload: entry,
                     ticket,
+                    transaction: claim.map(Box::new),
                 };
-                match claim {
-                    Some(claim) => local.topic.publish_in(publish, claim),
-                    None => local.topic.publish(publish),
-                }
+                local.topic.publish(publish);
             }
             Link::Remote(remote) => {
                 assert!(claim.is_none(), "the relay does not carry transactions");

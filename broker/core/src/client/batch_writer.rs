@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::checksum::crc32c;
-use magnetar_proto::pulsar::message::summarize_entry;
+use magnetar_proto_base::checksum::crc32c;
+use magnetar_proto_pulsar::message::summarize_entry;
 use tokio::sync::mpsc;
 
 use super::{ClientError, Producer, ProducerEvent, ProducerOptions, Stored};

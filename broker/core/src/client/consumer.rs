@@ -12,8 +12,8 @@ use magnetar_broker_topic::{
     StartPosition, Subscribe, SubscriptionType, TopicError, TopicEvent, Welcome,
 };
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::message::summarize_entry;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::message::summarize_entry;
 
 use super::ClientError;
 use super::permits::Permits;

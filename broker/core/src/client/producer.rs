@@ -8,7 +8,7 @@ use magnetar_broker_topic::transactions::Claim;
 use magnetar_broker_topic::{ConnectionId, Handle, Origin};
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::mpsc;
 
 use super::ClientError;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use magnetar_broker_topic::policies::{Fixed, Rate, TopicPolicies};
 use magnetar_broker_topic::testing::{World, until};
-use magnetar_proto::pulsar::{api, entry};
+use magnetar_proto_pulsar::{api, entry};
 use tokio::sync::mpsc;
 
 use super::retry::PROGRESS_TIMEOUT;

@@ -2,7 +2,7 @@
 
 use magnetar_common::bundles::Bundles;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
-use magnetar_proto::checksum::murmur3_32;
+use magnetar_proto_base::checksum::murmur3_32;
 use serde_json::{Map, json};
 
 use crate::namespace::{Policies, SYSTEM_TENANT, StoreError, TenantInfo};

@@ -11,7 +11,7 @@ use magnetar_broker_topic::{ConnectionId, Handle, Read, Timer, TopicError};
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::shutdown::Signal;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::mpsc;
 
 use super::handle::Request;

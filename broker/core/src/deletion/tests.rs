@@ -18,7 +18,7 @@ use magnetar_common::metadata::{
 };
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 use regex::Regex;
 use serde_json::json;
 
@@ -526,6 +526,7 @@ fn every_kind_of_metadata_key_is_deleted_with_its_owner_or_belongs_to_the_cluste
         "/ledgers/",
         "/counters/",
         "/magnetar/cluster",
+        "/magnetar/format-version",
         "/magnetar/lost",
         "/magnetar/moved",
         "/magnetar/backup-lock",

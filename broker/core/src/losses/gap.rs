@@ -10,8 +10,8 @@ use magnetar_broker_log::managed_ledger::{Indexes, LedgerList};
 use magnetar_broker_message::entry::parse;
 use magnetar_broker_message::marker;
 use magnetar_ledger::{LedgerError, Reader};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::stamp::Stamp;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::stamp::Stamp;
 
 /// Maximum size of one read while messages are counted.
 const READ_BYTES: usize = 4 << 20;

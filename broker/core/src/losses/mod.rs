@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::{LedgerInfo, MlError, StoredLedgers};
 use magnetar_broker_log::offload::{ObjectError, Tier};
+use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::layout;
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::TopicName;
@@ -20,9 +21,9 @@ pub use magnetar_ledger::replication::census::{Census, LedgerReplicas};
 use magnetar_ledger::replication::loss::{self, Loss};
 pub use magnetar_ledger::replication::set_paused;
 use magnetar_ledger::{Client, LedgerError};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_base::ids::EntryId;
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use serde::{Deserialize, Serialize};
 
 use self::gap::Gap;
@@ -113,6 +114,8 @@ pub enum LossError {
     Ledger(#[from] LedgerError),
     #[error(transparent)]
     Topic(#[from] MlError),
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
 }
 
 /// Finds the lost entries of the ledgers in `scope`. Changes nothing.
@@ -135,6 +138,10 @@ pub async fn accept<'a>(
     if preview.code != code {
         return Err(LossError::Changed);
     }
+    if !losses.is_empty() {
+        let needed = FormatVersion::ACCEPTED_LOSSES;
+        format_version::require(client.metadata_store(), needed, "accepting a loss").await?;
+    }
     for loss in &losses {
         accept_one(client, tier, loss).await?;
     }
@@ -146,8 +153,9 @@ async fn describe(client: &Client, losses: &[Loss]) -> Result<Preview, LossError
     let mut checksum = 0;
     for loss in losses {
         let mut ranges = loss.ranges();
-        checksum =
-            magnetar_proto::checksum::crc32c(format!("{checksum} {} {ranges:?}", loss.ledger).as_bytes());
+        checksum = magnetar_proto_base::checksum::crc32c(
+            format!("{checksum} {} {ranges:?}", loss.ledger).as_bytes(),
+        );
         preview.entries += loss.entries.iter().map(|lost| lost.end - lost.start).sum::<u64>();
         preview.unavailable_bookies.extend(loss.unavailable.iter().map(BookieId::to_string));
         if preview.listed.len() == LISTED_LEDGERS_MAX {

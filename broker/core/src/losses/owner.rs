@@ -1,7 +1,7 @@
 //! Tells from a ledger's metadata which topic it belongs to, and what it stores.
 
 use magnetar_common::topic_name::{self, NamespaceName, TopicName};
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadata;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 
 /// The topic that a ledger belongs to.
 pub(super) enum Owner {

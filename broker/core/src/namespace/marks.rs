@@ -43,7 +43,7 @@ pub enum Target {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Mode {
+pub enum Mode {
     /// The target is deleted with everything in it.
     Forced,
     /// The tenant or namespace is deleted only if it is empty. This is the only kind of mark that is ever changed: it becomes
@@ -61,7 +61,7 @@ struct Stored {
 
 /// A deletion mark, with the version at which it was read.
 #[derive(Clone, Debug)]
-pub(crate) struct Mark {
+pub struct Mark {
     pub(crate) target: Target,
     pub(crate) mode: Mode,
     pub(crate) version: Version,
@@ -162,12 +162,7 @@ impl NamespaceStore {
 
     /// Marks a tenant, a namespace or a partitioned topic for deletion, or returns its existing mark. `fence`
     /// is checked in the same transaction. Fails with `NotFound` if the target does not exist.
-    pub(crate) async fn mark(
-        &self,
-        target: &Target,
-        mode: Mode,
-        fence: Option<Op>,
-    ) -> Result<Mark, StoreError> {
+    pub async fn mark(&self, target: &Target, mode: Mode, fence: Option<Op>) -> Result<Mark, StoreError> {
         for _ in 0..ATTEMPTS {
             let expect = match self.mark_of(target).await? {
                 None => Expect::Missing,

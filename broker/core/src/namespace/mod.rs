@@ -9,7 +9,6 @@ mod bootstrap;
 mod broker_settings;
 mod cluster_records;
 mod common_policies;
-pub mod compat;
 mod error;
 mod heartbeat;
 mod isolation;
@@ -22,7 +21,6 @@ mod partitions;
 mod policies;
 mod policy_cache;
 mod policy_watch;
-mod pulsar_codes;
 mod records;
 mod registry;
 mod removal;
@@ -48,19 +46,21 @@ pub use error::{LoadError, StoreError};
 pub use heartbeat::{heartbeat_of, is_heartbeat};
 pub use loading::{LoadTopic, Purpose};
 pub use marks::Target;
-pub(crate) use marks::{Mark, Mode};
+pub use marks::{Mark, Mode};
+
+pub use cluster_records::DomainConflict;
 pub use membership::cluster_name;
 pub use ownership::{
     Boundaries, Brokers, BundleError, Cluster, ClusterSettings, Directory, HandOver, Located, LookupOptions,
-    Owner, Ownership, Peers, SingleBroker, SplitAt,
+    Owner, Ownership, Peers, SingleBroker, SplitAt, VersionedBundles,
 };
 pub use policies::{
     AutoSubscriptionCreation, AutoTopicCreation, BY_CLUSTER, ClusterData, Others, PartitionedTopicMetadata,
     Policies, TenantInfo,
 };
 pub use policy_cache::PolicyCache;
-pub use policy_watch::follow_policies;
 pub(crate) use policy_watch::refresh_policies;
+pub use policy_watch::{follow_policies, follow_with};
 pub use records::PolicyChanges;
 pub use registry::{AutoCreate, TopicRegistry};
 pub use routing::{MIRRORS, ROUTING, TIMED_TOPICS, routing_key, topic_routing_key};

@@ -148,7 +148,7 @@ impl NamespaceStore {
         // has at most 52 bits, which JSON tools keep exact.
         let instance = self.records.metadata.get(layout::INSTANCE_ID).await?;
         let range =
-            instance.map_or(0, |id| u64::from(magnetar_proto::checksum::crc32c(&id.bytes) >> 12) << 32);
+            instance.map_or(0, |id| u64::from(magnetar_proto_base::checksum::crc32c(&id.bytes) >> 12) << 32);
         let incarnation = range + self.records.metadata.next_sequence(INCARNATIONS).await? + 1;
         record.others.insert(INCARNATION.into(), incarnation.into());
         let mut ops = vec![Target::Topic(topic.clone()).is_unmarked()];

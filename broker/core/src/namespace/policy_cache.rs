@@ -161,10 +161,6 @@ impl PolicySource for PolicyCache {
         let (cache, topic) = (self.clone(), topic.clone());
         async move { Ok(cache.of(&topic).await?) }.boxed()
     }
-
-    fn changed(&self) {
-        self.changes().note();
-    }
 }
 
 impl From<StoreError> for PolicyError {

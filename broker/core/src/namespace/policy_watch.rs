@@ -114,7 +114,7 @@ pub fn follow_policies(
 }
 
 /// Works like [`follow_policies`], and calls `on_change` whenever cached policies become outdated.
-pub(super) fn follow_with(
+pub fn follow_with(
     metadata: SharedMetadata,
     topics: Arc<TopicRegistry>,
     source: Arc<dyn PolicySource>,

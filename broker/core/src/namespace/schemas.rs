@@ -14,7 +14,7 @@ use magnetar_broker_message::schemas::Strategy;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_common::topic_name::{TopicName, encode};
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 use parking_lot::Mutex;
 use prost::Message;
 

@@ -49,6 +49,10 @@ fn check(name: &str, what: &'static str) -> Result<(), StoreError> {
 }
 
 impl NamespaceStore {
+    pub fn metadata(&self) -> &SharedMetadata {
+        &self.records.metadata
+    }
+
     /// Sets the name of this broker's cluster, which selects the value of per-cluster policies.
     pub fn of_cluster(self, name: &str) -> Self {
         NamespaceStore { cluster: Some(name.into()), ..self }

@@ -2,7 +2,7 @@
 //! changes.
 
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::checksum::crc32c;
+use magnetar_proto_base::checksum::crc32c;
 use regex::{Regex, RegexBuilder};
 
 /// Maximum length of a pattern that the broker evaluates. The client must apply longer patterns itself.

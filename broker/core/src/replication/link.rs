@@ -14,9 +14,9 @@ use magnetar_broker_topic::{
     check_subscription_name, is_internal_cursor,
 };
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::{LedgerId, Position};
-use magnetar_proto::pulsar::api::{CommandSend, KeyValue, MessageMetadata};
-use magnetar_proto::pulsar::entry;
+use magnetar_proto_base::ids::{LedgerId, Position};
+use magnetar_proto_pulsar::api::{CommandSend, KeyValue, MessageMetadata};
+use magnetar_proto_pulsar::entry;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, watch};

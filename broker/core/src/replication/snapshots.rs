@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use magnetar_broker_topic::replication::Replication;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::markers::{Marker, Places};
 
@@ -166,7 +166,7 @@ impl Snapshots {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::ids::{EntryId, LedgerId};
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
 
     use super::*;
 

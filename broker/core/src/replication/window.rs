@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use magnetar_broker_topic::TopicEvent;
 use magnetar_common::budget::Ticket;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 #[derive(Default)]
 pub(super) struct Window {
@@ -89,7 +89,7 @@ impl Window {
 mod tests {
     use magnetar_broker_topic::{Receipt, TopicError};
     use magnetar_common::budget::ByteBudget;
-    use magnetar_proto::ids::{EntryId, LedgerId};
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
 
     use super::*;
 

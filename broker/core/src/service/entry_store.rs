@@ -7,15 +7,14 @@ use axum::http::Method;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_log::offload::Tier;
 use magnetar_broker_topic::replication::{LinkStatus, Replicators};
 use magnetar_broker_topic::transactions::{
     Claim, Coordinators, Participant, Status, TransactionError, TransactionId, TransactionInfo,
 };
-use magnetar_broker_topic::{Origin, StoreElsewhere};
+use magnetar_broker_topic::{DeadLetterWriter, Origin};
 use magnetar_common::topic_name::{TopicName, encode};
-use magnetar_proto::checksum::crc32c;
-use magnetar_proto::pulsar::message::summarize_entry;
+use magnetar_proto_base::checksum::crc32c;
+use magnetar_proto_pulsar::message::summarize_entry;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
@@ -31,14 +30,12 @@ const DEAD_LETTER_SUBSCRIPTION: &str = "dead-letters";
 
 const STOPPING: &str = "the broker is stopping";
 
-/// The link from this broker's topics to other topics and to transaction coordinators. It is created before the
-/// service, because topics need
-/// it when they are loaded.
+/// The link from this broker's topics to other topics, to transaction coordinators and to replicators. It is created
+/// before the service, because topics need it when they are loaded.
 #[derive(Default)]
 pub struct EntryStore {
     service: OnceLock<Weak<BrokerService>>,
     waiting: Arc<LetterQueues>,
-    tier: Option<Arc<Tier>>,
 }
 
 /// The queued dead letters for each destination topic. A topic has an entry while a task writes to it. Each
@@ -51,11 +48,6 @@ struct Letter {
 }
 
 impl EntryStore {
-    #[doc(hidden)]
-    pub fn with_tier(tier: Option<Arc<Tier>>) -> Self {
-        EntryStore { tier, ..EntryStore::default() }
-    }
-
     /// Connects the store to the broker's service. Must be called once, before any topic is loaded.
     pub fn belongs_to(&self, service: &Arc<BrokerService>) {
         let _ = self.service.set(Arc::downgrade(service));
@@ -87,7 +79,7 @@ impl Replicators for EntryStore {
     }
 }
 
-impl StoreElsewhere for EntryStore {
+impl DeadLetterWriter for EntryStore {
     fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>> {
         let (reply, outcome) = oneshot::channel();
         if let Some(service) = self.service.get().and_then(Weak::upgrade) {
@@ -98,22 +90,6 @@ impl StoreElsewhere for EntryStore {
             self.waiting.lock().entry(topic).or_insert_with_key(start_writer).push(Letter { entry, reply });
         }
         outcome.map(|outcome| outcome.unwrap_or_else(|_| Err(STOPPING.into()))).boxed()
-    }
-
-    fn tier(&self) -> Option<Arc<Tier>> {
-        self.tier.clone()
-    }
-
-    fn replicators(&self) -> Option<&dyn Replicators> {
-        Some(self)
-    }
-
-    fn coordinators(&self) -> Option<&dyn Coordinators> {
-        Some(self)
-    }
-
-    fn meters(&self) -> Option<Arc<magnetar_broker_topic::meters::Meters>> {
-        Some(Arc::clone(&self.service.get()?.upgrade()?.meters))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Holds a broker's shared state: metadata records, policies, loaded topics, and the clients for other
 //! brokers.
 //!
-//! The protocol handlers and the admin API share one [`BrokerService`], which `magnetar-broker` assembles.
+//! The protocol handlers and the admin API share one [`BrokerService`], which `magnetar-broker-server` assembles.
 //! This module must never depend on a protocol's commands or requests.
 
 pub mod balancing;
@@ -47,8 +47,9 @@ pub use census::Census;
 pub use connections::{Closer, Connection, Connections};
 pub use entry_store::EntryStore;
 pub use listings::ListError;
+pub use lookups::Lookup;
 pub use non_persistent::THIS_BROKER;
-pub use searches::TooManySearches;
+pub use searches::{Searches, TooManySearches};
 
 use crate::access::Access;
 use crate::balance::{Parts, Shares};
@@ -87,17 +88,14 @@ pub struct BrokerService {
     pub connections: Connections,
     lookups: lookups::Lookups,
     listings: listings::Listings,
-    pub searches: searches::Searches,
+    pub searches: Searches,
     /// The connections to the topics of other brokers.
     pub(crate) relay: Relay,
     census: census::CensusCache,
     pub(crate) replicas: crate::losses::RecentCount,
     /// The links to other clusters.
-    #[doc(hidden)]
     pub replication: crate::replication::Links,
-    #[doc(hidden)]
     pub meters: Arc<Meters>,
-    #[doc(hidden)]
     pub history: history::History,
     group_lag: group_lag::Reports,
     /// Every wire protocol of the broker, with or without a port.
@@ -107,7 +105,6 @@ pub struct BrokerService {
     /// The ledger client, used to query bookies for their status.
     pub ledgers: Option<magnetar_ledger::Client>,
     /// The broker's object stores, if it has any.
-    #[doc(hidden)]
     pub tier: Option<Arc<magnetar_broker_log::offload::Tier>>,
     pub(crate) backup_copies: crate::backup::Copies,
     /// The brokers' shares of the resource groups' rate limits. Only the leader uses this field.
@@ -119,7 +116,6 @@ pub struct BrokerService {
     /// The memory of large requests that are being received or handled.
     pub request_memory: RequestMemory,
     /// The rates that the topics of tenants and resource groups share.
-    #[doc(hidden)]
     pub resource_groups: Arc<ResourceGroups>,
     publish_quotas: quotas::PublishQuotas,
     outside_counts: outside_usage::Counts,
@@ -206,6 +202,11 @@ impl BrokerService {
     ) -> Self {
         let policies = Arc::new(PolicyCache::new(policy_store(&config, &metadata)));
         Self::new(config, metadata, policies, environment, advertised, loader, None, None, None)
+    }
+
+    /// Returns whether this broker has a port for the protocol of this name.
+    pub fn serves(&self, protocol: &str) -> bool {
+        self.protocols.iter().any(|found| found.name() == protocol && !found.ports(&self.config).is_empty())
     }
 
     /// Returns whether a consumer may auto-create a missing subscription on the topic.

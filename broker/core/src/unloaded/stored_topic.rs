@@ -158,7 +158,7 @@ impl StoredTopic {
     /// Returns when a ledger can next be deleted, in ms since the Unix epoch. Individual entries need no
     /// maintenance, because they expire when the topic is loaded.
     fn trim_ms(&self, policies: &TopicPolicies, now_ms: u64) -> Option<u64> {
-        let (list, cleanup, limits) = (self.ledgers.list(), policies.cleanup(), policies.retention_limits());
+        let (list, cleanup, limits) = (self.ledgers.list(), policies.cleanup, policies.retention_limits());
         let holding = self.cursors.iter().filter(|(name, _)| {
             name != COMPACTION_CURSOR || !(cleanup.expires_compacted && limits.is_some())
         });
@@ -199,7 +199,7 @@ impl StoredTopic {
         let mark = list.skip_expired(mark);
         let (first, bytes, threshold) =
             (list.next_after(mark), self.ledgers.bytes_after(mark), policies.compaction_threshold);
-        let Some(rules) = policies.cleanup().compaction else {
+        let Some(rules) = policies.cleanup.compaction else {
             return threshold.filter(|threshold| bytes > *threshold).map(|_| 0);
         };
         let since_ms =

@@ -7,7 +7,7 @@ use magnetar_broker_log::managed_ledger::test_cluster::{Cluster, NAME, append, s
 use magnetar_broker_log::managed_ledger::{MlConfig, Retention};
 use magnetar_broker_topic::policies::{AgeQuota, QuotaAction, StorageQuota, TopicPolicies};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::figures::{Figures, SubscriptionFigures};
 use super::records::TopicRecords;

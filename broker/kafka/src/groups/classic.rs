@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::assignors::SubscribedTopic;
 use super::embedded::{self, PROTOCOL_TYPE};

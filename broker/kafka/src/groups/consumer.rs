@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::assignors::{self, Assignor, Partitions, SubscribedTopic};
 use super::group::{MEMBERS_MAX, MemberDescription, MemberIdentity};

@@ -10,7 +10,7 @@ use magnetar_broker_topic::PublishQuota;
 use magnetar_broker_topic::transactions::{Decision, TransactionId};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 use tokio::sync::OwnedMutexGuard;
 
 use super::JoinedTransaction;

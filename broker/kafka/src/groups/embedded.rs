@@ -8,7 +8,7 @@
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto::kafka::primitives::{read_i16, read_i32, read_string};
+use magnetar_proto_kafka::primitives::{read_i16, read_i32, read_string};
 
 use super::assignors::{Partitions, SubscribedTopic};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::assignors::{Partitions, SubscribedTopic};
 use super::classic::{Classic, State};

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::assignors::Partitions;
 use super::classic::{self, Classic, State};

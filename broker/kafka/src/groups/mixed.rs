@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::assignors::SubscribedTopic;
 use super::classic::{Join, JoinResponse, METADATA_BYTES_MAX, SyncRequest, SyncResponse, protocols_bytes};

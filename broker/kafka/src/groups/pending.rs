@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use magnetar_broker_topic::transactions::TransactionId;
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::group::cost;
 use super::outbox::Outbox;

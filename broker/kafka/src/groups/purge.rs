@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use magnetar_common::topic_name::{NamespaceName, TopicName};
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::{GroupName, Partition};
 

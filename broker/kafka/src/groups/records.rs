@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magnetar_broker_topic::transactions::TransactionId;
 use magnetar_common::topic_name::{decode, encode};
-use magnetar_proto::kafka::primitives::{read_bytes, read_nullable_string};
+use magnetar_proto_kafka::primitives::{read_bytes, read_nullable_string};
 
 use super::GroupName;
 use super::assignors::{Assignor, Partitions, SubscribedTopic};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use magnetar_broker_core::coordinator::{StateMachine, UnknownRecord};
 use magnetar_broker_topic::transactions::{Decision, Outcome};
 use magnetar_common::topic_name::NamespaceName;
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 use parking_lot::Mutex;
 
 use super::GroupName;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::client::PartitionData;
-use magnetar_proto::kafka::messages::fetch_request::{FetchPartition, FetchRequestData, FetchTopic};
-use magnetar_proto::kafka::text;
+use magnetar_proto_kafka::client::PartitionData;
+use magnetar_proto_kafka::messages::fetch_request::{FetchPartition, FetchRequestData, FetchTopic};
+use magnetar_proto_kafka::text;
 
 use super::partition::{Partition, THROTTLE_DELAY, key_of};
 use super::source::{Key, Source, check};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_common::topic_name::NamespaceName;
-use magnetar_proto::kafka::client::ListGroupsRequestData;
-use magnetar_proto::kafka::messages::offset_fetch_request::OffsetFetchRequestData;
-use magnetar_proto::kafka::{Code, text};
+use magnetar_proto_kafka::client::ListGroupsRequestData;
+use magnetar_proto_kafka::messages::offset_fetch_request::OffsetFetchRequestData;
+use magnetar_proto_kafka::{Code, text};
 use serde::{Deserialize, Serialize};
 
 use super::source::{Layout, Source, check};

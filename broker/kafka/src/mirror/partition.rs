@@ -6,8 +6,8 @@ use std::time::Duration;
 use magnetar_broker_core::namespace::Purpose;
 use magnetar_broker_topic::{Converter, Copies, IndexReader, Read, TopicError};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::client::PartitionData;
-use magnetar_proto::kafka::{Code, fetched};
+use magnetar_proto_kafka::client::PartitionData;
+use magnetar_proto_kafka::{Code, fetched};
 
 use super::records::{self, Placed};
 use super::source::{EARLIEST, Key, Source, check};

@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use magnetar_broker_message::{Entry, Expansion, Format, conversion};
 use magnetar_broker_topic::BATCH_BYTES_MAX;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::kafka::batch;
-use magnetar_proto::kafka::fetched::Committed;
-use magnetar_proto::kafka::record::Record;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_kafka::batch;
+use magnetar_proto_kafka::fetched::Committed;
+use magnetar_proto_kafka::record::Record;
 
 /// Size from which a new batch takes no further record.
 const PACKED_BYTES: usize = 512 << 10;

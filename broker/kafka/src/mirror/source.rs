@@ -13,14 +13,14 @@ use magnetar_common::net::Stream;
 use magnetar_common::net::tls::{TlsClient, TlsClientConfig, TlsIdentity, system_authorities};
 use magnetar_common::random::SharedRandom;
 use magnetar_common::runtime::spawn_blocking;
-use magnetar_proto::kafka::client::{self, ApiVersionsRequestData, Request};
-use magnetar_proto::kafka::messages::list_offsets_request::{
+use magnetar_proto_kafka::client::{self, ApiVersionsRequestData, Request};
+use magnetar_proto_kafka::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequestData, ListOffsetsTopic,
 };
-use magnetar_proto::kafka::messages::metadata_request::MetadataRequestData;
-use magnetar_proto::kafka::messages::sasl_authenticate_request::SaslAuthenticateRequestData;
-use magnetar_proto::kafka::messages::sasl_handshake_request::SaslHandshakeRequestData;
-use magnetar_proto::kafka::{Code, id_of, text};
+use magnetar_proto_kafka::messages::metadata_request::MetadataRequestData;
+use magnetar_proto_kafka::messages::sasl_authenticate_request::SaslAuthenticateRequestData;
+use magnetar_proto_kafka::messages::sasl_handshake_request::SaslHandshakeRequestData;
+use magnetar_proto_kafka::{Code, id_of, text};
 use parking_lot::Mutex;
 use regex::Regex;
 use serde::{Deserialize, Serialize};

@@ -9,10 +9,10 @@ use magnetar_broker_topic::policies::cleanup::{
     CLEANUP, MIRROR_OF, OWN_PROPERTY, RETENTION_BYTES, RETENTION_MS,
 };
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
-use magnetar_proto::kafka::messages::describe_configs_request::{
+use magnetar_proto_kafka::messages::describe_configs_request::{
     DescribeConfigsRequestData, DescribeConfigsResource,
 };
-use magnetar_proto::kafka::text;
+use magnetar_proto_kafka::text;
 use serde_json::{Map, Value, json};
 
 use super::source::{Layout, Source, SourceTopic, check};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use magnetar_common::topic_name::NamespaceName;
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

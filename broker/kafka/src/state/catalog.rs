@@ -6,7 +6,7 @@ use std::time::Duration;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::checksum::{crc32, crc32c, murmur3_32};
+use magnetar_proto_base::checksum::{crc32, crc32c, murmur3_32};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Kafka;

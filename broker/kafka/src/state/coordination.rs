@@ -5,7 +5,7 @@ use std::time::Duration;
 use magnetar_broker_core::coordinator::StateTopic;
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::Kafka;
 use crate::groups::{Coordinator, Purge, SHARDS, STATE_TOPIC};

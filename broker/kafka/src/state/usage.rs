@@ -8,7 +8,7 @@ use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::GroupsError;
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 
 use super::Kafka;
 use super::coordination::groups_topic;

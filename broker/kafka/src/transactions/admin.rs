@@ -8,26 +8,26 @@ use magnetar_broker_core::transactions::{
 };
 use magnetar_broker_topic::transactions::{OpenTransaction, Outcome, Participant};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::transactions::describe_producers_request::DescribeProducersRequestData;
-use magnetar_proto::kafka::transactions::describe_producers_response::{
+use magnetar_proto_kafka::messages::describe_producers_request::DescribeProducersRequestData;
+use magnetar_proto_kafka::messages::describe_producers_response::{
     DescribeProducersResponseData, PartitionResponse, ProducerState, TopicResponse,
 };
-use magnetar_proto::kafka::transactions::describe_transactions_request::DescribeTransactionsRequestData;
-use magnetar_proto::kafka::transactions::describe_transactions_response::{
+use magnetar_proto_kafka::messages::describe_transactions_request::DescribeTransactionsRequestData;
+use magnetar_proto_kafka::messages::describe_transactions_response::{
     self as described, DescribeTransactionsResponseData, TopicData,
 };
-use magnetar_proto::kafka::transactions::list_transactions_request::ListTransactionsRequestData;
-use magnetar_proto::kafka::transactions::list_transactions_response::{
+use magnetar_proto_kafka::messages::list_transactions_request::ListTransactionsRequestData;
+use magnetar_proto_kafka::messages::list_transactions_response::{
     self as listed, ListTransactionsResponseData,
 };
-use magnetar_proto::kafka::transactions::write_txn_markers_request::{
+use magnetar_proto_kafka::messages::write_txn_markers_request::{
     WritableTxnMarker, WriteTxnMarkersRequestData,
 };
-use magnetar_proto::kafka::transactions::write_txn_markers_response::{
+use magnetar_proto_kafka::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
     WriteTxnMarkersResponseData,
 };
-use magnetar_proto::kafka::{Code, text};
+use magnetar_proto_kafka::{Code, text};
 
 use super::code_of;
 use crate::context::{Context, Operation};
@@ -57,7 +57,7 @@ fn state_of(producer: &ProducerDescription) -> &'static str {
 }
 
 impl Context {
-    pub(super) async fn list_transactions(
+    pub(crate) async fn list_transactions(
         &self,
         request: ListTransactionsRequestData,
     ) -> ListTransactionsResponseData {
@@ -115,7 +115,7 @@ impl Context {
         Ok(producers)
     }
 
-    pub(super) async fn describe_transactions(
+    pub(crate) async fn describe_transactions(
         &self,
         request: DescribeTransactionsRequestData,
     ) -> DescribeTransactionsResponseData {
@@ -174,7 +174,7 @@ impl Context {
     }
 
     /// Lists the producers that have an open transaction in each partition.
-    pub(super) async fn describe_producers(
+    pub(crate) async fn describe_producers(
         &self,
         request: DescribeProducersRequestData,
     ) -> DescribeProducersResponseData {
@@ -216,7 +216,7 @@ impl Context {
 
     /// Handles WriteTxnMarkers from an operator. It aborts the whole transaction through its coordinator, because a
     /// marker in one partition alone would tear the transaction.
-    pub(super) async fn write_markers(
+    pub(crate) async fn write_markers(
         &self,
         request: WriteTxnMarkersRequestData,
     ) -> WriteTxnMarkersResponseData {

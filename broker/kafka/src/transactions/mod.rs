@@ -7,20 +7,11 @@ mod admin;
 mod offsets;
 mod producing;
 
-use bytes::{Bytes, BytesMut};
 use magnetar_broker_core::access::{Permission, Scope};
 use magnetar_broker_core::transactions::{Local, STATE_TOPIC};
 use magnetar_broker_topic::transactions::TransactionError;
-use magnetar_proto::kafka::Code;
-use magnetar_proto::kafka::frame::RequestError;
-use magnetar_proto::kafka::transactions::{
-    Api, Header, add_offsets_to_txn_request, add_partitions_to_txn_request, describe_producers_request,
-    describe_transactions_request, end_txn_request, list_transactions_request, txn_offset_commit_request,
-    write_txn_markers_request,
-};
+use magnetar_proto_kafka::Code;
 
-use crate::REQUEST_ITEMS_MAX;
-use crate::connection::CloseReason;
 use crate::context::Context;
 use crate::error::KafkaError;
 
@@ -101,50 +92,4 @@ impl Context {
     pub(crate) fn role(&self) -> Option<String> {
         self.session.caller().principal().map(str::to_owned)
     }
-
-    /// Decodes and handles a request, and appends the encoded response to `out`.
-    pub(crate) async fn handle_transaction_request(
-        &self,
-        header: &Header,
-        mut body: Bytes,
-        out: &mut BytesMut,
-    ) -> Result<(), CloseReason> {
-        /// Decodes the request, checks the number of its items, and encodes the response.
-        macro_rules! serve {
-            ($type:ty, |$request:ident| $items:expr => $response:expr) => {{
-                let $request = <$type>::read(&mut body, header.version)?;
-                if $items > REQUEST_ITEMS_MAX {
-                    return Err(RequestError::TooMany(REQUEST_ITEMS_MAX).into());
-                }
-                let response = $response;
-                Ok(header.answer(out, |out, version| response.write(out, version))?)
-            }};
-        }
-        let version = header.version;
-        match header.api {
-            Api::AddPartitionsToTxn => serve!(add_partitions_to_txn_request::AddPartitionsToTxnRequestData,
-                |r| total(&r.v3_and_below_topics, |topic| topic.partitions.len()) => self.add_partitions(r, version).await),
-            Api::AddOffsetsToTxn => serve!(add_offsets_to_txn_request::AddOffsetsToTxnRequestData,
-                |r| 1 => self.add_offsets(r, version).await),
-            Api::EndTxn => serve!(end_txn_request::EndTxnRequestData,
-                |r| 1 => self.end_transaction(r, version).await?),
-            Api::TxnOffsetCommit => serve!(txn_offset_commit_request::TxnOffsetCommitRequestData,
-                |r| total(&r.topics, |topic| topic.partitions.len()) => self.commit_in_transaction(r, version).await),
-            Api::WriteTxnMarkers => serve!(write_txn_markers_request::WriteTxnMarkersRequestData,
-                |r| total(&r.markers, |marker| total(&marker.topics, |topic| topic.partition_indexes.len())) => self.write_markers(r).await),
-            Api::DescribeProducers => serve!(describe_producers_request::DescribeProducersRequestData,
-                |r| total(&r.topics, |topic| topic.partition_indexes.len()) => self.describe_producers(r).await),
-            Api::DescribeTransactions => {
-                serve!(describe_transactions_request::DescribeTransactionsRequestData,
-                |r| r.transactional_ids.len() => self.describe_transactions(r).await)
-            }
-            Api::ListTransactions => serve!(list_transactions_request::ListTransactionsRequestData,
-                |r| r.state_filters.len() + r.producer_id_filters.len() => self.list_transactions(r).await),
-        }
-    }
-}
-
-/// Counts the items of nested lists. An empty inner list counts as one.
-fn total<T>(lists: &[T], items: impl Fn(&T) -> usize) -> usize {
-    lists.iter().map(|list| items(list).max(1)).sum()
 }

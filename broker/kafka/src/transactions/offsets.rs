@@ -2,10 +2,10 @@
 
 use magnetar_broker_core::transactions;
 use magnetar_broker_topic::transactions::{Claim, ProducerEpoch};
-use magnetar_proto::kafka::Code;
-use magnetar_proto::kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
-use magnetar_proto::kafka::transactions::txn_offset_commit_request::TxnOffsetCommitRequestData;
-use magnetar_proto::kafka::transactions::txn_offset_commit_response::{
+use magnetar_proto_kafka::Code;
+use magnetar_proto_kafka::messages::offset_commit_request::OffsetCommitRequestPartition;
+use magnetar_proto_kafka::messages::txn_offset_commit_request::TxnOffsetCommitRequestData;
+use magnetar_proto_kafka::messages::txn_offset_commit_response::{
     TxnOffsetCommitResponseData, TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
 
@@ -19,7 +19,7 @@ use crate::groups::{CommittedOffset, Coordinator, GroupName, JoinedTransaction, 
 const IMPLICIT_ADD: i16 = 5;
 
 impl Context {
-    pub(super) async fn commit_in_transaction(
+    pub(crate) async fn commit_in_transaction(
         &self,
         request: TxnOffsetCommitRequestData,
         version: i16,

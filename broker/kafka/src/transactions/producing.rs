@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use magnetar_broker_core::transactions::Protocol;
 use magnetar_broker_topic::transactions::{Outcome, Participant, ProducerEpoch, TransactionError};
-use magnetar_proto::kafka::Code;
-use magnetar_proto::kafka::messages::init_producer_id_request::InitProducerIdRequestData;
-use magnetar_proto::kafka::messages::init_producer_id_response::InitProducerIdResponseData;
-use magnetar_proto::kafka::transactions::add_offsets_to_txn_request::AddOffsetsToTxnRequestData;
-use magnetar_proto::kafka::transactions::add_offsets_to_txn_response::AddOffsetsToTxnResponseData;
-use magnetar_proto::kafka::transactions::add_partitions_to_txn_request::AddPartitionsToTxnRequestData;
-use magnetar_proto::kafka::transactions::add_partitions_to_txn_response::{
+use magnetar_proto_kafka::Code;
+use magnetar_proto_kafka::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequestData;
+use magnetar_proto_kafka::messages::add_offsets_to_txn_response::AddOffsetsToTxnResponseData;
+use magnetar_proto_kafka::messages::add_partitions_to_txn_request::AddPartitionsToTxnRequestData;
+use magnetar_proto_kafka::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResponseData, AddPartitionsToTxnTopicResult,
 };
-use magnetar_proto::kafka::transactions::end_txn_request::EndTxnRequestData;
-use magnetar_proto::kafka::transactions::end_txn_response::EndTxnResponseData;
+use magnetar_proto_kafka::messages::end_txn_request::EndTxnRequestData;
+use magnetar_proto_kafka::messages::end_txn_response::EndTxnResponseData;
+use magnetar_proto_kafka::messages::init_producer_id_request::InitProducerIdRequestData;
+use magnetar_proto_kafka::messages::init_producer_id_response::InitProducerIdResponseData;
 
 use super::code_of;
 use crate::connection::CloseReason;
@@ -63,7 +63,7 @@ impl Context {
         Ok(coordinator.add_for_producer(name, producer, self.role(), participants, self.origin).await?)
     }
 
-    pub(super) async fn add_partitions(
+    pub(crate) async fn add_partitions(
         &self,
         request: AddPartitionsToTxnRequestData,
         version: i16,
@@ -103,7 +103,7 @@ impl Context {
         }
     }
 
-    pub(super) async fn add_offsets(
+    pub(crate) async fn add_offsets(
         &self,
         request: AddOffsetsToTxnRequestData,
         version: i16,
@@ -116,7 +116,7 @@ impl Context {
         AddOffsetsToTxnResponseData { error_code: code_of(&add.await, version >= 2), ..Default::default() }
     }
 
-    pub(super) async fn end_transaction(
+    pub(crate) async fn end_transaction(
         &self,
         request: EndTxnRequestData,
         version: i16,

@@ -1,8 +1,8 @@
 //! Encodes snapshots as `PositionInfo`, the record of a cursor ledger, as Pulsar does.
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::managed_ledger as wire;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::managed_ledger as wire;
 use prost::Message;
 use roaring::RoaringBitmap;
 

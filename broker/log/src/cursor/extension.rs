@@ -2,7 +2,7 @@
 //! record and to its head, where Pulsar and older releases skip them as unknown fields.
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 
 use super::error::DecodeError;

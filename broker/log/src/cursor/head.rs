@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use magnetar_proto::ids::LedgerId;
-use magnetar_proto::pulsar::managed_ledger as wire;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_pulsar::managed_ledger as wire;
 use prost::Message;
 
 use super::codec;
@@ -100,7 +100,7 @@ impl Head {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::ids::EntryId;
+    use magnetar_proto_base::ids::EntryId;
     use proptest::prelude::*;
 
     use super::super::ranges::AckedRange;

@@ -1,7 +1,7 @@
 //! Tracks in memory which entries a subscription has acknowledged. See [`Cursor`].
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, Position};
+use magnetar_proto_base::ids::{EntryId, Position};
 
 use super::batches::{BatchAck, Batches};
 use super::extension::Extension;
@@ -120,24 +120,20 @@ impl Cursor {
     }
 
     /// Returns the acknowledgements of open transactions.
-    #[doc(hidden)]
     pub fn pending(&self) -> &PendingAcks {
         &self.extension.pending
     }
 
-    #[doc(hidden)]
     pub fn pending_mut(&mut self) -> &mut PendingAcks {
         &mut self.extension.pending
     }
 
     /// Returns the opaque state that is stored with the cursor. It is empty if none was stored, or if the cursor's
     /// ledger was lost.
-    #[doc(hidden)]
     pub fn attachment(&self) -> &Bytes {
         &self.extension.attachment
     }
 
-    #[doc(hidden)]
     pub fn set_attachment(&mut self, attachment: Bytes) {
         self.extension.attachment = attachment;
     }

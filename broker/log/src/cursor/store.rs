@@ -11,7 +11,7 @@ use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version};
 use magnetar_common::{layout, topic_name};
 use magnetar_ledger::{Draft, Event, LedgerError, Reader, Writer};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 use parking_lot::Mutex;
 
 use super::codec;
@@ -73,7 +73,6 @@ impl StoredCursor {
     }
 
     /// Returns the properties of the cursor's subscription.
-    #[doc(hidden)]
     pub fn properties(&self) -> BTreeMap<String, String> {
         Head::decode(&self.head.bytes).map(|head| head.properties).unwrap_or_default()
     }

@@ -3,7 +3,7 @@
 //! Only the total size of each ledger is known, so estimates assume that all entries of a ledger have the
 //! same size.
 
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::mark_delete::MarkDelete;
 use super::shell::ManagedLedger;

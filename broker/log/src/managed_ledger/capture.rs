@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::config::MlEnv;
 use super::error::MlError;
@@ -44,7 +44,6 @@ struct Copier<'a> {
 impl ManagedLedger {
     /// Waits until all appended entries are confirmed, and captures the log. The caller adds the cursors before it
     /// handles any other event, so that none is ahead of the log. Cancel-safe.
-    #[doc(hidden)]
     pub async fn capture(&mut self) -> Result<Capture, MlError> {
         self.quiesce().await?;
         let mut record = Record { unused: None, ..self.info.record().clone() };

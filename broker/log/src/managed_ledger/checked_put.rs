@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Version, version_of_put};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::deleting::transact_deleting;
 use super::error::MlError;

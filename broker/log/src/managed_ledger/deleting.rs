@@ -3,7 +3,7 @@
 
 use magnetar_common::metadata::{MetadataError, Op, SharedMetadata, Version};
 use magnetar_ledger::Client;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::error::MlError;
 use super::shell::ManagedLedger;

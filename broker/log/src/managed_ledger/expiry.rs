@@ -1,6 +1,6 @@
 //! Expires individual entries, and updates the managed ledger's record without waiting for the write.
 
-use magnetar_proto::ids::{LedgerId, Position};
+use magnetar_proto_base::ids::{LedgerId, Position};
 
 use super::info::Unused;
 use super::mark_delete::MarkDelete;

@@ -8,9 +8,9 @@ use futures::FutureExt;
 use magnetar_common::clock::ManualClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Op, WatchEvent};
-use magnetar_proto::bookkeeper::metadata_format;
-use magnetar_proto::bookkeeper::paths::ledger_path;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::metadata_format;
+use magnetar_proto_bookkeeper::paths::ledger_path;
 
 use super::test_cluster::{Cluster, NAME, append, payload, read_all};
 use super::*;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use magnetar_ledger::placement::Isolation;
-use magnetar_proto::ids::{LedgerId, Position};
+use magnetar_proto_base::ids::{LedgerId, Position};
 
 use super::config::{Quorums, Retention};
 use super::deleting::LEDGERS_PER_TRANSACTION;
@@ -37,6 +37,14 @@ pub struct MlStats {
 }
 
 impl ManagedLedger {
+    /// Starts a rollover to a new ledger, unless the current one is empty.
+    pub fn roll_over(&mut self) {
+        let has_entries = matches!(&self.tail, Tail::Writing { writer, .. } if entries_of(writer) > 0);
+        if has_entries && self.prepared.is_none() && !self.stopping {
+            self.create_ledger();
+        }
+    }
+
     /// Returns the name of the managed ledger.
     pub fn name(&self) -> &str {
         &self.name

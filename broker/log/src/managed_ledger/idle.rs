@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::config::MlConfig;
 use super::mark_delete::MarkDelete;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use magnetar_common::metadata::MetadataError;
 use magnetar_ledger::LedgerError;
-use magnetar_proto::ids::LedgerId;
-use magnetar_proto::pulsar::managed_ledger::OffloadContext;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 use prost::Message;
 
 use super::error::MlError;

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use magnetar_proto::ids::{LedgerId, Position};
+use magnetar_proto_base::ids::{LedgerId, Position};
 
 use super::error::{AppendRefused, MlError};
 use super::shell::ManagedLedger;
@@ -90,7 +90,6 @@ impl ManagedLedger {
     }
 
     /// Durably makes `first` the first index of an indexed log that has never had an entry.
-    #[doc(hidden)]
     pub async fn start_indexes_at(&mut self, first: u64) -> Result<(), MlError> {
         assert_eq!(self.ledgers().next_index(), Some(0), "the indexes of a log must have no gap");
         let generation = self.info.change(|record| record.list.index_from(first));

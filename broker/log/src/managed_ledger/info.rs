@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::managed_ledger::{self as wire, managed_ledger_info};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::managed_ledger::{self as wire, managed_ledger_info};
 use prost::Message;
 
 use super::error::MlError;

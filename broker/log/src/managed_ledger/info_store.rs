@@ -7,8 +7,8 @@ use futures::future::{BoxFuture, FutureExt};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Version, version_of_put};
 use magnetar_ledger::Draft;
-use magnetar_proto::ids::LedgerId;
-use magnetar_proto::pulsar::managed_ledger::OffloadContext;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 
 use super::checked_put::{CheckedPut, RETRY_DELAY, Versions};
 use super::deleting::transact_deleting;

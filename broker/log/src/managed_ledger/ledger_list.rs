@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, btree_map};
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::managed_ledger::OffloadContext;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 
 use super::indexing::Indexes;
 use super::mark_delete::MarkDelete;
@@ -75,13 +75,11 @@ impl LedgerInfo {
     }
 
     /// Returns whether the ledger is completely stored in an object store.
-    #[doc(hidden)]
     pub fn is_offloaded(&self) -> bool {
         crate::offload::is_complete(self)
     }
 
     /// Returns whether the ledger is stored only in an object store.
-    #[doc(hidden)]
     pub fn is_released(&self) -> bool {
         crate::offload::is_released(self)
     }
@@ -113,6 +111,19 @@ pub struct LedgerList {
 }
 
 impl LedgerList {
+    /// Returns the position of entry number `n` after `mark`, counted from 0, if that entry is confirmed.
+    pub fn nth_after(&self, mark: MarkDelete, n: u64) -> Option<Position> {
+        let first = self.next_after(mark);
+        let mut index = first.entry_id.0.checked_add(n)?;
+        for (id, _) in self.iter().filter(|(id, _)| *id >= first.ledger_id) {
+            match index.checked_sub(self.confirmed_count(id)) {
+                Some(rest) => index = rest,
+                None => return Some(Position::new(id, EntryId(index))),
+            }
+        }
+        None
+    }
+
     /// Creates a list in which only the entries of closed ledgers are confirmed.
     pub fn new(ledgers: BTreeMap<LedgerId, LedgerInfo>) -> Self {
         let ledgers = ledgers.into_iter().map(|(id, info)| (id, Arc::new(info))).collect();

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 /// A place between two entries. All entries before it are consumed.
 ///

@@ -10,7 +10,6 @@ mod backlog;
 mod capture;
 mod checked_put;
 mod closing;
-mod compat;
 mod config;
 mod deleting;
 mod error;
@@ -47,7 +46,6 @@ mod tests;
 
 pub use capture::Capture;
 pub(crate) use checked_put::CheckedPut;
-pub use compat::Refusal;
 pub use config::{MlConfig, MlEnv, Quorums, Retention};
 pub(crate) use deleting::transact_deleting;
 pub use error::{AppendErrorKind, AppendRefused, MlError};

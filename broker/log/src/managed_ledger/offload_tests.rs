@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Value};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::info::Record;
 use super::test_cluster::{Cluster, NAME, append, confirmed, payload, read_all, small_ledgers};
@@ -327,7 +327,7 @@ async fn a_record_from_before_the_offload_finds_the_objects_of_a_ledger_that_no_
     let restored = Fixture { cluster: empty, store: on.store.clone() };
     let unknown =
         restored.cluster.env.ledgers.create(small_ledgers().ledger_options(NAME, None)).await.unwrap().id();
-    let path = magnetar_proto::bookkeeper::paths::ledger_path(entries[0].0.ledger_id);
+    let path = magnetar_proto_bookkeeper::paths::ledger_path(entries[0].0.ledger_id);
     assert_eq!(unknown, entries[0].0.ledger_id);
     restored
         .put_back(record.into_iter().chain(ledgers.into_iter().filter(|(key, _)| *key == path)).collect())

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
 use magnetar_common::crash_points::{self, CrashPoint};
-use magnetar_proto::ids::LedgerId;
-use magnetar_proto::pulsar::managed_ledger::OffloadContext;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 
 use super::shell::ManagedLedger;
 use crate::failure_log::FailureLog;
@@ -75,13 +75,11 @@ pub(super) struct Offloader {
 
 impl ManagedLedger {
     /// Lets the managed ledger read from and offload to the broker's object stores. Call it once, before any read.
-    #[doc(hidden)]
     pub fn set_tier(&mut self, tier: Arc<Tier>) {
         _ = self.shared.tier.set((tier, self.name.clone()));
     }
 
     /// Sets the offload policy, and starts the steps that are due. Until then, nothing is uploaded or released.
-    #[doc(hidden)]
     pub fn set_offload_policy(&mut self, policy: &OffloadPolicy) {
         let is_used =
             *policy != OffloadPolicy::MANUAL || self.ledgers().iter().any(|(_, info)| info.offload.is_some());
@@ -96,7 +94,6 @@ impl ManagedLedger {
     }
 
     /// Starts the upload of the closed ledgers before `before`.
-    #[doc(hidden)]
     pub fn request_offload(&mut self, before: LedgerId) {
         if let Some(Offloader { status, retry_at, .. }) = self.offloader() {
             (status.requested, status.was_requested, status.error) = (Some(before), true, None);
@@ -105,19 +102,16 @@ impl ManagedLedger {
         self.advance_offloading();
     }
 
-    #[doc(hidden)]
     pub fn offload_status(&self) -> OffloadStatus {
         self.offloader.as_ref().map(|offloader| offloader.status.clone()).unwrap_or_default()
     }
 
     /// Returns whether a ledger is being copied to an object store, or verified there.
-    #[doc(hidden)]
     pub fn is_copying(&self) -> bool {
         self.is_captured() || self.offloader.as_ref().is_some_and(|offloader| offloader.running.is_some())
     }
 
     /// Removes a released ledger from the topic, with all its messages. Returns false if another deletion is in progress.
-    #[doc(hidden)]
     pub fn give_up(&mut self, ledger: LedgerId) -> bool {
         assert!(
             self.ledgers().get(ledger).is_some_and(is_released),

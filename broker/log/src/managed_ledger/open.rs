@@ -3,7 +3,7 @@
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Value, Version, version_of_put};
 use magnetar_ledger::{Client, Draft, LedgerError};
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::config::{MlConfig, MlEnv};
 use super::error::MlError;
@@ -71,7 +71,24 @@ pub struct Found {
     id: Option<LedgerId>,
 }
 
+impl Found {
+    /// Returns whether the last owner closed the managed ledger, or true if there was no owner.
+    pub fn was_closed(&self, name: &str) -> bool {
+        self.record.as_ref().is_none_or(|record| {
+            super::StoredLedgers::decode(name, &record.bytes).is_ok_and(|stored| stored.is_closed())
+        })
+    }
+}
+
 impl ManagedLedger {
+    /// Reopens the managed ledger after [`MlEvent::Failed`](super::MlEvent::Failed). Unconfirmed entries may
+    /// or may not have survived, and existing readers must be replaced. If this fails, the managed ledger
+    /// stays in the failed state.
+    pub async fn reopen(&mut self) -> Result<(), MlError> {
+        *self = Self::open(self.env.clone(), &self.name, self.config.clone()).await?;
+        Ok(())
+    }
+
     /// Opens the managed ledger, and creates it if it does not exist.
     ///
     /// Afterwards every entry that was ever confirmed is readable. A previous owner cannot get more entries
@@ -315,7 +332,7 @@ async fn recover_open_ledgers(
                     closed_at_ms: env.clock.unix_ms(),
                 };
                 record.list.set_state(id, state);
-                record.list.confirm(magnetar_proto::ids::Position::new(id, last));
+                record.list.confirm(magnetar_proto_base::ids::Position::new(id, last));
             }
         }
     }

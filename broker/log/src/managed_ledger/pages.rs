@@ -12,8 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
-use magnetar_proto::ids::LedgerId;
-use magnetar_proto::pulsar::managed_ledger::{KeyValue, ManagedLedgerInfo, managed_ledger_info};
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_pulsar::managed_ledger::{KeyValue, ManagedLedgerInfo, managed_ledger_info};
 use prost::Message;
 
 use super::error::MlError;

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use magnetar_ledger::replication::loss::LOST_ENTRIES;
 use magnetar_ledger::{Client, LedgerError, Reader};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 

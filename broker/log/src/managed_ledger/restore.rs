@@ -4,8 +4,8 @@ use bytes::Bytes;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_ledger::{Event, LedgerOptions, Writer};
-use magnetar_proto::checksum::crc32c;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::checksum::crc32c;
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::config::{MlConfig, MlEnv};
 use super::image::{AttachedLedger, ImageError, TopicImage, in_store};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use magnetar_ledger::{ClosedLedger, Draft, LedgerError, Writer};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use tokio::sync::mpsc;
 
 use super::append_queue::AppendQueue;

@@ -23,14 +23,12 @@ pub struct StoredLedgers {
 
 impl StoredLedgers {
     /// Decodes the record of the managed ledger `name`, and reads the pages to which a long list of ledgers was moved.
-    #[doc(hidden)]
     pub async fn read(metadata: &SharedMetadata, name: &str, record: &[u8]) -> Result<Self, MlError> {
         let (Record { list, unused, .. }, _) = Pages::read(metadata, name, record).await?;
         Ok(Self { list, unused })
     }
 
     /// Returns the time at which a ledger is next uploaded or released, in ms since the Unix epoch.
-    #[doc(hidden)]
     pub fn next_offload(&self, policy: &OffloadPolicy) -> Option<u64> {
         plan(&self.list, policy, None).due_ms()
     }
@@ -53,7 +51,6 @@ impl StoredLedgers {
     }
 
     /// Reads the properties of the managed ledger `name`.
-    #[doc(hidden)]
     pub fn properties(name: &str, record: &[u8]) -> Result<BTreeMap<String, String>, MlError> {
         Ok(Record::from_wire(name, pages::split(name, record)?.0)?.properties)
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use magnetar_ledger::{AppendError, ClosedLedger, Event, LedgerError, Reader, Writer};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::append_queue::AppendQueue;
 use super::error::AppendErrorKind;

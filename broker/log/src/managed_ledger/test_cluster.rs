@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_common::Environment;
 use magnetar_ledger::{Client, ClientConfig};
-use magnetar_proto::bookkeeper::paths::parse_ledger_path;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_bookkeeper::paths::parse_ledger_path;
 use magnetar_test_bookies::Bookies;
 
 use super::test_store::FailingStore;

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::FutureExt;
 use magnetar_common::layout;
 use magnetar_common::metadata::Expect;
-use magnetar_proto::bookkeeper::paths::ledger_path;
-use magnetar_proto::ids::{EntryId, Position};
+use magnetar_proto_base::ids::{EntryId, Position};
+use magnetar_proto_bookkeeper::paths::ledger_path;
 
 use super::test_cluster::{Cluster, NAME, append, confirmed, payload, read_all, small_ledgers};
 use super::test_store::FailingStore;
@@ -301,5 +301,22 @@ async fn closing_a_topic_deletes_its_consumed_ledger() {
         assert_eq!(cluster.ledger_exists(last.ledger_id).await, stays);
         assert_eq!(cluster.open(MlConfig::default()).await.last_confirmed(), Some(last));
     }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn entries_are_counted_across_a_requested_rollover_and_a_reopening() {
+    let cluster = Cluster::start().await;
+    let mut ml = cluster.open(MlConfig::default()).await;
+    let mut positions = append(&mut ml, 0..3).await;
+    ml.roll_over();
+    while !matches!(ml.next().await, MlEvent::RolledOver { .. }) {}
+    positions.extend(append(&mut ml, 3..5).await);
+    assert_ne!(positions[2].ledger_id, positions[3].ledger_id);
+
+    ml.reopen().await.unwrap();
+    let found: Vec<_> = (0..5).map(|n| ml.ledgers().nth_after(positions[0].into(), n)).collect();
+    let expected: Vec<_> = positions[1..].iter().copied().map(Some).chain([None]).collect();
+    assert_eq!(found, expected);
     cluster.stop().await;
 }

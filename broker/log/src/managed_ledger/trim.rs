@@ -1,6 +1,6 @@
 //! Decides which ledgers of a topic can be deleted.
 
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::config::Retention;
 use super::ledger_list::{LedgerList, LedgerState};

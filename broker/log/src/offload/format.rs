@@ -14,9 +14,9 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadataFormat;
-use magnetar_proto::checksum::crc32c_parts;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::checksum::crc32c_parts;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadataFormat;
 use prost::Message;
 
 /// Size at which a block ends. A larger entry gets a block of its own.

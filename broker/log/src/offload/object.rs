@@ -1,7 +1,7 @@
 //! Names the objects of a ledger, and converts between that name and the ledger's `OffloadContext`.
 
-use magnetar_proto::ids::LedgerId;
-use magnetar_proto::pulsar::managed_ledger::{KeyValue, OffloadContext, OffloadDriverMetadata};
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_pulsar::managed_ledger::{KeyValue, OffloadContext, OffloadDriverMetadata};
 use sha1::{Digest, Sha1};
 
 use super::store::StoreInfo;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::object::{is_complete, is_released};
 use crate::managed_ledger::{LedgerList, LedgerState};
@@ -84,7 +84,7 @@ pub(crate) fn plan(list: &LedgerList, policy: &OffloadPolicy, requested: Option<
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::pulsar::managed_ledger::OffloadContext;
+    use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 
     use super::*;
     use crate::managed_ledger::LedgerInfo;

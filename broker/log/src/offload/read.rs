@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_common::budget::ByteBudget;
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
 use parking_lot::Mutex;
 
 use super::format::{BLOCK_BYTES, Block, ENTRY_HEADER_BYTES, HEADER_BYTES, Index, Malformed, Run};

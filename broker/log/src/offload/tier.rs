@@ -8,7 +8,7 @@ use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::memory::fitting;
 use magnetar_common::rate_limiter::RateLimiter;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use parking_lot::Mutex;
 
 use super::cache::Cache;

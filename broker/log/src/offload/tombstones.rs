@@ -6,8 +6,8 @@
 use futures::{StreamExt, stream};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
-use magnetar_proto::ids::LedgerId;
-use magnetar_proto::pulsar::managed_ledger::OffloadContext;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 use prost::Message;
 
 use super::object::ObjectRef;

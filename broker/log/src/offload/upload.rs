@@ -6,9 +6,9 @@ use bytes::Bytes;
 use magnetar_common::budget::Ticket;
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_ledger::Reader;
-use magnetar_proto::bookkeeper::metadata_format::LedgerMetadataFormat;
-use magnetar_proto::bookkeeper::metadata_format::ledger_metadata_format::{DigestType, Segment, State};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadataFormat;
+use magnetar_proto_bookkeeper::metadata_format::ledger_metadata_format::{DigestType, Segment, State};
 
 use super::format::{BLOCK_BYTES, Block, BlockWriter, ENTRY_HEADER_BYTES, HEADER_BYTES, Index, Run};
 use super::object::{ObjectRef, Shape};

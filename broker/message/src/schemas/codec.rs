@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::io::{self, Write};
 
 use magnetar_common::text::{from_hex, hex};
-use magnetar_proto::pulsar::api::schema::Type;
-use magnetar_proto::pulsar::api::{self};
+use magnetar_proto_pulsar::api::schema::Type;
+use magnetar_proto_pulsar::api::{self};
 use prost_reflect::MessageDescriptor;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

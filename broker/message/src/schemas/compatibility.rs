@@ -1,7 +1,7 @@
 //! Checks schemas of every type against the compatibility strategy of their namespace.
 
-use magnetar_proto::pulsar::api;
-use magnetar_proto::pulsar::api::schema::Type;
+use magnetar_proto_pulsar::api;
+use magnetar_proto_pulsar::api::schema::Type;
 
 use super::error::{DefinitionError, Mismatch};
 use super::strategy::Strategy;

@@ -1,6 +1,6 @@
 //! Defines the errors of parsing schemas, comparing them, and encoding payloads with them.
 
-use magnetar_proto::pulsar::api::schema::Type;
+use magnetar_proto_pulsar::api::schema::Type;
 
 /// The reason why a schema's definition is invalid or cannot be parsed.
 #[derive(Debug, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! Splits a KEY_VALUE schema into its key schema and its value schema.
 
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 /// Returns the key schema and the value schema of a KEY_VALUE schema, or `None` if its data is malformed.
 pub(super) fn halves(schema: &api::Schema) -> Option<[api::Schema; 2]> {

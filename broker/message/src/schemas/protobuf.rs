@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use magnetar_proto::pulsar::message::decode_base64;
+use magnetar_proto_pulsar::message::decode_base64;
 use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};

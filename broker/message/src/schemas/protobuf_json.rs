@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
 use prost_types::field_descriptor_proto::{Label, Type};

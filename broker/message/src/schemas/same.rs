@@ -2,8 +2,8 @@
 
 use std::hash::BuildHasher;
 
-use magnetar_proto::pulsar::api;
-use magnetar_proto::pulsar::api::schema::Type;
+use magnetar_proto_pulsar::api;
+use magnetar_proto_pulsar::api::schema::Type;
 use serde_json::Value;
 
 use super::avro;

@@ -1,7 +1,7 @@
 //! Checks that a new schema is a well-formed definition of its type. Stored schemas are not checked again.
 
-use magnetar_proto::pulsar::api;
-use magnetar_proto::pulsar::api::schema::Type;
+use magnetar_proto_pulsar::api;
+use magnetar_proto_pulsar::api::schema::Type;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::api::{KeyValue, SingleMessageMetadata};
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::api::{KeyValue, SingleMessageMetadata};
 
 use super::{Dialect, Selector, Value};
 

@@ -1,4 +1,4 @@
-use magnetar_proto::pulsar::api::{KeyValue, SingleMessageMetadata};
+use magnetar_proto_pulsar::api::{KeyValue, SingleMessageMetadata};
 use proptest::prelude::*;
 
 use super::*;

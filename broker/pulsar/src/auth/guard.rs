@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_broker_core::session::{Permit, Renewal, Session};
 use magnetar_common::identity::{Credentials, Rejected};
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 use tokio::sync::mpsc;
 
 use crate::connection::commands::Request;

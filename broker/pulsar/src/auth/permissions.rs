@@ -4,7 +4,7 @@
 use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
 use magnetar_broker_core::transactions::is_state_topic;
 use magnetar_broker_topic::replication::is_replicator;
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::{Command, api};
 
 use crate::connection::commands::Request;
 use crate::discovery::lookup;
@@ -50,7 +50,7 @@ impl Request {
                     needed.push(consume(&command.topic, command.initial_subscription_name())?);
                 }
                 if is_replicator(command.producer_name()) {
-                    needed.push(Permission::replicate(command.topic.parse()?));
+                    needed.push(Permission::Replicate(command.topic.parse()?));
                 }
                 needed
             }

@@ -1,10 +1,10 @@
 //! Routes each command to its handler, and identifies the commands that a client must not send.
 
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::{Command, api};
 
 use super::context::Context;
 use crate::messaging::creating::CreateRequest;
-use crate::transactions::TransactionRequest;
+use crate::transactions::{TransactionRequest, WatchRequest};
 
 use crate::wire::error::PulsarError;
 
@@ -25,6 +25,8 @@ pub(crate) enum Route {
     Consumer(ConsumerCommand),
     /// A request that runs in its own task, concurrently with the reader.
     Request(Request),
+    /// The start or the end of a watch of the transaction coordinators, which every authenticated role may have.
+    CoordinatorWatch(WatchRequest),
     /// A command that this broker does not support. The client receives the error.
     Unsupported { request_id: u64, error: PulsarError },
     /// A command that no client may send. The connection is closed.
@@ -116,6 +118,10 @@ pub(crate) fn route(command: Command) -> Route {
         Command::WatchScalableTopicsClose(command) => {
             Route::Request(Request::WatchScalableTopicsClose(command))
         }
+        Command::WatchTcAssignments(command) => Route::CoordinatorWatch(WatchRequest::Open(command.watch_id)),
+        Command::WatchTcAssignmentsClose(command) => {
+            Route::CoordinatorWatch(WatchRequest::Close(command.watch_id))
+        }
         // Only a broker sends these responses and notifications.
         Command::Connected(_)
         | Command::SendReceipt(_)
@@ -148,6 +154,7 @@ pub(crate) fn route(command: Command) -> Route {
         | Command::ScalableTopicUpdate(_)
         | Command::ScalableTopicSubscribeResponse(_)
         | Command::ScalableTopicAssignmentUpdate(_)
+        | Command::WatchTcAssignmentsUpdate(_)
         | Command::WatchScalableTopicsUpdate(_) => Route::Violation,
     }
 }

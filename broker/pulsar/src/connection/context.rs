@@ -7,7 +7,7 @@ use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::{Permit, Received};
 use magnetar_broker_topic::{Handle, Holder, TopicError};
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::{Command, api};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::open_requests::OpenRequests;

@@ -4,7 +4,7 @@
 use magnetar_broker_core::access::Login;
 use magnetar_common::identity::Credentials;
 use magnetar_common::net::Link;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use crate::outbound::ClientInfo;
 

@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, BytesMut};
 use magnetar_broker_core::session::{Payer, UNCHARGED_BYTES};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::frame::Decoder;
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::frame::Decoder;
 
 use super::context::Context;
 use crate::messaging::sessions::{Kind, SessionState};

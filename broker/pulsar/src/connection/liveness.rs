@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use magnetar_common::clock::SharedClock;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use crate::outbound::{Outbound, State};
 

@@ -27,9 +27,8 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::identity::Rejected;
 use magnetar_common::net::{Link, ReadHalf, Stream};
 use magnetar_common::runtime::chained;
-use magnetar_proto::pulsar::api;
-use magnetar_proto::pulsar::frame::Incoming;
-use magnetar_proto::pulsar::frame::{Decoder, FRAME_PADDING, Frame, FrameError};
+use magnetar_proto_pulsar::api;
+use magnetar_proto_pulsar::frame::{Decoder, FRAME_PADDING, Frame, FrameError};
 use tokio::io::AsyncReadExt;
 
 use super::outbound::{Outbound, State};
@@ -212,14 +211,10 @@ impl Reader {
         }
         loop {
             while large_frames::incomplete(&buffer, frame_bytes_max).is_none()
-                && let Some(incoming) = decoder.decode_request(&mut buffer)?
+                && let Some(frame) = decoder.decode(&mut buffer)?
             {
                 let memory = intake.finish(&mut buffer);
-                match incoming {
-                    Incoming::Frame(frame) => self.on_frame(frame, memory).await?,
-                    Incoming::Watch(request) if self.connected => self.context.on_coordinator_watch(request),
-                    Incoming::Watch(_) => return Err(before_connect()),
-                }
+                self.on_frame(frame, memory).await?;
                 // Yielding periodically keeps a very fast producer from starving other connections on this
                 // thread.
                 tokio::task::consume_budget().await;
@@ -323,6 +318,10 @@ impl Reader {
                     Some(guard) => guard.on_request(request_permit, request),
                     None => self.context.on_request(request_permit, request),
                 }
+                Ok(())
+            }
+            Route::CoordinatorWatch(request) => {
+                self.context.on_coordinator_watch(request);
                 Ok(())
             }
             Route::Unsupported { request_id, error } => {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use magnetar_broker_core::namespace::{Located, LookupOptions, topic_list};
 use magnetar_broker_core::transactions::{COORDINATORS, STATE_TOPIC, check_cluster, is_state_topic};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
-use magnetar_proto::pulsar::api;
-use magnetar_proto::pulsar::api::command_get_topics_of_namespace::Mode;
+use magnetar_proto_pulsar::api;
+use magnetar_proto_pulsar::api::command_get_topics_of_namespace::Mode;
 
 use crate::connection::context::{Context, RequestPermit};
 use crate::outbound::frames::encoded;

@@ -3,7 +3,7 @@
 
 use magnetar_broker_core::namespace::{TopicFeed, TopicWatch, topic_list};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use crate::connection::context::{Context, RequestPermit};
 use crate::outbound::frames::encoded;

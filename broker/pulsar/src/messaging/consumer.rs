@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use magnetar_broker_topic::dispatch::Routing;
 use magnetar_broker_topic::{
-    AckWaiter, ConsumerKey, Handle, InitialPosition, KeySharedPolicy, Subscribe, SubscriptionType, Welcome,
+    AckWaiter, ConsumerKey, Handle, InitialPosition, KeySharedPolicy, Subscribe, Welcome,
 };
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::api::{self, ServerError};
 
 use super::sessions::{Kind, PendingId, SessionState};
 use crate::connection::context::{Context, RequestPermit, properties};
@@ -102,7 +102,7 @@ impl Context {
         Subscribe {
             key: self.consumer_key(command.consumer_id),
             subscription: command.subscription.clone(),
-            kind: SubscriptionType::from(command.sub_type()),
+            kind: crate::subscription_type(command.sub_type()),
             consumer_name: command.consumer_name.clone().filter(|name| !name.is_empty()),
             priority: command.priority_level(),
             durable,

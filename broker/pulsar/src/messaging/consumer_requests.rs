@@ -5,8 +5,8 @@ use std::future::Future;
 
 use magnetar_broker_core::access::audit;
 use magnetar_broker_topic::{ConsumerKey, ConsumerStats, Handle, LastMessageId, SeekTarget, TopicError};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::api::{self, ServerError};
 
 use super::sessions::Kind;
 use crate::connection::context::{Context, RequestPermit};

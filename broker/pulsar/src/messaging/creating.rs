@@ -1,7 +1,7 @@
 //! Creates producers and consumers for PRODUCER and SUBSCRIBE, and undoes a creation that the client cancels.
 
 use magnetar_broker_topic::Handle;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use super::sessions::{CreateError, Creation, Kind, PendingId};
 use crate::connection::context::{Context, RequestPermit};

@@ -5,11 +5,11 @@ use magnetar_broker_core::client::{Admitted, ClientError};
 use magnetar_broker_core::namespace::version_bytes;
 use magnetar_broker_message::Format;
 use magnetar_broker_message::schemas::Rule;
-use magnetar_broker_topic::{AccessMode, AddProducer, Handle, ProducerKey, ProducerReady, Publish, Welcome};
+use magnetar_broker_topic::{AddProducer, Handle, ProducerKey, ProducerReady, Publish, Welcome};
 use magnetar_common::budget::Ticket;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::api::{self, ServerError};
-use magnetar_proto::pulsar::entry;
+use magnetar_proto_pulsar::api::{self, ServerError};
+use magnetar_proto_pulsar::entry;
 
 use super::sessions::{Kind, PendingId, SessionState};
 use crate::connection::context::{Context, RequestPermit, properties};
@@ -92,7 +92,7 @@ impl Context {
             request_id: command.request_id,
             name: command.producer_name.clone().filter(|name| !name.is_empty()),
             epoch: command.epoch(),
-            access_mode: AccessMode::from(command.producer_access_mode()),
+            access_mode: crate::access_mode(command.producer_access_mode()),
             topic_epoch: command.topic_epoch,
             user_provided_name: command.user_provided_producer_name(),
             encrypted: command.encrypted(),
@@ -154,11 +154,9 @@ impl Context {
             format: Format::Pulsar,
             headers_and_payload: message,
             ticket,
+            transaction: self.claim(send.txnid_most_bits, send.txnid_least_bits).map(Box::new),
         };
-        match self.claim(send.txnid_most_bits, send.txnid_least_bits) {
-            Some(claim) => topic.publish_in(publish, claim),
-            None => topic.publish(publish),
-        }
+        topic.publish(publish);
     }
 
     pub(crate) fn on_close_producer(

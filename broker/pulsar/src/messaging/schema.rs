@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use magnetar_broker_core::namespace::version_bytes;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto_pulsar::api::{self, ServerError};
 
 use crate::connection::context::{Context, RequestPermit};
 use crate::wire::error::PulsarError;

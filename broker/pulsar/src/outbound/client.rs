@@ -1,5 +1,6 @@
 //! Translates the messages and notifications that topics send to a client into Pulsar commands.
 
+use crate::ToServerError;
 use std::any::TypeId;
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use magnetar_broker_topic::{
     AckError, Addressee, Attached, Client, ConnectionId, Delivery, Encoded, ProducerReady, Receipt,
     TakesRuns, TopicError,
 };
-use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto_pulsar::api::{self, ServerError};
 
 use super::frames::{Frames, Part};
 use super::{Connection, Queued};
@@ -185,9 +186,9 @@ mod tests {
     use std::collections::VecDeque;
 
     use bytes::Bytes;
-    use magnetar_proto::ids::{EntryId, LedgerId, Position};
-    use magnetar_proto::pulsar::frame::Decoder;
-    use magnetar_proto::pulsar::{Command, entry, message};
+    use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+    use magnetar_proto_pulsar::frame::Decoder;
+    use magnetar_proto_pulsar::{Command, entry, message};
 
     use super::*;
     use crate::outbound::{ClientInfo, Outbound};

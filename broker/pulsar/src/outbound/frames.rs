@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::pulsar::{Command, frame};
+use magnetar_proto_pulsar::{Command, frame};
 
 /// Maximum size of a payload that is copied after its header instead of being written as a separate slice. A
 /// separate slice costs more than such a copy: twice the size of two slices plus a reference count in memory,
@@ -138,7 +138,7 @@ impl Part {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::pulsar::api;
+    use magnetar_proto_pulsar::api;
 
     use super::*;
 

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use magnetar_broker_topic::Client;
 pub use magnetar_broker_topic::ConnectionId;
 use magnetar_broker_topic::meters::Meters;
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::{Command, api};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 

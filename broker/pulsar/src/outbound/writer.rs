@@ -7,7 +7,7 @@ use std::io::{self, IoSlice};
 
 use bytes::{Bytes, BytesMut};
 use magnetar_common::net::{WriteHalf, vectored};
-use magnetar_proto::pulsar::frame;
+use magnetar_proto_pulsar::frame;
 use tokio::io::AsyncWriteExt;
 
 use super::frames::{COPIED_MAX, Part};
@@ -162,7 +162,7 @@ fn slices_max(queued: &Queued) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::pulsar::{Command, api};
+    use magnetar_proto_pulsar::{Command, api};
 
     use super::*;
     use crate::outbound::ConnectionId;

@@ -3,7 +3,7 @@
 use magnetar_broker_core::namespace::Owner;
 use magnetar_broker_core::scalable::{Assignment, Layout, Segment};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 /// Converts a layout to its protocol message. `controller` is the broker that assigns segments to consumers,
 /// or `None` if any broker may be used.

@@ -5,7 +5,7 @@
 
 use magnetar_broker_core::controller::LayoutFeed;
 use magnetar_broker_core::namespace::Owner;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use super::layout::dag;
 use super::names::segmented_topic;

@@ -6,7 +6,7 @@
 use magnetar_broker_core::controller::{LayoutFeed, MemberUpdate, Membership};
 use magnetar_broker_core::scalable::Reading;
 use magnetar_common::topic_name::Form;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use super::layout::assignment;
 use super::names::segmented_topic;

@@ -1,7 +1,7 @@
 //! Parses the topic names that Pulsar 5 clients send in commands for scalable topics.
 
 use magnetar_common::topic_name::{Domain, Form, TopicName};
-use magnetar_proto::pulsar::api::ServerError;
+use magnetar_proto_pulsar::api::ServerError;
 
 use crate::wire::error::PulsarError;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use magnetar_broker_core::namespace::LoadError;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use crate::connection::context::{Context, RequestPermit};
 use crate::discovery::topic_watchers::WATCHERS_MAX;

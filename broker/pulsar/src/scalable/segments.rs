@@ -5,8 +5,8 @@ use magnetar_broker_core::controller::{Request, Start};
 use magnetar_broker_core::namespace::LoadError;
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::topic_name::{Form, TopicName};
-use magnetar_proto::pulsar::api::command_subscribe::InitialPosition;
-use magnetar_proto::pulsar::api::{self};
+use magnetar_proto_pulsar::api::command_subscribe::InitialPosition;
+use magnetar_proto_pulsar::api::{self};
 
 use crate::connection::context::{Context, properties};
 use crate::wire::error::PulsarError;

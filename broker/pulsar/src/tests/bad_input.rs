@@ -1,8 +1,8 @@
 //! Tests that invalid input closes at most the connection that sent it.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto::pulsar::frame::MAX_FRAME_SIZE;
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::frame::MAX_FRAME_SIZE;
+use magnetar_proto_pulsar::{Command, api};
 use proptest::prelude::*;
 
 use super::peer::{Peer, TestService, connect};

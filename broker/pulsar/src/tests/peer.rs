@@ -17,8 +17,8 @@ use magnetar_common::metadata::{MemoryStore, SharedMetadata};
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE};
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE};
+use magnetar_proto_pulsar::{Command, api};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::task::JoinHandle;
 

@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_topic::Handle;
-use magnetar_proto::pulsar::api::{self, ServerError};
-use magnetar_proto::pulsar::{Command, entry};
+use magnetar_proto_pulsar::api::{self, ServerError};
+use magnetar_proto_pulsar::{Command, entry};
 
 use super::peer::TestService;
 use crate::connection::context::Context;

@@ -1,8 +1,8 @@
 //! Tests the responses to requests that need no loaded topic.
 
 use magnetar_broker_core::namespace::PartitionedTopicMetadata;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{self, ServerError};
 
 use super::peer::{Peer, TestService, connect};
 

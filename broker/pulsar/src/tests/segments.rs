@@ -7,8 +7,8 @@ use magnetar_broker_core::controller;
 use magnetar_broker_core::namespace::PartitionedTopicMetadata;
 use magnetar_broker_core::scalable::Step;
 use magnetar_common::metadata::Expect;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{self, ScalableConsumerType, ServerError};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{self, ScalableConsumerType, ServerError};
 
 use super::peer::{Peer, TestService};
 

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use magnetar_common::layout;
 use magnetar_common::metadata::Expect;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{self, ServerError};
 
 use super::peer::{Peer, TestService};
 

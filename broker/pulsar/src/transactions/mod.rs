@@ -5,10 +5,10 @@ mod requests;
 mod watch;
 
 pub(crate) use requests::TransactionRequest;
-pub(crate) use watch::WATCHES_MAX;
+pub(crate) use watch::{WATCHES_MAX, WatchRequest};
 
 use magnetar_broker_topic::transactions::{Claim, TransactionError, TransactionId};
-use magnetar_proto::pulsar::api::ServerError;
+use magnetar_proto_pulsar::api::ServerError;
 
 use crate::connection::context::Context;
 use crate::wire::error::PulsarError;

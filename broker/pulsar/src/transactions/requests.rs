@@ -4,8 +4,8 @@ use magnetar_broker_core::transactions::Local;
 use magnetar_broker_topic::transactions::{Claim, Outcome, Participant, TransactionError, TransactionId};
 use magnetar_common::runtime::chained;
 use magnetar_common::topic_name::{Domain, TopicName};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{self, ServerError, TxnAction};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{self, ServerError, TxnAction};
 
 use crate::connection::context::{Context, RequestPermit};
 use crate::wire::error::PulsarError;

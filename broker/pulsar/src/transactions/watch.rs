@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use magnetar_broker_core::namespace::Owner;
 use magnetar_broker_core::transactions::{COORDINATORS, assignments};
-use magnetar_proto::pulsar::api::ServerError;
-use magnetar_proto::pulsar::coordinator_watch::{Assignment, Snapshot, Update, WatchRequest};
+use magnetar_proto_pulsar::api::{
+    CommandWatchTcAssignmentsUpdate as Update, ServerError, TcAssignment, TcAssignmentsSnapshot,
+};
 
 use crate::connection::context::Context;
 
@@ -14,6 +15,12 @@ pub(crate) const WATCHES_MAX: usize = 16;
 
 /// Interval between checks for coordinators that have moved.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A request from a client, with the id that the client chose for its watch.
+pub(crate) enum WatchRequest {
+    Open(u64),
+    Close(u64),
+}
 
 impl Context {
     pub(crate) fn on_coordinator_watch(&self, request: WatchRequest) {
@@ -26,9 +33,7 @@ impl Context {
                 "a connection may have at most {WATCHES_MAX} watches of the transaction coordinators"
             );
             let error = Some(ServerError::NotAllowedError as i32);
-            return self.outbound.send_encoded(
-                Update { watch_id, snapshot: None, error, message: Some(message) }.into_frame(),
-            );
+            return self.send(Update { watch_id, snapshot: None, error, message: Some(message) });
         };
         let context = self.clone();
         tokio::spawn(async move {
@@ -54,19 +59,17 @@ impl Context {
             if known != before {
                 let assignment = |(coordinator, owner): (u64, &Option<Owner>)| {
                     let owner = owner.clone()?;
-                    Some(Assignment {
+                    Some(TcAssignment {
                         coordinator,
                         broker_url: Some(owner.broker_url),
                         broker_url_tls: owner.broker_url_tls,
                     })
                 };
-                let snapshot = Snapshot {
+                let snapshot = TcAssignmentsSnapshot {
                     parallelism: COORDINATORS,
                     assignments: (0..).zip(&known).filter_map(assignment).collect(),
                 };
-                self.outbound.send_encoded(
-                    Update { watch_id, snapshot: Some(snapshot), error: None, message: None }.into_frame(),
-                );
+                self.send(Update { watch_id, snapshot: Some(snapshot), error: None, message: None });
             }
             self.service.clock.sleep(POLL_INTERVAL).await;
         }

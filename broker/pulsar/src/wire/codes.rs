@@ -5,7 +5,7 @@
 //! error code (`TopicNotFound` …), because the Go client searches the text for these names and would stop
 //! retrying.
 
-use magnetar_proto::pulsar::api::ServerError;
+use magnetar_proto_pulsar::api::ServerError;
 
 /// Returns the error code to use in a lookup response. ServiceNotReady would make clients close the
 /// connection with all its producers and consumers, so it is replaced by MetadataError, which makes them
@@ -23,6 +23,7 @@ mod tests {
     use magnetar_broker_topic::TopicError;
 
     use super::*;
+    use crate::ToServerError;
 
     #[test]
     fn a_lookup_is_never_answered_with_service_not_ready() {

@@ -1,5 +1,6 @@
 //! Defines the error that a request is rejected with, and maps the broker's error types to it.
 
+use crate::ToServerError;
 use magnetar_broker_core::access::Denied;
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
@@ -8,8 +9,8 @@ use magnetar_broker_core::service::partitions::ChangeError;
 use magnetar_broker_topic::TopicError;
 use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{self, ServerError};
 
 /// An error as a Pulsar client receives it: an error code and a message.
 #[derive(Clone, Debug, PartialEq)]

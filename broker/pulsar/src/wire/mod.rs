@@ -2,4 +2,5 @@
 
 pub(crate) mod codes;
 pub(crate) mod error;
+pub(crate) mod server_errors;
 pub(crate) mod values;

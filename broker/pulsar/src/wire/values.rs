@@ -1,9 +1,28 @@
 //! Converts between the protocol's message ids and acknowledgements and the types of the topic crate.
 
-use magnetar_broker_topic::{Acked, Acks, StartPosition};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::api;
-use magnetar_proto::pulsar::api::command_ack::AckType;
+use magnetar_broker_topic::{AccessMode, Acked, Acks, StartPosition, SubscriptionType};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::api;
+use magnetar_proto_pulsar::api::command_ack::AckType;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
+
+pub fn access_mode(mode: api::ProducerAccessMode) -> AccessMode {
+    match mode {
+        api::ProducerAccessMode::Shared => AccessMode::Shared,
+        api::ProducerAccessMode::Exclusive => AccessMode::Exclusive,
+        api::ProducerAccessMode::WaitForExclusive => AccessMode::WaitForExclusive,
+        api::ProducerAccessMode::ExclusiveWithFencing => AccessMode::ExclusiveWithFencing,
+    }
+}
+
+pub fn subscription_type(kind: SubType) -> SubscriptionType {
+    match kind {
+        SubType::Exclusive => SubscriptionType::Exclusive,
+        SubType::Shared => SubscriptionType::Shared,
+        SubType::Failover => SubscriptionType::Failover,
+        SubType::KeyShared => SubscriptionType::KeyShared,
+    }
+}
 
 /// Converts a position to a message id. The id has no batch index, because clients would interpret one as
 /// referring to a single message of the batch.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use magnetar_common::text::hex;
-use magnetar_proto::checksum::crc32;
+use magnetar_proto_base::checksum::crc32;
 use magnetar_proto_rocketmq::grpc::{self as api, encoding, message_type};
 use magnetar_proto_rocketmq::message::{Message, Place};
 use magnetar_proto_rocketmq::properties::{

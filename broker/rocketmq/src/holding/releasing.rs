@@ -11,8 +11,8 @@ use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::{InitialPosition, SubscriptionType, Timer};
 use magnetar_common::crash_points::{self, CrashPoint};
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::api::KeyValue;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::api::KeyValue;
 use magnetar_proto_rocketmq::message::Place;
 use magnetar_proto_rocketmq::properties::{FIRST_TOPIC, PRODUCER_GROUP};
 

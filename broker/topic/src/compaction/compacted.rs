@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_broker_message::entry::parse;
 use magnetar_ledger::{Client, LedgerError, Reader};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::entry::split;
-use magnetar_proto::pulsar::stamp::Stamp;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::entry::split;
+use magnetar_proto_pulsar::stamp::Stamp;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 

@@ -5,8 +5,8 @@ use magnetar_broker_message::Expansion;
 use magnetar_broker_message::compression::deflate;
 use magnetar_broker_message::contents::{messages_within, open_within};
 use magnetar_broker_message::conversion;
-use magnetar_proto::pulsar::api::{CompressionType, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::{batch, entry};
+use magnetar_proto_pulsar::api::{CompressionType, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::{batch, entry};
 
 /// The parsed content of an entry.
 pub(super) enum Content {

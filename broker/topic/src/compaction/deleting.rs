@@ -8,7 +8,7 @@ use magnetar_common::ledger_scan::LedgerScan;
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::TopicName;
 use magnetar_ledger::LedgerOptions;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::options::{is_of_same_topic, options};
 use super::{CURSOR, Compaction, job};

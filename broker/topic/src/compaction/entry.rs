@@ -7,8 +7,8 @@
 //! Entries ascend by id. Only an entry with a tombstone has the last field, which Pulsar does not read.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::api::MessageIdData;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::api::MessageIdData;
 use prost::Message;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(super) fn encode(stored: &CompactedEntry, partition: Option<i32>) -> Bytes {
 /// no stamp.
 pub(super) fn stamp_of(stored: &Bytes) -> &[u8] {
     let rest =
-        magnetar_proto::pulsar::entry::headers_and_payload(stored).map_or(stored.len(), |rest| rest.len());
+        magnetar_proto_pulsar::entry::headers_and_payload(stored).map_or(stored.len(), |rest| rest.len());
     &stored[..stored.len() - rest]
 }
 

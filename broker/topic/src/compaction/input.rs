@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::entry::headers_and_payload;
-use magnetar_proto::pulsar::stamp::Stamp;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::entry::headers_and_payload;
+use magnetar_proto_pulsar::stamp::Stamp;
 
 use super::compacted::Compacted;
 use super::entry::CompactedEntry;

@@ -12,8 +12,8 @@ use magnetar_broker_message::Expansion;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_ledger::{Client, LedgerError, LedgerOptions, Writer};
-use magnetar_proto::ids::{LedgerId, Position};
-use magnetar_proto::pulsar::entry::EntryError;
+use magnetar_proto_base::ids::{LedgerId, Position};
+use magnetar_proto_pulsar::entry::EntryError;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::compacted::Compacted;

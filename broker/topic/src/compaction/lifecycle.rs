@@ -9,7 +9,7 @@ use std::time::Duration;
 use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore};
 use magnetar_broker_log::managed_ledger::{MarkDelete, parse_position};
 use magnetar_ledger::{Client, LedgerOptions};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::compacted::Compacted;
 use super::job::{self, Event, Job, JobOutput, JobProgress, KEYS_BYTES_MAX};
@@ -171,7 +171,7 @@ impl Topic {
     /// Starts a compaction of all durable entries that are older than the minimum compaction lag.
     pub(crate) async fn compact(&mut self) -> Result<(), TopicError> {
         let log = self.base.age_search()?;
-        let lag_ms = self.base.policies.cleanup().compaction.map_or(0, |rules| rules.lag_ms_min);
+        let lag_ms = self.base.policies.cleanup.compaction.map_or(0, |rules| rules.lag_ms_min);
         let to = log
             .last_older(log.list.next_after(log.list.earliest()), lag_ms)
             .await?
@@ -195,7 +195,7 @@ impl Topic {
     /// compaction may be running.
     pub(crate) async fn compact_up_to(&mut self, to: Option<Position>) -> Result<(), TopicError> {
         let to = to.min(self.base.readable_up_to());
-        let (cleanup, now_ms) = (self.base.policies.cleanup(), self.base.now_ms());
+        let (cleanup, now_ms) = (self.base.policies.cleanup, self.base.now_ms());
         if cleanup.compaction.is_some() {
             // Index the topic first, because a message that is compacted without an index can never get one.
             self.index_now().await?;
@@ -366,8 +366,7 @@ impl Topic {
     /// with Kafka's compaction rules, which check the threshold themselves.
     fn exceeds_threshold(&self) -> bool {
         let policies = &self.base.policies;
-        let Some(threshold) =
-            policies.compaction_threshold.filter(|_| policies.cleanup().compaction.is_none())
+        let Some(threshold) = policies.compaction_threshold.filter(|_| policies.cleanup.compaction.is_none())
         else {
             return false;
         };

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_message::Expansion;
 use magnetar_broker_message::compression::{deflate, inflate};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::api::{CompressionType, EncryptionKeys, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::{batch, entry};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::api::{CompressionType, EncryptionKeys, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::{batch, entry};
 use proptest::prelude::*;
 
 use super::content::parse_content;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use magnetar_common::collections::{HashMap, HashSet};
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::content::{Batch, Content, Single};
 

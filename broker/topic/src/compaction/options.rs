@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::MlConfig;
 use magnetar_ledger::LedgerOptions;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use prost::Message;
 
 use super::entry;
@@ -34,7 +34,7 @@ pub(super) fn is_of_same_topic(one: &BTreeMap<String, Bytes>, other: &BTreeMap<S
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::ids::{EntryId, LedgerId};
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::Capture;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use serde::Serialize;
 use tokio::sync::oneshot;
 

@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::conversion::Form;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;

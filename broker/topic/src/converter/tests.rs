@@ -4,9 +4,9 @@ use futures::FutureExt;
 use futures::future::join_all;
 use magnetar_broker_message::compression::deflate;
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::api::{CompressionType, MessageMetadata};
-use magnetar_proto::pulsar::entry;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::api::{CompressionType, MessageMetadata};
+use magnetar_proto_pulsar::entry;
 
 use super::*;
 

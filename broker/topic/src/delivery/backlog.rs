@@ -5,7 +5,7 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::Form;
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use std::sync::Arc;
 
 use crate::converter::Converter;

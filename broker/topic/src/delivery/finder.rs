@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::tail_cache::TailCache;
 use crate::base::Base;

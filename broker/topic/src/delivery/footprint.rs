@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_broker_message::Entry;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::message::Summary;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::message::Summary;
 
 /// The allocator's header and padding for one allocation.
 const ALLOCATION_BYTES: usize = 16;
@@ -107,9 +107,9 @@ pub(super) fn has_name_apart(entry: &Entry) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::ids::{EntryId, LedgerId};
-    use magnetar_proto::pulsar::api::MessageMetadata;
-    use magnetar_proto::pulsar::entry;
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
+    use magnetar_proto_pulsar::api::MessageMetadata;
+    use magnetar_proto_pulsar::entry;
 
     use super::*;
     use magnetar_broker_message::entry::parse;

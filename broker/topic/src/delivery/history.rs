@@ -7,7 +7,7 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete, MlReader};
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::Form;
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use std::sync::Arc;
 
 use super::Finder;
@@ -62,7 +62,6 @@ impl History {
     }
 
     /// Returns `aborted` or `uncommitted` if the entry's transaction keeps it from consumers.
-    #[doc(hidden)]
     pub fn transaction_state(&self, position: Position) -> Option<&'static str> {
         if self.is_aborted(position) {
             Some("aborted")
@@ -88,7 +87,6 @@ impl History {
     }
 
     /// Returns whether the entry belongs to an aborted transaction, so that no consumer receives it.
-    #[doc(hidden)]
     pub fn is_aborted(&self, position: Position) -> bool {
         self.aborted.as_ref().is_some_and(|aborted| aborted.contains(position))
     }

@@ -13,7 +13,7 @@ use magnetar_broker_log::managed_ledger::{MlError, MlReader};
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::entry::parse;
 use magnetar_ledger::LedgerError;
-use magnetar_proto::ids::{EntryId, Position};
+use magnetar_proto_base::ids::{EntryId, Position};
 
 use super::footprint::{ENTRY_BYTES, Slack, cost, detach_sparse};
 use super::tail_cache::TailBudget;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::Form;
-use magnetar_proto::ids::{EntryId, Position};
+use magnetar_proto_base::ids::{EntryId, Position};
 
 use super::tail_cache::{TailBudget, TailCache};
 use crate::client::{Addressee, Encoded, TakesRuns};
@@ -225,9 +225,9 @@ fn pop(runs: &mut VecDeque<Arc<Run>>) -> usize {
 mod tests {
     use std::any::TypeId;
 
-    use magnetar_proto::ids::LedgerId;
-    use magnetar_proto::pulsar::api::MessageMetadata;
-    use magnetar_proto::pulsar::{entry, message};
+    use magnetar_proto_base::ids::LedgerId;
+    use magnetar_proto_pulsar::api::MessageMetadata;
+    use magnetar_proto_pulsar::{entry, message};
 
     use super::*;
     use crate::delivery::after;

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_broker_message::Entry;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::footprint::{self, cost};
 use crate::converter::Converters;
@@ -282,10 +282,10 @@ impl TailCache {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use magnetar_proto::ids::{EntryId, LedgerId};
-    use magnetar_proto::pulsar::api::MessageMetadata;
-    use magnetar_proto::pulsar::message::Summary;
-    use magnetar_proto::pulsar::{entry, message};
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
+    use magnetar_proto_pulsar::api::MessageMetadata;
+    use magnetar_proto_pulsar::message::Summary;
+    use magnetar_proto_pulsar::{entry, message};
 
     use super::*;
 

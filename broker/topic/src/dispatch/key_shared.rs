@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use magnetar_common::collections::HashMap;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::buckets::Buckets;
 use super::members::Members;

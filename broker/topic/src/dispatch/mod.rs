@@ -23,8 +23,8 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_proto::checksum::murmur3_32;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::checksum::murmur3_32;
+use magnetar_proto_base::ids::Position;
 
 pub use key_shared::{KeyShared, Routing, STICKY_RANGE};
 pub use limits::Limits;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use magnetar_common::collections::HashMap;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::ConsumerId;
 

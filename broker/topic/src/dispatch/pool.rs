@@ -2,7 +2,7 @@
 //! replay set, redelivery counts and the limits on unacknowledged messages.
 
 use magnetar_common::collections::HashMap;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::members::Members;
 use super::pending::{Pending, PendingEntry};

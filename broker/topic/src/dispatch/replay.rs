@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use magnetar_common::collections::HashMap;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 /// The set of entries that wait for delivery or redelivery, ordered by position. It holds only positions; the
 /// bytes are in the tail cache or are read again. Its size is bounded by the look-ahead limit plus the limit

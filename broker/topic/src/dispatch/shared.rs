@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use magnetar_common::collections::HashMap;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::members::{Member, Members};
 use super::pool::Pool;

@@ -8,9 +8,9 @@ use futures::FutureExt;
 use magnetar_broker_log::managed_ledger::{Indexes, ManagedLedger, MlError};
 use magnetar_broker_message::Format;
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::LedgerId;
-use magnetar_proto::kafka::batch::Header;
-use magnetar_proto::pulsar::stamp::Stamp;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_kafka::batch::Header;
+use magnetar_proto_pulsar::stamp::Stamp;
 use prost::Message;
 use tokio::sync::watch;
 

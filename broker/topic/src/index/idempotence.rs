@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use magnetar_proto::kafka::batch::{Header, Sequence};
+use magnetar_proto_kafka::batch::{Header, Sequence};
 use prost::Message;
 
 use crate::transactions::ProducerEpoch;
@@ -147,7 +147,7 @@ impl Producers {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::kafka::batch::Codec;
+    use magnetar_proto_kafka::batch::Codec;
 
     use super::*;
 

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::{Indexes, LedgerList, ManagedLedger, MlReader};
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::stamp::Stamp;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::stamp::Stamp;
 
 use crate::error::TopicError;
 

@@ -1,7 +1,7 @@
 //! Finds the message index of an entry by its position, outside the topic's task.
 
 use magnetar_broker_log::managed_ledger::{LedgerList, ManagedLedger, MlReader};
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::ledger_view::{IndexedPosition, LedgerView};
 use crate::delivery::after;

@@ -21,12 +21,12 @@ use bytes::{Bytes, BytesMut};
 use magnetar_broker_log::managed_ledger::{AppendRefused, Indexes, LedgerList, ManagedLedger};
 use magnetar_broker_message::conversion;
 use magnetar_broker_message::entry::with_checksum;
-use magnetar_proto::ids::Position;
-use magnetar_proto::kafka::batch::Header;
-use magnetar_proto::pulsar::transaction_stamp::TransactionStamp;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_kafka::batch::Header;
+use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
 
-use magnetar_proto::pulsar::message::Summary;
-use magnetar_proto::pulsar::stamp::Stamp;
+use magnetar_proto_pulsar::message::Summary;
+use magnetar_proto_pulsar::stamp::Stamp;
 use tokio::sync::watch;
 
 use idempotence::Producers;

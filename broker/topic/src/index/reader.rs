@@ -7,7 +7,7 @@ use futures::FutureExt;
 use magnetar_broker_log::managed_ledger::Indexes;
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::watch;
 
 use super::isolation::{Isolation, Visible};
@@ -338,7 +338,7 @@ impl Topic {
                 .entries()
                 .filter(|_| info.indexes.is_some_and(|indexes| indexes.end <= start))?
                 .checked_sub(1)?;
-            Some(Position::new(id, magnetar_proto::ids::EntryId(last)))
+            Some(Position::new(id, magnetar_proto_base::ids::EntryId(last)))
         });
         if let Some(last) = passed {
             self.upkeep.truncate(last);

@@ -3,7 +3,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use magnetar_broker_log::managed_ledger::ManagedLedger;
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 use prost::Message;
 
 use super::idempotence::Producers;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
 
 use super::{IndexReader, Locator, Read};
@@ -47,7 +47,6 @@ impl Handle {
     }
 
     /// Returns a time that changes whenever the subscription is reset, or `None` if there is no such subscription.
-    #[doc(hidden)]
     pub async fn subscription_set_at_ms(&self, subscription: &str) -> Result<Option<u64>, TopicError> {
         let name = subscription.to_owned();
         self.run_sync(move |topic| Ok(topic.subscriptions.set_at_ms(&name))).await

@@ -21,7 +21,6 @@ pub const OWN_PROPERTY: &str = "kafka";
 pub const WAS_COMPACTED: &str = "wasCompacted";
 
 /// The name, within [`OWN_PROPERTY`], of the source's topic id. Only a topic that mirrors another cluster's has it.
-#[doc(hidden)]
 pub const MIRROR_OF: &str = "mirrorOf";
 
 pub const NEVER: &str = "9223372036854775807";

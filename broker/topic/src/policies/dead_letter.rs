@@ -2,12 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use magnetar_broker_log::offload::OffloadPolicy;
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-
-use super::cleanup::{Cleanup, MIRROR_OF, OWN_PROPERTY};
 
 /// Name of the policy record property that holds the dead-letter policy for all subscriptions.
 pub const DEAD_LETTER_POLICY: &str = "magnetar_dead_letter_policy";
@@ -56,15 +53,6 @@ impl From<TopicText> for String {
 pub struct DeadLetterPolicies {
     of_all: Option<DeadLetterPolicy>,
     of_subscriptions: BTreeMap<String, DeadLetterPolicy>,
-    /// Kafka's cleanup rules, which are unrelated to dead letters. `TopicPolicies` is released with only
-    /// public fields and cannot gain one, so `TopicPolicies::cleanup` stores its value here.
-    pub(super) cleanup: Cleanup,
-    /// Whether the topic mirrors another cluster's, which is here for the same reason.
-    pub(super) is_mirror: bool,
-    /// The offload policy, which is here for the same reason. Most topics have none.
-    pub(super) offload: Option<Box<OffloadPolicy>>,
-    /// The replication policies, which are here for the same reason.
-    pub(super) replication: Option<Box<super::replication::Replication>>,
 }
 
 impl DeadLetterPolicies {
@@ -81,12 +69,6 @@ impl DeadLetterPolicies {
                 .flatten()
                 .filter_map(|(name, value)| Some((name.clone(), parse(value)?)))
                 .collect(),
-            cleanup: Cleanup::new(topic),
-            is_mirror: topic.get(OWN_PROPERTY).is_some_and(|kafka| !kafka[MIRROR_OF].is_null()),
-            replication: super::replication::read(namespace, topic),
-            offload: Some(super::offload::read(namespace, topic))
-                .filter(|policy| *policy != OffloadPolicy::MANUAL)
-                .map(Box::new),
         }
     }
 

@@ -63,7 +63,6 @@ impl Grants {
     }
 
     /// Returns whether the role is listed for the subscription `name`.
-    #[doc(hidden)]
     pub fn list(&self, role: &str, name: &str) -> bool {
         self.subscription_auth_roles.get(name).is_some_and(|roles| roles.iter().any(|known| known == role))
     }

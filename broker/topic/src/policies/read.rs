@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{Quorums, Retention};
+use magnetar_broker_log::offload::OffloadPolicy;
 use serde_json::{Map, Value};
 
 use super::auto_scale::AutoScale;
 use super::cleanup::exact_retention;
+use super::cleanup::{Cleanup, MIRROR_OF};
 use super::dead_letter::DeadLetterPolicies;
 use super::entry_filters::by_properties;
 use super::rate::Rate;
+use super::replication::Replication;
 use super::values::{AgeQuota, Inactive, Keeps, QuotaAction, StorageQuota};
 
 /// The policy records of a namespace and of one of its topics.
@@ -90,6 +93,23 @@ pub(super) fn dispatch_rate(records: &Records<'_>, property: &str) -> Rate {
 
 pub(super) fn subscribe_rate(records: &Records<'_>, property: &str) -> Rate {
     records.find(property).map(Rate::of_subscribing).unwrap_or_default()
+}
+
+pub(super) fn cleanup(records: &Records<'_>, _: &str) -> Cleanup {
+    Cleanup::new(records.topic)
+}
+
+pub(super) fn is_mirror(records: &Records<'_>, property: &str) -> bool {
+    records.topic.get(property).is_some_and(|kafka| !kafka[MIRROR_OF].is_null())
+}
+
+pub(super) fn offload(records: &Records<'_>, _: &str) -> Option<Box<OffloadPolicy>> {
+    let policy = super::offload::read(records.namespace, records.topic);
+    (policy != OffloadPolicy::MANUAL).then(|| Box::new(policy))
+}
+
+pub(super) fn replication(records: &Records<'_>, _: &str) -> Option<Box<Replication>> {
+    super::replication::read(records.namespace, records.topic)
 }
 
 pub(super) fn dead_letters(records: &Records<'_>, _: &str) -> DeadLetterPolicies {

@@ -9,8 +9,9 @@ use super::read::{Records, dispatch_rate, names};
 pub(super) const CLUSTERS: &str = "replication_clusters";
 pub(super) const RATE: &str = "replicatorDispatchRate";
 
+/// The policies of a topic that several clusters have.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Replication {
+pub struct Replication {
     /// The clusters that have the topic. There are at least two.
     pub(super) clusters: Vec<String>,
     /// The rate limit of each replicator.

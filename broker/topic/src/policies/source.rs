@@ -21,10 +21,6 @@ pub enum PolicyError {
 pub trait PolicySource: Send + Sync + 'static {
     /// Reads the policies. On an error the caller must not act as if none were set.
     fn of(&self, topic: &TopicName) -> BoxFuture<'static, Result<TopicPolicies, PolicyError>>;
-
-    /// Reports that policies may have changed. Only the deprecated `policies::follow` calls it.
-    #[deprecated(note = "use `namespace::PolicyChanges`")]
-    fn changed(&self) {}
 }
 
 /// A policy source that returns the same policies for every topic. Tests and topics outside any namespace use

@@ -11,14 +11,14 @@ use magnetar_ledger::placement::Isolation;
 use serde_json::{Map, Value};
 
 use super::auto_scale::{AUTO_SCALE, AutoScale};
-use super::cleanup::Cleanup;
+use super::cleanup::{Cleanup, OWN_PROPERTY};
 use super::dead_letter::{DEAD_LETTER_POLICY, DeadLetterPolicies};
 use super::entry_filters::ENTRY_FILTERS;
 use super::kind::Kind;
 use super::offload::{DELETION_LAG, OFFLOAD_POLICIES, THRESHOLD_BYTES, THRESHOLD_SECONDS};
 use super::rate::Rate;
 use super::read::{self, Records};
-use super::replication;
+use super::replication::{self, Replication};
 use super::values::{AgeQuota, Inactive, QuotaAction, ResourceGroup, StorageQuota};
 
 /// The storage property, value type and admin API paths of one policy.
@@ -150,10 +150,18 @@ policies! {
         /// The resource groups of the topic's cluster, tenant and namespace. They are stored in separate
         /// records.
         resource_groups: Vec<ResourceGroup> = in_another_record("");
+        /// The retention and compaction rules that Kafka's `cleanup.policy` adds.
+        cleanup: Cleanup = cleanup(OWN_PROPERTY);
+        /// Whether the topic is a read-only copy of a topic in another Kafka cluster.
+        is_mirror: bool = is_mirror(OWN_PROPERTY);
+        /// The rules for moving ledgers to an object store. Most topics have none.
+        offload: Option<Box<OffloadPolicy>> = offload(OFFLOAD_POLICIES), Object, "offloadPolicies", "offloadPolicies";
+        /// The clusters that have the topic, if there are several.
+        replication: Option<Box<Replication>> = replication(replication::CLUSTERS),
+            Clusters, "replication", "replication";
     }
 
     not read by topics {
-        replication::CLUSTERS, Clusters, "replication", "replication";
         replication::RATE, Rate, replication::RATE, replication::RATE;
         "allowed_clusters", List, "allowedClusters", "";
         "autoTopicCreationOverride", Object, "autoTopicCreation", "";
@@ -166,7 +174,6 @@ policies! {
             "dispatcherPauseOnAckStatePersistent", "dispatcherPauseOnAckStatePersistent";
         "subscription_auth_mode", Text, "subscriptionAuthMode", "";
         "properties", Object, "properties", "";
-        OFFLOAD_POLICIES, Object, "offloadPolicies", "offloadPolicies";
         THRESHOLD_BYTES.property, Object, "offloadThreshold", "";
         THRESHOLD_SECONDS.property, Object, "offloadThresholdInSeconds", "";
         DELETION_LAG.property, Object, "offloadDeletionLagMs", "";
@@ -178,10 +185,10 @@ impl TopicPolicies {
     /// disabled for a segment, because its consumers may still be reading its parent.
     pub fn of(mut self, topic: &TopicName) -> Self {
         if crate::offloading::stays_on_bookies(topic) {
-            self.dead_letters.offload = None;
+            self.offload = None;
         }
         if replication::stays_local(topic) {
-            self.dead_letters.replication = None;
+            self.replication = None;
         }
         match topic.form() {
             Form::Segment => TopicPolicies { inactive: None, subscription_expiry: None, ..self },
@@ -205,35 +212,22 @@ impl TopicPolicies {
         self.message_ttl.into_iter().chain(evicted).min()
     }
 
-    /// Returns the retention and compaction rules that Kafka's `cleanup.policy` adds.
-    pub fn cleanup(&self) -> Cleanup {
-        self.dead_letters.cleanup
-    }
-
     /// Returns the rules for moving ledgers to an object store.
-    #[doc(hidden)]
     pub fn offload(&self) -> &OffloadPolicy {
         static MANUAL: OffloadPolicy = OffloadPolicy::MANUAL;
-        self.dead_letters.offload.as_deref().unwrap_or(&MANUAL)
+        self.offload.as_deref().unwrap_or(&MANUAL)
     }
 
     /// Returns the clusters to which the cluster `own` replicates the topic.
-    #[doc(hidden)]
     pub fn remote_clusters<'a>(&'a self, own: &'a str) -> impl Iterator<Item = &'a str> {
-        let clusters = self.dead_letters.replication.as_ref().map(|replication| &replication.clusters);
+        let clusters = self.replication.as_ref().map(|replication| &replication.clusters);
         let clusters = clusters.filter(|clusters| clusters.iter().any(|cluster| cluster == own));
         clusters.into_iter().flatten().map(String::as_str).filter(move |cluster| *cluster != own)
     }
 
-    /// Returns whether the topic is a read-only copy of a topic in another Kafka cluster.
-    #[doc(hidden)]
-    pub fn is_mirror(&self) -> bool {
-        self.dead_letters.is_mirror
-    }
-
     /// Returns the dispatch rate limit of one subscription, which may be a replicator's.
     pub(crate) fn dispatch_rate_of(&self, subscription: &str) -> Rate {
-        match &self.dead_letters.replication {
+        match &self.replication {
             Some(replication) if crate::replication::is_replicator(subscription) => replication.rate,
             _ => self.subscription_dispatch_rate,
         }
@@ -241,7 +235,7 @@ impl TopicPolicies {
 
     /// Returns whether the topic is compacted automatically.
     pub fn compacts(&self) -> bool {
-        self.compaction_threshold.is_some() || self.cleanup().compaction.is_some()
+        self.compaction_threshold.is_some() || self.cleanup.compaction.is_some()
     }
 
     /// Returns the retention policy if it has a limit at which individual entries expire. Without retention,

@@ -11,13 +11,13 @@ use magnetar_broker_message::entry::with_checksum;
 use magnetar_broker_message::marker::{GAP, TRANSACTION_MARKERS};
 use magnetar_broker_message::{Entry, Format, conversion};
 use magnetar_common::budget::Ticket;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::kafka::batch::Header;
-use magnetar_proto::kafka::batch::is_transactional;
-use magnetar_proto::pulsar::entry::{MAGIC_BROKER_METADATA, headers_and_payload};
-use magnetar_proto::pulsar::message::{Summary, summarize_entry};
-use magnetar_proto::pulsar::stamp::Stamp;
-use magnetar_proto::pulsar::transaction_stamp::TransactionStamp;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_kafka::batch::Header;
+use magnetar_proto_kafka::batch::is_transactional;
+use magnetar_proto_pulsar::entry::{MAGIC_BROKER_METADATA, headers_and_payload};
+use magnetar_proto_pulsar::message::{Summary, summarize_entry};
+use magnetar_proto_pulsar::stamp::Stamp;
+use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
 
 use super::Publishing;
 use super::encryption::Encryption;
@@ -91,8 +91,8 @@ const AHEAD_BYTES_MAX: usize = 2 << 20;
 
 impl Publishing {
     pub(crate) fn publish(&mut self, publish: Publish, base: &mut Base) {
-        if base.transactions.is_some() {
-            self.publish_among_transactions(publish, None, base);
+        if base.transactions.is_some() || publish.transaction.is_some() {
+            self.publish_among_transactions(publish, base);
         } else {
             self.enqueue(Queued { publish, membership: Membership::Plain, arrived: base.now() }, base);
         }

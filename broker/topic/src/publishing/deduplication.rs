@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore};
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete, MlReader};
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::Publishing;
 use super::identity::Identity;

@@ -1,6 +1,6 @@
 //! Holds a producer's messages back, in order, until the topic has joined their transactions.
 
-use magnetar_proto::pulsar::message::summarize_entry;
+use magnetar_proto_pulsar::message::summarize_entry;
 
 use super::Publishing;
 use super::appending::cost;
@@ -40,12 +40,8 @@ pub(super) struct Held {
 
 impl Publishing {
     /// Publishes a message of a topic that has transactions. `claim` is `None` for a message outside them.
-    pub(crate) fn publish_among_transactions(
-        &mut self,
-        publish: Publish,
-        claim: Option<Claim>,
-        base: &mut Base,
-    ) {
+    pub(super) fn publish_among_transactions(&mut self, mut publish: Publish, base: &mut Base) {
+        let claim = publish.transaction.take().map(|claim| *claim);
         let key = publish.key;
         let Some(producer) = self.producers.get_mut(key) else { return };
         if producer.closing.is_some() || producer.interruption.is_some() {

@@ -7,10 +7,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_broker_message::Expansion;
 use magnetar_broker_message::contents::{for_each_message, open_within};
-use magnetar_proto::checksum::crc32c;
-use magnetar_proto::pulsar::api::KeyValue;
-use magnetar_proto::pulsar::entry::{self, MAGIC_CHECKSUM};
-use magnetar_proto::pulsar::message::Summary;
+use magnetar_proto_base::checksum::crc32c;
+use magnetar_proto_pulsar::api::KeyValue;
+use magnetar_proto_pulsar::entry::{self, MAGIC_CHECKSUM};
+use magnetar_proto_pulsar::message::Summary;
 use prost::Message;
 
 use crate::replication::{SOURCE_POSITION, is_replicator};

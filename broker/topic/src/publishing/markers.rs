@@ -2,7 +2,7 @@
 
 use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
 use magnetar_broker_message::marker;
-use magnetar_proto::pulsar::message::summarize_entry;
+use magnetar_proto_pulsar::message::summarize_entry;
 
 use super::Publishing;
 use super::appending::{InFlight, stamp_of, store};

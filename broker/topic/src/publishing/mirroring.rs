@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
 use magnetar_broker_message::{Format, conversion, marker};
-use magnetar_proto::kafka::batch::Header;
-use magnetar_proto::pulsar::message::summarize_entry;
+use magnetar_proto_kafka::batch::Header;
+use magnetar_proto_pulsar::message::summarize_entry;
 
 use super::Publishing;
 use super::appending::{InFlight, store};
@@ -30,7 +30,6 @@ pub struct Copies {
 impl Handle {
     /// Appends those of the copies that the topic lacks, as far as its log and its rate limit allow. Returns the offset that
     /// the topic's end reaches when they are durable. A topic that has never had a message starts at the copies' first offset.
-    #[doc(hidden)]
     pub async fn append_copies(&self, copies: Arc<Copies>) -> Result<u64, TopicError> {
         self.run(move |topic| async move { topic.append_copies(&copies).await }.boxed()).await
     }
@@ -43,7 +42,7 @@ fn next_index(base: &Base) -> Result<u64, TopicError> {
 impl Topic {
     async fn append_copies(&mut self, copies: &Copies) -> Result<u64, TopicError> {
         let base = &mut self.base;
-        if !base.policies.is_mirror() {
+        if !base.policies.is_mirror {
             return Err(TopicError::NotAllowed("the topic is not a mirror".into()));
         }
         let refusals = [

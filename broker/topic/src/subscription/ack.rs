@@ -2,7 +2,7 @@
 //! durable.
 
 use magnetar_broker_log::cursor::AckOutcome;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::durability::AckWaiter;
 use super::state::Subscription;

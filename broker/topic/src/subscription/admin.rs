@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use magnetar_broker_message::Entry;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::Subscriptions;
 use super::filter::Wish;

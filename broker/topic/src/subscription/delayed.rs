@@ -6,7 +6,7 @@
 //! bit, and only the entries themselves use memory.
 
 use magnetar_common::collections::HashMap;
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 /// Maximum number of delayed entries per subscription, at 16 bytes each. At the limit no new entries are read
 /// until some become due.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use magnetar_broker_message::{Entry, Format};
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::dead_letter::Verdict;
 use super::preparing::Prepared;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::Subscriptions;
 use super::state::Subscription;

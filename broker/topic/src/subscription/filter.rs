@@ -22,8 +22,8 @@ use magnetar_broker_message::Expansion;
 use magnetar_broker_message::contents::{for_each_message, open_within, single_message_metadata};
 use magnetar_broker_message::selector::properties::{add_jms_id, find};
 use magnetar_broker_message::selector::{Dialect, Selector};
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::api::SingleMessageMetadata;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::api::SingleMessageMetadata;
 
 use crate::error::TopicError;
 
@@ -177,9 +177,9 @@ impl Filters {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use magnetar_proto::ids::{EntryId, LedgerId};
-    use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata};
-    use magnetar_proto::pulsar::{batch, entry};
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
+    use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
+    use magnetar_proto_pulsar::{batch, entry};
 
     use super::*;
 

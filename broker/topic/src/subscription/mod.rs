@@ -29,11 +29,11 @@ use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_common::collections::HashMap;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 pub(super) use dead_letter::DeadLetterDone;
 pub use dead_letter::{
-    DeadLetterError, Returned, StoreElsewhere, notes as dead_letter_notes, returned, returned_within,
+    DeadLetterError, DeadLetterWriter, Returned, notes as dead_letter_notes, returned, returned_within,
 };
 pub use durability::AckWaiter;
 pub(super) use durability::{CursorWriteDone, Durability};

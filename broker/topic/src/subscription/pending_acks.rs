@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use magnetar_broker_log::cursor::{AckOutcome, AckOwner, PendingAck};
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
 
 use super::state::Subscription;

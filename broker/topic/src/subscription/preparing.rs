@@ -14,7 +14,7 @@ use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::conversion::Form;
 use magnetar_broker_message::expansion::Expansion;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 

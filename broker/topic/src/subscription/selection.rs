@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::filter::Wish;
 use crate::delivery::after;

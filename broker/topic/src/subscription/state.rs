@@ -6,8 +6,8 @@ use std::time::Duration;
 use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_common::collections::HashMap;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::message::Summary;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::message::Summary;
 
 use super::Context;
 use super::consumer::Consumer;

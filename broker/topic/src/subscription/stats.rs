@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::LedgerList;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::Subscriptions;
 use super::consumer::Consumer;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore};
 use magnetar_broker_log::managed_ledger::MarkDelete;
-use magnetar_proto::ids::{LedgerId, Position};
+use magnetar_proto_base::ids::{LedgerId, Position};
 
 use super::consumer::Consumer;
 use super::dead_letter::DeadLetterQueue;

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::durability::AckWaiter;
 use super::subscribing::cursor_at;

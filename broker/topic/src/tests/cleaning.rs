@@ -8,8 +8,8 @@ use magnetar_broker_log::managed_ledger::Retention;
 use magnetar_broker_message::{Format, conversion};
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::metadata::Expect;
-use magnetar_proto::kafka::batch;
-use magnetar_proto::kafka::record::Record;
+use magnetar_proto_kafka::batch;
+use magnetar_proto_kafka::record::Record;
 use serde_json::{Map, Value, json};
 
 use crate::policies::{Fixed, TopicPolicies};
@@ -79,6 +79,7 @@ async fn produce(producer: &mut Peer, texts: &[&str]) -> u64 {
 
 async fn produce_batch(producer: &mut Peer, batch: Bytes) -> u64 {
     producer.topic.publish(Publish {
+        transaction: None,
         key: producer.producer(0),
         sequence_id: 0,
         highest_sequence_id: None,
@@ -177,7 +178,7 @@ async fn entries_that_expired_while_the_topic_was_not_in_memory_are_never_served
         let publish_time = world.env.environment.clock.unix_ms();
         producer.send_with(
             text,
-            magnetar_proto::pulsar::api::MessageMetadata { publish_time, ..Default::default() },
+            magnetar_proto_pulsar::api::MessageMetadata { publish_time, ..Default::default() },
         );
         producer.receipts(1).await;
         world.clock.advance(MINUTE * 20);

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::MlConfig;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use crate::policies::TopicPolicies;
 use crate::testing::*;

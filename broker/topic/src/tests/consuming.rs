@@ -1,4 +1,4 @@
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use crate::dispatch::{Routing, STICKY_RANGE, key_hash};
 use crate::in_process::QUEUED_BYTES_MAX;
@@ -77,7 +77,7 @@ async fn dispatch_continues_after_acknowledgements_that_overtake_it_by_whole_led
         let mut consumer = Peer::new(&topic);
         consumer.join(0, "s", kind, 0).await;
         let mut producer = Peer::producing(&topic).await;
-        let mut positions: Vec<magnetar_proto::ids::Position> = Vec::new();
+        let mut positions: Vec<magnetar_proto_base::ids::Position> = Vec::new();
         while positions.len() < 2 || positions[0].ledger_id == positions[positions.len() - 1].ledger_id {
             positions.extend(producer.send_all(["acknowledged"]).await);
         }

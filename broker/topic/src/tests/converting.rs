@@ -9,11 +9,11 @@ use bytes::{Bytes, BytesMut};
 use magnetar_broker_message::compression::deflate;
 use magnetar_broker_message::{Form, Format};
 use magnetar_common::budget::ByteBudget;
-use magnetar_proto::ids::Position;
-use magnetar_proto::kafka::batch;
-use magnetar_proto::kafka::record::Record;
-use magnetar_proto::pulsar::api::{CompressionType, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::entry;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_kafka::batch;
+use magnetar_proto_kafka::record::Record;
+use magnetar_proto_pulsar::api::{CompressionType, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::entry;
 
 use crate::policies::{Fixed, TopicPolicies};
 use crate::testing::*;
@@ -24,6 +24,7 @@ const VALUE_BYTES: usize = 20_000;
 
 async fn publish(producer: &mut Peer, format: Format, headers_and_payload: Bytes) -> Position {
     producer.topic.publish(Publish {
+        transaction: None,
         key: producer.producer(0),
         sequence_id: 0,
         highest_sequence_id: None,
@@ -44,7 +45,7 @@ fn kafka_batch(key: &str, size: usize) -> Bytes {
 fn compressed_batch(key: &str) -> Bytes {
     let mut plain = BytesMut::new();
     let single = SingleMessageMetadata { partition_key: Some(key.into()), ..Default::default() };
-    magnetar_proto::pulsar::batch::encode([(single, &[7; VALUE_BYTES][..])], &mut plain);
+    magnetar_proto_pulsar::batch::encode([(single, &[7; VALUE_BYTES][..])], &mut plain);
     let metadata = MessageMetadata {
         compression: Some(CompressionType::Zstd as i32),
         uncompressed_size: Some(plain.len() as u32),

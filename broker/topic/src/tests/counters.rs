@@ -1,5 +1,5 @@
 use magnetar_broker_log::managed_ledger::MlConfig;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use crate::testing::*;
 use crate::*;

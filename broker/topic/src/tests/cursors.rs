@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::test_store::FailingStore;
 use magnetar_common::clock::{Clock, SystemClock};
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::api;
 
 use crate::testing::*;
 use crate::*;

@@ -7,7 +7,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_message::Expansion;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::{batch, entry};
+use magnetar_proto_pulsar::{batch, entry};
 use serde_json::json;
 use tokio::sync::Semaphore;
 
@@ -39,7 +39,7 @@ impl Elsewhere {
     }
 }
 
-impl StoreElsewhere for Elsewhere {
+impl DeadLetterWriter for Elsewhere {
     fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>> {
         let (stored, permits, fails) =
             (Arc::clone(&self.stored), Arc::clone(&self.permits), Arc::clone(&self.fails));
@@ -64,7 +64,7 @@ fn policies(max: u32) -> TopicPolicies {
 async fn world(max: u32, elsewhere: &Arc<Elsewhere>) -> World {
     let mut world = World::start().await;
     world.env.policies = Arc::new(Fixed(policies(max)));
-    world.env.elsewhere = Arc::clone(elsewhere) as Arc<dyn StoreElsewhere>;
+    world.env.dead_letters = Arc::clone(elsewhere) as Arc<dyn DeadLetterWriter>;
     world
 }
 

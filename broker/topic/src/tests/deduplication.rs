@@ -6,7 +6,7 @@ use magnetar_broker_log::cursor::{Cursor, CursorStore};
 use magnetar_broker_log::managed_ledger::test_store::FailingStore;
 use magnetar_broker_message::Format;
 use magnetar_common::budget::ByteBudget;
-use magnetar_proto::pulsar::{api, entry};
+use magnetar_proto_pulsar::{api, entry};
 
 use crate::policies::{Fixed, TopicPolicies};
 use crate::testing::*;
@@ -79,6 +79,7 @@ fn metadata(sequence_id: u64) -> api::MessageMetadata {
 
 fn send_with(peer: &Peer, metadata: api::MessageMetadata, payload: &[u8]) {
     peer.topic.publish(Publish {
+        transaction: None,
         key: peer.producer(0),
         sequence_id: metadata.sequence_id,
         highest_sequence_id: metadata.highest_sequence_id,

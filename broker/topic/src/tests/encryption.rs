@@ -1,6 +1,6 @@
 //! Tests the `encryptionRequired` policy.
 
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use crate::policies::TopicPolicies;
 use crate::testing::{Peer, World};

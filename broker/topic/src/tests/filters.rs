@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata};
+use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
 
 use crate::policies::{Fixed, TopicPolicies};
 use crate::testing::*;

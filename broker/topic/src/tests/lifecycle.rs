@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use crate::testing::*;
 use crate::*;

@@ -4,8 +4,8 @@ use std::time::Duration;
 use magnetar_broker_log::managed_ledger::{MlConfig, Retention};
 use magnetar_common::clock::Clock;
 use magnetar_ledger::placement::Isolation;
-use magnetar_proto::ids::LedgerId;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_pulsar::api;
 
 use crate::policies::{AgeQuota, Fixed, QuotaAction, StorageQuota, TopicPolicies};
 use crate::testing::*;

@@ -1,6 +1,6 @@
 use magnetar_broker_message::Format;
 use magnetar_common::budget::ByteBudget;
-use magnetar_proto::pulsar::entry;
+use magnetar_proto_pulsar::entry;
 
 use crate::testing::*;
 use crate::*;
@@ -12,6 +12,7 @@ async fn each_send_gets_its_receipt_in_order_with_its_own_numbers() {
     let mut peer = Peer::producing(&topic).await;
     for n in 0..10u64 {
         topic.publish(Publish {
+            transaction: None,
             key: peer.producer(0),
             sequence_id: n * 10,
             highest_sequence_id: Some(n * 10 + 9),
@@ -208,6 +209,7 @@ async fn unreadable_metadata_is_refused_and_the_topic_lives_on() {
     let topic = world.topic().await;
     let mut peer = Peer::producing(&topic).await;
     topic.publish(Publish {
+        transaction: None,
         key: peer.producer(0),
         sequence_id: 5,
         highest_sequence_id: None,

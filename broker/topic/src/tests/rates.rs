@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use magnetar_common::clock::Clock;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use crate::policies::{Rate, ResourceGroup, TopicPolicies};
 use crate::testing::*;

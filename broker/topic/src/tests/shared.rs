@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use magnetar_common::clock::Clock;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::api;
 
 use crate::testing::*;
 use crate::*;
@@ -59,7 +59,7 @@ async fn keys_stay_with_one_consumer_and_in_order() {
     for (n, peer) in consumers.iter_mut().enumerate() {
         for event in peer.pending().await {
             let TopicEvent::Delivered(delivery) = event else { continue };
-            let payload = magnetar_proto::pulsar::entry::split(&delivery.bytes).unwrap().payload;
+            let payload = magnetar_proto_pulsar::entry::split(&delivery.bytes).unwrap().payload;
             let number: u32 = std::str::from_utf8(&payload).unwrap().parse().unwrap();
             per_key.entry(number % 20).or_default().push((n as u64, number));
         }

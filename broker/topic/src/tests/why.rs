@@ -1,5 +1,5 @@
 use magnetar_common::clock::Clock;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use crate::dispatch::Limits;
 use crate::policies::{QuotaAction, StorageQuota, TopicPolicies};

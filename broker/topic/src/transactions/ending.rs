@@ -14,7 +14,6 @@ use crate::subscription::AckWaiter;
 impl Handle {
     /// Records the outcome of a transaction. On return the outcome is durable, readers see its effect, and the topic
     /// can store nothing more for the transaction. Idempotent and cancel-safe.
-    #[doc(hidden)]
     pub async fn end_transaction(&self, decision: Decision) -> Result<(), TopicError> {
         let (reply, durable) = oneshot::channel();
         self.run_sync(move |topic| {

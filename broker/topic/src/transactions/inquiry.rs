@@ -25,7 +25,7 @@ impl Handle {
     pub(crate) async fn end_decided_transactions(&self, subscription: Name) -> Result<(), TopicError> {
         let ask = move |topic: &mut Topic| {
             let mut requests = Vec::new();
-            if let Some(coordinators) = topic.base.env.elsewhere.coordinators() {
+            if let Some(coordinators) = topic.base.env.coordinators.as_deref() {
                 for id in topic.subscriptions.pending_transactions(&subscription) {
                     requests.push((id, coordinators.status(id)));
                 }
@@ -67,11 +67,12 @@ impl Topic {
         let old = Vec::from_iter(
             open.filter_map(|(id, open)| std::mem::replace(&mut open.is_old, true).then_some(*id)),
         );
-        let (elsewhere, events) = (self.base.env.elsewhere.clone(), self.base.events.clone());
+        let coordinators = self.base.env.coordinators.clone();
+        let events = self.base.events.clone();
         old.iter().for_each(|id| self.repeat_ending(*id));
         tokio::spawn(async move {
             let ask = |id| {
-                let request = elsewhere.coordinators().map(|coordinators| coordinators.status(id));
+                let request = coordinators.as_ref().map(|coordinators| coordinators.status(id));
                 // A coordinator that is unavailable is asked again by the next inquiry.
                 async move { Some((id, request?.await.ok()?)) }
             };

@@ -12,7 +12,7 @@ use crate::base::Base;
 use crate::client::ConnectionId;
 use crate::handle::Handle;
 use crate::mailbox::Message;
-use crate::request::{Acks, ConsumerKey, ProducerKey, Publish};
+use crate::request::{Acks, ConsumerKey, ProducerKey};
 use crate::subscription::AckReply;
 
 /// A join that waits for its coordinator. The publish budget and the connections' request limits bound the number
@@ -26,18 +26,8 @@ pub(super) struct Joining {
 }
 
 impl Handle {
-    /// Publishes like [`Self::publish`], as part of a transaction. The producer's later entries wait until the
-    /// coordinator has verified the claim. If the coordinator is unavailable, the producer is disconnected.
-    #[doc(hidden)]
-    pub fn publish_in(&self, publish: Publish, claim: Claim) {
-        if !self.is_closed() {
-            self.send(Message::PublishIn(Box::new((publish, claim))));
-        }
-    }
-
     /// Starts to join a transaction whose first entry a connection is about to send, so that the entry waits less. This
     /// is only a hint. It is ignored unless the connection has a producer here that has used a transaction before.
-    #[doc(hidden)]
     pub fn expect_transaction(&self, connection: ConnectionId, claim: Claim) {
         self.send(Message::Request(Box::new(move |topic| {
             topic.join_early(connection, &claim);
@@ -47,7 +37,6 @@ impl Handle {
 
     /// Acknowledges messages as part of a transaction. The request is queued at once, and the future resolves when
     /// the pending acknowledgement is durable.
-    #[doc(hidden)]
     pub fn ack_in(
         &self,
         key: ConsumerKey,
@@ -112,7 +101,7 @@ impl Base {
     }
 
     fn send_join(&mut self, claim: Claim, joining: Joining) {
-        let coordinators = self.env.elsewhere.coordinators();
+        let coordinators = self.env.coordinators.as_deref();
         let request =
             coordinators.map(|coordinators| coordinators.join(claim.clone(), joining.participant.clone()));
         self.transactions().joining.insert(claim.clone(), joining);

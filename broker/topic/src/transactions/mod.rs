@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_log::cursor::MarkDelete;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 pub use contract::{
     Claim, Coordinators, Decision, Outcome, Participant, ProducerEpoch, Status, TransactionError,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use roaring::RoaringBitmap;
 
 /// A set of positions. No bitmap is empty.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use serde::{Deserialize, Serialize};
 
 use super::{Outcome, PositionSet, ProducerEpoch, Table, TransactionId, TransactionInfo};
@@ -49,7 +49,6 @@ pub struct PendingAckStats {
 
 impl Handle {
     /// Returns the state of the topic's transactions.
-    #[doc(hidden)]
     pub async fn transaction_stats(&self) -> Result<TransactionStats, TopicError> {
         self.run_sync(|topic| {
             let unused = Table::default();
@@ -76,7 +75,6 @@ impl Handle {
     }
 
     /// Returns a snapshot like [`Self::history`], which also holds the entries behind the first open transaction.
-    #[doc(hidden)]
     pub async fn history_with_uncommitted(&self, subscription: Option<&str>) -> Result<History, TopicError> {
         let name = subscription.map(str::to_owned);
         self.run_sync(move |topic| {
@@ -90,7 +88,6 @@ impl Handle {
     }
 
     /// Returns whether the entry at this position belongs to an aborted transaction.
-    #[doc(hidden)]
     pub async fn is_aborted(&self, position: Position) -> Result<bool, TopicError> {
         self.run_sync(move |topic| Ok(topic.base.is_aborted(position))).await
     }

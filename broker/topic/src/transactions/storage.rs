@@ -8,10 +8,10 @@ use std::time::Duration;
 use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore, MarkDelete};
 use magnetar_broker_message::Format;
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::Position;
-use magnetar_proto::kafka::batch::Header;
-use magnetar_proto::pulsar::stamp::Stamp;
-use magnetar_proto::pulsar::transaction_stamp::TransactionStamp;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_kafka::batch::Header;
+use magnetar_proto_pulsar::stamp::Stamp;
+use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
 
 use super::table::FirstEntry;
 use super::{Outcome, ProducerEpoch, Table, TransactionId, Transactions, snapshot};
@@ -273,7 +273,7 @@ impl Topic {
         if is_due {
             // Readers may still find entries of deleted ledgers in the tail cache, or in what they have read ahead.
             let stored =
-                self.base.log.ledgers().next_after(MarkDelete::before(magnetar_proto::ids::LedgerId(0)));
+                self.base.log.ledgers().next_after(MarkDelete::before(magnetar_proto_base::ids::LedgerId(0)));
             let in_memory = [self.subscriptions.lowest_read_position(), self.base.cache.first_position()];
             let needed = in_memory.into_iter().flatten().fold(stored, Position::min);
             self.base.transactions().table.drop_aborted_before(needed.ledger_id);

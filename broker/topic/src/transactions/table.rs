@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use magnetar_proto::ids::{LedgerId, Position};
+use magnetar_proto_base::ids::{LedgerId, Position};
 
 use super::{Claim, Outcome, PositionSet, ProducerEpoch, TransactionId, TransactionInfo};
 use crate::mailbox::Reply;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::LedgerList;
 use magnetar_broker_message::Entry;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 /// Number of time samples per expiry period. This sets the precision of expiry when producer clocks are
 /// wrong.
@@ -106,8 +106,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use magnetar_broker_log::managed_ledger::{LedgerInfo, LedgerState};
-    use magnetar_proto::ids::{EntryId, LedgerId};
-    use magnetar_proto::pulsar::message::Summary;
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
+    use magnetar_proto_pulsar::message::Summary;
 
     use super::*;
 

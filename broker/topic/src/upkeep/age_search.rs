@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
 use magnetar_broker_message::entry::parse;
-use magnetar_proto::ids::{EntryId, Position};
+use magnetar_proto_base::ids::{EntryId, Position};
 
 use super::age::StorageTimes;
 use crate::error::TopicError;

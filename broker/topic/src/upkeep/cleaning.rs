@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MarkDelete;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::age::millis;
 use super::review::{ExpiryBoundary, Findings, Review};
@@ -92,7 +92,7 @@ impl Cleaning {
 }
 
 fn applies(base: &Base) -> bool {
-    base.policies.retention_limits().is_some() || base.policies.cleanup() != Default::default()
+    base.policies.retention_limits().is_some() || base.policies.cleanup != Default::default()
 }
 
 impl Topic {
@@ -196,7 +196,7 @@ impl Topic {
             let due = now + Duration::from_millis(due_ms?.saturating_sub(now_ms));
             Some(cleaning.checked_at.map_or(due, |checked| due.max(checked + pause)))
         };
-        let has_rules = self.base.policies.cleanup().compaction.is_some();
+        let has_rules = self.base.policies.cleanup.compaction.is_some();
         let replaces_ms = self.summary().replaces_log_at_ms.filter(|at| *at > now_ms);
         let deadlines = [
             at(self.expiry_due_ms(), pause),
@@ -222,7 +222,7 @@ impl Topic {
     }
 
     fn compaction_due_ms(&self) -> Option<u64> {
-        let rules = self.base.policies.cleanup().compaction.filter(|_| !self.is_compacting())?;
+        let rules = self.base.policies.cleanup.compaction.filter(|_| !self.is_compacting())?;
         let (summary, threshold) = (self.summary(), self.base.policies.compaction_threshold);
         let bytes = self.base.log.stored().ok()?.bytes_after(self.compacted_mark());
         let log = self
@@ -236,13 +236,13 @@ impl Topic {
     /// Returns whether the compaction cursor can be deleted, because compaction is disabled and the compacted
     /// ledger is empty.
     fn ends_compaction(&self) -> bool {
-        let is_over = self.base.policies.cleanup().expires_compacted && !self.base.policies.compacts();
+        let is_over = self.base.policies.cleanup.expires_compacted && !self.base.policies.compacts();
         let is_empty = self.compacted().is_none_or(|compacted| compacted.summary().bytes == Some(0));
         is_over && is_empty && self.compaction.is_some() && !self.is_compacting()
     }
 
     fn begin_review(&mut self, expires: bool, compacts: bool) -> Option<Review> {
-        let (policies, cleanup) = (&self.base.policies, self.base.policies.cleanup());
+        let (policies, cleanup) = (&self.base.policies, self.base.policies.cleanup);
         let ml = self.base.log.stored().ok()?;
         let waits_for_compaction =
             !cleanup.expires_compacted && (policies.compacts() || self.compaction.is_some());
@@ -299,7 +299,7 @@ impl Topic {
             return self.end_compaction().await;
         }
         let (now_ms, summary, policies) = (self.base.now_ms(), self.summary(), &self.base.policies);
-        let rules = policies.cleanup().compaction;
+        let rules = policies.cleanup.compaction;
         let cleanable =
             found.cleanable.min(self.base.readable_up_to()).filter(|to| !self.compacted_mark().covers(*to));
         if let (Some(rules), Some(since), Some(to)) = (rules, found.dirty_since_ms, cleanable) {
@@ -372,7 +372,7 @@ impl Topic {
     fn release(&mut self) {
         let (log, compacted) = self.releasable();
         let log_start = self.unwanted().and_then(|last| last.end_index);
-        let expired = self.upkeep.cleaning.expired.filter(|_| self.base.policies.cleanup().expires_compacted);
+        let expired = self.upkeep.cleaning.expired.filter(|_| self.base.policies.cleanup.expires_compacted);
         let is_compacted = self.compacted().is_some();
         if let Some(last) = compacted {
             self.expire_compacted(last);
@@ -397,7 +397,7 @@ impl Topic {
     }
 
     fn expiring_compacted(&self) -> Option<Compacted> {
-        self.compacted().filter(|_| self.base.policies.cleanup().expires_compacted)
+        self.compacted().filter(|_| self.base.policies.cleanup.expires_compacted)
     }
 
     fn summary(&self) -> Summary {

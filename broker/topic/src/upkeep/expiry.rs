@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use magnetar_broker_log::failure_log::FailureLog;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::age::millis;
 use super::age_search::AgeSearch;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MarkDelete;
-use magnetar_proto::ids::{LedgerId, Position};
+use magnetar_proto_base::ids::{LedgerId, Position};
 
 pub(super) use age::{StorageTimes, millis};
 use cleaning::Cleaning;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use super::{TopicParts, Upkeep};
 use crate::error::TopicError;

@@ -2,7 +2,7 @@
 //! expired or may be compacted.
 
 use magnetar_broker_log::managed_ledger::{MarkDelete, Retention};
-use magnetar_proto::ids::{EntryId, Position};
+use magnetar_proto_base::ids::{EntryId, Position};
 
 use super::age::millis;
 use super::age_search::AgeSearch;

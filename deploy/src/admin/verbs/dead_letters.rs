@@ -2,7 +2,7 @@
 //! have.
 
 use anyhow::Result;
-use magnetar_broker::browse::Id;
+use magnetar_broker_admin::browse::Id;
 use serde_json::{Value, json};
 
 use super::{NAMESPACE, TOPIC};

@@ -17,6 +17,7 @@ mod subscriptions;
 mod tenants;
 mod topics;
 mod transactions;
+mod upgrade;
 
 use super::verb::{Arg, Verb, positional};
 
@@ -70,6 +71,7 @@ pub(in crate::admin) const NOUNS: &[Noun] = &[
     ),
     ("schemas", "Manage the schemas of topics", &[schemas::VERBS]),
     ("transactions", "Inspect and abort transactions", &[transactions::VERBS]),
+    ("upgrade", "Show the releases that the servers run, and finalise an upgrade", &[upgrade::VERBS]),
 ];
 
 /// Returns the command `name` of the command group `noun`.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use magnetar_ledger::replication::Settings;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 
 use super::tuning;
 use crate::bookie::{Config, Role};

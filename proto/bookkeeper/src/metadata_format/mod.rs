@@ -6,8 +6,6 @@
 
 mod ledger_metadata;
 
-#[expect(deprecated, reason = "re-exported at the path of an earlier release")]
-pub use crate::compat::BOOKIE_RPC_PROTOCOL;
 pub use generated::{
     BookieServiceInfoFormat, LedgerMetadataFormat, bookie_service_info_format, ledger_metadata_format,
 };

@@ -10,12 +10,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use magnetar_broker::broker::BrokerService;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::offload::MemoryObjects;
 use magnetar_common::local_damage::LocalDamage;
 use magnetar_common::metadata::MetadataStore;
 use magnetar_common::storage::{MemoryStorage, Unsynced};
-use magnetar_proto::bookkeeper::paths;
+use magnetar_proto_bookkeeper::paths;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

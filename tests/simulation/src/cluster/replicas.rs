@@ -13,9 +13,9 @@ use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::storage::Unsynced;
 use magnetar_ledger::Client;
 use magnetar_ledger::replication::census::{self, Census};
-use magnetar_proto::bookkeeper::BookieId;
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 
 use super::{Cluster, roles};
 use crate::world::{now, sleep};

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_bookie::simulated::ThreadlessBookie;
-use magnetar_broker::config::{BrokerConfig, KafkaConfig, KafkaPort, Membership};
-use magnetar_broker::service::{Additions, AmqpPorts, Broker, RocketMqSettings};
+use magnetar_broker_core::config::{BrokerConfig, Membership};
 use magnetar_broker_log::offload::MemoryObjects;
+use magnetar_broker_server::{AmqpPorts, Broker, Protocols, RocketMqSettings, Stores};
+use magnetar_broker_server::{KafkaConfig, KafkaPort};
 use magnetar_common::Environment;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings};
@@ -41,9 +42,15 @@ pub(super) async fn run(
         };
         let rocketmq =
             RocketMqSettings { port: plan.has_rocketmq().then_some(ROCKETMQ_PORT), ..Default::default() };
+        let kafka = Some(KafkaConfig {
+            port: Some(KafkaPort { number: KAFKA_PORT, advertise: None }),
+            tls_port: None,
+            namespace: "public/default".parse()?,
+            partitions: 1,
+        });
+        let protocols = Protocols { kafka, amqp, rocketmq };
         let broker =
-            Broker::start_with(config, metadata, ledgers, environment, Additions { tier, amqp, rocketmq })
-                .await?;
+            Broker::start(config, protocols, Stores { metadata, ledgers, tier }, environment).await?;
         server.state.lock().service = Arc::downgrade(broker.service());
         server.terminate.notified().await;
         broker.shutdown().await;
@@ -61,12 +68,6 @@ fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Bo
         bind: server.host.address,
         broker_port: PULSAR_PORT,
         http_port: HTTP_PORT,
-        kafka: Some(KafkaConfig {
-            port: Some(KafkaPort { number: KAFKA_PORT, advertise: None }),
-            tls_port: None,
-            namespace: "public/default".parse()?,
-            partitions: 1,
-        }),
         ensemble,
         write_quorum,
         ack_quorum,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_test_history::{
     Compaction, Duplicates, Order, Producer, Reader, Retention, Source, Topic, Workload,
 };

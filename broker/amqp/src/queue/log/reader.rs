@@ -11,7 +11,7 @@ use magnetar_broker_topic::{
     Acked, Acks, Converter, Delivery, Depth, Handle, InitialPosition, StartPosition, SubscriptionType,
     TopicError,
 };
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 use crate::names::SUBSCRIPTION;
 use crate::queue::messages::{Amount, Messages, Place};
@@ -104,7 +104,7 @@ impl Reader {
         let position = delivery.position;
         let decoded = super::decode(&self.converter, &delivery.bytes, queue).await?;
         self.permits -= match delivery.ack_set.as_slice() {
-            [] => magnetar_proto::pulsar::message::summarize_entry(&delivery.bytes)
+            [] => magnetar_proto_pulsar::message::summarize_entry(&delivery.bytes)
                 .map_or(1, |summary| summary.num_messages),
             left => left.iter().map(|word| word.count_ones()).sum(),
         } as i64;

@@ -15,7 +15,7 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::mpsc;
 
 use crate::queue::ClientId;

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use magnetar_broker_topic::{Attached, TopicEvent};
 use magnetar_common::budget::{ByteBudget, Ticket};
-use magnetar_proto::pulsar::frame::MAX_MESSAGE_SIZE;
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE;
+use magnetar_proto_pulsar::{Command, api};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 

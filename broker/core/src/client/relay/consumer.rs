@@ -6,10 +6,10 @@ use magnetar_broker_topic::{
     Acked, Acks, Attached, InitialPosition, SubscriptionType, TopicError, TopicEvent,
 };
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::api::command_ack::AckType;
-use magnetar_proto::pulsar::api::command_subscribe::{self, SubType};
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::api::command_ack::AckType;
+use magnetar_proto_pulsar::api::command_subscribe::{self, SubType};
+use magnetar_proto_pulsar::{Command, api};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -157,7 +157,7 @@ fn message_id(acked: Acked) -> api::MessageIdData {
 #[cfg(test)]
 mod tests {
     use magnetar_broker_topic::Delivery;
-    use magnetar_proto::ids::{EntryId, LedgerId};
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
 
     use super::*;
 

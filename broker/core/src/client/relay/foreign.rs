@@ -9,9 +9,9 @@ use magnetar_broker_topic::{Attached, TopicError, TopicEvent};
 use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::command_lookup_topic_response::LookupType;
-use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::command_lookup_topic_response::LookupType;
+use magnetar_proto_pulsar::api::{self, ServerError};
 
 use super::connection::{Connection, Member};
 use super::{Lane, Relay, Traffic};

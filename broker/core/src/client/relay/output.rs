@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_common::budget::Ticket;
-use magnetar_proto::pulsar::{Command, frame};
+use magnetar_proto_pulsar::{Command, frame};
 
 /// Maximum size of a payload that is copied behind its header. Copying a small payload costs less than a
 /// separate slice in the vectored write.

@@ -8,7 +8,7 @@ use magnetar_broker_message::Format;
 use magnetar_broker_topic::{Attached, TopicError};
 use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::topic_name::{TopicName, encode};
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::{Command, api};
 
 use super::connection::{Listener, Member};
 use super::{Traffic, connection_to};

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_topic::TopicError;
 use magnetar_common::net::{ReadHalf, WriteHalf, vectored};
-use magnetar_proto::pulsar::frame::{Decoder, Frame};
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::frame::{Decoder, Frame};
+use magnetar_proto_pulsar::{Command, api};
 use tokio::io::AsyncReadExt;
 
 use super::connection::Connection;

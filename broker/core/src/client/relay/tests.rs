@@ -9,8 +9,8 @@ use magnetar_common::Environment;
 use magnetar_common::clock::ManualClock;
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::net::{Listener, Network, PrivateNetwork, Stream};
-use magnetar_proto::pulsar::frame::{self, Decoder, MAX_FRAME_SIZE};
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::frame::{self, Decoder, MAX_FRAME_SIZE};
+use magnetar_proto_pulsar::{Command, api};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 

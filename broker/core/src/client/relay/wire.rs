@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use magnetar_broker_topic::{AckError, Attached, Delivery, Receipt, TopicError, TopicEvent};
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{self, ServerError};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{self, ServerError};
 
 use crate::client::ClientError;
 

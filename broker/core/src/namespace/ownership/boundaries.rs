@@ -134,10 +134,14 @@ impl Boundaries {
 
     /// Invalidates a namespace's cached boundaries. The metadata watch calls this for every change of the
     /// record.
-    pub(in crate::namespace) fn forget(&self, namespace: &NamespaceName) {
+    pub fn forget(&self, namespace: &NamespaceName) {
         let mut cache = self.cache();
         cache.invalidations += 1;
         cache.cuts.remove(namespace);
+    }
+
+    pub fn metadata(&self) -> &SharedMetadata {
+        &self.metadata
     }
 
     pub(super) fn forget_all(&self) {

@@ -17,7 +17,7 @@ use magnetar_common::metadata::{LeaseId, MetadataError, SharedMetadata};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_common::{Environment, layout};
-use magnetar_proto::checksum::crc32;
+use magnetar_proto_base::checksum::crc32;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 use super::boundaries::Boundaries;

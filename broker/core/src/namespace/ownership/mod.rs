@@ -30,7 +30,7 @@ use futures::future::BoxFuture;
 use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::TopicName;
 
-pub use boundaries::Boundaries;
+pub use boundaries::{Boundaries, VersionedBundles};
 pub use cluster::{Cluster, ClusterSettings};
 pub use directory::{Brokers, Directory};
 pub use handover::HandOver;

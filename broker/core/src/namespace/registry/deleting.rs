@@ -15,7 +15,7 @@ use crate::namespace::loading::Purpose;
 
 /// A guard for the exclusive right to delete a topic in this process. No load of the topic starts until it is
 /// dropped.
-pub(crate) struct DeletionGuard<'a> {
+pub struct DeletionGuard<'a> {
     registry: &'a TopicRegistry,
     topic: &'a TopicName,
     ended: Signal,
@@ -49,10 +49,7 @@ impl TopicRegistry {
     /// Starts a deletion: waits for other deletions of the topic, blocks new loads, and loads the topic if it
     /// is stored. The checks for ordinary use do not apply, because a partition must be deleted even if no
     /// record counts it.
-    pub(crate) async fn begin_deletion<'a>(
-        &'a self,
-        topic: &'a TopicName,
-    ) -> Result<DeletionGuard<'a>, LoadError> {
+    pub async fn begin_deletion<'a>(&'a self, topic: &'a TopicName) -> Result<DeletionGuard<'a>, LoadError> {
         let (mut deleting, slot) = self.hold_back_loads(topic).await;
         let served = match slot {
             Some(Slot::Loaded(handle)) => Some(handle),
@@ -144,7 +141,7 @@ impl DeletionGuard<'_> {
 
     /// Deletes the topic if it is inactive, and returns whether it did. `before` is how long the topic had
     /// been unused when it was loaded.
-    pub(crate) async fn delete_if_inactive(
+    pub async fn delete_if_inactive(
         &mut self,
         before: Duration,
         mark: Option<Op>,

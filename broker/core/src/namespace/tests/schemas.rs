@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use magnetar_broker_message::schemas::Strategy;
 use magnetar_common::clock::ManualClock;
 use magnetar_common::metadata::{Lease, MetadataError, MetadataStore, Op, Value, Version, Watch};
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use super::*;
 

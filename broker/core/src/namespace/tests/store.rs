@@ -3,7 +3,7 @@
 use magnetar_broker_message::schemas::Strategy;
 use magnetar_common::clock::ManualClock;
 use magnetar_common::metadata::Expect;
-use magnetar_proto::pulsar::api;
+use magnetar_proto_pulsar::api;
 
 use super::*;
 

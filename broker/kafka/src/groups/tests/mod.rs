@@ -7,7 +7,7 @@ mod stored;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_proto::kafka::Code;
+use magnetar_proto_kafka::Code;
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::classic::{INITIAL_REBALANCE_DELAY, SyncResponse};

@@ -2,7 +2,7 @@
 
 use bytes::Buf;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::kafka::primitives::read_string;
+use magnetar_proto_kafka::primitives::read_string;
 
 use super::*;
 use crate::groups::consumer;

@@ -7,7 +7,7 @@ mod single_active;
 
 use std::time::Duration;
 
-use magnetar_proto::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::*;
 

@@ -12,7 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
 use magnetar_common::collections::HashMap;
-use magnetar_proto::pulsar::message::Summary;
+use magnetar_proto_pulsar::message::Summary;
 use prost::Message;
 
 use super::identity::{self, Identity, Place};

@@ -1,9 +1,9 @@
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
-use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::message::summarize_entry;
-use magnetar_proto::pulsar::{batch, entry};
+use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::message::summarize_entry;
+use magnetar_proto_pulsar::{batch, entry};
 use proptest::prelude::*;
 
 use super::*;

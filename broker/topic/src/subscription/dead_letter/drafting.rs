@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::expansion::Expansion;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::letter::{DeadLetterError, Origin, letter};

@@ -11,9 +11,9 @@ use magnetar_broker_message::Expansion;
 use magnetar_broker_message::compression::deflate;
 use magnetar_broker_message::contents::{messages_within, open_within, unbatched_metadata};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::{batch, entry};
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::{batch, entry};
 use prost::Message;
 
 use super::notes::{self, ORIGIN_MESSAGE_ID, REAL_SUBSCRIPTION, REAL_TOPIC, REASON, SCHEMA_VERSION};
@@ -183,8 +183,8 @@ fn closed_batch(mut metadata: MessageMetadata, messages: &[(SingleMessageMetadat
 #[cfg(test)]
 mod tests {
     use magnetar_broker_message::contents::open;
-    use magnetar_proto::ids::{EntryId, LedgerId};
-    use magnetar_proto::pulsar::api::CompressionType;
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
+    use magnetar_proto_pulsar::api::CompressionType;
 
     use super::*;
 

@@ -17,7 +17,7 @@ use magnetar_broker_log::managed_ledger::LedgerList;
 use magnetar_broker_message::Entry;
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 pub(super) use drafting::Draft;
 pub use letter::{DeadLetterError, Returned, returned, returned_within};
@@ -28,39 +28,13 @@ use super::Context;
 use super::state::Subscription;
 use crate::replication::is_replicator;
 use crate::request::Name;
-use crate::transactions::Coordinators;
 
-/// A writer that stores entries in other topics, whichever broker owns them.
-pub trait StoreElsewhere: Send + Sync + 'static {
+/// A writer that stores dead letters in their topics, whichever broker owns them.
+pub trait DeadLetterWriter: Send + Sync + 'static {
     /// Stores an entry (its bytes from the checksum magic 0x0e01 on) in `topic`. Resolves once the entry is
     /// durable there and a subscription of that topic retains it. After an error the entry may or may not be
     /// stored. The future has its own timeout, which allows a few seconds more than the topic needs.
     fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>>;
-
-    /// Returns the access to the transaction coordinators. Without it, topics reject transactions. The method is here
-    /// because [`TopicEnv`](crate::TopicEnv) is released and cannot get another field.
-    #[doc(hidden)]
-    fn coordinators(&self) -> Option<&dyn Coordinators> {
-        None
-    }
-
-    /// Returns the broker's replicators. Without them, topics are not replicated.
-    #[doc(hidden)]
-    fn replicators(&self) -> Option<&dyn crate::replication::Replicators> {
-        None
-    }
-
-    /// Returns the broker's object stores, if it has any.
-    #[doc(hidden)]
-    fn tier(&self) -> Option<std::sync::Arc<magnetar_broker_log::offload::Tier>> {
-        None
-    }
-
-    /// Returns the broker's measurements, to which topics add their own.
-    #[doc(hidden)]
-    fn meters(&self) -> Option<std::sync::Arc<crate::meters::Meters>> {
-        None
-    }
 }
 
 /// The result of an attempt to store an entry in the dead-letter topic.
@@ -139,12 +113,12 @@ impl Subscription {
         self.dispatcher.acked(position);
         let letter = DeadLetter { topic: target, entry, tag };
         self.dead_letters.begin(position, letter.clone());
-        self.store_elsewhere(position, letter, cx);
+        self.store_dead_letter(position, letter, cx);
         Verdict::DeadLettered
     }
 
-    fn store_elsewhere(&self, position: Position, letter: DeadLetter, cx: &Context<'_>) {
-        let store = cx.topic.env.elsewhere.store(letter.topic, letter.entry);
+    fn store_dead_letter(&self, position: Position, letter: DeadLetter, cx: &Context<'_>) {
+        let store = cx.topic.env.dead_letters.store(letter.topic, letter.entry);
         let (done, subscription, token) =
             (cx.topic.events.clone(), self.name.clone(), self.dead_letters.token());
         tokio::spawn(async move {
@@ -185,7 +159,7 @@ impl Subscription {
             if self.cursor.is_acked(position) {
                 self.dead_letters.stored(position);
             } else {
-                self.store_elsewhere(position, letter, cx);
+                self.store_dead_letter(position, letter, cx);
             }
         }
     }

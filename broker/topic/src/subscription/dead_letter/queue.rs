@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
+use magnetar_proto_base::ids::Position;
 
 /// Maximum number of dead-letter writes in progress, enough to hide a ledger's write latency.
 const ENTRIES_MAX: usize = 100;
@@ -175,7 +175,7 @@ impl DeadLetterQueue {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto::ids::{EntryId, LedgerId};
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
 
     use super::*;
 

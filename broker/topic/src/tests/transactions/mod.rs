@@ -7,12 +7,10 @@ mod writing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use magnetar_broker_log::managed_ledger::MlConfig;
-use magnetar_common::topic_name::TopicName;
-use magnetar_proto::ids::Position;
-use magnetar_proto::pulsar::api::MessageMetadata;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::api::MessageMetadata;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -56,16 +54,6 @@ impl Coordinators for Decisions {
     }
 }
 
-impl StoreElsewhere for Decisions {
-    fn store(&self, _: TopicName, _: Bytes) -> BoxFuture<'static, Result<(), String>> {
-        unreachable!("these tests have no dead letters")
-    }
-
-    fn coordinators(&self) -> Option<&dyn Coordinators> {
-        Some(self)
-    }
-}
-
 fn id(number: u64) -> TransactionId {
     TransactionId { coordinator: 3, number }
 }
@@ -85,7 +73,7 @@ struct Stage {
 impl Stage {
     async fn start() -> Stage {
         let (mut world, decisions) = (World::start().await, Arc::<Decisions>::default());
-        world.env.elsewhere = decisions.clone();
+        world.env.coordinators = Some(decisions.clone());
         world.env.config = MlConfig { max_entries_per_ledger: 3, ..MlConfig::default() };
         let topic = world.topic().await;
         topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
@@ -101,7 +89,8 @@ impl Stage {
     fn send_in(&mut self, number: u64, text: &str, metadata: MessageMetadata) {
         let metadata =
             MessageMetadata { txnid_most_bits: Some(3), txnid_least_bits: Some(number), ..metadata };
-        self.topic.publish_in(self.producer.next_publish(text, metadata), claim(number));
+        let transaction = Some(Box::new(claim(number)));
+        self.topic.publish(Publish { transaction, ..self.producer.next_publish(text, metadata) });
     }
 
     async fn write(&mut self, number: u64, text: &str) -> Position {

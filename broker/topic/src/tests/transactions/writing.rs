@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use magnetar_proto::pulsar::stamp::Stamp;
-use magnetar_proto::pulsar::transaction_stamp::TransactionStamp;
+use magnetar_proto_pulsar::stamp::Stamp;
+use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use magnetar_ledger::replication::drain::{self, Progress};
 use magnetar_ledger::replication::names;
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 
 use super::{connect, print_line};
 use crate::cli::metadata;
@@ -88,7 +88,7 @@ fn text(bookie: &BookieId, progress: &Progress) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use magnetar_proto::ids::LedgerId;
+    use magnetar_proto_base::ids::LedgerId;
 
     #[test]
     fn progress_reports_the_ledgers_that_block_the_drain() {

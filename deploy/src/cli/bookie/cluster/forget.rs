@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use magnetar_broker_core::losses::{self, Scope};
 use magnetar_ledger::Client;
 use magnetar_ledger::replication::drain::{self, ForgetError};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 
 use super::{BookieTls, connect, print_line};
 use crate::admin::replicas;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use magnetar_ledger::replication::readmission::{self, LedgersAtRisk};
-use magnetar_proto::bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::BookieId;
 
 use super::{connect, print_line};
 use crate::cli::metadata;
@@ -52,7 +52,7 @@ fn warning(at_stake: &LedgersAtRisk) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use magnetar_proto::ids::LedgerId;
+    use magnetar_proto_base::ids::LedgerId;
 
     #[test]
     fn the_data_loss_warning_lists_a_few_ledgers() {

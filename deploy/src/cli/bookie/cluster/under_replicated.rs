@@ -67,8 +67,8 @@ fn object(status: &Status) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use magnetar_proto::bookkeeper::underreplication::Mark;
-    use magnetar_proto::ids::LedgerId;
+    use magnetar_proto_base::ids::LedgerId;
+    use magnetar_proto_bookkeeper::underreplication::Mark;
 
     #[test]
     fn under_replicated_ledgers_are_reported_as_text_and_json() {

@@ -7,7 +7,7 @@ use magnetar_bookie::offline::{
     self, CheckpointState, FileState, IdentityState, Inventory, LedgerState, LogState, OfflineError,
     RunState, SegmentState,
 };
-use magnetar_proto::ids::LedgerId;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::table::{cell, table};
 use super::{Common, failed, print_json, print_line};

@@ -18,7 +18,7 @@ use kacrab_protocol::generated::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequestData,
 };
 use kacrab_protocol::generated::incremental_alter_configs_response::IncrementalAlterConfigsResponseData;
-use magnetar_proto::kafka::{Api, Code, text};
+use magnetar_proto_kafka::{Api, Code, text};
 use magnetar_test_history::{Change, Outcome, RequestId};
 
 use super::{Connection, only, succeeded};

@@ -9,7 +9,7 @@ use kacrab_protocol::generated::join_group_request::{JoinGroupRequestData, JoinG
 use kacrab_protocol::generated::join_group_response::JoinGroupResponseData;
 use kacrab_protocol::generated::sync_group_request::{SyncGroupRequestAssignment, SyncGroupRequestData};
 use kacrab_protocol::generated::sync_group_response::SyncGroupResponseData;
-use magnetar_proto::kafka::{Api, Code, Text, text};
+use magnetar_proto_kafka::{Api, Code, Text, text};
 use magnetar_test_history::Event;
 
 use super::{Connection, group_name, succeeded};

@@ -6,7 +6,7 @@ use kacrab_protocol::generated::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequestData, ListOffsetsTopic,
 };
 use kacrab_protocol::generated::list_offsets_response::ListOffsetsResponseData;
-use magnetar_proto::kafka::{Api, Code, text};
+use magnetar_proto_kafka::{Api, Code, text};
 use magnetar_test_history::{Change, Event, Outcome, Position, Register, Rule, Scope, Session};
 
 use super::{Connection, group_name, only, records, succeeded};

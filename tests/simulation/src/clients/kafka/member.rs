@@ -7,7 +7,7 @@ use kacrab_protocol::generated::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequestData, TopicPartitions,
 };
 use kacrab_protocol::generated::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponseData;
-use magnetar_proto::kafka::{Api, Code, id_of, text};
+use magnetar_proto_kafka::{Api, Code, id_of, text};
 use magnetar_test_history::{Event, Rule};
 
 use super::{Connection, group_name, succeeded};

@@ -21,7 +21,7 @@ use kacrab_protocol::generated::offset_commit_response::OffsetCommitResponseData
 use kacrab_protocol::generated::offset_fetch_request::{OffsetFetchRequestData, OffsetFetchRequestTopic};
 use kacrab_protocol::generated::offset_fetch_response::OffsetFetchResponseData;
 use kacrab_protocol::version::response_header_version;
-use magnetar_proto::kafka::{Api, ProtocolError, Text, text};
+use magnetar_proto_kafka::{Api, ProtocolError, Text, text};
 
 use super::{Context, Retry, Socket, in_time};
 use crate::cluster::KAFKA_PORT;

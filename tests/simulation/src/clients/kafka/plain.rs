@@ -12,9 +12,8 @@ use kacrab_protocol::generated::produce_request::{
     PartitionProduceData, ProduceRequestData, TopicProduceData,
 };
 use kacrab_protocol::generated::produce_response::ProduceResponseData;
-use magnetar_proto::kafka::batch::Sequence;
-use magnetar_proto::kafka::transactions::Api as TransactionApi;
-use magnetar_proto::kafka::{Api, Text, text};
+use magnetar_proto_kafka::batch::Sequence;
+use magnetar_proto_kafka::{Api, Text, text};
 use magnetar_test_history::Message;
 
 use super::{Connection, Kind, TRANSACTION_KEY, only, records, succeeded};
@@ -26,7 +25,7 @@ use crate::world::sleep;
 
 /// The versions of KIP-890, in which a partition joins a transaction with its first write.
 const TRANSACTIONAL_PRODUCE: Kind = Kind { key: Api::Produce as i16, version: 12 };
-const END_TRANSACTION: Kind = Kind { key: TransactionApi::EndTxn as i16, version: 5 };
+const END_TRANSACTION: Kind = Kind { key: Api::EndTxn as i16, version: 5 };
 const TRANSACTION_TIMEOUT_MS: i32 = 10_000;
 const READ_COMMITTED: i8 = 1;
 const GROUP: StepId = 0;

@@ -8,8 +8,8 @@ use kacrab_protocol::generated::produce_request::{
     PartitionProduceData, ProduceRequestData, TopicProduceData,
 };
 use kacrab_protocol::generated::produce_response::ProduceResponseData;
-use magnetar_proto::kafka::batch::Sequence;
-use magnetar_proto::kafka::{Api, Code, text};
+use magnetar_proto_kafka::batch::Sequence;
+use magnetar_proto_kafka::{Api, Code, text};
 use magnetar_test_history::{Event, Position};
 
 use super::{Connection, only, records, succeeded};

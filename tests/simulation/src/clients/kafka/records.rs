@@ -1,9 +1,9 @@
 //! Builds record batches, and takes fetched ones apart.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use magnetar_proto::kafka::batch::{self, Codec, HEADER_BYTES, Header, Sequence};
-use magnetar_proto::kafka::record::{self, Record};
 use magnetar_proto_base::checksum::crc32c;
+use magnetar_proto_kafka::batch::{self, Codec, HEADER_BYTES, Header, Sequence};
+use magnetar_proto_kafka::record::{self, Record};
 use magnetar_test_history::Message;
 
 use crate::content::{Content, LABEL};

@@ -24,9 +24,8 @@ use kacrab_protocol::generated::txn_offset_commit_request::{
     TxnOffsetCommitRequestData, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use kacrab_protocol::generated::txn_offset_commit_response::TxnOffsetCommitResponseData;
-use magnetar_proto::kafka::batch::Sequence;
-use magnetar_proto::kafka::transactions::Api as TransactionApi;
-use magnetar_proto::kafka::{Api, Code, Text, text};
+use magnetar_proto_kafka::batch::Sequence;
+use magnetar_proto_kafka::{Api, Code, Text, text};
 use magnetar_test_history::{Event, Position, Rule, Transaction};
 
 use super::{Connection, GROUP_KEY, Kind, Read, TRANSACTION_KEY, Write, group_name, only, records};
@@ -313,7 +312,7 @@ impl Transactor<'_> {
             committed: is_committed,
             ..Default::default()
         };
-        let kind = self.identity.kind(TransactionApi::EndTxn as i16, [1, 5]);
+        let kind = self.identity.kind(Api::EndTxn as i16, [1, 5]);
         let codec: (Write<_>, Read<_>) = (EndTxnRequestData::write, EndTxnResponseData::read);
         let response =
             self.coordinator.request(kind, &request, codec, |response| response.error_code).await?;
@@ -345,7 +344,7 @@ impl Transactor<'_> {
                 }],
                 ..Default::default()
             };
-            let kind = Kind { key: TransactionApi::AddPartitionsToTxn as i16, version: 0 };
+            let kind = Kind { key: Api::AddPartitionsToTxn as i16, version: 0 };
             let code = |response: &AddPartitionsToTxnResponseData| {
                 response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
             };
@@ -365,7 +364,7 @@ impl Transactor<'_> {
             group_id: text(group_name(self.step)),
             ..Default::default()
         };
-        let kind = Kind { key: TransactionApi::AddOffsetsToTxn as i16, version: 0 };
+        let kind = Kind { key: Api::AddOffsetsToTxn as i16, version: 0 };
         let codec: (Write<_>, Read<_>) =
             (AddOffsetsToTxnRequestData::write, AddOffsetsToTxnResponseData::read);
         self.coordinator.request(kind, &request, codec, |response| response.error_code).await.map(drop)
@@ -390,7 +389,7 @@ impl Transactor<'_> {
             }],
             ..Default::default()
         };
-        let kind = self.identity.kind(TransactionApi::TxnOffsetCommit as i16, [3, 5]);
+        let kind = self.identity.kind(Api::TxnOffsetCommit as i16, [3, 5]);
         let code = |response: &TxnOffsetCommitResponseData| response.topics[0].partitions[0].error_code;
         self.group
             .request(

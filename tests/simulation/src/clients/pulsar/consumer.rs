@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::command_ack::AckType;
-use magnetar_proto::pulsar::api::command_subscribe::{InitialPosition, SubType};
-use magnetar_proto::pulsar::api::{self, MessageIdData};
-use magnetar_proto::pulsar::frame::Frame;
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::command_ack::AckType;
+use magnetar_proto_pulsar::api::command_subscribe::{InitialPosition, SubType};
+use magnetar_proto_pulsar::api::{self, MessageIdData};
+use magnetar_proto_pulsar::frame::Frame;
 use magnetar_test_history::{Change, Event, Message, Outcome, Position, Session};
 
 use super::transaction::{Coordinator, Open};

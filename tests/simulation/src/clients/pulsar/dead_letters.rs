@@ -1,7 +1,7 @@
 //! A consumer of a subscription's dead-letter topic.
 
-use magnetar_proto::pulsar::api::command_subscribe::InitialPosition;
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::api::command_subscribe::InitialPosition;
+use magnetar_proto_pulsar::{Command, api};
 use magnetar_test_history::Event;
 
 use super::consumer::subscription_name;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_message::compression::{deflate, inflate};
-use magnetar_proto::pulsar::api::{CommandSend, KeyValue, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto::pulsar::{batch, entry};
+use magnetar_proto_pulsar::api::{CommandSend, KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::{batch, entry};
 use magnetar_test_history::Message;
 use prost::Message as _;
 

@@ -12,9 +12,9 @@ pub(crate) mod transactor;
 pub(crate) mod visitor;
 
 use bytes::Bytes;
-use magnetar_proto::pulsar::api::command_lookup_topic_response::LookupType;
-use magnetar_proto::pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE};
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::api::command_lookup_topic_response::LookupType;
+use magnetar_proto_pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE};
+use magnetar_proto_pulsar::{Command, api};
 use magnetar_test_history::Rule;
 
 use super::{Context, Retry, Socket, in_time};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use magnetar_proto::pulsar::api::command_ack::AckType;
-use magnetar_proto::pulsar::api::command_subscribe::InitialPosition;
-use magnetar_proto::pulsar::{Command, api, entry};
+use magnetar_proto_pulsar::api::command_ack::AckType;
+use magnetar_proto_pulsar::api::command_subscribe::InitialPosition;
+use magnetar_proto_pulsar::{Command, api, entry};
 
 use super::{Connection, unexpected};
 use crate::clients::{Context, Retry, in_time};

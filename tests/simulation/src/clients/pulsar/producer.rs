@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{
     CommandCloseProducer, CommandProducer, CommandSendReceipt, ProducerAccessMode, ServerError,
 };
 use magnetar_test_history::{Event, Position, Rule};

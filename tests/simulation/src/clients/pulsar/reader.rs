@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{self, MessageIdData};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{self, MessageIdData};
 use magnetar_test_history::Position;
 
 use super::{Connection, Partition, unexpected};

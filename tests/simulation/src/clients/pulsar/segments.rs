@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use futures::StreamExt;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
-use magnetar_proto::pulsar::api::{self, ScalableTopicDag, SegmentInfoProto, SegmentState};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::api::{self, ScalableTopicDag, SegmentInfoProto, SegmentState};
 
 use super::consumer::{self, subscription_name};
 use super::{Connection, Partition, unexpected};

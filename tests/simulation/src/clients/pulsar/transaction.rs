@@ -1,7 +1,7 @@
 //! Begins and ends a transaction at its coordinator, as Pulsar's Java client does.
 
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::{self, ServerError, TxnAction};
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::{self, ServerError, TxnAction};
 use magnetar_test_history::{Event, Transaction};
 
 use super::{Connection, unexpected};

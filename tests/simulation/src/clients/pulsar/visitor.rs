@@ -1,7 +1,7 @@
 //! A tool that lists and watches topics, and subscribes for a short time. Its responses are not checked, but it must
 //! not disturb anything else.
 
-use magnetar_proto::pulsar::{Command, api};
+use magnetar_proto_pulsar::{Command, api};
 
 use super::Connection;
 use crate::clients::{Context, Retry};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use magnetar_proto::pulsar::api::CompressionType;
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::api::CompressionType;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 
 use super::{Focus, Generator};
 use crate::plan::{

@@ -1,6 +1,6 @@
 //! Draws RocketMQ's producers and consumer groups.
 
-use magnetar_proto::pulsar::api::command_subscribe::SubType;
+use magnetar_proto_pulsar::api::command_subscribe::SubType;
 
 use super::Generator;
 use crate::plan::{

@@ -1,6 +1,6 @@
 //! Draws the clients that write in transactions.
 
-use magnetar_proto::pulsar::api::CompressionType;
+use magnetar_proto_pulsar::api::CompressionType;
 
 use super::{Focus, Generator};
 use crate::plan::{

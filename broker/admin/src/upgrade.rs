@@ -1,0 +1,91 @@
+//! Shows which release each server runs, and finalises an upgrade. Pulsar does not have these paths.
+
+use axum::Json;
+use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::format_version::{self, FormatVersion};
+use magnetar_common::{bookies, layout, version};
+use serde::{Deserialize, Serialize};
+
+use super::error::{AdminError, AdminResult};
+use super::extract::Params;
+use super::routes::Requirement::{Metrics, Superuser};
+use super::routes::{get, post};
+use super::{Routes, Service, brokers};
+
+/// The releases and the format version of a cluster.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct UpgradeStatus {
+    pub format_version: FormatVersion,
+    /// The format version that the cluster has once the responding broker's release is finalised.
+    pub newest_format_version: FormatVersion,
+    /// Every running broker, and every bookie that the cluster knows.
+    pub servers: Vec<Server>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Server {
+    /// The role and the id, as in `bookie host:3181`.
+    pub name: String,
+    /// The server's release, or `None` if it is not running or announces none.
+    pub version: Option<String>,
+    /// The newest format version that the server supports, or `None` if it is not running.
+    pub format_version: Option<FormatVersion>,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/upgrade", get(Metrics, show))
+        .route("/upgrade/finalize", post(Superuser, finalize).query(&["force"]))
+}
+
+async fn show(service: Service) -> AdminResult<Json<UpgradeStatus>> {
+    Ok(Json(status(&service).await?))
+}
+
+async fn finalize(service: Service, params: Params) -> AdminResult<Json<UpgradeStatus>> {
+    let mut status = status(&service).await?;
+    let is_behind = |server: &&Server| server.format_version < Some(FormatVersion::NEWEST);
+    let behind = Vec::from_iter(status.servers.iter().filter(is_behind).map(|server| server.name.as_str()));
+    if status.format_version < FormatVersion::NEWEST && !behind.is_empty() && !params.flag("force") {
+        return Err(AdminError::precondition(format!(
+            "these servers are not running a release with format version {}: {}; upgrade and start them, or use --force \
+             if they are Apache's or will never run their present release again",
+            FormatVersion::NEWEST,
+            behind.join(", ")
+        )));
+    }
+    format_version::finalize(&service.metadata).await.map_err(StoreError::from)?;
+    status.format_version = status.format_version.max(FormatVersion::NEWEST);
+    Ok(Json(status))
+}
+
+async fn status(service: &BrokerService) -> Result<UpgradeStatus, StoreError> {
+    let own_id = brokers::id(service);
+    let mut servers = vec![Server {
+        name: format!("broker {own_id}"),
+        version: Some(version::full()),
+        format_version: Some(FormatVersion::NEWEST),
+    }];
+    if let Some(cluster) = &service.cluster {
+        for (id, record) in cluster.directory().now().iter().filter(|(id, _)| *id != own_id) {
+            let release = &record.broker_version_string;
+            servers.push(Server {
+                name: format!("broker {id}"),
+                version: Some(release.strip_prefix("magnetar-").unwrap_or(release).to_owned()),
+                format_version: Some(FormatVersion::announced(
+                    record.protocols.get(format_version::PROPERTY),
+                )),
+            });
+        }
+    }
+    for id in service.metadata.children(layout::COOKIES).await? {
+        let Ok(id) = id.parse() else { continue };
+        let (version, format_version) = bookies::release_of(&service.metadata, &id).await?.unzip();
+        servers.push(Server { name: format!("bookie {id}"), version: version.flatten(), format_version });
+    }
+    let format_version = format_version::read(&service.metadata).await?;
+    Ok(UpgradeStatus { format_version, newest_format_version: FormatVersion::NEWEST, servers })
+}

@@ -1,0 +1,218 @@
+//! Provides a test broker with token authentication and two tenants. Its clock advances only when a case
+//! moves it; its bookie runs in real time.
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_common::Environment;
+use magnetar_common::clock::{Clock, ManualClock};
+use magnetar_common::identity::keys::{self, Algorithm};
+use magnetar_common::identity::{AuthConfig, Roles, TokenConfig};
+use magnetar_common::net::{Network, PrivateNetwork};
+use magnetar_ledger::{Client, ClientConfig};
+use magnetar_test_bookies::Bookies;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::driver::{Driver, Outcome, Wire};
+use super::http::Http;
+use super::unreliable_store::UnreliableStore;
+use crate::{AmqpPorts, Broker, Protocols, RocketMqSettings, Stores};
+use crate::{KafkaConfig, KafkaPort};
+use magnetar_broker_core::config::BrokerConfig;
+
+/// The topic on which the role `acme` may produce and consume.
+pub(super) const ACME: &str = "acme/shop/orders";
+/// The topic on which the role `beta` may produce and consume.
+pub(super) const BETA: &str = "beta/shop/orders";
+
+/// Real-time timeout for one conformance case.
+const CASE_TIMEOUT: Duration = Duration::from_secs(60);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// One of the two keys whose tokens the broker accepts.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Key {
+    Permanent,
+    Removable,
+}
+
+pub(super) struct TestBroker {
+    pub(super) broker: Broker,
+    pub(super) store: Arc<UnreliableStore>,
+    clock: Arc<ManualClock>,
+    network: Arc<PrivateNetwork>,
+    keys: TempDir,
+    bookies: Bookies,
+}
+
+pub(super) async fn within_timeout(case: impl Future<Output = ()>) {
+    tokio::time::timeout(CASE_TIMEOUT, Box::pin(case)).await.expect("the case completes before the timeout");
+}
+
+/// Yields until the broker has done all work that needs neither a clock advance nor another thread.
+pub(super) async fn settle() {
+    for _ in 0..50 {
+        tokio::task::yield_now().await;
+    }
+}
+
+pub(super) async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        tokio::task::yield_now().await;
+    }
+}
+
+fn key_path(folder: &TempDir, key: Key) -> PathBuf {
+    folder.path().join(format!("{key:?}.key"))
+}
+
+impl TestBroker {
+    pub(super) async fn start() -> Self {
+        Self::start_with(|_| ()).await
+    }
+
+    pub(super) async fn start_with(configure: impl FnOnce(&mut BrokerConfig)) -> Self {
+        let keys = tempfile::tempdir().expect("a directory");
+        let secrets = [Key::Permanent, Key::Removable].map(|key| key_path(&keys, key));
+        for (path, byte) in secrets.iter().zip(*b"ab") {
+            std::fs::write(path, [byte; 32]).expect("a key file");
+        }
+        let mut config = config(secrets.into());
+        configure(&mut config);
+        let bookies = Bookies::start(1).await;
+        let ledgers =
+            Client::new(Arc::clone(&bookies.metadata), Environment::system(), ClientConfig::default());
+        let ledgers = ledgers.await.expect("a ledger client");
+        let store = Arc::new(UnreliableStore::new(Arc::clone(&bookies.metadata)));
+        let clock = ManualClock::new();
+        let network = Arc::new(PrivateNetwork::default());
+        let environment =
+            Environment { clock: clock.clone(), network: network.clone(), ..Environment::system() };
+        let protocols = Protocols {
+            kafka: Some(KafkaConfig {
+                port: Some(KafkaPort { number: 0, advertise: None }),
+                tls_port: None,
+                namespace: "public/default".parse().expect("a name"),
+                partitions: 1,
+            }),
+            amqp: AmqpPorts { plain: Some(0), tls: None },
+            rocketmq: RocketMqSettings { port: Some(0), ..Default::default() },
+        };
+        let stores = Stores { metadata: store.clone(), ledgers, tier: None };
+        let broker = Broker::start(config, protocols, stores, environment).await.expect("a broker");
+        let site = Self { broker, store, clock, network, keys, bookies };
+        for tenant in ["acme", "beta"] {
+            site.create_tenant(tenant).await;
+        }
+        site
+    }
+
+    pub(super) async fn stop(self) {
+        self.broker.shutdown().await;
+        self.bookies.stop_all().await;
+    }
+
+    async fn create_tenant(&self, tenant: &str) {
+        let namespace = format!("namespaces/{tenant}/shop");
+        let retention = json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 });
+        self.admin("PUT", &format!("tenants/{tenant}"), json!({ "allowedClusters": ["standalone"] })).await;
+        self.admin("PUT", &namespace, Value::Null).await;
+        self.admin("POST", &format!("{namespace}/retention"), retention).await;
+        self.admin("POST", &format!("{namespace}/permissions/{tenant}"), json!(["produce", "consume"])).await;
+        self.admin("PUT", &format!("persistent/{tenant}/shop/orders"), Value::Null).await;
+    }
+
+    /// Calls the admin API as the superuser.
+    pub(super) async fn admin(&self, method: &str, path: &str, body: Value) {
+        let mut root: Http = self.client("root").await;
+        root.call(method, &format!("/admin/v2/{path}"), body).await.expect(path);
+    }
+
+    pub(super) fn token(&self, role: &str, key: Key, lifetime: Duration) -> String {
+        let claims = json!({ "sub": role, "exp": self.clock.unix_ms() / 1_000 + lifetime.as_secs() });
+        keys::sign(&key_path(&self.keys, key), Algorithm::HS256, &claims).expect("a token")
+    }
+
+    /// Returns a token that outlives every case.
+    pub(super) fn lasting_token(&self, role: &str, key: Key) -> String {
+        self.token(role, key, 1_000_000 * SECOND)
+    }
+
+    pub(super) fn remove_key(&self) {
+        std::fs::write(key_path(&self.keys, Key::Removable), [b'c'; 32]).expect("a key file");
+    }
+
+    /// Opens a connection and sends nothing.
+    pub(super) async fn connect<D: Driver>(&self) -> D {
+        D::new(Wire::new(self.network.connect(&D::address(&self.broker)).await.expect("an open port")))
+    }
+
+    pub(super) async fn login<D: Driver>(&self, token: &str) -> Outcome<D> {
+        let mut client: D = self.connect().await;
+        client.login(token).await?;
+        Ok(client)
+    }
+
+    pub(super) async fn client<D: Driver>(&self, role: &str) -> D {
+        self.login(&self.lasting_token(role, Key::Permanent)).await.expect("a login")
+    }
+
+    pub(super) async fn producer<D: Driver>(&self, role: &str, topic: &str) -> D {
+        let mut client: D = self.client(role).await;
+        client.open_producer(topic).await.expect("a producer");
+        client
+    }
+
+    pub(super) async fn consumer<D: Driver>(&self, role: &str, topic: &str) -> D {
+        let mut client: D = self.client(role).await;
+        self.while_time_passes(client.subscribe(topic)).await.expect("a consumer");
+        client
+    }
+
+    /// Returns the number of bytes that are charged to the broker's request memory.
+    pub(super) fn charged(&self) -> usize {
+        self.broker.service().request_memory.used()
+    }
+
+    pub(super) async fn pass_seconds(&self, seconds: u64) {
+        settle().await;
+        for _ in 0..seconds {
+            self.clock.advance(SECOND);
+            settle().await;
+        }
+    }
+
+    /// Advances the clock until `work` completes. The real time between steps doubles, so that a slow machine
+    /// does not trigger the broker's timeouts.
+    pub(super) async fn while_time_passes<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        let mut real_time = Duration::from_millis(10);
+        loop {
+            if let Ok(done) = tokio::time::timeout(real_time, &mut work).await {
+                return done;
+            }
+            self.clock.advance(SECOND);
+            real_time *= 2;
+        }
+    }
+}
+
+fn config(secrets: Vec<PathBuf>) -> BrokerConfig {
+    BrokerConfig {
+        auth: Some(AuthConfig {
+            tokens: Some(TokenConfig { secrets, ..TokenConfig::default() }),
+            roles: Roles { superusers: vec!["root".into()], ..Roles::default() },
+            ..AuthConfig::default()
+        }),
+        ensemble: 1,
+        write_quorum: 1,
+        ack_quorum: 1,
+        // The drivers do not respond to pings, and a connection closed by the keep-alive check would make a
+        // case pass wrongly.
+        keep_alive: 3_600 * SECOND,
+        ..BrokerConfig::default()
+    }
+}

@@ -1,0 +1,84 @@
+//! Checks the dependencies between the crates, so that each can be read, built and tested without those above it.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The shared broker crates, in dependency order: each may depend only on those before it. Every other crate
+/// below `broker/` is a protocol or the admin API, except this one, which assembles them.
+const SHARED: [&str; 4] = ["log", "message", "topic", "core"];
+
+fn workspace() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// Returns the dependencies in a crate's manifest that start with `prefix`, with the prefix removed.
+/// Dev-dependencies are included.
+fn dependencies(folder: &Path, prefix: &str) -> BTreeSet<String> {
+    let manifest = fs::read_to_string(folder.join("Cargo.toml")).unwrap();
+    let names = manifest.lines().filter_map(|line| line.strip_prefix(prefix)?.split(['.', ' ']).next());
+    names.map(str::to_owned).collect()
+}
+
+#[test]
+fn no_broker_crate_depends_on_a_protocol_or_on_a_crate_above_it() {
+    let mut checked = BTreeSet::new();
+    for entry in fs::read_dir(workspace().join("broker")).unwrap() {
+        let folder = entry.unwrap().path();
+        if !folder.join("Cargo.toml").exists() || folder.ends_with("server") {
+            continue;
+        }
+        let name = folder.file_name().unwrap().to_str().unwrap().to_owned();
+        let allowed = Vec::from_iter(SHARED.into_iter().take_while(|below| *below != name));
+        for dependency in dependencies(&folder, "magnetar-broker-") {
+            assert!(
+                allowed.contains(&&*dependency),
+                "{name} depends on {dependency}; it may use {allowed:?}"
+            );
+        }
+        assert_eq!(dependencies(&folder, "magnetar-bookie").len(), 0, "{name} depends on the bookie");
+        checked.insert(name);
+    }
+    assert!(SHARED.iter().all(|name| checked.contains(*name)), "{checked:?}");
+}
+
+#[test]
+fn the_bookie_is_built_without_the_codecs_of_client_protocols() {
+    for folder in ["common", "bookie", "bookie/client"] {
+        let codecs = dependencies(&workspace().join(folder), "magnetar-proto");
+        assert_eq!(Vec::from_iter(codecs), ["-base", "-bookkeeper"], "{folder}");
+    }
+}
+
+#[test]
+fn the_binary_depends_on_no_facade() {
+    let arguments = "tree --offline --package magnetar --edges normal,build --prefix none".split(' ');
+    let tree = Command::new(env!("CARGO")).args(arguments).current_dir(workspace()).output().unwrap();
+    let printed = String::from_utf8_lossy(&tree.stdout);
+    let crates = BTreeSet::from_iter(printed.lines().filter_map(|line| line.split(' ').next()));
+    assert!(crates.contains("magnetar-broker-server"), "{}", String::from_utf8_lossy(&tree.stderr));
+    for facade in ["magnetar-broker", "magnetar-proto"] {
+        assert!(!crates.contains(facade), "the binary depends on {facade}");
+    }
+}
+
+#[test]
+fn no_internal_crate_has_items_for_an_earlier_release() {
+    let marks = [concat!("#[doc(", "hidden)]"), concat!("#[", "deprecated"), concat!("mod ", "compat;")];
+    let mut paths = Vec::new();
+    for parent in ["broker", "proto"] {
+        for entry in fs::read_dir(workspace().join(parent)).unwrap() {
+            paths.extend(Some(entry.unwrap().path().join("src")).filter(|source| source.exists()));
+        }
+    }
+    assert!(paths.len() > SHARED.len(), "{paths:?}");
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let source = fs::read_to_string(&path).unwrap();
+            assert_eq!(marks.iter().find(|mark| source.contains(**mark)), None, "{}", path.display());
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Starts and stops a broker: its listeners, its topics and its background tasks.
+//!
+//! `deploy` and tests start a [`Broker`]. This crate must never depend on individual commands or requests;
+//! the protocol handlers serve those, using the `BrokerService` that this crate assembles.
+
+mod accept;
+#[cfg(test)]
+mod conformance;
+#[cfg(test)]
+mod crate_order;
+mod http;
+mod ports;
+mod protocols;
+#[cfg(test)]
+mod relay_tests;
+mod start;
+#[cfg(test)]
+mod supervisor_tests;
+#[cfg(test)]
+mod tests;
+mod wrong_port;
+
+pub use magnetar_broker_amqp::AmqpPorts;
+pub use magnetar_broker_kafka::{KafkaConfig, KafkaPort};
+pub use magnetar_broker_rocketmq::{AccessKeys, RocketMqSettings};
+pub use protocols::Protocols;
+pub use start::{Broker, StartError, Stores};

@@ -1,0 +1,404 @@
+//! Starts a broker and shuts it down.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_amqp::AmqpProtocol;
+use magnetar_broker_core::balance::{BrokerRecord, Listener};
+use magnetar_broker_core::config::{BrokerConfig, Membership};
+use magnetar_broker_core::deletion::{delete_unused, resume_deletions};
+use magnetar_broker_core::namespace::{
+    Cluster, ClusterData, ClusterSettings, Owner, PolicyCache, StoreError, bootstrap, follow_policies,
+};
+use magnetar_broker_core::protocol::Registration;
+use magnetar_broker_core::service::loader::Loader;
+use magnetar_broker_core::service::{
+    BrokerService, EntryStore, balancing, group_lag, group_rates, history, idle, object_sweep, policy_store,
+};
+use magnetar_broker_core::transactions;
+use magnetar_broker_core::{controller, unloaded};
+use magnetar_broker_kafka::KafkaProtocol;
+use magnetar_broker_log::managed_ledger::MlEnv;
+use magnetar_broker_log::offload::Tier;
+use magnetar_broker_rocketmq::RocketMqProtocol;
+use magnetar_broker_topic::meters::Meters;
+use magnetar_broker_topic::policies::PolicySource;
+use magnetar_broker_topic::{ProducerNames, ResourceGroups, TailBudget, TopicEnv, TopicLimits};
+use magnetar_common::format_version::{self, FormatVersion};
+use magnetar_common::identity::{Authenticator, ConfigError};
+use magnetar_common::metadata::SharedMetadata;
+use magnetar_common::net::BindError;
+use magnetar_common::net::tls::{TlsClient, TlsError};
+use magnetar_common::shutdown::{Gate, Signal};
+use magnetar_common::{Environment, version};
+use magnetar_ledger::Client;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinHandle;
+
+use super::accept::Acceptor;
+use super::http::HttpHandler;
+use super::ports::Ports;
+use super::protocols::Protocols;
+
+/// The metadata key of the counter of broker starts. As in Pulsar, its value is part of generated producer
+/// names.
+const PRODUCER_NAME_COUNTER: &str = "/counters/producer-name";
+
+/// Maximum number of topics that a broker compacts concurrently. Each compaction may use 256 MiB for its
+/// keys.
+const CONCURRENT_COMPACTIONS_MAX: usize = 2;
+
+/// Timeout for closing all topics at shutdown, which flushes their cursors to the bookies. Topics that are
+/// still open are recovered at their next load. Together with the next timeouts, it keeps a shutdown under 4
+/// s.
+const CLOSE_TOPICS_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// Timeout for writing each connection's last frames at shutdown.
+const CLOSE_CONNECTIONS_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// Timeout for aborted connections to end at shutdown.
+const ABORT_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Timeout for HTTP requests in progress to complete at shutdown.
+const HTTP_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Timeout for handing over all bundles to other brokers at shutdown. The remaining bundles are released when
+/// the lease ends.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for which the broker keeps serving lookups after it has handed over its bundles, so that clients can
+/// find the new owners.
+const LOOKUP_GRACE_PERIOD: Duration = Duration::from_millis(500);
+
+/// Timeout for revoking the broker's lease at shutdown.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reason why a broker could not start. The message states how to fix it.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    Auth(#[from] ConfigError),
+    #[error("cannot write the metadata of cluster {cluster}: {source}")]
+    Bootstrap { cluster: String, source: StoreError },
+    #[error("cannot join cluster {cluster}: {source}")]
+    Join { cluster: String, source: StoreError },
+}
+
+/// The stores in which a broker keeps its state.
+pub struct Stores {
+    pub metadata: SharedMetadata,
+    pub ledgers: Client,
+    /// The object stores for offloading and backups, if there are any.
+    pub tier: Option<Arc<Tier>>,
+}
+
+/// A running broker. Dropping it leaves its tasks running; call [`Broker::shutdown`] to stop them.
+pub struct Broker {
+    service: Arc<BrokerService>,
+    broker_addr: SocketAddr,
+    http_addr: SocketAddr,
+    stop_accepting: Signal,
+    connections: Gate,
+    http_connections: Gate,
+    accepting: Vec<JoinHandle<()>>,
+    /// The registration of each protocol that has a port, by protocol name.
+    registrations: BTreeMap<&'static str, Registration>,
+    /// The task that notifies topics of policy changes.
+    following: JoinHandle<()>,
+}
+
+impl Broker {
+    /// Starts a broker: binds its ports, writes the initial metadata if the cluster is new, and begins to
+    /// serve. On failure, only that metadata may be left behind.
+    #[magnetar_common::boxed]
+    pub async fn start(
+        config: BrokerConfig,
+        protocols: Protocols,
+        stores: Stores,
+        environment: Environment,
+    ) -> Result<Broker, StartError> {
+        let Stores { metadata, ledgers, tier } = stores;
+        let authenticator = config
+            .auth
+            .clone()
+            .map(|auth| Authenticator::load(auth, Arc::clone(&environment.clock)))
+            .transpose()?;
+        let peer_tls = config.peer_tls.clone().map(TlsClient::load).transpose()?;
+        let protocols = protocols.into_all();
+        let ports = Ports::bind(&config, &protocols, &*environment.network).await?;
+        let broker_addr = ports.of_pulsar()[0].listener.local_addr();
+        let http_addr = ports.http[0].listener.local_addr();
+        let advertised = ports.advertised(&config.advertised_host());
+        write_initial_metadata(&config, &metadata, &advertised).await?;
+
+        let entries = Arc::<EntryStore>::default();
+        let policies = Arc::new(PolicyCache::new(policy_store(&config, &metadata)));
+        let (unused, reported) = mpsc::unbounded_channel();
+        let groups = Arc::<ResourceGroups>::default();
+        let meters = Arc::<Meters>::default();
+        let start = metadata.next_sequence(PRODUCER_NAME_COUNTER).await;
+        let start = start.map_err(|error| bootstrap_error(&config, error.into()))?;
+        let loader = Arc::new(Loader(TopicEnv {
+            managed_ledgers: MlEnv {
+                ledgers: ledgers.clone(),
+                metadata: Arc::clone(&metadata),
+                clock: Arc::clone(&environment.clock),
+                random: Arc::clone(&environment.random),
+            },
+            config: config.managed_ledgers(),
+            environment: environment.clone(),
+            limits: TopicLimits::default(),
+            names: Arc::new(ProducerNames::new(format!("{}-{start}", config.cluster))),
+            broker: advertised.broker_url.as_str().into(),
+            policies: policies.clone(),
+            tail_budget: Arc::new(TailBudget::new(config.tail_cache_bytes)),
+            read_budget: Arc::new(TailBudget::new(config.read_ahead_bytes)),
+            compactions: Arc::new(Semaphore::new(CONCURRENT_COMPACTIONS_MAX)),
+            dead_letters: entries.clone(),
+            coordinators: Some(entries.clone()),
+            replicators: Some(entries.clone()),
+            tier: tier.clone(),
+            meters: Some(Arc::clone(&meters)),
+            groups: Arc::clone(&groups),
+            unused,
+        }));
+        let registrations =
+            ports.register(&config, &metadata).await.map_err(|error| bootstrap_error(&config, error))?;
+        let announced = registrations.values().flat_map(|registration| registration.announced.clone());
+        let (feature, level) = transactions::ANNOUNCEMENT;
+        let features = [
+            (feature.to_owned(), level.to_owned()),
+            (format_version::PROPERTY.to_owned(), FormatVersion::NEWEST.to_string()),
+        ];
+        let announced = announced.chain(features).collect();
+        let cluster = join(&config, &metadata, &environment, &advertised, announced).await?;
+        let name = config.cluster.clone();
+        let mut service = BrokerService::new(
+            config,
+            metadata,
+            policies,
+            environment,
+            advertised,
+            loader,
+            cluster,
+            authenticator,
+            peer_tls,
+        );
+        service.ledgers = Some(ledgers);
+        service.tier = tier;
+        service.meters = meters;
+        service.resource_groups = Arc::clone(&groups);
+        service.protocols = protocols;
+        let service = Arc::new(service);
+        entries.belongs_to(&service);
+        let following = follow_policies(
+            Arc::clone(&service.metadata),
+            Arc::clone(&service.topics),
+            Arc::clone(&service.policies) as Arc<dyn PolicySource>,
+            service.policies.changes().clone(),
+            Arc::clone(&service.clock),
+        );
+        let following = tokio::spawn(following);
+        let (stop_accepting, connections, http_connections) = (Signal::new(), Gate::new(), Gate::new());
+        tokio::spawn(controller::follow_records(Arc::clone(&service), stop_accepting.clone()));
+        let mut accepting = Vec::new();
+        for (protocol, bound) in ports.of_protocols {
+            let handler = protocol.listen(&service);
+            let background = {
+                let protocol = Arc::clone(&protocol);
+                let service = Arc::clone(&service);
+                let stop = stop_accepting.clone();
+                async move { protocol.run(&service, &stop).await }
+            };
+            tokio::spawn(background);
+            let acceptor = Acceptor::new(&service, Some(protocol), handler, &stop_accepting, &connections);
+            accepting.push(tokio::spawn(acceptor.run(bound)));
+        }
+        let (served, stop, gate) = (Arc::clone(&service), stop_accepting.clone(), http_connections.clone());
+        // Building the routes takes milliseconds, so it runs in the background. The HTTP ports are already
+        // bound.
+        accepting.push(tokio::spawn(async move {
+            let handler = Arc::new(HttpHandler::new(&served, &stop));
+            Acceptor::new(&served, None, handler, &stop, &gate).run(ports.http).await;
+        }));
+        if let Some(idle) = service.config.idle_topics {
+            tokio::spawn(idle::drop_idle_topics(Arc::clone(&service), stop_accepting.clone(), idle));
+        }
+        tokio::spawn(delete_unused(Arc::clone(&service), stop_accepting.clone(), reported));
+        tokio::spawn(resume_deletions(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(object_sweep::run(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(history::run(Arc::clone(&service), stop_accepting.clone()));
+        if service.serves(KafkaProtocol::NAME) || service.cluster.is_some() {
+            tokio::spawn(group_lag::run(Arc::clone(&service), stop_accepting.clone()));
+        }
+        tokio::spawn(transactions::run(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(unloaded::run_maintenance(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(controller::run_maintenance(Arc::clone(&service), stop_accepting.clone()));
+        if let Some(cluster) = &service.cluster {
+            // Once this broker is registered, other brokers redirect clients to it.
+            let peers = Arc::new(service.peers.clone());
+            let registered = cluster.register(&service.topics, peers).await;
+            registered.map_err(|error| StartError::Join { cluster: name, source: error.into() })?;
+            tokio::spawn(balancing::balance(Arc::clone(&service), Arc::clone(cluster)));
+            let (service, cluster) = (Arc::clone(&service), Arc::clone(cluster));
+            tokio::spawn(group_rates::share(service, cluster, groups, stop_accepting.clone()));
+        }
+        Ok(Broker {
+            service,
+            broker_addr,
+            http_addr,
+            stop_accepting,
+            connections,
+            http_connections,
+            accepting,
+            registrations,
+            following,
+        })
+    }
+
+    /// Returns the local address of the plaintext Pulsar port.
+    pub fn broker_addr(&self) -> SocketAddr {
+        self.broker_addr
+    }
+
+    /// Returns the local address of the plaintext HTTP port.
+    pub fn http_addr(&self) -> SocketAddr {
+        self.http_addr
+    }
+
+    /// Returns the `host:port` that is advertised to Kafka clients, without TLS and with TLS.
+    pub fn kafka_addresses(&self) -> [Option<String>; 2] {
+        self.addresses_of(KafkaProtocol::NAME)
+    }
+
+    /// Returns the `host:port` for AMQP clients, without TLS and with TLS.
+    pub fn amqp_addresses(&self) -> [Option<String>; 2] {
+        self.addresses_of(AmqpProtocol::NAME)
+    }
+
+    /// Returns the `host:port` that is advertised to RocketMQ clients, without TLS and with TLS.
+    pub fn rocketmq_addresses(&self) -> [Option<String>; 2] {
+        self.addresses_of(RocketMqProtocol::NAME)
+    }
+
+    fn addresses_of(&self, protocol: &str) -> [Option<String>; 2] {
+        let registration = self.registrations.get(protocol).cloned().unwrap_or_default();
+        [registration.address, registration.tls_address]
+    }
+
+    pub fn service(&self) -> &Arc<BrokerService> {
+        &self.service
+    }
+
+    /// Shuts the broker down: stops accepting connections, closes all topics (their clients receive
+    /// CLOSE_PRODUCER and CLOSE_CONSUMER, and cursors are flushed), and then closes all connections. Takes
+    /// less than 4 s, even if bookies or clients do not respond. A broker in a cluster first hands over its
+    /// bundles, while it still accepts connections, and may take 17 s in total.
+    pub async fn shutdown(self) {
+        if let Some(cluster) = &self.service.cluster {
+            let clock = &self.service.clock;
+            tokio::select! {
+                () = cluster.drain() => {}
+                () = clock.sleep(DRAIN_TIMEOUT) => tracing::warn!("timed out handing over bundles at shutdown; the remaining bundles are released when \
+                     the lease ends"),
+            }
+            if self.service.connections.count() > 0 {
+                clock.sleep(LOOKUP_GRACE_PERIOD).await;
+            }
+        }
+        self.stop_accepting.give();
+        self.following.abort();
+        if tokio::time::timeout(CLOSE_TOPICS_TIMEOUT, self.service.topics.shutdown()).await.is_err() {
+            tracing::warn!(
+                "timed out closing topics at shutdown; the remaining topics are recovered when they are \
+                 next loaded"
+            );
+        }
+        for connection in self.service.connections.all() {
+            connection.close();
+        }
+        let mut timeout = CLOSE_CONNECTIONS_TIMEOUT;
+        while tokio::time::timeout(timeout, self.connections.empty()).await.is_err() {
+            // Aborting also interrupts a blocked write. It is repeated because a new connection may have
+            // registered while the others were being closed.
+            self.service.connections.all().iter().for_each(|connection| connection.abort());
+            timeout = ABORT_TIMEOUT;
+        }
+        let _ = tokio::time::timeout(HTTP_TIMEOUT, self.http_connections.empty()).await;
+        // The accept loops stop on the signal that was sent above.
+        futures::future::join_all(self.accepting).await;
+        if let Some(cluster) = &self.service.cluster {
+            tokio::select! {
+                () = cluster.stop() => {}
+                () = self.service.clock.sleep(LEAVE_TIMEOUT) => {}
+            }
+        }
+    }
+}
+
+async fn write_initial_metadata(
+    config: &BrokerConfig,
+    metadata: &SharedMetadata,
+    advertised: &Owner,
+) -> Result<(), StartError> {
+    let data = ClusterData {
+        service_url: Some(advertised.http_url.clone()),
+        broker_service_url: Some(advertised.broker_url.clone()),
+        service_url_tls: advertised.http_url_tls.clone(),
+        broker_service_url_tls: advertised.broker_url_tls.clone(),
+        ..ClusterData::default()
+    };
+    bootstrap(metadata, &config.cluster, &data, config.default_bundles)
+        .await
+        .map_err(|source| bootstrap_error(config, source))
+}
+
+async fn join(
+    config: &BrokerConfig,
+    metadata: &SharedMetadata,
+    environment: &Environment,
+    advertised: &Owner,
+    protocols: BTreeMap<String, String>,
+) -> Result<Option<Arc<Cluster>>, StartError> {
+    let Membership::Cluster { lease } = config.membership else { return Ok(None) };
+    let listener = |(name, urls): (&String, &String)| {
+        let url = |scheme| urls.split(',').find(|url| url.starts_with(scheme)).map(str::to_owned);
+        (
+            name.clone(),
+            Listener {
+                broker_service_url: url("pulsar://"),
+                broker_service_url_tls: url("pulsar+ssl://"),
+                ..Listener::default()
+            },
+        )
+    };
+    let record = BrokerRecord {
+        broker_id: advertised.http_url.trim_start_matches("http://").to_owned(),
+        web_service_url: advertised.http_url.clone(),
+        pulsar_service_url: advertised.broker_url.clone(),
+        web_service_url_tls: advertised.http_url_tls.clone(),
+        pulsar_service_url_tls: advertised.broker_url_tls.clone(),
+        advertised_listeners: config.listeners.iter().map(listener).collect(),
+        protocols,
+        persistent_topics_enabled: true,
+        broker_version_string: format!("magnetar-{}", version::full()),
+        start_timestamp: environment.clock.unix_ms(),
+        last_update: environment.clock.unix_ms(),
+        load_report_type: "LocalBrokerData".into(),
+        load_manager_class_name: "magnetar".into(),
+        ..BrokerRecord::default()
+    };
+    let settings = ClusterSettings { name: config.cluster.clone(), record, lease };
+    let joined = Cluster::join(Arc::clone(metadata), environment, settings).await;
+    joined.map(Some).map_err(|source| StartError::Join { cluster: config.cluster.clone(), source })
+}
+
+fn bootstrap_error(config: &BrokerConfig, source: StoreError) -> StartError {
+    StartError::Bootstrap { cluster: config.cluster.clone(), source }
+}

@@ -1,0 +1,147 @@
+//! Stores the cluster's format version, which limits what its servers may write.
+//!
+//! An upgraded cluster keeps its version until an operator finalises the upgrade, so the previous release can still read
+//! everything. A feature that needs a new format gets a constant here, and calls [`require`] before it writes. The
+//! version never decreases. `docs/upgrading.md` lists the versions.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::metadata::{Expect, MetadataError, Op, SharedMetadata};
+
+const KEY: &str = "/magnetar/format-version";
+
+/// The name under which a server's registration has the newest format version that the server supports.
+pub const PROPERTY: &str = "magnetar.format";
+
+/// A set of formats for stored data. Each version includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FormatVersion(u32);
+
+impl FormatVersion {
+    /// The formats of release 6abd530. A cluster that has no version, and a server that announces none, has this one.
+    pub const FIRST: Self = Self(1);
+    /// Adds the gaps that an accepted loss leaves in a ledger.
+    pub const ACCEPTED_LOSSES: Self = Self(2);
+    /// The newest version that this release supports.
+    pub const NEWEST: Self = Self::ACCEPTED_LOSSES;
+
+    /// Returns the version that a server supports, from the [`PROPERTY`] of its registration.
+    pub fn announced(property: Option<&String>) -> Self {
+        property.and_then(|text| text.parse().ok()).map_or(Self::FIRST, Self)
+    }
+}
+
+impl fmt::Display for FormatVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Returns the cluster's format version.
+pub async fn read(store: &SharedMetadata) -> Result<FormatVersion, MetadataError> {
+    read_for_update(store).await.map(|(version, _)| version)
+}
+
+async fn read_for_update(store: &SharedMetadata) -> Result<(FormatVersion, Expect), MetadataError> {
+    let Some(found) = store.get(KEY).await? else { return Ok((FormatVersion::FIRST, Expect::Missing)) };
+    let version = serde_json::from_slice(&found.bytes)
+        .map_err(|_| MetadataError::Corrupt(format!("the value of {KEY} is not a number")))?;
+    Ok((version, Expect::Version(found.version)))
+}
+
+/// Fails with `Refused` if the cluster may hold data that this release cannot read. A server calls this before it
+/// touches any data.
+pub async fn check_supported(store: &SharedMetadata) -> Result<(), MetadataError> {
+    let version = read(store).await?;
+    if version > FormatVersion::NEWEST {
+        return Err(MetadataError::Refused(format!(
+            "the cluster has format version {version}, but this release supports only versions up to {}; run a newer \
+             release, because a finalised upgrade cannot be rolled back",
+            FormatVersion::NEWEST
+        )));
+    }
+    Ok(())
+}
+
+/// Fails with `Refused` unless the cluster has at least the version that `feature` needs.
+pub async fn require(
+    store: &SharedMetadata,
+    needed: FormatVersion,
+    feature: &str,
+) -> Result<(), MetadataError> {
+    let version = read(store).await?;
+    if version < needed {
+        return Err(MetadataError::Refused(format!(
+            "{feature} needs format version {needed}, but the cluster has version {version}; upgrade every server and \
+             run `magnetar admin upgrade finalize`, after which the upgrade cannot be rolled back"
+        )));
+    }
+    Ok(())
+}
+
+/// Raises the cluster's version to the newest one. The caller must have checked that every server supports it.
+pub async fn finalize(store: &SharedMetadata) -> Result<(), MetadataError> {
+    loop {
+        let (version, expect) = read_for_update(store).await?;
+        if version >= FormatVersion::NEWEST {
+            return Ok(());
+        }
+        match store.transact(vec![put_newest(expect)]).await {
+            Err(MetadataError::Conflict { .. }) => {}
+            outcome => return outcome.map(drop),
+        }
+    }
+}
+
+pub(crate) fn put_newest(expect: Expect) -> Op {
+    Op::Put { key: KEY.into(), value: FormatVersion::NEWEST.to_string().into(), expect, lease: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::metadata::MemoryStore;
+    use crate::random::OsRandom;
+    use crate::{cluster, layout};
+
+    async fn store_with(key: Option<&str>, value: &'static str) -> SharedMetadata {
+        let store: SharedMetadata = Arc::new(MemoryStore::new());
+        if let Some(key) = key {
+            store.put(key, value.into(), Expect::Missing).await.unwrap();
+        }
+        store
+    }
+
+    #[tokio::test]
+    async fn a_new_cluster_starts_at_the_newest_version() {
+        let store = store_with(None, "").await;
+        cluster::initialize(&store, &OsRandom).await.unwrap();
+        assert_eq!(read(&store).await.unwrap(), FormatVersion::NEWEST);
+    }
+
+    #[tokio::test]
+    async fn an_upgraded_cluster_keeps_its_version_until_it_is_finalised() {
+        for existing in [layout::INSTANCE_ID, &layout::cluster("standalone")] {
+            let store = store_with(Some(existing), "earlier").await;
+            cluster::initialize(&store, &OsRandom).await.unwrap();
+            let refusal = require(&store, FormatVersion::NEWEST, "a feature").await.unwrap_err();
+            assert!(refusal.to_string().contains("upgrade finalize"), "{refusal}");
+            finalize(&store).await.unwrap();
+            require(&store, FormatVersion::NEWEST, "a feature").await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_newer_or_unreadable_version_stops_a_start_and_is_never_lowered() {
+        for value in ["1000", "damaged"] {
+            let store = store_with(Some(KEY), value).await;
+            assert!(cluster::initialize(&store, &OsRandom).await.is_err());
+            _ = finalize(&store).await;
+            assert_eq!(store.get(KEY).await.unwrap().unwrap().bytes, value);
+        }
+    }
+}
