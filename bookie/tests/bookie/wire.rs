@@ -382,7 +382,8 @@ async fn an_entry_that_is_not_durable_is_never_listed() {
     fixture.storage.fail_syncs("/journal".as_ref());
     let list = v3::Request {
         get_list_of_entries_of_ledger_request: Some(GetListOfEntriesOfLedgerRequest { ledger_id: 1 }),
-        ..request(OperationType::GetListOfEntriesOfLedger)
+        header: request_header(OperationType::GetListOfEntriesOfLedger, 5),
+        ..Default::default()
     };
     // Both requests are in one write, so they arrive before the journal fails.
     let mut frames = bytes::BytesMut::new();

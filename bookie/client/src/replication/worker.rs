@@ -54,6 +54,8 @@ pub(crate) struct Worker {
     jobs: Jobs,
     /// The version that each ledger's mark had when its repair last failed.
     failed_versions: BTreeMap<LedgerId, Version>,
+    /// The lock that this worker may hold. After a metadata error it would otherwise stay for the life of the lease.
+    held_lock: Option<(LedgerId, LeaseId)>,
     lists: Mutex<BTreeMap<BookieId, Support>>,
 }
 
@@ -78,6 +80,7 @@ impl Worker {
             grace: settings.open_ledger_grace,
             jobs: Jobs::default(),
             failed_versions: BTreeMap::new(),
+            held_lock: None,
             lists: Mutex::default(),
         }
     }
@@ -168,6 +171,7 @@ impl Worker {
 
     /// Attempts to repair each under-replicated ledger that is not in backoff.
     async fn repair_due_ledgers(&mut self, share: WorkShare) -> Result<ScanOutcome, MetadataError> {
+        self.release_lock().await?;
         if self.queue.is_disabled().await? {
             return Ok(ScanOutcome::Disabled);
         }
@@ -216,7 +220,9 @@ impl Worker {
         if self.queue.get(ledger).await?.is_none() {
             return Ok(false);
         }
+        self.held_lock = Some((ledger, lease));
         if !self.queue.lock(ledger, &self.me, self.bytes_per_second, lease).await? {
+            self.held_lock = None;
             self.jobs.busy(self.now(), ledger, LOCKED_RETRY_DELAY);
             return Ok(false);
         }
@@ -285,7 +291,15 @@ impl Worker {
                 }
             }
         }
-        self.queue.unlock(ledger, lease).await.map(|()| is_repaired)
+        self.release_lock().await.map(|()| is_repaired)
+    }
+
+    async fn release_lock(&mut self) -> Result<(), MetadataError> {
+        if let Some((ledger, lease)) = self.held_lock {
+            self.queue.unlock(ledger, lease).await?;
+            self.held_lock = None;
+        }
+        Ok(())
     }
 
     /// Returns whether the set of draining bookies has changed since the repair started. If so, the repair

@@ -12,7 +12,7 @@ use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::paths::ledger_path;
-use magnetar_proto_bookkeeper::underreplication::{Mark, mark_path};
+use magnetar_proto_bookkeeper::underreplication::{Mark, lock_path, mark_path};
 use magnetar_test_bookies::Bookies;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -400,4 +400,28 @@ async fn an_entry_that_a_bookie_finds_damaged_gets_a_good_copy_from_the_others()
     copies.store(2, Ordering::Relaxed);
     until("the entry is repaired a second time", async || repaired(2).await).await;
     recovery.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_is_released_although_the_response_to_it_was_lost_and_its_mark_is_gone() {
+    let cluster = Cluster::start(1).await;
+    let faulty = FaultyStore::over(&cluster.metadata);
+    let client = Cluster::client(&(faulty.clone() as SharedMetadata)).await;
+    let recovery = AutoRecovery::start(client, Bookies::id(0), without_delays(), undamaged()).await;
+    let (store, ledger) = (&cluster.metadata, LedgerId(999));
+    let is_locked = async || store.get(&lock_path(ledger)).await.expect("get").is_some();
+    // The first lost response may be the auditor's.
+    loop {
+        faulty.lose_answers_of_writes();
+        store.put(&mark_path(ledger), Mark::default().encode().into(), Expect::Any).await.expect("marked");
+        faulty.lost_answer.notified().await;
+        if is_locked().await {
+            break;
+        }
+        faulty.recover_from_outage();
+    }
+    _ = store.delete(&mark_path(ledger), Expect::Any).await;
+    faulty.recover_from_outage();
+    until("the lock is released", async || !is_locked().await).await;
+    recovery.expect("started").stop().await;
 }
