@@ -278,6 +278,11 @@ impl Running {
 #[test]
 fn a_bookie_that_starts_with_lost_data_on_a_full_disk_becomes_writable_when_there_is_space() {
     let storage = storage();
+    // The start must flush this entry, and cannot.
+    let earlier = open(&storage, &DIRS[1..]);
+    earlier.add(3, [0]);
+    earlier.engine.abandon();
+    let storage = storage.crash(magnetar_common::storage::Unsynced::Lost);
     storage.create(&Path::new(DIRS[0]).join(crate::identity::DATA_LOST)).unwrap();
     let running = open(&storage, &DIRS[1..]);
     storage.set_free(0);

@@ -49,7 +49,12 @@ pub(super) async fn review(
 ) -> Result<Option<Duration>, ChangeError> {
     let Some((mut record, _)) = service.store.scalable(topic).await? else { return Ok(None) };
     if record.deleted {
-        return Control::take_without_resuming(service, topic).await?.delete(true).await.map(|()| None);
+        let control = Control::take_without_resuming(service, topic).await?;
+        if control.record.deleted {
+            return control.delete(true).await.map(|()| None);
+        }
+        // The deletion has ended since the record was read, and a new topic has the name.
+        record = control.record;
     }
     if record.pending.is_some() || !record.leftovers.is_empty() {
         let mut control = Control::take(service, topic).await?;

@@ -219,6 +219,25 @@ async fn a_topic_that_is_being_deleted_is_not_reported_as_existing() {
 }
 
 #[tokio::test]
+async fn a_review_that_saw_a_deletion_leaves_a_new_topic_of_that_name_alone() {
+    let world = world().await;
+    let broker = broker(&world);
+    let topic = scalable(&broker, "t").await;
+    let mut control = Control::take(&broker, &topic).await.unwrap();
+    control.record.deleted = true;
+    control.write().await.unwrap();
+    let mut history = ReviewHistory::default();
+    let mut reviewing = Box::pin(review(&broker, &topic, &mut history));
+    assert!(futures::FutureExt::now_or_never(&mut reviewing).is_none(), "the review waits for the lock");
+    // The review then finds the record of a topic that was created again or restored.
+    control.record.deleted = false;
+    control.write().await.unwrap();
+    drop(control);
+    reviewing.await.unwrap();
+    assert!(!record(&broker, &topic).await.deleted);
+}
+
+#[tokio::test]
 async fn the_original_of_a_migrated_topic_cannot_be_deleted_or_created_separately() {
     let world = world().await;
     let broker = broker(&world);
