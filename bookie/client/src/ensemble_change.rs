@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Delay between retries while the metadata store is unavailable.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for the read that checks whether the metadata store is available before an optional ensemble
 /// change. It is short because acknowledgements can stall during the wait. A spurious timeout only delays the
 /// bookie's replacement by a second.
@@ -38,7 +38,7 @@ pub(crate) enum ChangeOutcome {
     TakenOver,
 }
 
-/// A shared flag that is set while an ensemble change is blocked on the metadata store.
+/// A shared flag that is set while a writer is blocked on the metadata store.
 pub(crate) type AwaitsMetadata = Arc<AtomicBool>;
 
 /// The parameters of one ensemble change.

@@ -15,6 +15,7 @@ mod connection;
 mod draft;
 mod ensemble_change;
 mod error;
+mod fence_check;
 mod health;
 mod ids;
 mod info;

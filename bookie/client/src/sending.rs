@@ -1,6 +1,7 @@
 //! Sends entries to the bookies of an ensemble on behalf of a writer or a recovery.
 
 use crate::connection::{Add, AddDone, AddReply, Connection, ENTRY_OVERHEAD, Load};
+use crate::fence_check::Sockets;
 use crate::pool::Pool;
 use crate::protocol::quorum::Slots;
 use crate::protocol::writer::{AddOutcome, PendingEntry, WriterMachine};
@@ -10,6 +11,7 @@ use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest};
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey};
 use magnetar_proto_bookkeeper::{BookieId, master_key};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -52,24 +54,40 @@ struct Slot {
     generation: u64,
     /// Payload bytes that were sent to this bookie and have no response yet.
     unanswered: usize,
+    /// The number of the connection's newest socket whose acknowledgements count; see [`crate::fence_check`].
+    checked_socket: u64,
+    /// The entries that a newer socket has acknowledged. They are unconfirmed, so the writer's limit bounds them.
+    unchecked: VecDeque<EntryId>,
+    /// Whether a newer socket has acknowledged an entry since the last check started.
+    needs_check: bool,
+}
+
+impl Slot {
+    /// Creates the slot of a bookie that was just stored in the ledger's metadata.
+    fn new(pool: &Pool, bookie: &BookieId, generation: u64) -> Slot {
+        let connection = pool.get(bookie);
+        Slot {
+            bookie: bookie.clone(),
+            checked_socket: connection.sockets(),
+            connection,
+            generation,
+            unanswered: 0,
+            unchecked: VecDeque::new(),
+            needs_check: false,
+        }
+    }
 }
 
 impl EnsembleSender {
     /// Creates a sender for the ensemble of the last segment in `record`.
     pub(crate) fn new(pool: Pool, ledger: LedgerId, record: &LedgerMetadata, flags: Flags) -> Self {
         let (done_sender, done) = mpsc::unbounded_channel();
-        let slot = |bookie: &BookieId| Slot {
-            bookie: bookie.clone(),
-            connection: pool.get(bookie),
-            generation: 0,
-            unanswered: 0,
-        };
         Self {
             ledger,
             flags,
             digest: Digest::new(record.digest, &record.password),
             master_key: master_key(&record.password),
-            slots: record.last_segment().1.iter().map(slot).collect(),
+            slots: record.last_segment().1.iter().map(|bookie| Slot::new(&pool, bookie, 0)).collect(),
             load: pool.load(),
             counted: 0,
             pool,
@@ -113,9 +131,7 @@ impl EnsembleSender {
     /// Switches each slot in `changed` to the bookie that `ensemble` has in that slot.
     pub(crate) fn replace(&mut self, changed: Slots, ensemble: &[BookieId]) {
         for slot in changed.iter() {
-            let bookie = ensemble[slot].clone();
-            let generation = self.slots[slot].generation + 1;
-            self.slots[slot] = Slot { connection: self.pool.get(&bookie), bookie, generation, unanswered: 0 };
+            self.slots[slot] = Slot::new(&self.pool, &ensemble[slot], self.slots[slot].generation + 1);
         }
     }
 
@@ -155,7 +171,57 @@ impl EnsembleSender {
             if done.outcome == AddOutcome::Failed {
                 self.pool.note_failure(&slot.bookie);
             }
-            machine.on_added(done.slot, done.entry, done.outcome);
+            // A recovery needs no check, because it ends with a conditional write of the metadata.
+            let is_unchecked = slot.connection.sockets() != slot.checked_socket && self.flags == Flags::NONE;
+            if done.outcome == AddOutcome::Stored && is_unchecked {
+                slot.unchecked.push_back(done.entry);
+                slot.needs_check = true;
+            } else {
+                machine.on_added(done.slot, done.entry, done.outcome);
+            }
+        }
+        // The other bookies may confirm entries for as long as the metadata store is unavailable.
+        for (number, slot) in self.slots.iter_mut().enumerate() {
+            while let Some(entry) =
+                slot.unchecked.pop_front_if(|entry| Some(*entry) <= machine.last_add_confirmed())
+            {
+                machine.on_added(number, entry, AddOutcome::Stored);
+            }
+        }
+        self.count(machine);
+    }
+
+    /// Returns the current sockets if one of them must be checked. The caller must start that check.
+    pub(crate) fn start_check(&mut self) -> Option<Sockets> {
+        if !self.slots.iter().any(|slot| slot.needs_check) {
+            return None;
+        }
+        let mut sockets = Sockets { slots: Vec::new(), has_reconnected: false };
+        for slot in &mut self.slots {
+            let socket = slot.connection.sockets();
+            slot.needs_check = false;
+            sockets.slots.push((slot.generation, socket));
+            sockets.has_reconnected |= socket != slot.checked_socket && socket > 1;
+        }
+        Some(sockets)
+    }
+
+    /// Passes on the acknowledgements of the sockets that have passed a check.
+    pub(crate) fn on_checked(&mut self, sockets: Sockets, machine: &mut WriterMachine) {
+        for (number, (generation, socket)) in sockets.slots.into_iter().enumerate() {
+            let slot = &mut self.slots[number];
+            if slot.generation != generation {
+                continue;
+            }
+            slot.checked_socket = socket;
+            if slot.connection.sockets() != socket {
+                slot.needs_check |= !slot.unchecked.is_empty();
+                continue;
+            }
+            slot.needs_check = false;
+            for entry in std::mem::take(&mut slot.unchecked) {
+                machine.on_added(number, entry, AddOutcome::Stored);
+            }
         }
         self.count(machine);
     }

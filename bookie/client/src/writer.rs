@@ -3,6 +3,7 @@
 use crate::client::Client;
 use crate::ensemble_change::{self, AwaitsMetadata, ChangeOutcome};
 use crate::error::{AppendError, LedgerError};
+use crate::fence_check::{self, Sockets};
 use crate::metadata::{self, VersionedMetadata};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::record;
@@ -56,6 +57,7 @@ pub struct Writer {
     view: Arc<View>,
     sending: EnsembleSender,
     change: Option<BoxFuture<'static, ChangeOutcome>>,
+    fence_check: Option<BoxFuture<'static, Option<Sockets>>>,
     awaits_metadata: AwaitsMetadata,
     /// A future that resolves when a postponed ensemble change should be retried.
     postponed: Option<BoxFuture<'static, ()>>,
@@ -88,6 +90,7 @@ impl Writer {
             id,
             current,
             change: None,
+            fence_check: None,
             awaits_metadata: AwaitsMetadata::default(),
             postponed: None,
             reported: None,
@@ -161,11 +164,13 @@ impl Writer {
             tokio::select! {
                 biased;
                 change = finished(&mut self.change) => self.on_change(change),
+                checked = finished(&mut self.fence_check) => self.on_fence_check(checked),
                 () = self.sending.outcomes() => self.sending.apply_outcomes(&mut self.machine),
                 () = self.directory.changed() => self.on_directory_changed(),
                 () = finished(&mut self.postponed) => self.machine.on_bookies_changed(),
                 () = slow_bookies_changed(&mut self.slow) => self.replace_slow(),
             }
+            self.start_fence_check();
             self.run_actions();
         }
     }
@@ -209,6 +214,7 @@ impl Writer {
     /// Closes the ledger at the last add confirmed. Unacknowledged entries are discarded, so the caller
     /// should wait for them first. Fails with [`LedgerError::Fenced`] if another client is recovering the
     /// ledger or has closed it at a different entry.
+    #[magnetar_common::boxed]
     pub async fn close(mut self) -> Result<ClosedLedger, LedgerError> {
         if let Some(change) = self.change.take() {
             // The ensemble change must finish first: it has the newer metadata version, and its new bookies
@@ -266,6 +272,25 @@ impl Writer {
                 self.postponed = Some(Box::pin(retry));
             }
             ChangeOutcome::TakenOver => self.machine.on_taken_over(),
+        }
+    }
+
+    fn start_fence_check(&mut self) {
+        if self.fence_check.is_none()
+            && let Some(sockets) = self.sending.start_check()
+        {
+            let awaits = self.awaits_metadata.clone();
+            self.fence_check =
+                Some(Box::pin(fence_check::check(self.client.clone(), self.id, sockets, awaits)));
+        }
+    }
+
+    fn on_fence_check(&mut self, checked: Option<Sockets>) {
+        match checked {
+            Some(sockets) => self.sending.on_checked(sockets, &mut self.machine),
+            // The caller may have closed the ledger itself, with `closing`. Any further entry starts another check.
+            None if self.machine.last_add_confirmed() == self.machine.last_add_pushed() => {}
+            None => self.machine.on_taken_over(),
         }
     }
 

@@ -28,7 +28,7 @@ use parking_lot::{Mutex, MutexGuard};
 use request::{BatchRead, OutgoingRequest, Read};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
@@ -77,6 +77,8 @@ struct Shared {
     context: Context,
     adds: load::AddCounters,
     next_batch: AtomicI64,
+    /// Number of sockets that have been connected so far.
+    sockets: AtomicU64,
 }
 
 #[derive(Default)]
@@ -150,6 +152,7 @@ impl Connection {
             context,
             adds: load::AddCounters::default(),
             next_batch: AtomicI64::new(0),
+            sockets: AtomicU64::new(0),
         });
         tokio::spawn(chained(task::run(bookie, shared.clone())));
         Self { _close_guard: Arc::new(CloseGuard(shared.clone())), shared }
@@ -194,6 +197,11 @@ impl Connection {
         let id = self.shared.next_batch.fetch_add(1, Ordering::Relaxed);
         self.shared.push(OutgoingRequest::BatchRead(BatchRead { ledger, first, count, bytes, id, reply }));
         async move { answer.await.ok().flatten() }
+    }
+
+    /// Returns how many sockets have been connected so far. A socket is counted before its first response.
+    pub(crate) fn sockets(&self) -> u64 {
+        self.shared.sockets.load(Ordering::Acquire)
     }
 
     /// Returns the connection's cumulative add latency, and the time since which pending adds have been

@@ -8,6 +8,7 @@ use magnetar_common::net::Stream;
 use magnetar_proto_bookkeeper::BookieId;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Initial reconnect backoff, which doubles with each failed attempt. During the backoff, requests fail
@@ -32,6 +33,7 @@ pub(super) async fn run(bookie: BookieId, shared: Arc<Shared>) {
         match connect(&bookie, &context).await {
             Ok(stream) => {
                 backoff = BACKOFF_MIN;
+                shared.sockets.fetch_add(1, Ordering::Release);
                 let error = ActiveConnection::new(&shared, env).serve(stream, &mut batch).await;
                 if let Err(error) = error {
                     tracing::info!(%bookie, %error, "lost the connection to a bookie; its pending requests fail, and a later request \

@@ -6,8 +6,8 @@ use crate::replication::{assert_complete, is_marked, recovering, undamaged, unti
 use magnetar_common::clock::ManualClock;
 use magnetar_common::metadata::Expect;
 use magnetar_common::{Environment, layout};
-use magnetar_ledger::replication::{AutoRecovery, Settings, names, readmission};
-use magnetar_ledger::{Client, ClientConfig, LedgerOptions};
+use magnetar_ledger::replication::{AutoRecovery, Settings, drain, names, readmission};
+use magnetar_ledger::{Client, ClientConfig, Event, LedgerError, LedgerOptions};
 use magnetar_proto_base::ids::EntryId;
 use magnetar_proto_bookkeeper::entry::BodyHeader;
 use magnetar_proto_bookkeeper::metadata_format::LedgerState;
@@ -111,6 +111,34 @@ async fn a_paused_writer_stays_fenced_after_a_bookie_loses_its_disk() {
     writer.append(payload(10)).expect("the writer has not noticed the fence yet");
     failure(&mut writer).await;
     assert_eq!(writer.reader().last_entry().map(|last| last.0), Some(9), "nothing more was acknowledged");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_writer_stays_fenced_after_all_its_bookies_were_replaced_by_empty_ones() {
+    for entries in [0, 10] {
+        let mut cluster = Cluster::start(3).await;
+        let sleeper = Cluster::client(&cluster.metadata).await;
+        let mut writer = sleeper.create(options()).await.expect("a ledger");
+        if entries > 0 {
+            append(&mut writer, 0..entries).await;
+        }
+        cluster.client.recover(writer.id(), b"").await.expect("closed");
+        for bookie in 0..3 {
+            cluster.stop(bookie).await;
+            cluster.lose_disk(bookie);
+            drain::forget_by_force(&cluster.metadata, &Bookies::id(bookie)).await.expect("it has stopped");
+            cluster.start_bookie(bookie).await;
+        }
+        // Another ledger of the same client connects first, so that the writer's adds do not fail.
+        until("the client has connected to all bookies", async || {
+            let Ok(mut other) = sleeper.create(options()).await else { return false };
+            other.append(payload(0)).expect("the ledger is new");
+            matches!(other.next().await, Event::Confirmed { .. })
+        })
+        .await;
+        writer.append(payload(entries)).expect("the writer has not noticed the fence yet");
+        assert_eq!(writer.next().await, Event::Failed(LedgerError::Fenced(writer.id())), "{entries} entries");
+    }
 }
 
 /// Regression test: Apache bookies with DbLedgerStorage never respond to the request for their entry list, so

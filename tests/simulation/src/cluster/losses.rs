@@ -5,7 +5,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use magnetar_common::storage::{MemoryStorage, Storage, Unsynced};
-use magnetar_ledger::replication::{drain, readmission};
+use magnetar_ledger::replication::{drain, names, readmission};
 
 use super::replicas::{Inspector, Replica};
 use super::{Cluster, roles};
@@ -25,6 +25,9 @@ impl Cluster {
     pub(super) async fn lose_storage(&self, bookie: usize, loss: StorageLoss) -> Result<(), String> {
         let _one_at_a_time = self.losing.lock().await;
         let inspector = Inspector::new(self).await;
+        // A bookie that has never started has no storage to lose, and would simply join as a new one.
+        let has_joined = async || names::cookie(&inspector.metadata, &inspector.id(bookie)).await.is_ok();
+        wait_until("the bookie had joined", has_joined).await?;
         let held = inspector.held_by(bookie, Unsynced::Lost).await;
         let config = roles::bookie_config(&self.bookies[bookie], &self.plan.cluster);
         let dice = &self.world.dice;
