@@ -148,6 +148,10 @@ impl Standalone {
         &self.broker
     }
 
+    pub(crate) fn store(&self) -> &EmbeddedStore {
+        &self.store
+    }
+
     /// Returns the ready line, from which scripts read the addresses to connect to.
     pub(crate) fn ready_line(&self) -> &str {
         &self.ready_line

@@ -29,6 +29,7 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use writer::{Request, Writer};
@@ -52,6 +53,10 @@ struct Shared {
     watchers: Watchers,
     leases: Mutex<Leases>,
     lost: watch::Sender<Option<MetadataLost>>,
+    /// Whether the writer thread was asked to stop.
+    is_closing: AtomicBool,
+    /// Whether the writer thread has closed the file.
+    is_closed: watch::Sender<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -116,11 +121,23 @@ impl EmbeddedStore {
         // The writer has its own thread and runtime, because it awaits requests and timers but blocks while
         // it writes.
         let waiting = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;
-        std::thread::Builder::new()
-            .name("metadata-writer".into())
-            .spawn(move || waiting.block_on(writer.run(queue)))
-            .map_err(failed)?;
+        let is_closed = shared.is_closed.clone();
+        let write = move || {
+            waiting.block_on(writer.run(queue));
+            is_closed.send_replace(true);
+        };
+        std::thread::Builder::new().name("metadata-writer".into()).spawn(write).map_err(failed)?;
         Ok(Self { requests, shared })
+    }
+
+    /// Closes the file, even if clones of the store still exist. Their writes fail from then on, and the directory can be
+    /// opened again.
+    pub async fn close(self) {
+        self.shared.is_closing.store(true, Ordering::Release);
+        // An error means that the writer thread has already stopped.
+        let _ = self.requests.send(Request::Wake).await;
+        let mut is_closed = self.shared.is_closed.subscribe();
+        let _ = is_closed.wait_for(|is_closed| *is_closed).await;
     }
 
     /// Resolves once the store can never write again, because its file or directory was deleted or replaced.
@@ -207,7 +224,7 @@ impl MetadataStore for EmbeddedStore {
                 });
                 if let Some(requests) = requests.upgrade() {
                     // If the queue is full, the writer thread is about to run anyway.
-                    let _ = requests.try_send(Request::EndLeases);
+                    let _ = requests.try_send(Request::Wake);
                 }
             }))
         })
@@ -266,6 +283,19 @@ mod tests {
         assert_eq!((value.bytes, value.version, value.lease), (Bytes::from("kept"), version_of_c, None));
         let later = store.put("/c", "new".into(), Expect::Any).await.expect("put");
         assert!(later > version_of_a && later > version_of_c, "versions are never reused");
+    }
+
+    #[tokio::test]
+    async fn a_closed_store_frees_its_file_while_a_clone_exists() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = EmbeddedStore::open(dir.path()).expect("a store");
+        let clone = store.clone();
+        store.put("/a", "1".into(), Expect::Any).await.expect("put");
+        store.close().await;
+        let written = clone.put("/a", "2".into(), Expect::Any).await;
+        assert!(matches!(written, Err(MetadataError::Unavailable(_))), "{written:?}");
+        let store = EmbeddedStore::open(dir.path()).expect("the file is free");
+        assert_eq!(store.get("/a").await.expect("get").expect("a value").bytes, "1");
     }
 
     #[tokio::test]

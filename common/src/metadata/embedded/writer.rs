@@ -8,6 +8,7 @@ use super::upkeep::{File, RETRY_INTERVAL};
 use super::{MetadataLost, Queue, Shared};
 use crate::clock::SharedClock;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::{oneshot, watch};
 
 /// Maximum number of transactions in one commit. It bounds how many outcomes a crash can leave unknown.
@@ -16,8 +17,8 @@ const GROUP_MAX: usize = 256;
 pub(super) enum Request {
     Transact(Vec<Op>, oneshot::Sender<Result<Vec<Option<Version>>>>),
     Sequence(String, oneshot::Sender<Result<u64>>),
-    /// Wakes the writer to process the leases in [`Leases::revoked`](super::Leases::revoked).
-    EndLeases,
+    /// Wakes the writer to process the leases in [`Leases::revoked`](super::Leases::revoked), or to stop.
+    Wake,
 }
 
 pub(super) struct Writer {
@@ -58,7 +59,7 @@ impl Writer {
         Self { file, shared, clock, ending: Vec::new() }
     }
 
-    /// Serves requests until the last store is dropped, or the file is lost.
+    /// Serves requests until the store is closed, its last clone is dropped, or the file is lost.
     pub(super) async fn run(mut self, mut queue: Queue) {
         // `requests` outlives `serve`, so that the failure is recorded before pending requests are dropped
         // and their callers read it.
@@ -87,6 +88,9 @@ impl Writer {
                 self.settle()?;
             }
             self.serve_group(requests.drain(..))?;
+            if self.shared.is_closing.load(Ordering::Acquire) {
+                return Ok(());
+            }
         }
     }
 
@@ -144,7 +148,7 @@ impl Writer {
                 let planned = self.accept(group, planned);
                 group.respond(reply, planned);
             }
-            Request::EndLeases => {}
+            Request::Wake => {}
         }
     }
 
