@@ -32,9 +32,9 @@ fn a_namespace_moves_in_with_its_messages_and_positions() -> Result<()> {
 
 #[test]
 fn a_namespace_moves_in_from_apache_pulsar_and_its_clients_follow() -> Result<()> {
-    let server =
-        variable("MAGNETAR_PULSAR_SERVER").map_err(|_| "only `tests/run full` fetches Pulsar 5".to_owned());
-    run("apache_migration", server.map(drop))
+    let is_full =
+        variable("MAGNETAR_TEST_FULL").map_err(|_| "only `tests/run full` fetches Pulsar 5".to_owned());
+    run("apache_migration", is_full.and(variable("MAGNETAR_PULSAR_SERVER")).map(drop))
 }
 
 #[test]

@@ -162,7 +162,7 @@ class Alerts(unittest.TestCase):
         self.write_targets()
         self.expect("DiskFilling")
         address = self.bookies[-1].told["http"].removeprefix("http://")
-        wait_for(lambda: any(alert["labels"]["instance"] == address for alert in self.ask("alerts")["alerts"]))
+        wait_for(lambda: any(alert["labels"].get("instance") == address for alert in self.ask("alerts")["alerts"]))
         self.bookies.pop().kill()
         line = f"-m sh -c '{script.replace('small', 'alone')}' {BINARY} standalone --data-dir alone/data --broker-port 0 --http-port 0"
         standalone = on.serve(line, program="unshare")

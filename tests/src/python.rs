@@ -15,6 +15,10 @@ const LONG_RUN: &str = "tests/run full";
 pub fn run_suite(folder: &str, suite: &str, needs: Result<(), String>) -> Result<()> {
     let python = match needs.and(variable("MAGNETAR_PYTHON")) {
         Ok(python) => python,
+        Err(reason) if reason.contains(LONG_RUN) => {
+            println!("LEFT OUT {folder} {suite}: {reason}");
+            return Ok(());
+        }
         Err(reason) => {
             println!("SKIPPED {folder} {suite}: {reason}");
             return Ok(());
