@@ -99,6 +99,7 @@ impl Client {
     /// Creates an open ledger on `ensemble` writable bookies, which [`placement`](crate::placement) chooses.
     /// The ledger's metadata is durable when this returns. Cancelling the call may leave an empty ledger
     /// behind.
+    #[magnetar_common::boxed]
     pub async fn create(&self, options: LedgerOptions) -> Result<Writer, LedgerError> {
         loop {
             let id = self.reserve_id().await?;
@@ -183,6 +184,7 @@ impl Client {
 
     /// Deletes a ledger's metadata. The bookies garbage-collect its entries later. Returns
     /// [`LedgerError::NoSuchLedger`] if the ledger does not exist.
+    #[magnetar_common::boxed]
     pub async fn delete(&self, id: LedgerId) -> Result<(), LedgerError> {
         match self.metadata_store().delete(&ledger_path(id), Expect::Any).await {
             Err(MetadataError::NotFound { .. }) => Err(LedgerError::NoSuchLedger(id)),
@@ -191,6 +193,7 @@ impl Client {
     }
 
     /// Reads a ledger's metadata from the metadata store.
+    #[magnetar_common::boxed]
     pub async fn metadata(&self, id: LedgerId) -> Result<LedgerMetadata, LedgerError> {
         Ok(metadata::read(self.metadata_store(), id).await?.metadata)
     }
@@ -198,6 +201,7 @@ impl Client {
     /// Returns whether every bookie reports that it does not have the ledger. This happens when the metadata
     /// store is restored from a backup that predates the ledger's deletion: the metadata is back, but the
     /// entries are gone. Returns false if any bookie is unavailable or has lost data.
+    #[magnetar_common::boxed]
     pub async fn is_gone(&self, id: LedgerId) -> Result<bool, LedgerError> {
         reused_ids::is_gone(self, id).await
     }

@@ -69,6 +69,7 @@ impl Reader {
     ///
     /// A corrupt replica is reported (see [`Client::bad_replicas`](crate::Client::bad_replicas)), and another
     /// replica is read instead. Cancel-safe.
+    #[magnetar_common::boxed]
     pub async fn read(
         &self,
         first: EntryId,
@@ -80,6 +81,7 @@ impl Reader {
 
     /// Returns the total payload bytes up to and including `entry`, by reading the entry's header from a
     /// bookie. The entry must be acknowledged. Cancel-safe.
+    #[magnetar_common::boxed]
     pub async fn length_at(&self, entry: EntryId) -> Result<u64, LedgerError> {
         let (header, _) = self.read_one(entry).await?;
         Ok(header.length)

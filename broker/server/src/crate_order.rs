@@ -82,3 +82,15 @@ fn no_internal_crate_has_items_for_an_earlier_release() {
         }
     }
 }
+
+#[test]
+fn packages_are_built_without_the_exceptions_of_the_release_profile() {
+    let manifest = fs::read_to_string(workspace().join("Cargo.toml")).unwrap();
+    let exceptions = |profile: &str| {
+        let (_, table) = manifest.split_once(&format!("[profile.{profile}.package]")).unwrap();
+        let lines = table.lines().take_while(|line| !line.starts_with('['));
+        BTreeSet::from_iter(lines.filter_map(|line| Some(line.split_once(".opt-level")?.0)))
+    };
+    assert!(!exceptions("release").is_empty());
+    assert_eq!(exceptions("release"), exceptions("dist"));
+}

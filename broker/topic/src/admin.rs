@@ -28,6 +28,7 @@ pub(super) const SEALED_PROPERTY: &str = "magnetar.sealed";
 impl Handle {
     /// Returns the topic's idle state, or `None` while background work (expiry, retention, quota checks,
     /// cursor writes) is in progress or due.
+    #[magnetar_common::boxed]
     pub async fn at_rest(&self) -> Result<Option<AtRest>, TopicError> {
         self.run_sync(|topic| {
             let (upkeep, parts) = topic.upkeep_parts();
@@ -37,12 +38,14 @@ impl Handle {
     }
 
     /// Returns a lower bound on the storage time of the entries that are not compacted yet, in ms since 1970.
+    #[magnetar_common::boxed]
     pub async fn dirty_since_ms(&self) -> Result<Option<u64>, TopicError> {
         self.run_sync(|topic| Ok(topic.dirty_since_ms())).await
     }
 
     /// Returns the topic's stats without reading from bookies. Backlog sizes are estimates, and backlog ages
     /// are omitted.
+    #[magnetar_common::boxed]
     pub async fn stats(&self) -> Result<TopicStats, TopicError> {
         self.run_sync(|topic| Ok(topic.stats())).await
     }
@@ -63,12 +66,14 @@ impl Handle {
         Ok(stats)
     }
 
+    #[magnetar_common::boxed]
     pub async fn internal_stats(&self) -> Result<InternalStats, TopicError> {
         self.run_sync(|topic| Ok(topic.internal_stats())).await
     }
 
     /// Returns the position of the last entry that readers may see. It is never the marker or an aborted entry of a
     /// transaction.
+    #[magnetar_common::boxed]
     pub async fn last_position(&self) -> Result<Option<Position>, TopicError> {
         self.run(|topic| {
             Box::pin(async {
@@ -84,6 +89,7 @@ impl Handle {
 
     /// Explains why a subscription receives no messages or, if `subscription` is `None`, why nothing is
     /// published.
+    #[magnetar_common::boxed]
     pub async fn why(&self, subscription: Option<&str>) -> Result<Why, TopicError> {
         let subscription = subscription.map(str::to_owned);
         self.run_sync(move |topic| {
@@ -101,6 +107,7 @@ impl Handle {
     }
 
     /// Opens a ledger for writing in advance, so that the first producer does not have to wait for one.
+    #[magnetar_common::boxed]
     pub async fn prepare(&self) -> Result<(), TopicError> {
         self.run(|topic| topic.base.log.make_writable().boxed()).await
     }
@@ -124,6 +131,7 @@ impl Handle {
     }
 
     /// Returns the entry at `position` like [`Self::read`], converted to the given form.
+    #[magnetar_common::boxed]
     pub async fn read_as(&self, position: Position, form: Form) -> Result<Option<Entry>, TopicError> {
         let found = self.run(move |topic| {
             async move {
@@ -174,6 +182,7 @@ impl Handle {
     }
 
     /// Triggers the deletion of unneeded ledgers now, instead of at the next scheduled trim.
+    #[magnetar_common::boxed]
     pub async fn trim(&self) -> Result<(), TopicError> {
         self.run_sync(|topic| {
             topic.base.due.trim = true;
@@ -190,11 +199,13 @@ impl Handle {
     }
 
     /// Returns the status of the latest compaction since the topic was loaded.
+    #[magnetar_common::boxed]
     pub async fn compaction_status(&self) -> Result<CompactionStatus, TopicError> {
         self.run_sync(|topic| topic.base.log.stored().map(|_| topic.compaction_status())).await
     }
 
     /// Returns the topic's user-defined properties. The broker's internal properties are omitted.
+    #[magnetar_common::boxed]
     pub async fn properties(&self) -> Result<BTreeMap<String, String>, TopicError> {
         self.run_sync(|topic| {
             let Ok(ml) = topic.base.log.stored() else { return Ok(BTreeMap::new()) };
@@ -205,6 +216,7 @@ impl Handle {
     }
 
     /// Sets topic properties, and removes those whose value is `None`. The change is durable on return.
+    #[magnetar_common::boxed]
     pub async fn change_properties(&self, changes: Vec<(String, Option<String>)>) -> Result<(), TopicError> {
         if let Some((key, _)) = changes.iter().find(|(key, _)| is_reserved_property(key)) {
             return Err(TopicError::Invalid(format!(
@@ -226,6 +238,7 @@ impl Handle {
 /// Requests that apply to one subscription.
 impl Handle {
     /// Returns the names of all subscriptions, sorted.
+    #[magnetar_common::boxed]
     pub async fn subscriptions(&self) -> Result<Vec<String>, TopicError> {
         self.run_sync(|topic| Ok(topic.subscriptions.names().iter().map(|name| name.to_string()).collect()))
             .await
@@ -256,6 +269,7 @@ impl Handle {
 
     /// Creates a subscription that already exists on another partition or segment of the same topic. The name
     /// is not validated.
+    #[magnetar_common::boxed]
     pub async fn copy_subscription(
         &self,
         name: &str,
@@ -279,6 +293,7 @@ impl Handle {
 
     /// Deletes the consumer's subscription. Returns `ConsumerBusy` if other consumers are connected and
     /// `force` is false.
+    #[magnetar_common::boxed]
     pub async fn unsubscribe(&self, key: ConsumerKey, force: bool) -> Result<(), TopicError> {
         self.run(move |topic| topic.subscriptions.unsubscribe(key, force, &mut topic.base).boxed()).await
     }
@@ -289,6 +304,7 @@ impl Handle {
     }
 
     /// Acknowledges the whole backlog.
+    #[magnetar_common::boxed]
     pub async fn skip_all(&self, subscription: &str) -> Result<(), TopicError> {
         let name = subscription.to_owned();
         self.run(move |topic| {
@@ -303,6 +319,7 @@ impl Handle {
     }
 
     /// Acknowledges the next `entries` entries of the backlog.
+    #[magnetar_common::boxed]
     pub async fn skip(&self, subscription: &str, entries: u64) -> Result<(), TopicError> {
         let name = subscription.to_owned();
         self.run(move |topic| {
@@ -399,6 +416,7 @@ impl Handle {
     }
 
     /// Returns the n-th entry of the backlog like [`Self::peek`], converted to the given form.
+    #[magnetar_common::boxed]
     pub async fn peek_as(&self, subscription: &str, n: u64, form: Form) -> Result<Option<Entry>, TopicError> {
         let name = subscription.to_owned();
         let found = self.run(move |topic| {
@@ -408,6 +426,7 @@ impl Handle {
     }
 
     /// Returns a snapshot of the subscription's backlog, which can be read outside the topic's task.
+    #[magnetar_common::boxed]
     pub async fn backlog(&self, subscription: &str) -> Result<Box<Backlog>, TopicError> {
         let name = subscription.to_owned();
         self.run_sync(move |topic| topic.subscriptions.backlog(&name, &topic.base)).await
@@ -415,6 +434,7 @@ impl Handle {
 
     /// Returns the subscription's properties, after replacing them with `new` if that is given. A change is
     /// durable on return.
+    #[magnetar_common::boxed]
     pub async fn subscription_properties(
         &self,
         subscription: &str,
@@ -434,6 +454,7 @@ impl Handle {
     }
 
     /// Returns the stats of one consumer.
+    #[magnetar_common::boxed]
     pub async fn consumer_stats(&self, key: ConsumerKey) -> Result<ConsumerStats, TopicError> {
         self.run_sync(move |topic| topic.subscriptions.consumer_stats(key, &topic.base)).await
     }

@@ -20,6 +20,7 @@ const CAPTURE_TIMEOUT: Duration = Duration::from_secs(2);
 impl Handle {
     /// Captures the topic's log and all its durable cursors at one moment. Every message that was acknowledged before the
     /// call is included. A transaction that was not committed before the call may be captured as aborted.
+    #[magnetar_common::boxed]
     pub async fn capture(&self) -> Result<Capture, TopicError> {
         // A commit is confirmed to its client before the topic learns of it.
         let open =

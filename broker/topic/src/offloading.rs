@@ -27,6 +27,7 @@ pub(crate) fn describe(ml: &ManagedLedger, stats: &mut TopicStats) {
 
 impl Handle {
     /// Starts the upload of the closed ledgers before `before`, and returns without waiting.
+    #[magnetar_common::boxed]
     pub async fn offload(&self, before: LedgerId) -> Result<(), TopicError> {
         if self.name().parse().is_ok_and(|name| stays_on_bookies(&name)) {
             return Err(TopicError::NotAllowed("a system topic is never offloaded".into()));
@@ -47,6 +48,7 @@ impl Handle {
     }
 
     /// Returns the ledgers that are stored only in an object store.
+    #[magnetar_common::boxed]
     pub async fn released_ledgers(&self) -> Result<BTreeSet<LedgerId>, TopicError> {
         self.run_sync(|topic| {
             let ledgers = topic.base.log.stored().into_iter().flat_map(|ml| ml.ledgers().iter());
@@ -56,6 +58,7 @@ impl Handle {
     }
 
     /// Returns the progress of offloading, and the first entry that is not in an object store.
+    #[magnetar_common::boxed]
     pub async fn offload_status(&self) -> Result<(OffloadStatus, Position), TopicError> {
         self.run_sync(|topic| {
             let ml = topic.base.log.stored()?;
@@ -69,6 +72,7 @@ impl Handle {
 
     /// Removes a ledger whose only copy is in an object store, so that subscriptions continue after it. Its messages
     /// are lost.
+    #[magnetar_common::boxed]
     pub async fn give_up_ledger(&self, ledger: LedgerId, force: bool) -> Result<(), TopicError> {
         let give_up = self.run_sync(move |topic| {
 let unreadable = topic.base.env.tier.clone().map(|tier| tier.unreadable()).unwrap_or_default();

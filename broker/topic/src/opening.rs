@@ -103,6 +103,7 @@ pub enum Purpose {
 /// A non-persistent topic has neither.
 ///
 /// Opening fences any earlier owner of the ledger, so none of its further writes are acknowledged.
+#[magnetar_common::boxed]
 pub async fn open(env: TopicEnv, name: TopicName, purpose: Purpose) -> Result<Handle, TopicError> {
     open_if(env, name, purpose, Conditions::NONE).await
 }

@@ -66,6 +66,7 @@ pub struct Replication {
 }
 
 impl Handle {
+    #[magnetar_common::boxed]
     pub async fn replication(&self) -> Result<Replication, TopicError> {
         self.run_sync(|topic| {
             let clusters =
@@ -80,6 +81,7 @@ impl Handle {
     }
 
     /// Returns whether a subscription's position is replicated, after changing that durably if `wanted` is given.
+    #[magnetar_common::boxed]
     pub async fn replicated(&self, subscription: &str, wanted: Option<bool>) -> Result<bool, TopicError> {
         let name = subscription.to_owned();
         self.run(move |topic| {

@@ -40,6 +40,7 @@ impl Handle {
     }
 
     /// Returns the segment's current traffic, and its auto-scale policy if one is set.
+    #[magnetar_common::boxed]
     pub async fn traffic(&self) -> Result<(Traffic, Option<Arc<AutoScale>>), TopicError> {
         self.run_sync(|topic| {
             let stats = topic.stats();
@@ -59,6 +60,7 @@ impl Handle {
     /// Returns whether the segment is terminated and the subscription has acknowledged all of it. The cursor
     /// is persisted before true is returned, so that a crash cannot redeliver messages after those of the
     /// segment's children.
+    #[magnetar_common::boxed]
     pub async fn is_drained(&self, subscription: &str) -> Result<bool, TopicError> {
         let name = subscription.to_owned();
         self.run(move |topic| {
@@ -76,6 +78,7 @@ impl Handle {
 
     /// Returns the time since the last delivery to the subscription's only consumer, if that consumer has
     /// acknowledged nothing since it connected.
+    #[magnetar_common::boxed]
     pub async fn silent_for(&self, subscription: &str) -> Result<Option<Duration>, TopicError> {
         let name = subscription.to_owned();
         self.run_sync(move |topic| Ok(topic.subscriptions.silent_for(&name, &topic.base))).await
@@ -83,6 +86,7 @@ impl Handle {
 
     /// Returns whether the segment is terminated and no subscription or reader needs any of its entries. A
     /// compacted segment is always needed.
+    #[magnetar_common::boxed]
     pub async fn is_spent(&self) -> Result<bool, TopicError> {
         self.run_sync(|topic| {
             let (base, is_read) = (&topic.base, topic.subscriptions.are_all_at_end(&topic.base));

@@ -92,6 +92,7 @@ impl Authenticator {
 
     /// Verifies a peer's credentials and returns its identity. Invalid credentials are rejected, and never
     /// treated as anonymous. Cancel-safe.
+    #[crate::boxed]
     pub async fn authenticate(&self, credentials: &Credentials, link: &Link) -> Result<Identity, Rejected> {
         let identity = match (credentials.clone(), self.tokens.clone(), self.passwords.clone()) {
             (Credentials::Token(token), Some(tokens), _) => tokens.verify(&token, &self.checks).await?,

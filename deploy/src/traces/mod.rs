@@ -3,6 +3,7 @@
 //! The broker and the standalone start it. It runs on a thread of its own, and drops what it cannot send, so that a
 //! slow collector never delays a message.
 
+mod otlp;
 mod spans;
 
 use std::str::FromStr;
@@ -14,14 +15,13 @@ use magnetar_broker_server::Broker;
 use magnetar_broker_topic::meters::{Meters, Traced};
 use magnetar_common::Environment;
 use magnetar_common::net::tls::{TlsClientConfig, system_authorities};
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
-use opentelemetry_proto::tonic::common::v1::InstrumentationScope;
-use opentelemetry_proto::tonic::resource::v1::Resource;
-use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span};
 use prost::Message;
 use tokio::sync::mpsc;
 use ureq::http::Uri;
 
+use self::otlp::{
+    ExportTraceServiceRequest, InstrumentationScope, Resource, ResourceSpans, ScopeSpans, Span,
+};
 use self::spans::attribute;
 
 /// Time for which spans are collected before they are sent together.
@@ -82,7 +82,7 @@ pub(crate) fn export(broker: &Broker, endpoint: Endpoint) {
     ];
     let exporter = Exporter {
         endpoint,
-        resource: Resource { attributes, ..Resource::default() },
+        resource: Resource { attributes },
         meters: Arc::clone(&service.meters),
         env: service.environment.clone(),
         is_failing: false,
@@ -114,12 +114,9 @@ impl Exporter {
 
     fn send(&mut self, spans: Vec<Span>) {
         let count = spans.len() as u64;
-        let scope = Some(InstrumentationScope { name: "magnetar".into(), ..InstrumentationScope::default() });
-        let resource_spans = vec![ResourceSpans {
-            resource: Some(self.resource.clone()),
-            scope_spans: vec![ScopeSpans { scope, spans, ..ScopeSpans::default() }],
-            ..ResourceSpans::default()
-        }];
+        let scope = InstrumentationScope { name: "magnetar".into() };
+        let scope_spans = vec![ScopeSpans { scope, spans }];
+        let resource_spans = vec![ResourceSpans { resource: self.resource.clone(), scope_spans }];
         let body = ExportTraceServiceRequest { resource_spans }.encode_to_vec();
         let request = self.endpoint.agent.post(&self.endpoint.url).content_type("application/x-protobuf");
         let result = request.send(&body[..]).and_then(|response| response.into_body().read_to_vec());

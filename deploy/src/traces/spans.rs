@@ -10,9 +10,8 @@ use magnetar_broker_topic::meters::{Step, Traced};
 use magnetar_common::random::Random;
 use magnetar_common::text::from_hex;
 use magnetar_proto_base::checksum::murmur3_32;
-use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value};
-use opentelemetry_proto::tonic::trace::v1::Span;
-use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
+
+use super::otlp::{AnyValue, KeyValue, Span, SpanKind};
 
 /// Maximum length of a `tracestate` that is passed on. The W3C requires support for this length.
 const TRACE_STATE_BYTES_MAX: usize = 512;
@@ -21,8 +20,7 @@ const TRACE_STATE_BYTES_MAX: usize = 512;
 const SAMPLED: u8 = 1;
 
 pub(super) fn attribute(key: &str, value: impl ToString) -> KeyValue {
-    let value = Some(AnyValue { value: Some(any_value::Value::StringValue(value.to_string())) });
-    KeyValue { key: key.into(), value, ..KeyValue::default() }
+    KeyValue { key: key.into(), value: AnyValue { string_value: value.to_string() } }
 }
 
 /// Returns the trace id and the span id of a valid `traceparent` that is sampled.
@@ -57,7 +55,7 @@ pub(super) fn of(traced: &Traced, clock_offset: Duration, random: &dyn Random) -
             trace_state: String::from_utf8_lossy(state.unwrap_or_default()).into(),
             flags: SAMPLED.into(),
             name: format!("{operation} {topic}"),
-            kind: kind.into(),
+            kind: kind as i32,
             start_time_unix_nano,
             end_time_unix_nano: nanos(ended),
             attributes: vec![
@@ -66,7 +64,6 @@ pub(super) fn of(traced: &Traced, clock_offset: Duration, random: &dyn Random) -
                 attribute("messaging.destination.name", topic),
                 attribute("messaging.message.id", &message_id),
             ],
-            ..Span::default()
         };
         match step {
             Step::Published { arrived, appended } => {

@@ -78,6 +78,7 @@ pub(super) fn image_name(id: &str, number: usize) -> String {
 }
 
 /// Returns the complete backups in the job's store, oldest first.
+#[magnetar_common::boxed]
 pub async fn list(job: &Job) -> Result<Vec<Manifest>, BackupError> {
     let read = |id: String| async move { job.manifest(&id).await };
     stream::iter(job.ids(MANIFESTS).await?).map(read).buffered(CONCURRENCY).try_collect().await

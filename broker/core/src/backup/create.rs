@@ -18,6 +18,7 @@ use crate::namespace::scalable_topic_of;
 const ROUNDS_MAX: usize = 20;
 
 /// Backs up one namespace, or all of them.
+#[magnetar_common::boxed]
 pub async fn create(job: &Job, namespace: Option<NamespaceName>) -> Result<Manifest, BackupError> {
     job.exclusively("create", Box::pin(create_locked(job, namespace.as_ref()))).await
 }

@@ -489,6 +489,7 @@ pub(super) async fn restore_topic(
 }
 
 /// Returns the definitions of one namespace or of the whole cluster, with their topics and subscriptions.
+#[magnetar_common::boxed]
 pub async fn export(
     service: &BrokerService,
     only: Option<NamespaceName>,
@@ -517,6 +518,7 @@ pub async fn export(
 }
 
 /// Creates the records and topics that do not exist. A topic that exists gets no new subscriptions.
+#[magnetar_common::boxed]
 pub async fn import(service: &BrokerService, definitions: Definitions) -> Result<Imported, BackupError> {
     let mut images = Vec::new();
     for (name, TopicDefinition { properties, subscriptions }) in definitions.topics.clone() {

@@ -45,6 +45,7 @@ pub(super) async fn call_owner<T: DeserializeOwned>(
     }
 }
 
+#[magnetar_common::boxed]
 pub async fn serve_peer(service: &Arc<BrokerService>, request: PeerRequest) -> Result<Value, BackupError> {
     let invalid = |error: magnetar_common::topic_name::InvalidName| BackupError::Refused(error.to_string());
     match request {

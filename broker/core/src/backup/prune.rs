@@ -31,6 +31,7 @@ pub struct Pruned {
 }
 
 /// Reads every object of a backup and checks its checksums.
+#[magnetar_common::boxed]
 pub async fn verify(job: &Job, id: &str) -> Result<Manifest, BackupError> {
     let manifest = job.find(id, |_| true).await?;
     let topics = job.read_json::<Contents>(&contents_name(&manifest.id)).await?.topics()?;
@@ -59,6 +60,7 @@ pub async fn verify(job: &Job, id: &str) -> Result<Manifest, BackupError> {
 }
 
 /// Deletes the backups that `keep` does not cover, and everything that unfinished backups have left.
+#[magnetar_common::boxed]
 pub async fn prune(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
     job.exclusively("prune", Box::pin(prune_locked(job, keep))).await
 }

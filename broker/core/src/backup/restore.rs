@@ -22,6 +22,7 @@ const OFFSETS_BYTES_MAX: usize = 512 << 10;
 const WARNINGS_MAX: usize = 20;
 
 /// Restores a backup, or only one of its namespaces. Topics that an earlier attempt has restored are left as they are.
+#[magnetar_common::boxed]
 pub async fn restore(job: &Job, id: &str, only: Option<NamespaceName>) -> Result<Manifest, BackupError> {
     job.exclusively("restore", Box::pin(restore_locked(job, id, only.as_ref()))).await
 }

@@ -48,6 +48,7 @@ impl BrokerService {
     }
 
     /// Applies the schema policies to a producer with this schema, and returns the version that its messages carry.
+    #[magnetar_common::boxed]
     pub async fn producer_schema(
         &self,
         topic: &TopicName,
@@ -81,6 +82,7 @@ impl BrokerService {
     }
 
     /// Fails if the topic requires encryption. A request that cannot encrypt calls this before it changes anything.
+    #[magnetar_common::boxed]
     pub async fn check_plaintext_allowed(&self, topic: &TopicName) -> Result<(), ClientError> {
         if self.policies.of(topic).await?.encryption_required {
             return Err(TopicError::NotAllowed(ENCRYPTION_REQUIRED.into()).into());

@@ -76,6 +76,7 @@ enum Source {
 impl Consumer {
     /// Subscribes to a topic of any broker. The topic and the subscription are created if the namespace allows auto-creation.
     /// Nothing is delivered before [`Self::grant`].
+    #[magnetar_common::boxed]
     pub async fn subscribe(
         service: &Arc<BrokerService>,
         topic: &TopicName,
@@ -268,6 +269,7 @@ impl Target {
         with_retries(&self.service.clock, is_retriable, || self.subscribe()).await
     }
 
+    #[magnetar_common::boxed]
     async fn subscribe(&self) -> Result<Source, ClientError> {
         let Target { service, topic, options, .. } = self;
         let Some(owner) = service.relay_target(topic).await? else {

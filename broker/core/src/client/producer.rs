@@ -129,6 +129,7 @@ impl Producer {
 
     /// Opens a producer of the broker's own records, such as a coordinator's state, on a loaded topic of this broker.
     /// Schema and encryption policies do not apply to it. No other client may use `connection`.
+    #[magnetar_common::boxed]
     pub async fn internal(
         topic: Handle,
         connection: ConnectionId,

@@ -42,6 +42,7 @@ impl StateTopic {
     }
 
     /// Creates the tenant, the namespace and the topic, unless they exist. A shard is created by its first coordinator.
+    #[magnetar_common::boxed]
     pub async fn create(&self, service: &BrokerService) -> Result<(), StoreError> {
         let store = &service.store;
         let topic = self.topic_name();

@@ -93,7 +93,11 @@ impl BrokerService {
     /// Prepares the creation of a namespace by deleting the data that an earlier namespace of the same name
     /// left behind. Older releases left bundles, policies, schemas and groups, and a request that raced with
     /// a deletion can leave a record too.
-    pub async fn remove_leftovers(self: &Arc<Self>, namespace: &NamespaceName) -> Result<(), StoreError> {
+    #[magnetar_common::boxed]
+    pub async fn remove_leftovers<'a>(
+        self: &'a Arc<Self>,
+        namespace: &'a NamespaceName,
+    ) -> Result<(), StoreError> {
         let target = Target::Namespace(namespace.clone());
         if self.store.namespace(namespace).await?.is_some() {
             return Err(StoreError::Exists(target.to_string()));

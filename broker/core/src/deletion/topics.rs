@@ -22,7 +22,12 @@ impl BrokerService {
     /// Deletes a non-partitioned topic or a single partition that this broker serves. Without `force`, fails
     /// with `InUse` while clients are connected. If the topic does not exist, deletes the policies and
     /// schemas under its name and fails with `NotFound`.
-    pub async fn delete_topic(self: &Arc<Self>, topic: &TopicName, force: bool) -> Result<(), LoadError> {
+    #[magnetar_common::boxed]
+    pub async fn delete_topic<'a>(
+        self: &'a Arc<Self>,
+        topic: &'a TopicName,
+        force: bool,
+    ) -> Result<(), LoadError> {
         self.store.check_regular(topic).await?;
         let target = Target::Topic(topic.clone());
         let mut deleting = self.topics.begin_deletion(topic).await?;
@@ -117,6 +122,7 @@ impl BrokerService {
     /// Deletes the log and subscriptions of a topic that this broker serves, but only if the topic, its
     /// partitioned topic or its namespace is marked for deletion. Otherwise fails with `NotFound`, because
     /// the request is late and the topic has been recreated.
+    #[magnetar_common::boxed]
     pub async fn delete_marked_log(&self, topic: &TopicName) -> Result<(), LoadError> {
         // The topic is opened before the marks are read, so any mark that is found is older than a recreated
         // topic of this name.

@@ -239,6 +239,7 @@ fn join(policies: &mut Policies, property: String, value: Value) {
 
 impl NamespaceStore {
     /// Returns the current dynamic settings. The result is cached until the next policy change.
+    #[magnetar_common::boxed]
     pub async fn broker_settings(&self) -> Result<Arc<BrokerSettings>, StoreError> {
         let changes = self.policy_changes().count();
         let cached = self.settings.lock().clone();
@@ -257,11 +258,13 @@ impl NamespaceStore {
 
     /// Returns the settings that operators have set, without defaults. Despite its name, this function only
     /// reads.
+    #[magnetar_common::boxed]
     pub async fn set_broker_settings(&self) -> Result<BTreeMap<String, String>, StoreError> {
         Ok(self.records.get(layout::DYNAMIC_CONFIGURATION).await?.unwrap_or_default())
     }
 
     /// Changes a dynamic setting for all brokers. `None` restores the default.
+    #[magnetar_common::boxed]
     pub async fn set_broker_setting(&self, name: &str, text: Option<&str>) -> Result<(), StoreError> {
         let found = SETTINGS.iter().find(|(setting, ..)| *setting == name);
         let Some((_, kind, _)) = found else {
@@ -286,6 +289,7 @@ impl NamespaceStore {
     }
 
     /// Returns the namespace's effective policies: its own, with unset ones filled from the broker settings.
+    #[magnetar_common::boxed]
     pub async fn policies_in_force(&self, name: &NamespaceName) -> Result<Option<Policies>, StoreError> {
         let Some(mut policies) = self.namespace(name).await? else { return Ok(None) };
         let mut settings = self.broker_settings().await?;

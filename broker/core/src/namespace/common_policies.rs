@@ -60,6 +60,7 @@ impl CommonPolicies {
 
 impl NamespaceStore {
     /// Reads the namespace's shared policies from the metadata store.
+    #[magnetar_common::boxed]
     pub(super) async fn common_policies(
         &self,
         namespace: &NamespaceName,
@@ -99,6 +100,7 @@ impl NamespaceStore {
     /// Returns the resource groups that exist among `cluster:NAME`, `tenant:NAME` and the group that a
     /// namespace has joined. The cluster's limits are meant for users, so they do not apply to the system
     /// tenant.
+    #[magnetar_common::boxed]
     async fn resource_groups(
         &self,
         tenant: &str,

@@ -10,11 +10,13 @@ use crate::balance::{FailureDomain, IsolationPolicies};
 
 impl NamespaceStore {
     /// Returns the cluster's namespace isolation policies. The map is empty if there are none.
+    #[magnetar_common::boxed]
     pub async fn isolation(&self, cluster: &str) -> Result<IsolationPolicies, StoreError> {
         Ok(self.records.get(&layout::isolation_policies(cluster)).await?.unwrap_or_default())
     }
 
     /// Returns the cluster's failure domains, by name.
+    #[magnetar_common::boxed]
     pub async fn failure_domains(
         &self,
         cluster: &str,

@@ -162,6 +162,7 @@ impl NamespaceStore {
 
     /// Marks a tenant, a namespace or a partitioned topic for deletion, or returns its existing mark. `fence`
     /// is checked in the same transaction. Fails with `NotFound` if the target does not exist.
+    #[magnetar_common::boxed]
     pub async fn mark(&self, target: &Target, mode: Mode, fence: Option<Op>) -> Result<Mark, StoreError> {
         for _ in 0..ATTEMPTS {
             let expect = match self.mark_of(target).await? {

@@ -30,6 +30,7 @@ pub(super) fn describe(topic: &TopicName) -> String {
 
 impl NamespaceStore {
     /// Returns a partitioned topic's metadata, or `None` if the topic is not partitioned or does not exist.
+    #[magnetar_common::boxed]
     pub async fn partitions(
         &self,
         topic: &TopicName,
@@ -44,6 +45,7 @@ impl NamespaceStore {
 
     /// Returns the number that distinguishes a plain or partitioned topic from earlier ones of the same name. It is 0 for
     /// topics that Apache Pulsar or release 0b170d4 and older created, and `None` if the topic does not exist.
+    #[magnetar_common::boxed]
     pub async fn incarnation(&self, topic: &TopicName) -> Result<Option<u64>, StoreError> {
         let partitioned: Option<PartitionedTopicMetadata> =
             self.records.get(&layout::partitioned_topic(topic)).await?;
@@ -83,6 +85,7 @@ impl NamespaceStore {
 
     /// Returns the sorted names of a namespace's partitioned topics in one domain (persistent or
     /// non-persistent).
+    #[magnetar_common::boxed]
     pub async fn partitioned_topics(
         &self,
         domain: Domain,
@@ -94,6 +97,7 @@ impl NamespaceStore {
 
     /// Creates a partitioned topic's record. The partitions themselves are created on first use. The
     /// namespace must exist, and no non-partitioned topic may have the same name.
+    #[magnetar_common::boxed]
     pub async fn create_partitioned(
         &self,
         topic: &TopicName,
@@ -105,6 +109,7 @@ impl NamespaceStore {
 
     /// Creates a partitioned topic and sets its topic-level policies in the same transaction. Other policies
     /// that were set in advance are kept.
+    #[magnetar_common::boxed]
     pub async fn create_with_policies(
         &self,
         topic: &TopicName,
@@ -181,6 +186,7 @@ impl NamespaceStore {
     }
 
     /// Checks that [`Self::grow_partitions`] would be allowed, and returns the current number of partitions.
+    #[magnetar_common::boxed]
     pub async fn check_growth(
         &self,
         topic: &TopicName,
@@ -196,6 +202,7 @@ impl NamespaceStore {
     }
 
     /// Increases a topic's number of partitions. Clients rely on the number never decreasing.
+    #[magnetar_common::boxed]
     pub async fn grow_partitions(
         &self,
         topic: &TopicName,
@@ -216,6 +223,7 @@ impl NamespaceStore {
 
     /// Sets a partitioned topic's properties, and removes those whose value is `None`. The partitions' own
     /// properties are not changed.
+    #[magnetar_common::boxed]
     pub async fn change_partitioned_properties(
         &self,
         topic: &TopicName,

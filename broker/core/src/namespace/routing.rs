@@ -33,6 +33,7 @@ pub fn topic_routing_key(topic: &TopicName) -> String {
 impl NamespaceStore {
     /// Writes or deletes a record below [`ROUTING`], [`TIMED_TOPICS`] or [`MIRRORS`], if its namespace exists and is not being deleted. Returns false if the
     /// caller must read the record again and retry.
+    #[magnetar_common::boxed]
     pub async fn write_routing(&self, namespace: &NamespaceName, op: Op) -> Result<bool, StoreError> {
         let parent = Target::Namespace(namespace.clone());
         let key = parent.record_key();

@@ -34,6 +34,7 @@ pub(crate) fn scalable_topic_of(key: &str) -> Option<TopicName> {
 impl NamespaceStore {
     /// Returns the record and version of the scalable topic that `topic` names or is a segment of, even while
     /// that topic is being deleted.
+    #[magnetar_common::boxed]
     pub async fn scalable(&self, topic: &TopicName) -> Result<Option<(Record, Version)>, StoreError> {
         if topic.domain() != Domain::Persistent {
             return Ok(None);
@@ -44,11 +45,13 @@ impl NamespaceStore {
     }
 
     /// Returns a scalable topic's record, unless the topic is missing or being deleted.
+    #[magnetar_common::boxed]
     pub async fn scalable_in_use(&self, topic: &TopicName) -> Result<Option<Record>, StoreError> {
         Ok(self.scalable(topic).await?.map(|(record, _)| record).filter(|record| !record.deleted))
     }
 
     /// Returns the sorted names of a namespace's scalable topics.
+    #[magnetar_common::boxed]
     pub async fn scalable_topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
         let parent = layout::scalable_topics(namespace);
         let names = self.records.names(&parent).await?;
@@ -84,6 +87,7 @@ impl NamespaceStore {
     }
 
     /// Returns the sorted names of a namespace's scalable topics that have all of these properties.
+    #[magnetar_common::boxed]
     pub async fn scalable_topics_with(
         &self,
         namespace: &NamespaceName,
@@ -151,6 +155,7 @@ impl NamespaceStore {
 
     /// Replaces a scalable topic's record if it still has this version, and returns the new version. Fails
     /// with `Contended` otherwise.
+    #[magnetar_common::boxed]
     pub async fn replace_scalable(
         &self,
         topic: &TopicName,

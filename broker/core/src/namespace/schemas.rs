@@ -84,6 +84,7 @@ impl SchemaRegistry {
     }
 
     /// Returns every schema version since the last deletion, oldest first.
+    #[magnetar_common::boxed]
     pub async fn all(&self, topic: &TopicName) -> Result<Vec<VersionedSchema>, StoreError> {
         let prefix = format!("{}/", parent(topic));
         let records = self.metadata.scan(&prefix, None, VERSIONS_MAX).await?.into_iter();
@@ -97,17 +98,20 @@ impl SchemaRegistry {
     }
 
     /// Returns the topic's newest schema. A raw bytes schema is returned only if the topic has no other.
+    #[magnetar_common::boxed]
     pub async fn latest(&self, topic: &TopicName) -> Result<Option<VersionedSchema>, StoreError> {
         let view = self.view(topic, None).await?;
         self.record(topic, &view, view.versions.latest_typed.or(view.versions.latest)).await
     }
 
     /// Returns the version that is equivalent to this schema, among the versions since the last deletion.
+    #[magnetar_common::boxed]
     pub async fn find(&self, topic: &TopicName, schema: &api::Schema) -> Result<Option<u64>, StoreError> {
         let view = self.view(topic, Some(schema)).await?;
         self.confirm(topic, &view, schema).await
     }
 
+    #[magnetar_common::boxed]
     pub async fn version(&self, topic: &TopicName, version: u64) -> Result<Option<SchemaRecord>, StoreError> {
         let key = key(topic, version);
         match self.metadata.get(&key).await? {
@@ -119,6 +123,7 @@ impl SchemaRegistry {
     /// Returns the version of an equivalent schema, or adds a new version if the schema is valid and
     /// compatible under `strategy`. A new version is stored only if no other was added since the
     /// compatibility check.
+    #[magnetar_common::boxed]
     pub async fn add(
         &self,
         topic: &TopicName,
@@ -160,6 +165,7 @@ impl SchemaRegistry {
     }
 
     /// Checks whether the schema could be added, without adding it.
+    #[magnetar_common::boxed]
     pub async fn check(
         &self,
         topic: &TopicName,
@@ -175,6 +181,7 @@ impl SchemaRegistry {
 
     /// Checks whether a consumer may subscribe with this schema. If the topic has no schema and `add` is
     /// true, the schema is registered as its first.
+    #[magnetar_common::boxed]
     pub async fn check_consumer(
         &self,
         topic: &TopicName,
@@ -195,6 +202,7 @@ impl SchemaRegistry {
 
     /// Deletes the topic's schema by appending a deletion marker, and returns the marker's version. Earlier
     /// versions stay available for stored messages unless `with_versions` is true.
+    #[magnetar_common::boxed]
     pub async fn delete(&self, topic: &TopicName, with_versions: bool) -> Result<u64, StoreError> {
         for _ in 0..ADD_ATTEMPTS {
             let next = self.view(topic, None).await?.versions.next;
@@ -212,6 +220,7 @@ impl SchemaRegistry {
     }
 
     /// Returns whether any version is stored, even one that has been deleted.
+    #[magnetar_common::boxed]
     pub async fn has_records(&self, topic: &TopicName) -> Result<bool, StoreError> {
         Ok(!self.metadata.scan(&format!("{}/", parent(topic)), None, 1).await?.is_empty())
     }
@@ -234,6 +243,7 @@ impl SchemaRegistry {
     }
 
     /// Removes all schema versions of a deleted topic, whose messages cannot refer to them any more.
+    #[magnetar_common::boxed]
     pub async fn forget(&self, topic: &TopicName) -> Result<(), StoreError> {
         self.remove(topic, u64::MAX).await
     }

@@ -13,6 +13,7 @@ impl NamespaceStore {
     }
 
     /// Returns the sorted names of the records directly below a key.
+    #[magnetar_common::boxed]
     pub async fn settings(&self, parent: &str) -> Result<Vec<String>, StoreError> {
         self.records.names(parent).await
     }
@@ -29,6 +30,7 @@ impl NamespaceStore {
     }
 
     /// Deletes a record. Fails with `NotFound` if it does not exist.
+    #[magnetar_common::boxed]
     pub async fn delete_setting(&self, key: &str, what: &str) -> Result<(), StoreError> {
         self.records.delete(key, what).await
     }

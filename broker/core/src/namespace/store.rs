@@ -86,19 +86,23 @@ impl NamespaceStore {
     }
 
     /// Returns the sorted names of all clusters.
+    #[magnetar_common::boxed]
     pub async fn clusters(&self) -> Result<Vec<String>, StoreError> {
         self.records.names(layout::CLUSTERS).await
     }
 
+    #[magnetar_common::boxed]
     pub async fn cluster(&self, name: &str) -> Result<Option<ClusterData>, StoreError> {
         self.records.get(&layout::cluster(name)).await
     }
 
+    #[magnetar_common::boxed]
     pub async fn create_cluster(&self, name: &str, data: &ClusterData) -> Result<(), StoreError> {
         check(name, "cluster name")?;
         self.records.create(&layout::cluster(name), data, &describe_cluster(name)).await
     }
 
+    #[magnetar_common::boxed]
     pub async fn update_cluster(&self, name: &str, data: ClusterData) -> Result<(), StoreError> {
         let replace = |record: &mut ClusterData| {
             *record = data.clone();
@@ -107,26 +111,31 @@ impl NamespaceStore {
         self.records.update(&layout::cluster(name), &describe_cluster(name), replace).await.map(drop)
     }
 
+    #[magnetar_common::boxed]
     pub async fn delete_cluster(&self, name: &str) -> Result<(), StoreError> {
         self.records.delete(&layout::cluster(name), &describe_cluster(name)).await
     }
 
     /// Returns the sorted names of all tenants.
+    #[magnetar_common::boxed]
     pub async fn tenants(&self) -> Result<Vec<String>, StoreError> {
         self.records.names(layout::POLICIES).await
     }
 
+    #[magnetar_common::boxed]
     pub async fn tenant(&self, name: &str) -> Result<Option<TenantInfo>, StoreError> {
         self.records.get(&layout::tenant(name)).await
     }
 
     /// Creates a tenant. Every cluster in `allowed_clusters` must exist.
+    #[magnetar_common::boxed]
     pub async fn create_tenant(&self, name: &str, info: &TenantInfo) -> Result<(), StoreError> {
         check(name, "tenant name")?;
         self.check_clusters(&info.allowed_clusters).await?;
         self.records.create(&layout::tenant(name), info, &describe_tenant(name)).await
     }
 
+    #[magnetar_common::boxed]
     pub async fn update_tenant(&self, name: &str, info: TenantInfo) -> Result<(), StoreError> {
         self.check_clusters(&info.allowed_clusters).await?;
         let replace = |record: &mut TenantInfo| {
@@ -137,6 +146,7 @@ impl NamespaceStore {
     }
 
     /// Deletes only the tenant's record. Fails with `NotEmpty` while the tenant has namespaces.
+    #[magnetar_common::boxed]
     pub async fn delete_tenant(&self, name: &str) -> Result<(), StoreError> {
         self.check_empty(&Target::Tenant(name.to_owned())).await?;
         self.records.delete(&layout::tenant(name), &describe_tenant(name)).await
@@ -144,6 +154,7 @@ impl NamespaceStore {
 
     /// Returns the sorted full names of a tenant's namespaces. Fails with `NotFound` if the tenant does not
     /// exist.
+    #[magnetar_common::boxed]
     pub async fn namespaces(&self, tenant: &str) -> Result<Vec<NamespaceName>, StoreError> {
         if !self.records.exists(&layout::tenant(tenant)).await? {
             return Err(StoreError::NotFound(describe_tenant(tenant)));
@@ -154,6 +165,7 @@ impl NamespaceStore {
     }
 
     /// Returns the namespaces of all tenants.
+    #[magnetar_common::boxed]
     pub async fn all_namespaces(&self) -> Result<Vec<NamespaceName>, StoreError> {
         let mut all = Vec::new();
         for tenant in self.tenants().await? {
@@ -167,11 +179,13 @@ impl NamespaceStore {
         Ok(all)
     }
 
+    #[magnetar_common::boxed]
     pub async fn namespace(&self, name: &NamespaceName) -> Result<Option<Policies>, StoreError> {
         self.records.get(&layout::namespace(name)).await
     }
 
     /// Creates a namespace. Its tenant must exist and must be below its namespace limit.
+    #[magnetar_common::boxed]
     pub async fn create_namespace(
         &self,
         name: &NamespaceName,
@@ -204,6 +218,7 @@ impl NamespaceStore {
     }
 
     /// Deletes only the namespace's own records. Fails with `NotEmpty` while the namespace has topics.
+    #[magnetar_common::boxed]
     pub async fn delete_namespace(&self, name: &NamespaceName) -> Result<(), StoreError> {
         self.check_empty(&Target::Namespace(name.clone())).await?;
         self.delete_namespace_records(name, None).await
@@ -256,6 +271,7 @@ impl NamespaceStore {
     /// Returns the sorted full names of a namespace's persistent topics: all stored topics, and every
     /// partition of its partitioned topics, even unused ones. The list is empty if the namespace does not
     /// exist.
+    #[magnetar_common::boxed]
     pub async fn topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
         let stored = self.records.names(&layout::managed_ledgers(namespace)).await?;
         let mut topics = parse_topics(Domain::Persistent, namespace, &stored);
@@ -284,16 +300,19 @@ impl NamespaceStore {
     }
 
     /// Returns whether the topic has a managed ledger. A partition has one only after its first use.
+    #[magnetar_common::boxed]
     pub async fn topic_exists(&self, topic: &TopicName) -> Result<bool, StoreError> {
         self.records.exists(&layout::managed_ledger(&topic.managed_ledger_name())).await
     }
 
     /// Returns whether the topic has a durable subscription of this name. It does not load the topic.
+    #[magnetar_common::boxed]
     pub async fn has_subscription(&self, topic: &TopicName, name: &str) -> Result<bool, StoreError> {
         self.records.exists(&layout::cursor(&topic.managed_ledger_name(), name)).await
     }
 
     /// Fails with `Invalid` if any of the named clusters does not exist.
+    #[magnetar_common::boxed]
     pub async fn check_clusters(&self, names: &[String]) -> Result<(), StoreError> {
         for name in names {
             if !self.records.exists(&layout::cluster(name)).await? {

@@ -22,6 +22,7 @@ use crate::scalable::Record;
 
 impl NamespaceStore {
     /// Fails with `Invalid` if `more` additional topics would exceed the namespace's topic limit.
+    #[magnetar_common::boxed]
     pub async fn check_room(&self, namespace: &NamespaceName, more: u32) -> Result<(), StoreError> {
         self.check_topic_count(namespace, None, more).await
     }

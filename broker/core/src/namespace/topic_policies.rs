@@ -24,6 +24,7 @@ pub fn topic_policies_key(topic: &TopicName) -> String {
 impl NamespaceStore {
     /// Returns a topic's topic-level policies, or `None` if it has none. The properties have the same names
     /// and formats as in a namespace's record.
+    #[magnetar_common::boxed]
     pub async fn topic_policies(&self, topic: &TopicName) -> Result<Option<Map<String, Value>>, StoreError> {
         self.records.get(&topic_policies_key(topic)).await
     }
@@ -64,6 +65,7 @@ impl NamespaceStore {
     }
 
     /// Deletes a topic's topic-level policies, if it has any.
+    #[magnetar_common::boxed]
     pub async fn delete_topic_policies(&self, topic: &TopicName) -> Result<(), StoreError> {
         let op = Op::Delete { key: topic_policies_key(topic), expect: Expect::Any };
         match self.records.write(vec![op]).await {

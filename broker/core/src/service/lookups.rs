@@ -36,7 +36,12 @@ impl BrokerService {
     }
 
     /// Looks up the broker that serves the topic, in this cluster or in a peer cluster.
-    pub async fn locate(&self, topic: &TopicName, options: LookupOptions<'_>) -> Result<Located, StoreError> {
+    #[magnetar_common::boxed]
+    pub async fn locate<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        options: LookupOptions<'a>,
+    ) -> Result<Located, StoreError> {
         match self.in_peer(topic).await? {
             Some(broker) => Ok(Located::Ask { broker, authoritative: false }),
             None => self.ownership.locate(topic, options).await,
@@ -52,6 +57,7 @@ impl BrokerService {
 
     /// Returns the broker that serves a topic, and has its bundle assigned first if necessary. Returns `None`
     /// if no broker can serve the topic now.
+    #[magnetar_common::boxed]
     pub async fn serving(&self, topic: &TopicName) -> Option<Owner> {
         let (broker, authoritative) =
             match self.ownership.locate(topic, LookupOptions::default()).await.ok()? {

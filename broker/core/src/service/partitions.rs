@@ -140,6 +140,7 @@ async fn subscriptions(
 }
 
 /// Returns whether the topic is a partition, and partition 0 of the same topic has this durable subscription.
+#[magnetar_common::boxed]
 pub async fn first_partition_has(
     service: &BrokerService,
     topic: &TopicName,
@@ -153,6 +154,7 @@ pub async fn first_partition_has(
 
 /// Counts the subscriptions and consumers that a topic holds itself. Partition 0 stands for a partitioned topic, because
 /// clients subscribe to every partition.
+#[magnetar_common::boxed]
 pub async fn consumer_usage(
     service: &BrokerService,
     topic: &TopicName,

@@ -277,6 +277,7 @@ pub fn topic_path(topic: &TopicName) -> String {
 
 impl BrokerService {
     /// Returns the broker that serves the topic, or `None` if it is this broker.
+    #[magnetar_common::boxed]
     pub async fn remote_owner(&self, topic: &TopicName) -> Result<Option<Owner>, StoreError> {
         if !self.ownership.is_shared() {
             return Ok(None);
@@ -306,6 +307,7 @@ impl BrokerService {
     }
 
     /// Works like [`Self::call_broker`], but with no more permissions than `caller` has.
+    #[magnetar_common::boxed]
     pub async fn call_broker_for(
         &self,
         caller: Option<&Caller>,

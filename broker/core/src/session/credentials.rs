@@ -84,6 +84,7 @@ impl Session {
     }
 
     /// Replaces the credentials with new ones of the same role. After an error the old ones stay in force. Cancel-safe.
+    #[magnetar_common::boxed]
     pub async fn renew(&self, login: Login) -> Result<(), Rejected> {
         let verified_at = self.0.service.clock.now();
         let expires_ms = self.verify(&login).await?.unwrap_or(NEVER);

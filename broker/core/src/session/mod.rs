@@ -57,6 +57,7 @@ impl Session {
     ///
     /// [`Rejected::Unavailable`] is a temporary failure, which the handler must report in a way that makes
     /// the client retry.
+    #[magnetar_common::boxed]
     pub async fn login(service: &Arc<BrokerService>, login: Login, link: &Link) -> Result<Self, Rejected> {
         let verified_at = service.clock.now();
         let (caller, expires_ms) = service.access.admit(&login, link).await?;

@@ -128,6 +128,7 @@ impl Session {
 
     /// Checks all permits that are in use. A tenant whose grants cannot be read is skipped, so that it cannot
     /// hide a revocation in another tenant.
+    #[magnetar_common::boxed]
     async fn check_permits(&self) -> Result<(), Denied> {
         let issued = self.0.permits.issued.lock().clone();
         let mut unreadable = HashSet::new();

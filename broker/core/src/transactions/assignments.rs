@@ -20,6 +20,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) type Cache = Mutex<Option<(Duration, Arc<[Option<Owner>]>)>>;
 
 /// Returns the broker of each coordinator, or `None` for a coordinator that has none at the moment.
+#[magnetar_common::boxed]
 pub async fn assignments(service: &BrokerService) -> Result<Arc<[Option<Owner>]>, StoreError> {
     let mut cache = service.transactions.assignments.lock().await;
     match &*cache {

@@ -87,6 +87,7 @@ fn unexpected(response: &Response) -> TransactionError {
 }
 
 /// Verifies a claim with its coordinator. On success, the participant is durably part of the transaction.
+#[magnetar_common::boxed]
 pub async fn join(
     service: &Arc<BrokerService>,
     claim: Claim,
@@ -102,6 +103,7 @@ pub async fn join(
     }
 }
 
+#[magnetar_common::boxed]
 pub async fn status(service: &Arc<BrokerService>, id: TransactionId) -> Result<Status, TransactionError> {
     match call(service, id.coordinator, Request::Status(id.number)).await? {
         Response::Status(status) => Ok(status),
@@ -110,6 +112,7 @@ pub async fn status(service: &Arc<BrokerService>, id: TransactionId) -> Result<S
 }
 
 /// Returns the state of the transactions in an existing topic of any broker.
+#[magnetar_common::boxed]
 pub async fn topic_stats(
     service: &Arc<BrokerService>,
     topic: &TopicName,
@@ -121,6 +124,7 @@ pub async fn topic_stats(
 }
 
 /// Returns the state of each coordinator that has ever been used, by its number.
+#[magnetar_common::boxed]
 pub async fn overviews(service: &Arc<BrokerService>) -> Result<BTreeMap<u32, Overview>, TransactionError> {
     if service.store.partitions(&STATE_TOPIC.topic_name()).await.map_err(unavailable)?.is_none() {
         return Ok(BTreeMap::new());
@@ -217,6 +221,7 @@ async fn at_owner(
 }
 
 /// Serves a request for a coordinator or a participant of this broker.
+#[magnetar_common::boxed]
 pub async fn serve_peer(
     service: &Arc<BrokerService>,
     request: PeerRequest,

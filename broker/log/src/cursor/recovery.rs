@@ -35,6 +35,7 @@ impl CursorStore {
     /// Takes a cursor over, after which its previous owner cannot persist anything. Returns the store, the
     /// state adjusted to the current ledgers, and the subscription properties. Pass `found` from a listing to
     /// save a metadata read.
+    #[magnetar_common::boxed]
     pub async fn recover(
         env: &MlEnv,
         config: &MlConfig,
@@ -49,6 +50,7 @@ impl CursorStore {
     /// Runs the part of [`recover`](Self::recover) that does not need the list of ledgers, so that it can run
     /// concurrently with opening the managed ledger. The order does not matter, because the previous owner
     /// must stop once it loses either the cursor or the managed ledger.
+    #[magnetar_common::boxed]
     pub async fn take_over(
         env: &MlEnv,
         config: &MlConfig,
@@ -61,6 +63,7 @@ impl CursorStore {
 
     /// Does the same as [`take_over`](Self::take_over), but fails with `Fenced` instead of touching a cursor that was
     /// written after the conditions ceased to hold. The caller must have checked them after it listed `found`.
+    #[magnetar_common::boxed]
     pub async fn take_over_if(
         env: &MlEnv,
         config: &MlConfig,

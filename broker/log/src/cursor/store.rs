@@ -123,6 +123,7 @@ pub struct CursorStore {
 impl CursorStore {
     /// Creates a cursor, which is durable when this returns. No cursor ledger is created before the first
     /// [`Self::persist`].
+    #[magnetar_common::boxed]
     pub async fn create(
         env: &MlEnv,
         config: &MlConfig,
@@ -166,6 +167,7 @@ impl CursorStore {
     }
 
     /// Lists the durable cursors of a managed ledger, ordered by their encoded names.
+    #[magnetar_common::boxed]
     pub async fn list(env: &MlEnv, managed_ledger: &str) -> Result<Vec<StoredCursor>, CursorError> {
         let prefix = format!("{}/", layout::managed_ledger(managed_ledger));
         let found = env.metadata.scan(&prefix, None, usize::MAX).await?;
@@ -182,6 +184,7 @@ impl CursorStore {
     ///
     /// See [`CursorError::is_final`]. After any other error, this snapshot or an earlier one is durable, and
     /// the caller may retry.
+    #[magnetar_common::boxed]
     pub async fn persist(&mut self, snapshot: Snapshot) -> Result<Written, CursorError> {
         let record = codec::encode(&snapshot);
         let bytes = record.len();
@@ -245,6 +248,7 @@ impl CursorStore {
     /// Persists the final snapshot and closes the cursor. A small snapshot is written to the metadata store,
     /// where the next owner reads it fastest. `unused_since_ms` is the time since which the cursor has had no
     /// consumer.
+    #[magnetar_common::boxed]
     pub async fn close(mut self, snapshot: Snapshot, unused_since_ms: u64) -> Result<(), CursorError> {
         self.unused_since_ms = Some(unused_since_ms);
         if self.fits_head(&snapshot) {
@@ -266,6 +270,7 @@ impl CursorStore {
     ///
     /// After an error that is not final, the cursor may or may not exist, and the caller may retry. Other
     /// operations then succeed if the cursor still exists, and return a final error if it does not.
+    #[magnetar_common::boxed]
     pub async fn delete(&mut self) -> Result<(), CursorError> {
         *self.writer.get_mut() = None;
         let head = Op::Delete { key: self.key.clone(), expect: Expect::Version(self.version) };
@@ -287,6 +292,7 @@ impl CursorStore {
 
     /// Deletes a cursor that is not open, even a corrupt one, unless a broker has taken it over since it was
     /// listed. Succeeds if the cursor does not exist.
+    #[magnetar_common::boxed]
     pub async fn remove(
         env: &MlEnv,
         config: &MlConfig,
@@ -333,6 +339,7 @@ impl CursorStore {
 
     /// Stores in the head the time since which the cursor has had no consumer. `None` clears the time. The
     /// change is durable when this returns.
+    #[magnetar_common::boxed]
     pub async fn record_unused(
         &mut self,
         since_ms: Option<u64>,
@@ -470,6 +477,7 @@ impl CursorStore {
 
     /// Replaces the subscription properties that are stored with the cursor. The change is durable when this
     /// returns.
+    #[magnetar_common::boxed]
     pub async fn change_properties(
         &mut self,
         properties: BTreeMap<String, String>,

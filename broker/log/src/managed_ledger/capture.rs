@@ -44,6 +44,7 @@ struct Copier<'a> {
 impl ManagedLedger {
     /// Waits until all appended entries are confirmed, and captures the log. The caller adds the cursors before it
     /// handles any other event, so that none is ahead of the log. Cancel-safe.
+    #[magnetar_common::boxed]
     pub async fn capture(&mut self) -> Result<Capture, MlError> {
         self.quiesce().await?;
         let mut record = Record { unused: None, ..self.info.record().clone() };
@@ -109,6 +110,7 @@ impl Capture {
 
     /// Uploads the ledgers that the store's backups do not have yet, and returns the topic's image. Calls `progress` with
     /// the size of each ledger, and with whether it was uploaded.
+    #[magnetar_common::boxed]
     pub async fn copy(
         mut self,
         tier: &Tier,

@@ -15,6 +15,7 @@ pub(super) const LEDGERS_PER_TRANSACTION: usize = 100;
 
 impl ManagedLedger {
     /// Applies `op` only if no other broker has taken the topic over.
+    #[magnetar_common::boxed]
     pub async fn write_as_owner(&mut self, op: Op) -> Result<(), MlError> {
         self.stop_changes().await?;
         self.env.metadata.transact(vec![self.info.unchanged(), op]).await?;
@@ -28,6 +29,7 @@ impl ManagedLedger {
     ///
     /// Returns [`MlError::Fenced`] if another broker has taken the topic over. Nothing more is deleted in
     /// that case.
+    #[magnetar_common::boxed]
     pub async fn delete(mut self) -> Result<(), MlError> {
         self.stop_changes().await?;
         self.tail = Tail::Idle;

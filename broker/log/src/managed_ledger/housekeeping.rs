@@ -205,6 +205,7 @@ impl ManagedLedger {
 
     /// Sets a property, which is durable when this returns. The change is still made if the future is
     /// dropped.
+    #[magnetar_common::boxed]
     pub async fn set_property(&mut self, key: &str, value: &str) -> Result<(), MlError> {
         self.change_properties(vec![(key.to_owned(), Some(value.to_owned()))]).await
     }
@@ -216,6 +217,7 @@ impl ManagedLedger {
 
     /// Sets properties, or removes those whose value is `None`. The changes are durable when this returns,
     /// and are still made if the future is dropped.
+    #[magnetar_common::boxed]
     pub async fn change_properties(&mut self, changes: Vec<(String, Option<String>)>) -> Result<(), MlError> {
         let generation = self.info.change(|record| {
             for (key, value) in changes {
@@ -238,6 +240,7 @@ impl ManagedLedger {
     ///
     /// [`Self::next`] later reports the events that occur meanwhile. If the future is dropped, appends are
     /// rejected and the caller must call this again to finish.
+    #[magnetar_common::boxed]
     pub async fn terminate(&mut self) -> Result<MarkDelete, MlError> {
         if let Some(end) = self.terminated() {
             return Ok(end);
@@ -255,6 +258,7 @@ impl ManagedLedger {
     ///
     /// Returns [`MlError::Fenced`] if another broker has taken the topic over. The caller must then stop and
     /// change nothing more.
+    #[magnetar_common::boxed]
     pub async fn check_owner(&mut self) -> Result<(), MlError> {
         self.settle().await?;
         self.info.check_owner().await

@@ -71,6 +71,7 @@ impl ManagedLedger {
 
     /// Closes the current ledger once all appended entries are confirmed. The next ledger is opened on
     /// demand.
+    #[magnetar_common::boxed]
     pub async fn close_ledger(&mut self) -> Result<(), MlError> {
         let was_stopping = self.stopping;
         let stopped = self.stop().await;
@@ -80,6 +81,7 @@ impl ManagedLedger {
 
     /// Records the index ranges of closed ledgers and makes the log indexed. `counted` must cover all of
     /// [`Self::uncounted`]. The change is durable when this returns.
+    #[magnetar_common::boxed]
     pub async fn index(&mut self, counted: Vec<(LedgerId, Indexes)>) -> Result<(), MlError> {
         let generation = self.info.change(|record| {
             record.list.index_from(0);
@@ -90,6 +92,7 @@ impl ManagedLedger {
     }
 
     /// Durably makes `first` the first index of an indexed log that has never had an entry.
+    #[magnetar_common::boxed]
     pub async fn start_indexes_at(&mut self, first: u64) -> Result<(), MlError> {
         assert_eq!(self.ledgers().next_index(), Some(0), "the indexes of a log must have no gap");
         let generation = self.info.change(|record| record.list.index_from(first));

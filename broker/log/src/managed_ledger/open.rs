@@ -18,6 +18,7 @@ use super::shell::ManagedLedger;
 const TAKE_OVER_ATTEMPTS: usize = 8;
 
 /// Returns whether the managed ledger exists.
+#[magnetar_common::boxed]
 pub async fn exists(metadata: &SharedMetadata, name: &str) -> Result<bool, MlError> {
     Ok(metadata.get(&layout::managed_ledger(name)).await?.is_some())
 }
@@ -43,6 +44,7 @@ impl Conditions {
     ///
     /// Fencing a ledger cannot be part of a transaction. A caller therefore reads a record, then calls this method, and
     /// then fences only the ledgers in that record. Those cannot belong to a later owner.
+    #[magnetar_common::boxed]
     pub async fn hold(&self, metadata: &SharedMetadata) -> Result<bool, MetadataError> {
         if self.to_open.is_empty() {
             return Ok(true);
@@ -84,6 +86,7 @@ impl ManagedLedger {
     /// Reopens the managed ledger after [`MlEvent::Failed`](super::MlEvent::Failed). Unconfirmed entries may
     /// or may not have survived, and existing readers must be replaced. If this fails, the managed ledger
     /// stays in the failed state.
+    #[magnetar_common::boxed]
     pub async fn reopen(&mut self) -> Result<(), MlError> {
         *self = Self::open(self.env.clone(), &self.name, self.config.clone()).await?;
         Ok(())
@@ -94,6 +97,7 @@ impl ManagedLedger {
     /// Afterwards every entry that was ever confirmed is readable. A previous owner cannot get more entries
     /// confirmed, because its ledgers are fenced and it cannot change the list. No ledger is opened for
     /// appends; see [`Self::make_writable`].
+    #[magnetar_common::boxed]
     pub async fn open(env: MlEnv, name: &str, config: MlConfig) -> Result<Self, MlError> {
         let found = Self::look(&env, name, false).await?;
         Self::open_found(env, name, config, found).await
@@ -105,6 +109,7 @@ impl ManagedLedger {
     /// With `for_writing`, `open_found` also creates a ledger for appends, unless the managed ledger is
     /// terminated or there are too few bookies. In that case [`Self::make_writable`] creates the ledger
     /// later.
+    #[magnetar_common::boxed]
     pub async fn look(env: &MlEnv, name: &str, for_writing: bool) -> Result<Found, MlError> {
         let record = env.metadata.get(&layout::managed_ledger(name)).await?;
         // The id is reserved after the list was read, and is used only if the list has not changed since. It
@@ -121,12 +126,14 @@ impl ManagedLedger {
 
     /// Opens like [`open`](Self::open), using the metadata that [`look`](Self::look) has read. Reads the
     /// metadata again if it has changed since.
+    #[magnetar_common::boxed]
     pub async fn open_found(env: MlEnv, name: &str, config: MlConfig, found: Found) -> Result<Self, MlError> {
         let opened = Self::open_if(env, name, config, found, &Conditions::NONE).await?;
         Ok(opened.expect("opening without conditions always returns a managed ledger"))
     }
 
     /// Does the same as [`open_found`](Self::open_found), but returns `None` if one of the conditions does not hold.
+    #[magnetar_common::boxed]
     pub async fn open_if(
         env: MlEnv,
         name: &str,
@@ -148,6 +155,7 @@ impl ManagedLedger {
 
     /// Takes the managed ledger over without a request to a bookie, so that it can be [deleted](Self::delete) even if
     /// it cannot be opened. The result must not be read or appended to. Returns `None` if a condition does not hold.
+    #[magnetar_common::boxed]
     pub async fn open_for_deletion(
         env: MlEnv,
         name: &str,

@@ -184,6 +184,7 @@ impl MlReader {
     /// # Errors
     ///
     /// Fails only if the first entry cannot be read. The caller may retry.
+    #[magnetar_common::boxed]
     pub async fn read(
         &self,
         from: Position,
@@ -219,6 +220,7 @@ impl MlReader {
 
     /// Returns the size in bytes of a ledger up to and including the entry at `position`, which must be
     /// confirmed. Cancel-safe.
+    #[magnetar_common::boxed]
     pub async fn length_at(&self, position: Position) -> Result<u64, MlError> {
         let Position { ledger_id: id, entry_id: entry } = position;
         let on_bookies = async { self.shared.reader_of(id).await?.length_at(entry).await };

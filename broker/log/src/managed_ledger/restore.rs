@@ -36,6 +36,7 @@ impl TopicImage {
     /// part of the final transaction. After an error, the call can be repeated.
     ///
     /// The caller must first make sure that new ledgers get higher ids than those of the image.
+    #[magnetar_common::boxed]
     pub async fn restore(
         &self,
         env: &MlEnv,
@@ -89,6 +90,7 @@ impl TopicImage {
 
 impl TopicImage {
     /// Returns whether the managed ledger `name` was created from this image.
+    #[magnetar_common::boxed]
     pub async fn is_restored(&self, metadata: &SharedMetadata, name: &str) -> Result<bool, ImageError> {
         let Some(found) = metadata.get(&layout::managed_ledger(name)).await? else { return Ok(false) };
         Ok(StoredLedgers::properties(name, &found.bytes)?.get(ORIGIN_PROPERTY) == Some(&self.origin()))

@@ -23,6 +23,7 @@ pub struct StoredLedgers {
 
 impl StoredLedgers {
     /// Decodes the record of the managed ledger `name`, and reads the pages to which a long list of ledgers was moved.
+    #[magnetar_common::boxed]
     pub async fn read(metadata: &SharedMetadata, name: &str, record: &[u8]) -> Result<Self, MlError> {
         let (Record { list, unused, .. }, _) = Pages::read(metadata, name, record).await?;
         Ok(Self { list, unused })

@@ -141,6 +141,7 @@ fn estimated_blocks(shape: Shape) -> usize {
 impl Tier {
     /// Reads consecutive entries from `first` up to at most `last`, within one block. Stops at about `max_bytes`, but
     /// returns at least one entry. Cancel-safe.
+    #[magnetar_common::boxed]
     pub(crate) async fn read(
         &self,
         object: &ObjectRef,

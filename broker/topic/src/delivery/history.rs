@@ -111,6 +111,7 @@ impl History {
 
     /// Returns some entries from a position on, or none at the end. A corrupt entry is returned with its raw
     /// stored bytes. Cancel-safe.
+    #[magnetar_common::boxed]
     pub async fn read(&self, from: Position, bytes_max: usize) -> Result<Vec<Entry>, TopicError> {
         let Some(last) = self.readable_up_to else { return Ok(Vec::new()) };
         let read = self.reader.read(from, READ_ENTRIES, bytes_max.min(READ_BYTES), last).await;
@@ -129,6 +130,7 @@ impl History {
             .await
     }
 
+    #[magnetar_common::boxed]
     pub async fn entry(&self, position: Position) -> Result<Option<Entry>, TopicError> {
         if !self.ledgers.holds(position) || Some(position) > self.readable_up_to {
             return Ok(None);
@@ -138,6 +140,7 @@ impl History {
 
     /// Returns the position of the first entry published at or after `unix_ms`, or [`Self::end`] if there is
     /// none.
+    #[magnetar_common::boxed]
     pub async fn since(&self, unix_ms: u64) -> Result<Position, TopicError> {
         Ok(self.finder().find_by_time(unix_ms).await?.unwrap_or(self.end()))
     }

@@ -92,6 +92,7 @@ impl Handle {
     }
 
     /// Durably advances the start index to `start`, and trims the earlier ledgers that no subscription needs.
+    #[magnetar_common::boxed]
     pub async fn delete_before(&self, start: u64) -> Result<(), TopicError> {
         self.run(move |topic| topic.delete_before(start).boxed()).await
     }
@@ -145,6 +146,7 @@ impl IndexReader {
         Ok(self.converter.insert(converter))
     }
 
+    #[magnetar_common::boxed]
     pub(super) async fn read_as(
         &mut self,
         mut from: u64,
@@ -324,6 +326,7 @@ impl Topic {
         Ok(())
     }
 
+    #[magnetar_common::boxed]
     async fn delete_before(&mut self, start: u64) -> Result<(), TopicError> {
         if start <= self.index()?.deleted_before {
             return Ok(());

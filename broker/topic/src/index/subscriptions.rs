@@ -47,6 +47,7 @@ impl Handle {
     }
 
     /// Returns a time that changes whenever the subscription is reset, or `None` if there is no such subscription.
+    #[magnetar_common::boxed]
     pub async fn subscription_set_at_ms(&self, subscription: &str) -> Result<Option<u64>, TopicError> {
         let name = subscription.to_owned();
         self.run_sync(move |topic| Ok(topic.subscriptions.set_at_ms(&name))).await

@@ -49,6 +49,7 @@ pub struct PendingAckStats {
 
 impl Handle {
     /// Returns the state of the topic's transactions.
+    #[magnetar_common::boxed]
     pub async fn transaction_stats(&self) -> Result<TransactionStats, TopicError> {
         self.run_sync(|topic| {
             let unused = Table::default();
@@ -75,6 +76,7 @@ impl Handle {
     }
 
     /// Returns a snapshot like [`Self::history`], which also holds the entries behind the first open transaction.
+    #[magnetar_common::boxed]
     pub async fn history_with_uncommitted(&self, subscription: Option<&str>) -> Result<History, TopicError> {
         let name = subscription.map(str::to_owned);
         self.run_sync(move |topic| {
@@ -88,6 +90,7 @@ impl Handle {
     }
 
     /// Returns whether the entry at this position belongs to an aborted transaction.
+    #[magnetar_common::boxed]
     pub async fn is_aborted(&self, position: Position) -> Result<bool, TopicError> {
         self.run_sync(move |topic| Ok(topic.base.is_aborted(position))).await
     }

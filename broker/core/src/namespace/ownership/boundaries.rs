@@ -70,6 +70,7 @@ impl Boundaries {
 
     /// Returns a namespace's bundles, from the cache if possible. A missing boundary record is created from
     /// the namespace's policies.
+    #[magnetar_common::boxed]
     pub async fn get(&self, namespace: &NamespaceName) -> Result<VersionedBundles, StoreError> {
         let invalidations = {
             let cache = self.cache();

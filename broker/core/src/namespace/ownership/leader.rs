@@ -17,6 +17,7 @@ const ELECTION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 impl Cluster {
     /// Reads the current leader's id from the metadata store. The leader key expires together with the
     /// leader's bundles, so a broker that finds those bundles released never sees the dead broker as leader.
+    #[magnetar_common::boxed]
     pub async fn current_leader(&self) -> Result<Option<String>, StoreError> {
         let Some(found) = self.metadata.get(layout::LEADER_BROKER).await? else { return Ok(None) };
         let key = layout::LEADER_BROKER.to_owned();

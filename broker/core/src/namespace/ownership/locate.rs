@@ -192,6 +192,7 @@ impl Cluster {
     }
 
     /// Returns the bundle's owner, or `None` if it has none.
+    #[magnetar_common::boxed]
     pub async fn owner_of(
         &self,
         namespace: &NamespaceName,
@@ -205,6 +206,7 @@ impl Cluster {
     }
 
     /// Returns every owned bundle, as `tenant/namespace/range`, with its owner's HTTP URL.
+    #[magnetar_common::boxed]
     pub async fn owners(&self) -> Result<BTreeMap<String, String>, StoreError> {
         let prefix = format!("{}/", layout::BUNDLE_OWNERS);
         let mut owners = BTreeMap::new();

@@ -112,7 +112,8 @@ impl TopicRegistry {
 
     /// Returns this broker's heartbeat topic, and loads it if necessary. Its namespace has no record, so no
     /// policies are checked.
-    pub async fn heartbeat(self: &Arc<Self>, topic: &TopicName) -> Result<Handle, LoadError> {
+    #[magnetar_common::boxed]
+    pub async fn heartbeat<'a>(self: &'a Arc<Self>, topic: &'a TopicName) -> Result<Handle, LoadError> {
         match self.get(topic) {
             Some(handle) => Ok(handle),
             None => Ok(self.load(topic, Purpose::Publish, Conditions::NONE)?.await?),
@@ -156,13 +157,18 @@ impl TopicRegistry {
 
     /// Creates a non-partitioned topic or a partition, regardless of the auto-creation policy. Fails with
     /// `Exists` if it already exists.
-    pub async fn create(self: &Arc<Self>, topic: &TopicName) -> Result<Handle, LoadError> {
+    #[magnetar_common::boxed]
+    pub async fn create<'a>(self: &'a Arc<Self>, topic: &'a TopicName) -> Result<Handle, LoadError> {
         self.load_admitted(topic, Purpose::Read, Intent::Create).await
     }
 
     /// Creates a partition like [`Self::create`], but fails with `NotFound` if its partitioned topic has been
     /// deleted. The partition would otherwise remain, and keep the topic from being created again.
-    pub async fn add_partition(self: &Arc<Self>, partition: &TopicName) -> Result<Handle, LoadError> {
+    #[magnetar_common::boxed]
+    pub async fn add_partition<'a>(
+        self: &'a Arc<Self>,
+        partition: &'a TopicName,
+    ) -> Result<Handle, LoadError> {
         self.load_admitted(partition, Purpose::Read, Intent::AddPartition).await
     }
 
@@ -237,6 +243,7 @@ impl TopicRegistry {
     }
 
     /// Unloads a topic. Its clients reconnect, which loads it again. Succeeds if the topic is not loaded.
+    #[magnetar_common::boxed]
     pub async fn unload(&self, topic: &TopicName) -> Result<(), LoadError> {
         let Some(handle) = self.settled(topic).await else { return Ok(()) };
         handle.close(CloseReason::Unload).await?;
@@ -246,6 +253,7 @@ impl TopicRegistry {
 
     /// Unloads a topic unless it is in use. Returns false if it is in use, and true if it was unloaded or was
     /// not loaded.
+    #[magnetar_common::boxed]
     pub async fn unload_unused(&self, topic: &TopicName) -> Result<bool, LoadError> {
         let Some(handle) = self.settled(topic).await else { return Ok(true) };
         match handle.close(CloseReason::Unused).await {
