@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::metadata::{Expect, MetadataError, Op, SharedMetadata};
+use crate::metadata::{Expect, MetadataError, Op, SharedMetadata, Watch};
 
 const KEY: &str = "/magnetar/format-version";
 
@@ -26,6 +26,23 @@ impl FormatVersion {
     pub const ACCEPTED_LOSSES: Self = Self(2);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self::ACCEPTED_LOSSES;
+
+    /// Returns the version as a number.
+    pub const fn number(self) -> u32 {
+        self.0
+    }
+
+    /// Returns the reason if this release cannot work in a cluster with this version.
+    pub fn check_supported(self) -> Result<(), String> {
+        if self > Self::NEWEST {
+            return Err(format!(
+                "the cluster has format version {self}, but this release supports only versions up to {}; run a newer \
+                 release, because a finalised upgrade cannot be rolled back",
+                Self::NEWEST
+            ));
+        }
+        Ok(())
+    }
 
     /// Returns the version that a server supports, from the [`PROPERTY`] of its registration.
     pub fn announced(property: Option<&String>) -> Self {
@@ -46,23 +63,24 @@ pub async fn read(store: &SharedMetadata) -> Result<FormatVersion, MetadataError
 
 async fn read_for_update(store: &SharedMetadata) -> Result<(FormatVersion, Expect), MetadataError> {
     let Some(found) = store.get(KEY).await? else { return Ok((FormatVersion::FIRST, Expect::Missing)) };
-    let version = serde_json::from_slice(&found.bytes)
-        .map_err(|_| MetadataError::Corrupt(format!("the value of {KEY} is not a number")))?;
-    Ok((version, Expect::Version(found.version)))
+    match serde_json::from_slice(&found.bytes) {
+        Ok(version) if version >= FormatVersion::FIRST => Ok((version, Expect::Version(found.version))),
+        _ => Err(MetadataError::Corrupt(format!(
+            "the value of {KEY} is not a format version; write the cluster's version back, or {} if it is unknown",
+            FormatVersion::NEWEST
+        ))),
+    }
+}
+
+/// Returns a watch that has an event whenever the version may have changed.
+pub fn changes(store: &SharedMetadata) -> Watch {
+    store.watch(KEY)
 }
 
 /// Fails with `Refused` if the cluster may hold data that this release cannot read. A server calls this before it
 /// touches any data.
 pub async fn check_supported(store: &SharedMetadata) -> Result<(), MetadataError> {
-    let version = read(store).await?;
-    if version > FormatVersion::NEWEST {
-        return Err(MetadataError::Refused(format!(
-            "the cluster has format version {version}, but this release supports only versions up to {}; run a newer \
-             release, because a finalised upgrade cannot be rolled back",
-            FormatVersion::NEWEST
-        )));
-    }
-    Ok(())
+    read(store).await?.check_supported().map_err(MetadataError::Refused)
 }
 
 /// Fails with `Refused` unless the cluster has at least the version that `feature` needs.

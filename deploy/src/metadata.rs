@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdTls, EtcdUser, MetadataError, SharedMetadata};
 use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
-use magnetar_common::{Environment, text};
+use magnetar_common::{Environment, format_version, text};
 
 /// The address and credentials of the metadata store.
 #[derive(Clone, Debug, Default)]
@@ -74,20 +74,27 @@ impl Settings {
     }
 }
 
-/// Connects to the metadata store. Fails within about ten seconds if the store does not respond.
+/// Connects to the metadata store. Fails within about ten seconds if the store does not respond, and if the cluster's
+/// format version is too new for this release.
 pub(crate) async fn connect(
     settings: &Settings,
     role: &str,
     env: &Environment,
 ) -> anyhow::Result<SharedMetadata> {
     let (config, url) = (settings.config(role)?, settings.address());
-    match EtcdStore::connect(&config, env.clock.clone()).await {
-        Ok(store) => Ok(Arc::new(store)),
+    let connect = async {
+        let store: SharedMetadata = Arc::new(EtcdStore::connect(&config, env.clock.clone()).await?);
+        format_version::read(&store).await.map(|version| (store, version))
+    };
+    let (store, version) = match connect.await {
+        Ok(connected) => connected,
         Err(error @ MetadataError::Unavailable(_)) => {
             anyhow::bail!("--metadata: {error}; is etcd running at {url}?")
         }
-        Err(error) => Err(error).with_context(|| format!("--metadata {url}")),
-    }
+        Err(error) => return Err(error).with_context(|| format!("--metadata {url}")),
+    };
+    version.check_supported().map_err(anyhow::Error::msg)?;
+    Ok(store)
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {

@@ -12,11 +12,13 @@
 //! and commit the resulting `released/NAME.tar.xz`.
 
 use anyhow::{Context, Result, ensure};
-use magnetar_tests::driver;
-use magnetar_tests::process::Standalone;
+use magnetar_tests::process::{Standalone, binary};
+use magnetar_tests::{driver, wait};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/limits/released");
 const HELPERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop/python");
 
@@ -71,6 +73,42 @@ fn what_every_release_stored_is_there() -> Result<()> {
         opened += 1;
     }
     ensure!(opened > 0, "no archive in {ARCHIVES}");
+    Ok(())
+}
+
+/// Runs `magnetar admin upgrade VERB`, and returns the format version in its output.
+fn format_version_after(process: &Standalone, verb: &str) -> Result<u32> {
+    let words = ["admin", "--admin-url", &process.http_url(), "upgrade", verb];
+    let output = Command::new(binary()).args(words).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let printed = String::from_utf8(output.stdout)?;
+    let version =
+        printed.lines().find_map(|line| line.strip_prefix("The format version is ")?.split('.').next());
+    Ok(version.with_context(|| printed.clone())?.parse()?)
+}
+
+#[test]
+fn released_data_keeps_its_format_version_until_the_upgrade_is_finalised() -> Result<()> {
+    let Some(python) = python() else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    let newest = format_version_after(&Standalone::start(&dir.path().join("new"))?, "status")?;
+    assert!(newest > 1, "a new installation starts at the newest version");
+
+    tar(&python, dir.path(), &["-e", &format!("{ARCHIVES}/ec3e3f6.tar.xz")])?;
+    let mut process = Standalone::start(&dir.path().join("data"))?;
+    process.kill()?;
+    process.restart()?;
+    assert_eq!(format_version_after(&process, "status")?, 1);
+    // Every earlier release refuses a directory whose VERSION file is newer than the release.
+    let recorded = |name: &str| {
+        std::fs::read_to_string(dir.path().join(name).join("VERSION")).ok()?.trim().parse::<u32>().ok()
+    };
+    assert_eq!([recorded("data"), recorded("new")], [Some(1), Some(newest)]);
+    assert_eq!(format_version_after(&process, "finalize")?, newest);
+    wait::until("the version is recorded", STEP_TIMEOUT, || (recorded("data") == Some(newest)).then_some(()));
+    process.kill()?;
+    process.restart()?;
+    assert_eq!(format_version_after(&process, "status")?, newest);
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Shows which release each server runs, and finalises an upgrade. Pulsar does not have these paths.
 
 use axum::Json;
+use magnetar_broker_core::namespace::Directory;
 use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::format_version::{self, FormatVersion};
@@ -47,14 +48,21 @@ async fn show(service: Service) -> AdminResult<Json<UpgradeStatus>> {
 
 async fn finalize(service: Service, params: Params) -> AdminResult<Json<UpgradeStatus>> {
     let mut status = status(&service).await?;
-    let is_behind = |server: &&Server| server.format_version < Some(FormatVersion::NEWEST);
-    let behind = Vec::from_iter(status.servers.iter().filter(is_behind).map(|server| server.name.as_str()));
-    if status.format_version < FormatVersion::NEWEST && !behind.is_empty() && !params.flag("force") {
+    let mut obstacles = Vec::new();
+    for Server { name, format_version, .. } in &status.servers {
+        match format_version {
+            None => obstacles.push(format!("{name} is not running")),
+            Some(newest) if *newest < FormatVersion::NEWEST => {
+                obstacles.push(format!("{name} supports only format version {newest}"));
+            }
+            Some(_) => {}
+        }
+    }
+    if status.format_version < FormatVersion::NEWEST && !obstacles.is_empty() && !params.flag("force") {
         return Err(AdminError::precondition(format!(
-            "these servers are not running a release with format version {}: {}; upgrade and start them, or use --force \
-             if they are Apache's or will never run their present release again",
-            FormatVersion::NEWEST,
-            behind.join(", ")
+            "{}; upgrade and start every server, or use --force for one that is lost, is Apache's, or is already upgraded \
+             and only stopped",
+            obstacles.join(", ")
         )));
     }
     format_version::finalize(&service.metadata).await.map_err(StoreError::from)?;
@@ -69,8 +77,10 @@ async fn status(service: &BrokerService) -> Result<UpgradeStatus, StoreError> {
         version: Some(version::full()),
         format_version: Some(FormatVersion::NEWEST),
     }];
-    if let Some(cluster) = &service.cluster {
-        for (id, record) in cluster.directory().now().iter().filter(|(id, _)| *id != own_id) {
+    if service.cluster.is_some() {
+        for (id, record) in
+            Directory::read_all(&service.metadata).await?.iter().filter(|(id, _)| *id != own_id)
+        {
             let release = &record.broker_version_string;
             servers.push(Server {
                 name: format!("broker {id}"),

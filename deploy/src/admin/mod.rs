@@ -11,6 +11,7 @@ mod path;
 pub(crate) mod replicas;
 mod summary;
 pub(crate) mod top;
+mod upgrade;
 mod verb;
 mod verbs;
 

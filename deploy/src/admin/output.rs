@@ -1,12 +1,13 @@
 //! Formats admin API responses as text tables or as JSON.
 
 use magnetar_broker_admin::survey::Summary;
+use magnetar_broker_admin::upgrade::UpgradeStatus;
 use magnetar_broker_core::losses::{Census, Preview};
 use magnetar_common::text::printable;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{replicas, summary};
+use super::{replicas, summary, upgrade};
 
 /// The output format of `magnetar admin`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -33,6 +34,8 @@ impl Output {
                     replicas::census(&found)
                 } else if let Ok(found) = Preview::deserialize(&value) {
                     replicas::loss(&found)
+                } else if let Ok(found) = UpgradeStatus::deserialize(&value) {
+                    upgrade::table(&found)
                 } else {
                     table(&value)
                 }

@@ -113,9 +113,19 @@ fn versions(status: anyhow::Result<UpgradeStatus>) -> Finding {
             return Finding::new("versions", format!("they are unknown: {error}")).fail("check etcd");
         }
     };
-    let running = status.servers.iter().filter(|server| server.format_version.is_some());
-    let releases =
-        BTreeSet::from_iter(running.map(|server| server.version.as_deref().unwrap_or("an unnamed release")));
+    let mut releases = BTreeSet::new();
+    for server in &status.servers {
+        let Some(newest) = server.format_version else { continue };
+        // A bookie that announces no release may be Apache's, to which the format version does not apply.
+        if newest < status.format_version && server.version.is_some() {
+            let text = format!(
+                "{} does not support the cluster's format version {}",
+                server.name, status.format_version
+            );
+            return Finding::new("versions", text).fail("upgrade that server");
+        }
+        releases.insert(server.version.as_deref().unwrap_or("a release that is not announced"));
+    }
     let finding = Finding::new(
         "versions",
         format!(
@@ -129,7 +139,7 @@ fn versions(status: anyhow::Result<UpgradeStatus>) -> Finding {
     } else if status.format_version < status.newest_format_version {
         finding.warn_if(
             true,
-            "run `magnetar admin upgrade finalize` once you are sure that you will not roll back",
+            "run `magnetar admin upgrade finalize` once every server runs and you are sure that you will not roll back",
         )
     } else {
         finding.warn_if(!releases.contains(own.as_str()), "use the servers' release for this program too")
@@ -181,6 +191,7 @@ mod tests {
         };
         assert!(finding(2, Some(version::full())).starts_with("ok"));
         assert!(finding(1, Some(version::full())).contains("upgrade finalize"));
+        assert!(finding(3, Some(version::full())).starts_with("FAIL"));
         assert!(finding(1, None).contains("finish the upgrade"));
         assert!(finding(2, Some(format!("{} (other)", version::NUMBER))).contains("finish the upgrade"));
     }

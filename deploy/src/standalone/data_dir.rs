@@ -5,7 +5,7 @@
 //! contents of the subdirectories.
 //!
 //! ```text
-//! VERSION              format version of everything below, one decimal number
+//! VERSION              a copy of the format version, one decimal number, which every release checks first
 //! LOCK                 flock'ed while a process uses the directory
 //! RUNNING              exists from a start until a clean stop
 //! metadata/            the embedded metadata store
@@ -17,10 +17,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use magnetar_common::format_version::FormatVersion;
 use rustix::fs::FlockOperation;
 
-/// Format version of the data directory that this release writes. Newer versions are rejected.
-const FORMAT_VERSION: u32 = 1;
+/// The newest format version that this release reads.
+const FORMAT_VERSION: u32 = FormatVersion::NEWEST.number();
 
 const VERSION_FILE: &str = "VERSION";
 const LOCK_FILE: &str = "LOCK";
@@ -101,6 +102,15 @@ impl DataDir {
         Ok(Self { path: path.to_owned(), bookies: found, _lock: lock })
     }
 
+    /// Records the standalone's format version, so that a release that does not support it refuses the directory.
+    pub(crate) fn record(&self, version: FormatVersion) -> Result<(), DataDirError> {
+        let recorded = fs::read_to_string(self.path.join(VERSION_FILE)).ok();
+        if recorded.and_then(|text| text.trim().parse().ok()) >= Some(version.number()) {
+            return Ok(());
+        }
+        write_version(&self.path, version).map_err(|source| io_error(&self.path, source))
+    }
+
     /// Returns the number of bookies that the directory had when it was opened, according to its `bookie-N`
     /// subdirectories.
     pub(crate) fn bookies(&self) -> u32 {
@@ -176,14 +186,14 @@ fn foreign_file(path: &Path) -> io::Result<Option<String>> {
     Ok(None)
 }
 
-/// Accepts the current format version, writes it into a directory without data, and rejects every other
+/// Accepts every supported format version, writes the first one into a directory without data, and rejects every other
 /// state.
 fn check_version(path: &Path) -> Result<(), DataDirError> {
     let damaged = |reason: String| DataDirError::Damaged { path: path.to_owned(), reason };
     match fs::read_to_string(path.join(VERSION_FILE)) {
         Ok(text) => match text.trim().parse::<u32>() {
             Ok(found) if found > FORMAT_VERSION => Err(DataDirError::Newer { path: path.to_owned(), found }),
-            Ok(FORMAT_VERSION) => Ok(()),
+            Ok(1..) => Ok(()),
             Ok(found) => Err(damaged(format!("format version {found} was never written by a release"))),
             Err(_) => Err(damaged("its VERSION file holds no number".to_owned())),
         },
@@ -192,7 +202,7 @@ fn check_version(path: &Path) -> Result<(), DataDirError> {
             if bookies > 0 || path.join(METADATA_DIR).exists() {
                 return Err(damaged("its VERSION file is missing".to_owned()));
             }
-            write_version(path).map_err(|source| io_error(path, source))
+            write_version(path, FormatVersion::FIRST).map_err(|source| io_error(path, source))
         }
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             Err(damaged("its VERSION file holds no number".to_owned()))
@@ -203,10 +213,10 @@ fn check_version(path: &Path) -> Result<(), DataDirError> {
 
 /// Writes the VERSION file atomically (write, sync, rename, sync the directory), so that after a crash it is
 /// either complete or absent.
-fn write_version(path: &Path) -> io::Result<()> {
+fn write_version(path: &Path, version: FormatVersion) -> io::Result<()> {
     let unfinished = path.join(UNFINISHED_VERSION_FILE);
     let mut file = File::create(&unfinished)?;
-    writeln!(file, "{FORMAT_VERSION}")?;
+    writeln!(file, "{version}")?;
     file.sync_data()?;
     fs::rename(&unfinished, path.join(VERSION_FILE))?;
     File::open(path)?.sync_all()
@@ -252,9 +262,9 @@ mod tests {
     #[test]
     fn a_newer_version_is_refused_and_left_alone() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("VERSION"), "2\n").unwrap();
-        assert!(refused(dir.path()).contains("format version 2 is newer than 1"));
-        assert_eq!(fs::read_to_string(dir.path().join("VERSION")).unwrap(), "2\n");
+        fs::write(dir.path().join("VERSION"), "99\n").unwrap();
+        assert!(refused(dir.path()).contains("format version 99 is newer than"));
+        assert_eq!(fs::read_to_string(dir.path().join("VERSION")).unwrap(), "99\n");
     }
 
     #[test]

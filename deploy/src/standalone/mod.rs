@@ -9,6 +9,7 @@ mod copied;
 mod data_dir;
 mod signals;
 
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -110,6 +111,7 @@ impl Standalone {
         magnetar_common::cluster::initialize(&metadata, &*env.random)
             .await
             .context("cannot initialize the cluster in the metadata store")?;
+        data_dir.record(format_version::read(&metadata).await?)?;
 
         // No other process shares this metadata, so the cluster name stored at the first start takes
         // precedence.
@@ -163,6 +165,7 @@ impl Standalone {
         let failure = tokio::select! {
             () = signals.received() => None,
             failure = first_failure(&self.bookies) => Some(failure),
+            never = self.follow_format_version() => match never {},
             lost = self.store.lost() => anyhow::bail!("{lost}"),
         };
         if let Some((bookie, error)) = failure {
@@ -171,6 +174,21 @@ impl Standalone {
         signals.exit_on_second_signal();
         tracing::info!("stopping");
         self.stop().await
+    }
+
+    /// Records the format version in the data directory when an upgrade is finalised.
+    async fn follow_format_version(&self) -> Infallible {
+        let mut changes = format_version::changes(&self.metadata);
+        loop {
+            let record =
+                async { anyhow::Ok(self.data_dir.record(format_version::read(&self.metadata).await?)?) };
+            if let Err(error) = record.await {
+                tracing::warn!(%error, "cannot record the format version in the data directory; the next start does it");
+            }
+            if changes.next().await.is_none() {
+                return std::future::pending().await;
+            }
+        }
     }
 
     /// Shuts down the broker, then the bookies, then the metadata store.

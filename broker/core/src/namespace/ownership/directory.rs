@@ -40,6 +40,11 @@ impl Directory {
         Ok(Self { brokers, loads })
     }
 
+    /// Reads the registered brokers from the metadata store, for a decision that a lagging watch must not mislead.
+    pub async fn read_all(metadata: &SharedMetadata) -> Result<Brokers, MetadataError> {
+        list(metadata).await
+    }
+
     /// Replaces all load reports. Brokers without a report keep the load from their registration.
     pub(super) fn set_loads(&self, loads: Brokers) {
         self.loads.send_if_modified(|known| {
