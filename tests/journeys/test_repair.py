@@ -1,9 +1,11 @@
 """A bookie loses a disk, a file or bytes. The cluster reports that, restores the replicas, and takes a new disk."""
 
 import shutil
+import socket
+import struct
 import unittest
 
-from stage import Stage, metric, scrape, wait_for
+from stage import SOON, Stage, metric, scrape, wait_for
 
 QUICK = "--journal-segment 8MiB --journal-limit 16MiB --session-timeout 3 --open-ledger-grace 2"
 DISKS = ("one", "two")
@@ -49,6 +51,15 @@ class Repair(unittest.TestCase):
             self.stop_bookie(number)
         consumer = self.on.client.subscribe("t", "s")
         self.assertEqual([consumer.receive(60_000).data().decode() for _ in self.sent], self.sent)
+
+    def read_from_bookie_0(self, ledger, entry):
+        """Sends a read request of BookKeeper's protocol, because a broker may choose any replica for a read."""
+        version, read = 2, 2
+        request = struct.pack(">BBHqq", version, read, 0, ledger, entry)
+        port, _ = self.on.ports["b0"]
+        with socket.create_connection(("127.0.0.1", port), SOON) as connection:
+            connection.sendall(struct.pack(">I", len(request)) + request)
+            self.assertTrue(connection.recv(1), "the bookie must respond")
 
     def logs(self, disk):
         return sorted((self.on.folder / "b0" / disk).glob("*.elog"))
@@ -100,12 +111,13 @@ class Repair(unittest.TestCase):
     def test_any_number_of_corrupt_entries_is_repaired(self):
         on = self.start()
         self.store(30_000)
+        ledger = on.admin("topics stats-internal t")["ledgers"][0]["ledgerId"]
         self.stop_bookie(0)
         for log in self.logs("one") + self.logs("two"):
             log.write_bytes(log.read_bytes().replace(b"message", b"garbage"))
         self.start_bookie(0)
         # One failed read is enough to have the whole entry log verified.
-        wait_for(lambda: on.browse("t --num 100") and metric(scrape(self.bookies[0]), "magnetar_bookie_damaged_entries"))
+        self.read_from_bookie_0(ledger, 0)
         wait_for(lambda: metric(scrape(self.bookies[0]), "magnetar_bookie_damaged_entries") > 20_000)
         self.wait_for_repair()
         self.read_without_bookies_1_and_2()
