@@ -20,6 +20,8 @@ use crate::world::{now, sleep, sleep_until, within};
 
 /// The time that a cluster gets after a suspension to acquire new leases and to run its overdue timers.
 const WAKE_UP_TIME: Duration = Duration::from_secs(70);
+/// The time in which connected clients load their topics again after an unload.
+const RELOAD_TIME: Duration = Duration::from_secs(5);
 
 /// The running steps, grouped by the phase that waits for them.
 #[derive(Default)]
@@ -140,6 +142,10 @@ pub(super) async fn perform(context: &Context, step: &Step) {
         }
         Action::Idle(time) => sleep(time).await,
         Action::Suspend(time) => {
+            // A suspension fails the loads that are in progress, which restarts the expiry of their subscriptions.
+            if context.plan.topics.iter().any(|topic| topic.expires_subscriptions) {
+                sleep(RELOAD_TIME).await;
+            }
             advance_to(now() + time);
             sleep(WAKE_UP_TIME).await;
         }
