@@ -1,15 +1,15 @@
 //! Finds the binding keys of a topic exchange that match a routing key. No IO.
 //!
 //! The keys form a tree of words, which is searched breadth-first. The time thus grows with the number of words times
-//! the number of nodes that match, however many `#` a key has.
+//! the number of nodes that match. A run of `#` is one node, so each match reaches at most one more node without a word.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
     children: BTreeMap<String, Patterns>,
-    /// The binding key that ends at this node.
-    key: Option<String>,
+    /// The binding keys that end at this node. They differ only in the lengths of their runs of `#`.
+    keys: BTreeSet<String>,
     /// Whether the word of this node is `#`, which matches any number of words.
     repeats: bool,
 }
@@ -19,25 +19,35 @@ fn words(key: &str) -> impl Iterator<Item = &str> {
     key.split('.').filter(move |_| !key.is_empty())
 }
 
+/// Returns the words that lead to the node of a binding key.
+fn path(key: &str) -> Vec<&str> {
+    let mut path = Vec::from_iter(words(key));
+    path.dedup_by(|word, previous| *word == "#" && *previous == "#");
+    path
+}
+
 impl Patterns {
     pub(super) fn insert(&mut self, key: &str) {
         let mut node = self;
-        for word in words(key) {
+        for word in path(key) {
             node = node.children.entry(word.to_owned()).or_default();
             node.repeats = word == "#";
         }
-        node.key = Some(key.to_owned());
+        node.keys.insert(key.to_owned());
     }
 
     pub(super) fn remove(&mut self, key: &str) {
-        self.remove_below(&Vec::from_iter(words(key)));
+        self.remove_below(&path(key), key);
     }
 
-    fn remove_below(&mut self, words: &[&str]) {
-        let Some((word, rest)) = words.split_first() else { return self.key = None };
+    fn remove_below(&mut self, path: &[&str], key: &str) {
+        let Some((word, rest)) = path.split_first() else {
+            self.keys.remove(key);
+            return;
+        };
         let Some(child) = self.children.get_mut(*word) else { return };
-        child.remove_below(rest);
-        if child.key.is_none() && child.children.is_empty() {
+        child.remove_below(rest, key);
+        if child.keys.is_empty() && child.children.is_empty() {
             self.children.remove(*word);
         }
     }
@@ -53,19 +63,18 @@ impl Patterns {
             nodes.sort_unstable_by_key(|node| std::ptr::from_ref(*node));
             nodes.dedup_by_key(|node| std::ptr::from_ref(*node));
         }
-        nodes.into_iter().filter_map(|node| node.key.as_deref())
+        nodes.into_iter().flat_map(|node| node.keys.iter().map(String::as_str))
     }
 
-    /// Adds this node, and those that a `#` reaches from it without a word.
+    /// Adds this node, and the one that a `#` reaches from it without a word.
     fn enter<'a>(&'a self, nodes: &mut Vec<&'a Patterns>) {
-        nodes.extend(std::iter::successors(Some(self), |node| node.children.get("#")));
+        nodes.push(self);
+        nodes.extend(self.children.get("#"));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use proptest::prelude::*;
 
     use super::*;
