@@ -136,6 +136,18 @@ class Replication(unittest.TestCase):
         wait_for(lambda: sites[1].admin(f"topics stats {TOPIC}")["replication"]["a"]["replicationBacklog"] == 0)
         self.assertEqual(sites[1].why("a"), "cluster a has every message")
 
+    def test_a_cluster_that_is_withdrawn_from_the_tenant_gets_nothing_until_it_is_allowed_again(self):
+        a, b = self.sites()
+        self.link(a)
+        a.send(TOPIC, ["before"])
+        b.expect(["before"])
+        a.admin("tenants update shop --allowed-clusters a")
+        a.send(TOPIC, ["after"])
+        a.stalls("b", "tenant shop may not use cluster b")
+        self.assertEqual(b.stored(), ["before"])
+        a.admin("tenants update shop --allowed-clusters a,b")
+        b.expect(["before", "after"])
+
     def test_the_backlog_of_an_unloaded_topic_is_sent_and_a_removed_cluster_loses_its_subscription(self):
         a, b = self.sites()
         a.admin(f"topics create-partitioned-topic {TOPIC} --partitions 2")

@@ -22,6 +22,8 @@ pub(super) struct CommonPolicies {
     pub(super) resource_groups: Vec<ResourceGroup>,
     ceilings: Ceilings,
     pub(super) grants: Arc<Grants>,
+    /// The clusters that the namespace's tenant may use.
+    pub(super) allowed_clusters: Vec<String>,
 }
 
 impl CommonPolicies {
@@ -83,8 +85,10 @@ impl NamespaceStore {
         let ceilings = Ceilings::new(groups.iter().map(|(_, record)| record));
         let resource_groups =
             groups.into_iter().map(|(name, record)| ResourceGroup::new(name, &record)).collect();
-        let grants = Arc::new(Grants::new(&policies, tenant.unwrap_or_default().admin_roles));
-        Ok(CommonPolicies { policies, isolation, resource_groups, ceilings, grants })
+        let tenant = tenant.unwrap_or_default();
+        let grants = Arc::new(Grants::new(&policies, tenant.admin_roles));
+        let allowed_clusters = tenant.allowed_clusters;
+        Ok(CommonPolicies { policies, isolation, resource_groups, ceilings, grants, allowed_clusters })
     }
 
     /// Returns the upper limits that resource groups impose on a tenant, or on one of its namespaces that has

@@ -92,6 +92,15 @@ impl PolicyCache {
         Ok(self.common(namespace).await?.clusters())
     }
 
+    /// Returns whether the namespace's tenant may use the cluster.
+    pub(crate) async fn allows_cluster(
+        &self,
+        namespace: &NamespaceName,
+        cluster: &str,
+    ) -> Result<bool, StoreError> {
+        Ok(self.common(namespace).await?.allowed_clusters.iter().any(|allowed| allowed == cluster))
+    }
+
     /// Returns the permissions that are granted in a namespace. For a missing namespace, only the tenant's
     /// administrators have permissions.
     pub async fn grants(&self, namespace: &NamespaceName) -> Result<Arc<Grants>, StoreError> {

@@ -82,6 +82,8 @@ struct Session {
     consumer: Consumer,
     flight: Arc<Flight>,
     outlet: Option<Outlet>,
+    /// The count of policy changes at which the tenant was last found to be allowed the remote cluster.
+    allowed_at: Option<u64>,
 }
 
 /// The window is shared with the connection's task, so that a receipt frees memory although the link is waiting for some.
@@ -193,7 +195,8 @@ impl Link {
             start: None,
         };
         let consumer = Consumer::attach(&self.service, &self.name, self.topic.clone(), options).await?;
-        let session = session.insert(Session { consumer, flight: Arc::default(), outlet: None });
+        let session =
+            session.insert(Session { consumer, flight: Arc::default(), outlet: None, allowed_at: None });
         session.consumer.grant(PERMITS);
         self.work.mark_changed();
         let (mut timer, mut receipts, mut is_busy) = (Timer::new(self.service.clock.clone()), 0, false);
@@ -367,6 +370,11 @@ impl Link {
         payload: &[u8],
         position: Option<Position>,
     ) -> Result<(), Stall> {
+        let changes = self.service.policies.changes().count();
+        if session.allowed_at != Some(changes) {
+            Box::pin(self.check_cluster_allowed()).await?;
+            session.allowed_at = Some(changes);
+        }
         let outlet = match &mut session.outlet {
             Some(outlet) => outlet,
             empty => empty.insert(self.in_time(Box::pin(self.connect(&session.flight))).await?),
@@ -412,6 +420,19 @@ impl Link {
         drop(window);
         outlet.producer.send(command, entry, ticket);
         Ok(())
+    }
+
+    /// Stalls the link if its cluster was withdrawn from the tenant. The backlog stays, so that the withdrawal can be undone.
+    async fn check_cluster_allowed(&self) -> Result<(), Stall> {
+        let namespace = self.name.namespace();
+        if self.service.policies.allows_cluster(namespace, &self.cluster).await? {
+            return Ok(());
+        }
+        Err(stall(format_args!(
+            "tenant {} may not use cluster {}; remove it from the replication clusters, or have a superuser add it to the tenant's allowed clusters",
+            namespace.tenant(),
+            self.cluster
+        )))
     }
 
     async fn connect(&self, flight: &Arc<Flight>) -> Result<Outlet, Stall> {
