@@ -201,5 +201,49 @@ impl Drop for ChangeGuard<'_> {
 pub(super) fn put<T: Serialize>(key: &str, value: &T, expect: Expect) -> Result<Op, StoreError> {
     let json = serde_json::to_vec(value)
         .map_err(|error| StoreError::Invalid(format!("cannot serialize record {key} as JSON: {error}")))?;
+    check_depth(&json)?;
     Ok(Op::Put { key: key.to_owned(), value: Bytes::from(json), expect, lease: None })
+}
+
+/// Maximum nesting of a record. The JSON parser stops at 128 levels, and backups and responses add some of their own.
+const DEPTH_MAX: usize = 64;
+
+/// Fails for a JSON record that is nested too deeply to be read back everywhere.
+pub(super) fn check_depth(json: &[u8]) -> Result<(), StoreError> {
+    let mut depth = 0_usize;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match (is_in_string, byte) {
+            (_, b'"') => is_in_string = !is_in_string,
+            (true, b'\\') => _ = bytes.next(),
+            (false, b'[' | b'{') => depth += 1,
+            (false, b']' | b'}') => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        if depth > DEPTH_MAX {
+            return Err(StoreError::Invalid(format!(
+                "the value is nested too deeply; a stored record may have at most {DEPTH_MAX} levels"
+            )));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_record_is_refused_for_its_nesting_and_not_for_the_brackets_in_its_strings() {
+        let text = format!("\\\"{}\\", "[{".repeat(DEPTH_MAX));
+        let mut record = json!(text);
+        for _ in 0..DEPTH_MAX {
+            record = json!({ &text: text, "z": record });
+        }
+        assert!(put("key", &record, Expect::Any).is_ok());
+        assert!(matches!(put("key", &json!([record]), Expect::Any), Err(StoreError::Invalid(_))));
+    }
 }

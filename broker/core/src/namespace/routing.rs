@@ -7,6 +7,7 @@
 use magnetar_common::metadata::{Expect, MetadataError, Op};
 use magnetar_common::topic_name::{NamespaceName, TopicName, encode};
 
+use super::records::check_depth;
 use super::{NamespaceStore, StoreError, Target, written};
 
 /// The parent key of all routing records, which are stored as `<tenant>/<namespace>/<kind>/<name>`.
@@ -35,6 +36,9 @@ impl NamespaceStore {
     /// caller must read the record again and retry.
     #[magnetar_common::boxed]
     pub async fn write_routing(&self, namespace: &NamespaceName, op: Op) -> Result<bool, StoreError> {
+        if let Op::Put { value, .. } = &op {
+            check_depth(value)?;
+        }
         let parent = Target::Namespace(namespace.clone());
         let key = parent.record_key();
         let found =
