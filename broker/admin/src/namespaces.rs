@@ -5,16 +5,16 @@ use axum::{Extension, Json};
 use magnetar_broker_core::access::{Caller, Permission};
 use magnetar_broker_core::namespace::{Policies, Target};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_topic::policies::{DEAD_LETTER_POLICY, RESOURCE_GROUP};
+use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::bundles::{BUNDLES_MAX, Bundles};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, Namespace, Params};
-use super::policies::check_clusters;
+use super::policies::check_initial;
 use super::routes::Requirement::TenantAdmin;
 use super::routes::get;
-use super::{Routes, Service, dead_letters, targets};
+use super::{Routes, Service, targets};
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/namespaces/{tenant}", get(TenantAdmin, list)).route(
@@ -43,13 +43,9 @@ async fn create(
     body: Body,
 ) -> AdminResult<NoContent> {
     let policies = initial_policies(&service, body.optional_json()?.unwrap_or_default())?;
-    check_clusters(&service, &name, &json!(policies.replication_clusters), false).await?;
-    // A policy set at creation requires the same permissions as setting it through its own path.
+    check_initial(&service, &caller, &name, &policies).await?;
     if policies.others.contains_key(RESOURCE_GROUP) {
         service.access.check(&caller, &Permission::Superuser).await?;
-    }
-    if let Some(policy) = policies.others.get(DEAD_LETTER_POLICY) {
-        dead_letters::check_target(&service, &caller, policy).await?;
     }
     service.remove_leftovers(&name).await?;
     service.store.create_namespace(&name, &policies).await?;

@@ -232,30 +232,66 @@ async fn write(
     {
         return Ok(NoContent);
     }
-    let Policy { property, kind, .. } = level.find(&path)?;
-    if offload::is_policy(property) {
-        offload::check(&service, property, &value)?;
-        return level.set(&service, property, value).await;
-    }
-    if *kind == Kind::Switch && value.is_null() {
+    let policy = level.find(&path)?;
+    if policy.kind == Kind::Switch && value.is_null() {
         value = json!(true);
     }
-    if !value.is_null() && !kind.fits(&value) {
-        return Err(AdminError::precondition(format!("the value of {path} must be {}", kind.description())));
-    }
-    if *kind == Kind::DeadLetters {
-        dead_letters::check_target(&service, &caller, &value).await?;
-    }
-    if *kind == Kind::Persistence && !service.ownership.is_shared() {
-        check_ensemble(&service, &value).await?;
-    }
-    if *kind == Kind::Clusters {
-        match &level {
-            Level::Namespace(namespace) => check_clusters(&service, namespace, &value, false).await?,
-            Level::Topic(topic) => check_clusters(&service, topic.namespace(), &value, true).await?,
+    check_value(&service, &caller, &level, policy, &path, &value).await?;
+    level.set(&service, policy.property, value).await
+}
+
+/// Checks the policies of a namespace that is about to be created, as if the caller set each of them.
+pub(super) async fn check_initial(
+    service: &BrokerService,
+    caller: &Caller,
+    name: &NamespaceName,
+    policies: &Policies,
+) -> AdminResult<()> {
+    let level = Level::Namespace(name.clone());
+    let record = serde_json::to_value(policies).map_err(AdminError::internal)?;
+    for policy in POLICIES {
+        let values = match &record[policy.property] {
+            Value::Object(by_cluster) if BY_CLUSTER.contains(&policy.property) => {
+                by_cluster.values().collect()
+            }
+            value => vec![value],
+        };
+        for value in values {
+            // Tools send these values for the policies that they leave unset.
+            if ![Value::Null, json!(0), json!(-1), json!({})].contains(value) {
+                check_value(service, caller, &level, policy, policy.property, value).await?;
+            }
         }
     }
-    level.set(&service, property, value).await
+    Ok(())
+}
+
+/// Checks that the value is valid, and that the caller may set it. An error calls the policy `name`.
+async fn check_value(
+    service: &BrokerService,
+    caller: &Caller,
+    level: &Level,
+    Policy { property, kind, .. }: &Policy,
+    name: &str,
+    value: &Value,
+) -> AdminResult<()> {
+    if offload::is_policy(property) {
+        return offload::check(service, property, value);
+    }
+    if !value.is_null() && !kind.fits(value) {
+        return Err(AdminError::precondition(format!("the value of {name} must be {}", kind.description())));
+    }
+    match (kind, level) {
+        (Kind::DeadLetters, _) => dead_letters::check_target(service, caller, value).await,
+        (Kind::Persistence, _) if !service.ownership.is_shared() => check_ensemble(service, value).await,
+        (Kind::Clusters, Level::Namespace(namespace)) => {
+            check_clusters(service, namespace, value, false).await
+        }
+        (Kind::Clusters, Level::Topic(topic)) => {
+            check_clusters(service, topic.namespace(), value, true).await
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Rejects an ensemble size above a standalone's bookie count. No bookie can join a running standalone, so
@@ -429,7 +465,7 @@ fn place<'a>(
 
 /// Validates a list of replication clusters. A namespace may name one other cluster; a peer then serves the namespace, and
 /// otherwise this cluster continues to. Any longer list sends messages away, so the tenant must be allowed each cluster.
-pub(super) async fn check_clusters(
+async fn check_clusters(
     service: &BrokerService,
     namespace: &NamespaceName,
     clusters: &Value,

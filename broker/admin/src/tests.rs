@@ -218,6 +218,43 @@ async fn policies_are_kept_as_they_were_set() {
 }
 
 #[tokio::test]
+async fn namespace_creation_refuses_each_policy_value_that_could_not_be_set() {
+    use magnetar_broker_core::namespace::BY_CLUSTER;
+    use magnetar_broker_topic::policies::POLICIES;
+
+    let admin = Admin::start().await;
+    let values = [
+        json!("text"),
+        json!(7),
+        json!(["absent", "standalone"]),
+        json!({"retentionTimeInMinutes": 1, "s3ManagedLedgerOffloadCredentialSecret": "secret"}),
+        json!({"bookkeeperEnsemble": 9, "bookkeeperWriteQuorum": 9, "bookkeeperAckQuorum": 9}),
+    ];
+    let mut refusals = 0;
+    for policy in POLICIES.iter().filter(|policy| !policy.namespace_path.is_empty()) {
+        for value in &values {
+            let path = format!("/admin/v2/namespaces/public/default/{}", policy.namespace_path);
+            if admin.status("POST", &path, value.clone()).await == 204 {
+                continue;
+            }
+            let stored = if BY_CLUSTER.contains(&policy.property) {
+                json!({"standalone": value})
+            } else {
+                value.clone()
+            };
+            let status = admin
+                .status("PUT", "/admin/v2/namespaces/public/new", json!({policy.property: stored}))
+                .await;
+            assert!([400, 404, 412].contains(&status), "{} = {value}: {status}", policy.property);
+            refusals += 1;
+        }
+    }
+    assert!(refusals > POLICIES.len());
+    let unset = json!({"offload_threshold": -1, "max_consumers_per_topic": 0, "topicDispatchRate": {}, "persistence": null});
+    assert_eq!(admin.status("PUT", "/admin/v2/namespaces/public/new", unset).await, 204);
+}
+
+#[tokio::test]
 async fn namespace_creation_accepts_the_bundle_formats_of_all_tools() {
     let admin = Admin::start().await;
     for (index, (body, bundles)) in [
