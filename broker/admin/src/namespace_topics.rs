@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, NoContent, Response};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::controller;
 use magnetar_broker_core::controller::Request;
+use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::namespace::{Owner, topic_list};
 use magnetar_broker_core::service::peers::topic_path;
 use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
@@ -120,7 +121,8 @@ async fn on_each(
             _ => {}
         }
     }
-    let topics = targets::stored(service, name).await?;
+    let mut topics = targets::stored(service, name).await?;
+    topics.retain(|topic| !is_internal(topic));
     let located = stream::iter(topics).map(|topic| async move {
         let owner = service.remote_owner(&topic).await?;
         Ok::<_, AdminError>((topic, owner))

@@ -8,10 +8,12 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::future::select_all;
 use magnetar_broker_core::access::{Caller, Denied, Login, Permission, Scope, Subscriptions};
 use magnetar_broker_core::session::{Ended, Renewal, Session};
 use magnetar_common::identity::{Credentials, check_role};
 use magnetar_common::net::Link;
+use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -21,6 +23,8 @@ use crate::{Rocket, names};
 
 /// Maximum number of permissions that are remembered for one client.
 const GRANTED_MAX: usize = 10_000;
+/// Maximum number of identities that have requests, streams or memberships on one connection at a time.
+const IDENTITIES_MAX: usize = 64;
 
 /// The file of access keys. Each line is `KEY SECRET ROLE [TENANT/NAMESPACE]`.
 #[derive(Clone, Default)]
@@ -39,9 +43,17 @@ struct Key {
     secret: String,
     role: String,
     namespace: NamespaceName,
+    /// Given when the key's line is removed or changed, which ends the key's sessions.
+    removed: Signal,
 }
 
-#[derive(Debug, thiserror::Error)]
+impl Key {
+    fn is_same(&self, other: &Key) -> bool {
+        self.secret == other.secret && self.role == other.role && self.namespace == other.namespace
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot use the access keys in {}: {reason}", path.display())]
 pub struct KeysError {
     path: PathBuf,
@@ -66,7 +78,15 @@ impl AccessKeys {
             let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
             parse_keys(&magnetar_common::text::decode(&bytes).ok_or("the file is neither UTF-8 nor UTF-16")?)
         };
-        *self.keys.lock() = read().map_err(|reason| KeysError { path: path.clone(), reason })?;
+        let mut current = read().map_err(|reason| KeysError { path: path.clone(), reason })?;
+        let mut keys = self.keys.lock();
+        for (name, earlier) in keys.iter() {
+            match current.get_mut(name).filter(|key| key.is_same(earlier)) {
+                Some(unchanged) => *unchanged = Arc::clone(earlier),
+                None => earlier.removed.give(),
+            }
+        }
+        *keys = current;
         Ok(())
     }
 }
@@ -87,10 +107,8 @@ fn parse_keys(text: &str) -> Result<BTreeMap<String, Arc<Key>>, String> {
         let (name, secret, role, namespace) = parsed
             .filter(|(_, _, role, _)| check_role(role).is_ok())
             .ok_or(format!("line {number} is not KEY SECRET ROLE [TENANT/NAMESPACE]"))?;
-        if keys
-            .insert(name.to_owned(), Arc::new(Key { secret: secret.into(), role: role.into(), namespace }))
-            .is_some()
-        {
+        let key = Key { secret: secret.into(), role: role.into(), namespace, removed: Signal::new() };
+        if keys.insert(name.to_owned(), Arc::new(key)).is_some() {
             return Err(format!("line {number} repeats an earlier key"));
         }
     }
@@ -104,11 +122,12 @@ pub(crate) struct Claimed<'a> {
     pub(crate) token: &'a str,
 }
 
-/// Authenticates the requests of one connection. It remembers the latest client, because a connection has only one.
+/// Authenticates the requests of one connection, and lets only those pass that may enter their namespace.
 pub(crate) struct Door {
     pub(crate) rocket: Rocket,
     pub(crate) link: Link,
-    latest: watch::Sender<Option<Arc<Client>>>,
+    /// The identities that are in use, with that of the latest request at the end. Official clients have only one.
+    clients: watch::Sender<Vec<Arc<Client>>>,
 }
 
 /// An authenticated client.
@@ -119,23 +138,32 @@ pub(crate) struct Client {
     pub(crate) peer: String,
     access_key: String,
     proof: Proof,
+    session: Session,
     /// The permissions that were granted, each with the count of policy changes at that time.
-    granted: Mutex<HashMap<(TopicName, Option<String>), u64>>,
+    granted: Mutex<HashMap<Usage, u64>>,
 }
 
 enum Proof {
     Signature(Arc<Key>),
     /// A login with this token, or with the link alone if the token is empty.
-    Login(String, Session),
+    Login(String),
+}
+
+/// A permission that is checked for many requests.
+#[derive(PartialEq, Eq, Hash)]
+enum Usage {
+    Enter,
+    Produce(TopicName),
+    Consume { topic: TopicName, group: String },
 }
 
 impl Door {
     pub(crate) fn new(rocket: Rocket, link: Link) -> Door {
-        Door { rocket, link, latest: watch::Sender::default() }
+        Door { rocket, link, clients: watch::Sender::default() }
     }
 
     pub(crate) fn latest(&self) -> Option<Arc<Client>> {
-        self.latest.borrow().clone()
+        self.clients.borrow().last().cloned()
     }
 
     /// Returns the client of a request. `is_signed` checks the request's signature against a secret.
@@ -152,10 +180,30 @@ impl Door {
         if !self.link.admitted.is_given() {
             self.link.admitted.give();
         }
-        self.latest.send_if_modified(|latest| {
-            latest.replace(Arc::clone(&client)).is_none_or(|before| !Arc::ptr_eq(&before, &client))
-        });
+        if !self.clients.borrow().last().is_some_and(|latest| Arc::ptr_eq(latest, &client)) {
+            self.switch_to(&client)?;
+        }
+        client.check_entry().await?;
         Ok(client)
+    }
+
+    /// Makes a client the latest. An earlier one stays watched while anything refers to it, so that a connection cannot
+    /// keep what it has opened with removed credentials by sending other ones.
+    fn switch_to(&self, client: &Arc<Client>) -> Outcome {
+        let has_switched = self.clients.send_if_modified(|clients| {
+            clients.retain(|earlier| Arc::strong_count(earlier) > 1 && !earlier.has_identity_of(client));
+            let has_room = clients.len() < IDENTITIES_MAX;
+            if has_room {
+                clients.push(Arc::clone(client));
+            }
+            has_room
+        });
+        if !has_switched {
+            let reason =
+                format!("a connection may use at most {IDENTITIES_MAX} access keys or roles at a time");
+            return Err(Kind::Full.because(reason));
+        }
+        Ok(())
     }
 
     /// Returns the client that a request claims to be from, without a check of its signature.
@@ -165,8 +213,8 @@ impl Door {
             client.access_key == access_key
                 && match (&client.proof, &key) {
                     (Proof::Signature(known), Some(key)) => Arc::ptr_eq(known, key),
-                    (Proof::Login(known, session), None) => {
-                        known == token && session.time_left().is_none_or(|left| !left.is_zero())
+                    (Proof::Login(known), None) => {
+                        known == token && client.session.time_left().is_none_or(|left| !left.is_zero())
                     }
                     _ => false,
                 }
@@ -183,9 +231,9 @@ impl Door {
         key: Option<Arc<Key>>,
     ) -> Outcome<Client> {
         let service = &self.rocket.service;
-        let (caller, namespace, proof) = match key {
+        let (session, namespace, proof) = match key {
             Some(key) => (
-                service.access.caller_with_role(&key.role, &self.link)?,
+                Session::with_secret(service, &key.role, &self.link, key.removed.clone())?,
                 key.namespace.clone(),
                 Proof::Signature(key),
             ),
@@ -202,12 +250,13 @@ impl Door {
                 };
                 let session =
                     Session::login(service, Login { credentials, original: None }, &self.link).await?;
-                (session.caller().clone(), namespace, Proof::Login(token.to_owned(), session))
+                (session, namespace, Proof::Login(token.to_owned()))
             }
         };
         Ok(Client {
             rocket: self.rocket.clone(),
-            caller,
+            caller: session.caller().clone(),
+            session,
             namespace,
             peer: self.link.peer.clone(),
             access_key: access_key.to_owned(),
@@ -216,30 +265,36 @@ impl Door {
         })
     }
 
-    /// Resolves when the credentials of the latest login are no longer valid, and the client has not replaced them.
+    /// Resolves when the credentials of an identity in use are no longer valid, and the client has not replaced them.
     pub(crate) async fn ended(&self) -> Ended {
-        let mut latest = self.latest.subscribe();
+        let mut clients = self.clients.subscribe();
         loop {
-            let client = latest.borrow_and_update().clone();
-            let session = client.as_ref().and_then(|client| {
-                if let Proof::Login(_, session) = &client.proof { Some(session) } else { None }
-            });
+            let sessions =
+                Vec::from_iter(clients.borrow_and_update().iter().map(|client| client.session.clone()));
+            let endings = sessions.iter().map(|session| Box::pin(session.ended(Renewal::ByClient)));
             tokio::select! {
                 biased;
-                _ = latest.changed() => {}
-                Some(ended) = futures::future::OptionFuture::from(session.map(|session| session.ended(Renewal::ByClient))) => return ended,
+                _ = clients.changed() => {}
+                (ended, ..) = async { select_all(endings).await }, if !sessions.is_empty() => return ended,
             }
         }
     }
 }
 
 impl Client {
+    /// Returns whether the other client differs at most in its token or secret.
+    fn has_identity_of(&self, other: &Client) -> bool {
+        self.access_key == other.access_key
+            && self.caller == other.caller
+            && self.namespace == other.namespace
+    }
+
     pub(crate) fn topic(&self, name: &str) -> Outcome<TopicName> {
         names::topic(&self.namespace, name)
     }
 
     pub(crate) async fn check(&self, permission: Permission) -> Outcome {
-        Ok(self.rocket.service.access.check(&self.caller, &permission).await?)
+        Ok(self.session.check(&permission).await?)
     }
 
     pub(crate) async fn check_lookup(&self, topic: &TopicName) -> Outcome {
@@ -261,11 +316,22 @@ impl Client {
 
     /// A group's consumers send to its retry topic, and need no other permission for that.
     pub(crate) async fn check_producer(&self, topic: &TopicName) -> Outcome {
-        self.check_often(topic, names::group_of_retries(topic)).await
+        match names::group_of_retries(topic) {
+            Some(group) => {
+                self.check_often(Usage::Consume { topic: topic.clone(), group: group.to_owned() }).await
+            }
+            None => self.check_often(Usage::Produce(topic.clone())).await,
+        }
     }
 
     pub(crate) async fn check_consumer(&self, topic: &TopicName, group: &str) -> Outcome {
-        self.check_often(topic, Some(names::check_group(group)?)).await
+        let group = names::check_group(group)?.to_owned();
+        self.check_often(Usage::Consume { topic: topic.clone(), group }).await
+    }
+
+    /// Checks that the client still has some permission in its namespace.
+    pub(crate) async fn check_entry(&self) -> Outcome {
+        self.check_often(Usage::Enter).await
     }
 
     /// Checks that the client may join a group, which needs the permission for the group's retry topic.
@@ -273,30 +339,32 @@ impl Client {
         self.check_consumer(&names::retries_of(&self.namespace, group)?, group).await
     }
 
-    /// Checks the permission to consume in a group, or else to produce. It stays granted while the grants cannot be read.
-    async fn check_often(&self, topic: &TopicName, group: Option<&str>) -> Outcome {
+    /// Checks a permission once for each change of policies. It stays granted while the grants cannot be read.
+    async fn check_often(&self, usage: Usage) -> Outcome {
         let service = &self.rocket.service;
         if !service.access.is_on() {
             return Ok(());
         }
-        let (key, changes) = ((topic.clone(), group.map(str::to_owned)), service.policies.changes().count());
-        let known = self.granted.lock().get(&key).copied();
+        let changes = service.policies.changes().count();
+        let known = self.granted.lock().get(&usage).copied();
         if known == Some(changes) {
             return Ok(());
         }
-        let scope = Scope::Topic(topic.clone());
-        let permission = match group {
-            Some(group) => Permission::Consume(scope, Subscriptions::Named(group.to_owned())),
-            None => Permission::Produce(scope),
+        let permission = match &usage {
+            Usage::Enter => Permission::Enter(self.namespace.clone()),
+            Usage::Produce(topic) => Permission::Produce(Scope::Topic(topic.clone())),
+            Usage::Consume { topic, group } => {
+                Permission::Consume(Scope::Topic(topic.clone()), Subscriptions::Named(group.clone()))
+            }
         };
-        let checked = Box::pin(service.access.check(&self.caller, &permission)).await;
+        let checked = Box::pin(self.session.check(&permission)).await;
         let mut granted = self.granted.lock();
         match checked {
             Ok(()) if granted.len() >= GRANTED_MAX => granted.clear(),
-            Ok(()) => _ = granted.insert(key, changes),
+            Ok(()) => _ = granted.insert(usage, changes),
             Err(Denied::Unknown(_)) if known.is_some() => {}
             Err(denied) => {
-                granted.remove(&key);
+                granted.remove(&usage);
                 return Err(denied.into());
             }
         }

@@ -4,12 +4,13 @@
 //! because consumers that saw a short list would share the queues wrongly.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use magnetar_broker_core::access::{Caller, Permission, Scope};
+use magnetar_broker_core::access::{Permission, Scope};
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_rocketmq::fields::Fields;
 use parking_lot::Mutex;
@@ -104,7 +105,8 @@ pub(crate) struct Contact {
 struct Entry {
     member: Member,
     contact: Contact,
-    caller: Caller,
+    /// The identity under which the connection has joined. Its session is watched while this entry exists.
+    client: Arc<Client>,
     heard_at: Duration,
 }
 
@@ -184,10 +186,11 @@ impl Rocket {
         &self,
         contact: &Contact,
         role: Role,
-        group: GroupName,
+        group: &str,
         member: Member,
-        client: &Client,
+        client: &Arc<Client>,
     ) -> Outcome {
+        let group = group_name(&client.namespace, group);
         let (key, has_changed);
         {
             let Tables { by_group, by_connection } = &mut *self.state.clients.tables.lock();
@@ -206,12 +209,7 @@ impl Rocket {
             own.extend(before.is_none().then(|| key.clone()));
             by_group.entry(key.clone()).or_default().insert(
                 contact.connection,
-                Entry {
-                    member,
-                    contact: contact.clone(),
-                    caller: client.caller.clone(),
-                    heard_at: self.now(),
-                },
+                Entry { member, contact: contact.clone(), client: Arc::clone(client), heard_at: self.now() },
             );
         }
         if has_changed && role == Role::Consumer {
@@ -299,7 +297,7 @@ impl Rocket {
             }
             ClientCall::CheckBack { group, topic, held } => {
                 let mut producers = clients
-                    .each(Role::Producer, group, |entry| (entry.contact.clone(), entry.caller.clone()));
+                    .each(Role::Producer, group, |entry| (entry.contact.clone(), Arc::clone(&entry.client)));
                 // The checks take turns, because only some producers of a group may know the outcome.
                 let first = self.service.random.next_u64() as usize % producers.len().max(1);
                 producers.rotate_left(first);
@@ -307,8 +305,8 @@ impl Rocket {
                 let permission = Permission::Produce(Scope::Topic(
                     topic.parse().map_err(|error| Kind::Invalid.because(error))?,
                 ));
-                for (contact, caller) in producers {
-                    if self.service.access.check(&caller, &permission).await.is_ok()
+                for (contact, client) in producers {
+                    if client.check(permission.clone()).await.is_ok()
                         && contact.notices.try_send(Notice::CheckBack(*held, payload.clone())).is_ok()
                     {
                         return Ok(Answer::Flag(true).into());
@@ -318,7 +316,7 @@ impl Rocket {
             }
             ClientCall::Request { namespace, client, request } => {
                 let (sender, response) = oneshot::channel();
-                let is_sent = clients.contact_of(namespace, client).is_some_and(|contact| {
+                let is_sent = clients.contact_of(namespace, client).await.is_some_and(|contact| {
                     contact.notices.try_send(Notice::Request(request.clone(), payload, sender)).is_ok()
                 });
                 let body = if is_sent {
@@ -333,7 +331,21 @@ impl Rocket {
 }
 
 impl Clients {
-    fn contact_of(&self, namespace: &str, client: &str) -> Option<Contact> {
+    /// Returns the connection of the client with this id. Clients choose their ids themselves, so an id that two roles
+    /// claim leads to neither of them.
+    async fn contact_of(&self, namespace: &str, id: &str) -> Option<Contact> {
+        let mut permitted: Vec<(Contact, Arc<Client>)> = Vec::new();
+        for (contact, client) in self.with_id(namespace, id).into_values() {
+            if client.check_entry().await.is_ok() {
+                permitted.push((contact, client));
+            }
+        }
+        let (contact, latest) = permitted.pop()?;
+        permitted.iter().all(|(_, other)| other.caller == latest.caller).then_some(contact)
+    }
+
+    /// Returns the connections that have announced a client id in a namespace, by their numbers.
+    fn with_id(&self, namespace: &str, id: &str) -> BTreeMap<u64, (Contact, Arc<Client>)> {
         let tables = self.tables.lock();
         let of_namespace = |role| {
             let groups = tables.by_group.range((role, (namespace.to_owned(), String::new()))..);
@@ -343,7 +355,8 @@ impl Clients {
         };
         of_namespace(Role::Producer)
             .chain(of_namespace(Role::Consumer))
-            .find(|entry| entry.member.client == client)
-            .map(|entry| entry.contact.clone())
+            .filter(|entry| entry.member.client == id)
+            .map(|entry| (entry.contact.connection, (entry.contact.clone(), Arc::clone(&entry.client))))
+            .collect()
     }
 }

@@ -27,7 +27,7 @@ use crate::{AccessKeys, Addresses, Rocket, State, grpc, remoting, tunnel};
 /// Time for which the partitions go on after the broker has begun to shut down, so that they report their last receipts.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
 /// Interval at which the file of access keys is read again.
-const KEYS_INTERVAL: Duration = Duration::from_secs(30);
+const KEYS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The settings for RocketMQ's clients. The protocol is off without a port. Port 0 selects any free port.
 #[derive(Clone, Debug, Default)]
@@ -153,12 +153,15 @@ impl Protocol for RocketMqProtocol {
 
 impl Rocket {
     async fn follow_keys(&self) {
+        let mut logged = None;
         loop {
             self.service.clock.sleep(KEYS_INTERVAL).await;
             let keys = self.state.settings.keys.clone();
-            if let Ok(Err(error)) = spawn_blocking(move || keys.reload()).await {
+            let failure = spawn_blocking(move || keys.reload()).await.ok().and_then(Result::err);
+            if let Some(error) = failure.as_ref().filter(|_| failure != logged) {
                 tracing::warn!(%error, "could not read the access keys again; the earlier ones stay in force");
             }
+            logged = failure;
         }
     }
 }

@@ -15,6 +15,11 @@ fn a_queue_is_a_topic_with_permissions_backups_and_a_management_api() -> Result<
 }
 
 #[test]
+fn a_client_stays_within_its_permissions_and_its_namespaces_policies() -> Result<()> {
+    run_suite("interop/amqp", "isolation", Ok(()))
+}
+
+#[test]
 fn no_confirmed_message_is_lost_when_queues_move_or_their_brokers_are_killed() -> Result<()> {
     run_suite("interop/amqp", "cluster", etcd::program().map(drop))
 }

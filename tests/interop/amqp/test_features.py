@@ -187,7 +187,7 @@ class Features(Case):
         for role, actions in roles.items():
             if actions:
                 on.admin(f"namespaces grant-permission shop/eu --role {role} --actions {actions}")
-        connections = {role: self.connect(url_of(on.process, "shop%2Feu", f"any:token%3A{token}")) for role, token in tokens.items()}
+        connections = {role: self.connect(url_of(on.process, "shop%2Feu", f"any:token%3A{token}")) for role, token in tokens.items() if roles[role]}
         queue = self.queue(connections["both"].channel())
         for allowed, act in (
             ("writer reader both", lambda ch: self.queue(ch)),

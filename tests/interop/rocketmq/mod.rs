@@ -15,6 +15,11 @@ fn a_queue_is_a_partition_with_permissions_backups_and_a_diagnosis() -> Result<(
 }
 
 #[test]
+fn messages_reach_only_the_clients_that_may_see_them() -> Result<()> {
+    run_suite("interop/rocketmq", "isolation", Ok(()))
+}
+
+#[test]
 fn no_acknowledged_delayed_or_committed_message_is_lost_when_brokers_are_killed() -> Result<()> {
     run_suite("interop/rocketmq", "cluster", etcd::program().map(drop))
 }

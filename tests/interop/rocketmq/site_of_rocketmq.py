@@ -93,9 +93,9 @@ class Client:
     def decide(self, half, commits):
         self.request(37, commitOrRollback=8 if commits else 12, **half)
 
-    def join(self, producers=(), consumers=()):
+    def join(self, producers=(), consumers=(), name=None):
         groups = {"producerDataSet": producers, "consumerDataSet": consumers}
-        self.request(34, {"clientID": f"client-{id(self)}"} | {key: [{"groupName": name} for name in names] for key, names in groups.items()})
+        self.request(34, {"clientID": name or f"client-{id(self)}"} | {key: [{"groupName": group} for group in names] for key, names in groups.items()})
 
     def check_backs(self):
         """Returns the half messages about which the broker has asked since the last call, each with its fields."""

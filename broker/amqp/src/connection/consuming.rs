@@ -54,6 +54,8 @@ pub(super) struct Unacknowledged {
     /// The message's id at its queue. A stream needs no settlement.
     pub(super) message: Option<u64>,
     consumer: Option<u64>,
+    /// The permit of a `basic.get`. A consumer holds its own.
+    _permit: Permit,
 }
 
 impl Unacknowledged {
@@ -223,7 +225,7 @@ impl Connection {
 
     async fn get(&mut self, number: u16, get: basic::Get) -> Handled {
         let queue = self.named_queue(number, get.queue.as_str()).await?;
-        self.session.check(&may_consume(&queue)).await.map_err(Exception::from)?;
+        let permit = self.session.permit(vec![may_consume(&queue)]).await.map_err(Exception::from)?;
         let (link, Reply::Message { delivery: Some(delivery), left }) =
             self.ask(&queue, Request::Get).await?
         else {
@@ -248,7 +250,7 @@ impl Connection {
         } else {
             channel.unacknowledged.insert(
                 got.delivery_tag,
-                Unacknowledged { link, message: Some(delivery.id), consumer: None },
+                Unacknowledged { link, message: Some(delivery.id), consumer: None, _permit: permit },
             );
         }
         self.output.method(number, Method::Basic(AMQPMethod::GetOk(got)));
@@ -323,8 +325,12 @@ impl Connection {
 
     pub(super) fn on_delivered(&mut self, link: LinkId, id: u64, epoch: u32, delivery: Delivery) {
         let is_of_stream = delivery.is_of_stream;
-        let held =
-            Unacknowledged { link, message: (!is_of_stream).then_some(delivery.id), consumer: Some(id) };
+        let held = Unacknowledged {
+            link,
+            message: (!is_of_stream).then_some(delivery.id),
+            consumer: Some(id),
+            _permit: Permit::default(),
+        };
         let found = self
             .consumers
             .get_mut(&id)

@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Buf;
-use magnetar_broker_core::access::Login;
-use magnetar_broker_core::session::Session;
+use magnetar_broker_core::access::{Denied, Login, Permission};
+use magnetar_broker_core::session::{Permit, Session};
 use magnetar_common::identity::{Credentials, Rejected};
 use magnetar_common::net::Link;
 use magnetar_proto_amqp::connection::{AMQPMethod, Start, StartOk, Tune};
@@ -39,6 +39,8 @@ pub(super) struct Opened {
     pub(super) heartbeat: Option<Duration>,
     /// Whether the client understands a `basic.cancel` from the broker.
     pub(super) accepts_cancel: bool,
+    /// The permit for the virtual host. The connection ends when its role has no permission left there.
+    _permit: Permit,
 }
 
 pub(super) async fn open(
@@ -171,6 +173,13 @@ async fn select_host(
     let AMQPMethod::Open(open) = next_method(output).await? else { return Err(unexpected()) };
     let missing = || Code::NotAllowed.because(format_args!("vhost {} not found", open.virtual_host));
     let namespace = names::namespace_of(open.virtual_host.as_str()).ok_or_else(missing)?;
+    // The permission is checked first, so that a client cannot learn which virtual hosts exist.
+    let permit =
+        session.permit(vec![Permission::Enter(namespace.clone())]).await.map_err(|denied| match denied {
+            Denied::Forbidden { .. } => Code::NotAllowed
+                .because(format_args!("access to vhost '{}' refused: {denied}", open.virtual_host)),
+            Denied::Unknown(_) => denied.into(),
+        })?;
     amqp.check_virtual_host(&namespace)
         .await
         .map_err(|error| if error.code == Code::NotFound { missing() } else { error })?;
@@ -184,6 +193,7 @@ async fn select_host(
         frame_bytes_max: FRAME_BYTES_MAX as usize,
         heartbeat: (tuned.heartbeat > 0).then(|| Duration::from_secs(tuned.heartbeat.into())),
         accepts_cancel: capabilities["consumer_cancel_notify"] == true,
+        _permit: permit,
     };
     let caller = session.caller().clone();
     Ok((

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
+use magnetar_broker_core::access::{Denied, Permission, Scope, Subscriptions};
 
 use super::{Host, check_equivalent, check_not_reserved, locked};
 use crate::Amqp;
@@ -11,7 +11,7 @@ use crate::exception::{Code, Exception};
 use crate::links;
 use crate::names::SUBSCRIPTION;
 use crate::queue::Request;
-use crate::topology::{Home, Queue, QueueRecord, Record, Settings};
+use crate::topology::{Home, Queue, QueueKind, QueueRecord, Record, Settings};
 
 pub(crate) fn may_produce(queue: &Queue) -> Permission {
     Permission::Produce(Scope::Topic(queue.topic.clone()))
@@ -59,8 +59,13 @@ impl Host {
             self.check_writer().await?;
         }
         let mut received = planned.record.clone();
-        if planned.is_stored() && self.amqp.service.store.topic_exists(&planned.topic).await? {
-            received.home = Home::AdoptedTopic;
+        if planned.is_stored() {
+            if self.amqp.service.store.topic_exists(&planned.topic).await? {
+                self.check_adoption(planned).await?;
+                received.home = Home::AdoptedTopic;
+            } else {
+                self.check_new_topic(planned).await?;
+            }
         }
         let create = |record: &mut Option<Record>| {
             record.get_or_insert_with(|| Record::Queue(received.clone()));
@@ -80,6 +85,53 @@ impl Host {
             self.audit_queue("declare", &queue);
         }
         Ok(queue)
+    }
+
+    /// Checks that the caller may put a queue on a topic that exists. Unless it is a stream, the queue subscribes to it.
+    async fn check_adoption(&self, planned: &Queue) -> Result<(), Exception> {
+        if planned.settings.kind == QueueKind::Stream {
+            return Ok(());
+        }
+        // Another client may have declared the queue a moment ago, and created the topic for it.
+        let topology = &self.amqp.state.topology;
+        topology.refresh(planned.key()).await?;
+        if topology.queue(&self.namespace, planned.name()).is_some() {
+            return Ok(());
+        }
+        self.check(may_consume(planned)).await
+    }
+
+    /// Checks that the caller may create the topic of a queue. Only an administrator of the tenant may go beyond the
+    /// namespace's policies, because only an administrator could change them.
+    async fn check_new_topic(&self, planned: &Queue) -> Result<(), Exception> {
+        let service = &self.amqp.service;
+        let administer = Permission::Administer(self.namespace.tenant().to_owned());
+        match service.access.check(&self.caller, &administer).await {
+            Err(Denied::Forbidden { .. }) => {}
+            checked => return Ok(checked?),
+        }
+        let may_create = service.topics.allows_auto_creation(&planned.topic).await;
+        let reason = if !may_create.map_err(|error| Code::InternalError.because(error))? {
+            "the namespace does not allow the automatic creation of topics"
+        } else if planned.settings.kind == QueueKind::Stream && self.exceeds_retention(planned).await? {
+            "x-max-age and x-max-length-bytes are not within the namespace's retention"
+        } else {
+            return Ok(());
+        };
+        Err(Code::AccessRefused.because(format_args!(
+            "{reason}, so only an administrator of the tenant may declare {}",
+            planned.describe()
+        )))
+    }
+
+    /// Returns whether a stream would keep more than the policies of its topic allow.
+    async fn exceeds_retention(&self, stream: &Queue) -> Result<bool, Exception> {
+        let allowed = self.amqp.service.policies.of(&stream.topic).await?.retention;
+        let exceeds = |wanted: Option<u64>, max: Option<u64>| {
+            max.is_some_and(|max| wanted.is_none_or(|wanted| wanted.max(1) > max))
+        };
+        Ok(exceeds(stream.settings.age_seconds_max, allowed.time.map(|time| time.as_secs()))
+            || exceeds(stream.settings.bytes_max, allowed.size_bytes))
     }
 
     pub(crate) fn audit_queue(&self, action: &str, queue: &Queue) {

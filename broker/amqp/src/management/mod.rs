@@ -12,7 +12,7 @@ use axum::Json;
 use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::access::{Caller, Permission};
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::{NamespaceName, decode};
 use serde::de::DeserializeOwned;
@@ -185,8 +185,10 @@ impl Call {
     async fn host(&self, name: &str) -> Result<Host, Exception> {
         let namespace = names::namespace_of(name)
             .ok_or_else(|| Code::NotFound.because(format_args!("no vhost '{name}'")))?;
-        self.amqp.check_virtual_host(&namespace).await?;
-        Ok(self.host_of(namespace))
+        let host = self.host_of(namespace);
+        host.check(Permission::Enter(host.namespace.clone())).await?;
+        self.amqp.check_virtual_host(&host.namespace).await?;
+        Ok(host)
     }
 
     /// Returns a virtual host whose exchanges and queues the caller may list.

@@ -21,6 +21,8 @@ const GET_TIMEOUT: Duration = Duration::from_secs(5);
 const COUNT_TIMEOUT: Duration = Duration::from_millis(50);
 /// Interval at which a waiting request counts the backlog again. The topic skips markers without a notification.
 const RECOUNT_INTERVAL: Duration = Duration::from_millis(5);
+/// Maximum time that a new consumer waits for the policies that limit consumers.
+const POLICIES_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum length of the period over which the publish rate is measured.
 const RATE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -105,7 +107,12 @@ impl Task {
     async fn serve(&mut self, open: &mut OpenRequest) -> Result<Option<Result<Reply, Exception>>, Closed> {
         let client = open.client;
         match &open.request {
-            Request::Consume(spec) => return self.add_consumer(client, spec).await.map(Some),
+            Request::Consume(spec) => {
+                if let Err(refusal) = self.check_consumer_limit().await {
+                    return Ok(Some(Err(refusal)));
+                }
+                return self.add_consumer(client, spec).await.map(Some);
+            }
             Request::AcknowledgeIn { messages, claim } => {
                 return Ok(self.acknowledge_in(client, messages, claim));
             }
@@ -233,6 +240,21 @@ impl Task {
         match self.reader() {
             Some(reader) => reader.purge(last).await,
             None => Ok(()),
+        }
+    }
+
+    /// Fails if the queue has as many consumers as the policies allow for a topic or for a subscription.
+    async fn check_consumer_limit(&mut self) -> Result<(), Exception> {
+        // A queue goes on serving consumers while the metadata store is unavailable.
+        let reading = Box::pin(self.amqp.service.policies.of(&self.queue.topic));
+        let Some(Ok(policies)) = self.amqp.within(POLICIES_TIMEOUT, reading).await else { return Ok(()) };
+        let limits = [policies.consumers_max, policies.consumers_per_subscription_max];
+        match limits.into_iter().flatten().min() {
+            Some(max) if self.consumers() >= u64::from(max) => Err(Code::AccessRefused.because(format_args!(
+                "{} has the {max} consumers that its policies allow; raise maxConsumers or maxConsumersPerSubscription",
+                self.queue.describe()
+            ))),
+            _ => Ok(()),
         }
     }
 

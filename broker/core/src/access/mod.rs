@@ -104,6 +104,7 @@ impl Access {
     /// Checks that the caller has the permission. For a proxied request, both the proxy's role and the
     /// original principal need it. Cancel-safe.
     pub async fn check(&self, caller: &Caller, permission: &Permission) -> Result<(), Denied> {
+        check_not_internal(caller, permission)?;
         let Some(authenticator) = &self.authenticator else { return Ok(()) };
         for role in caller.original.iter().chain([&caller.role]) {
             if !permission.is_granted_to(role, authenticator.roles(), &self.policies).await? {
@@ -112,6 +113,15 @@ impl Access {
         }
         Ok(())
     }
+}
+
+/// Fails for a permission to write or read an internal topic. This is the only check if authentication is disabled.
+pub fn check_not_internal(caller: &Caller, permission: &Permission) -> Result<(), Denied> {
+    if permission.internal_topic().is_some() {
+        let role = caller.principal().unwrap_or("anonymous").to_owned();
+        return Err(Denied::Forbidden { role, permission: permission.clone().into() });
+    }
+    Ok(())
 }
 
 /// Checks that a proxy names an original principal, and that no other role does. A superuser may also name

@@ -4,11 +4,12 @@
 use std::fmt;
 
 use magnetar_broker_topic::is_internal_cursor;
-use magnetar_broker_topic::policies::Action;
+use magnetar_broker_topic::policies::{Action, has_any_grant};
 use magnetar_broker_topic::replication::is_replicator;
 use magnetar_common::identity::Roles;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
+use crate::namespace::internal_topics::is_internal;
 use crate::namespace::{PolicyCache, StoreError};
 
 /// A permission that a request needs. Superusers have all permissions, and a tenant's administrators have all
@@ -19,6 +20,9 @@ pub enum Permission {
     Metrics,
     /// Permission to administer the named tenant.
     Administer(String),
+    /// Permission to select a namespace, as a virtual host or with an access key. A role has it if it may produce or
+    /// consume on any topic there.
+    Enter(NamespaceName),
     /// Permission to look up a topic and read its statistics. Roles that may produce or consume have it.
     Lookup(Scope),
     Produce(Scope),
@@ -52,11 +56,25 @@ impl Permission {
         match self {
             Self::Superuser | Self::Metrics => None,
             Self::Administer(tenant) => Some(tenant),
+            Self::Enter(namespace) => Some(namespace.tenant()),
             Self::Replicate(topic) => Some(topic.namespace().tenant()),
             Self::Lookup(scope) | Self::Produce(scope) | Self::Consume(scope, _) => Some(match scope {
                 Scope::Namespace(namespace) => namespace.tenant(),
                 Scope::Topic(topic) => topic.namespace().tenant(),
             }),
+        }
+    }
+
+    /// Returns the internal topic whose messages the permission would write or read. No role has such a permission,
+    /// even if authentication is disabled.
+    pub(super) fn internal_topic(&self) -> Option<&TopicName> {
+        match self {
+            Self::Produce(Scope::Topic(topic)) | Self::Consume(Scope::Topic(topic), _)
+                if is_internal(topic) =>
+            {
+                Some(topic)
+            }
+            _ => None,
         }
     }
 
@@ -73,6 +91,10 @@ impl Permission {
             Self::Administer(tenant) => {
                 let tenant = policies.store().tenant(tenant).await?;
                 return Ok(tenant.is_some_and(|tenant| tenant.admin_roles.contains(role)));
+            }
+            Self::Enter(namespace) => {
+                let grants = policies.grants(namespace).await?;
+                return Ok(has_any_grant(&grants, role) || grants.administrators.contains(role));
             }
             Self::Replicate(topic) => {
                 let grants = policies.grants(topic.namespace()).await?;
@@ -98,7 +120,9 @@ impl Permission {
             }
             Subscriptions::All => grants.allow_subscription(role, None),
         };
-        let is_granted = may_subscribe && actions.iter().any(|action| grants.allow(role, *action, topic));
+        let is_granted = may_subscribe
+            && !topic.is_some_and(is_internal)
+            && actions.iter().any(|action| grants.allow(role, *action, topic));
         Ok(is_granted || grants.administrators.contains(role))
     }
 }
@@ -106,6 +130,9 @@ impl Permission {
 /// Formats the permission so that it completes the sentence "role R may not …".
 impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(topic) = self.internal_topic() {
+            return write!(f, "use the messages of {topic}, because that topic is internal to the brokers");
+        }
         match self {
             Self::Superuser => return write!(f, "perform this operation; it requires a superuser role"),
             Self::Metrics => return write!(f, "read metrics; add the role to --metrics-roles"),
@@ -115,6 +142,7 @@ impl fmt::Display for Permission {
                     "administer tenant {tenant}; a superuser can add the role to the tenant's admin roles"
                 );
             }
+            Self::Enter(namespace) => write!(f, "use any topic of namespace {namespace}"),
             Self::Lookup(scope) => write!(f, "use {scope}"),
             Self::Produce(scope) => write!(f, "produce to {scope}"),
             Self::Consume(scope, Subscriptions::None) => write!(f, "consume from {scope}"),

@@ -11,6 +11,7 @@ mod cluster_records;
 mod common_policies;
 mod error;
 mod heartbeat;
+pub mod internal_topics;
 mod isolation;
 mod loading;
 mod local_policies;

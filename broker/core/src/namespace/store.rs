@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::broker_settings::BrokerSettings;
 use super::error::StoreError;
+use super::internal_topics::is_internal;
 use super::marks::Target;
 use super::policies::{ClusterData, Policies, TenantInfo};
 use super::records::{PolicyChanges, Records};
@@ -220,18 +221,23 @@ impl NamespaceStore {
     /// Deletes only the namespace's own records. Fails with `NotEmpty` while the namespace has topics.
     #[magnetar_common::boxed]
     pub async fn delete_namespace(&self, name: &NamespaceName) -> Result<(), StoreError> {
-        self.check_empty(&Target::Namespace(name.clone())).await?;
+        let target = Target::Namespace(name.clone());
+        self.check_empty(&target).await?;
+        if !self.topics(name).await?.is_empty() {
+            return Err(StoreError::NotEmpty(target.to_string()));
+        }
         self.delete_namespace_records(name, None).await
     }
 
     /// Returns `NotEmpty` for a tenant that has namespaces, and for a namespace that has stored or partitioned topics.
+    /// Internal topics do not count, because they are deleted with their namespace.
     pub(crate) async fn check_empty(&self, target: &Target) -> Result<(), StoreError> {
         let is_empty = match target {
             Target::Tenant(name) => self.records.names(&layout::tenant(name)).await?.is_empty(),
             Target::Namespace(name) => {
                 self.partitioned_topics(Domain::NonPersistent, name).await?.is_empty()
                     && self.scalable_topics(name).await?.is_empty()
-                    && self.topics(name).await?.is_empty()
+                    && self.topics(name).await?.iter().all(is_internal)
             }
             Target::Topic(_) => true,
         };

@@ -14,6 +14,7 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, encode};
 use serde_json::Value;
 
 use super::error::StoreError;
+use super::internal_topics::is_internal;
 use super::schemas::SCHEMAS;
 use super::store::NamespaceStore;
 use super::topic_list;
@@ -30,6 +31,9 @@ impl NamespaceStore {
     /// Checks the namespace's topic limit for the creation of `topic`. Schemas and policies that are already
     /// stored under its name are not counted separately.
     pub(crate) async fn check_topic_limit_for(&self, topic: &TopicName, more: u32) -> Result<(), StoreError> {
+        if is_internal(topic) {
+            return Ok(());
+        }
         self.check_topic_count(topic.namespace(), Some(topic), more).await
     }
 
@@ -80,8 +84,9 @@ impl NamespaceStore {
             Some(layout.segments.iter().filter(|segment| !layout.is_legacy(segment)).count() as u64)
         };
         let scalable = self.scan_scalable(Some(namespace), segments).await?;
-        let regular =
-            topics.iter().filter(|topic| ceiling.is_some() || !topic_list::is_system(topic)).count();
+        // Clients can create topics with the names of Pulsar's system topics, so a ceiling counts those too.
+        let is_exempt = if ceiling.is_some() { is_internal } else { topic_list::is_system };
+        let regular = topics.iter().filter(|topic| !is_exempt(topic)).count();
         let count = regular as u64 + scalable.values().sum::<u64>();
         let mut reserved = HashSet::new();
         if ceiling.is_some() {

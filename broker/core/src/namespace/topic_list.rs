@@ -5,20 +5,23 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::checksum::crc32c;
 use regex::{Regex, RegexBuilder};
 
+use super::internal_topics::is_internal;
+
 /// Maximum length of a pattern that the broker evaluates. The client must apply longer patterns itself.
 const PATTERN_CHARS_MAX: usize = 50;
 
 /// Maximum memory of a compiled pattern. Patterns are untrusted client input.
 const PATTERN_BYTES_MAX: usize = 1024 * 1024;
 
-/// Returns whether the topic is one of Pulsar's system topics, which pattern subscriptions never match.
+/// Returns whether the topic is internal or one of Pulsar's system topics. Pattern subscriptions match neither.
 pub fn is_system(topic: &TopicName) -> bool {
     if !topic.local().contains("__") {
         return false;
     }
     let base = topic.without_partition();
     let local = base.local();
-    local == "__change_events"
+    is_internal(topic)
+        || local == "__change_events"
         || local.starts_with("__transaction_buffer_snapshot")
         || local.ends_with("__transaction_pending_ack")
         || local.starts_with("__transaction_log_")

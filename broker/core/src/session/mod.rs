@@ -13,8 +13,9 @@ mod socket;
 
 use std::sync::Arc;
 
-use magnetar_common::identity::Rejected;
+use magnetar_common::identity::{self, Rejected};
 use magnetar_common::net::Link;
+use magnetar_common::shutdown::Signal;
 
 pub use self::accounts::Payer;
 use self::credentials::Credentials;
@@ -36,6 +37,8 @@ struct Shared {
     link: Link,
     caller: Caller,
     credentials: Credentials,
+    /// Given when the secret of a session without a login is removed.
+    secret_removed: Option<Signal>,
     permits: Permits,
 }
 
@@ -61,13 +64,38 @@ impl Session {
     pub async fn login(service: &Arc<BrokerService>, login: Login, link: &Link) -> Result<Self, Rejected> {
         let verified_at = service.clock.now();
         let (caller, expires_ms) = service.access.admit(&login, link).await?;
-        Ok(Self(Arc::new(Shared {
+        Ok(Self::new(service, link, caller, Credentials::new(login, expires_ms, verified_at), None))
+    }
+
+    /// Opens the session of a role whose secret the protocol checks itself, as with signed requests. The session ends
+    /// when `removed` is given. The protocol marks the link as admitted once it has checked a signature.
+    pub fn with_secret(
+        service: &Arc<BrokerService>,
+        role: &str,
+        link: &Link,
+        removed: Signal,
+    ) -> Result<Self, Rejected> {
+        let caller = service.access.caller_with_role(role, link)?;
+        let login = Login { credentials: identity::Credentials::None, original: None };
+        let credentials = Credentials::new(login, None, service.clock.now());
+        Ok(Self::new(service, link, caller, credentials, Some(removed)))
+    }
+
+    fn new(
+        service: &Arc<BrokerService>,
+        link: &Link,
+        caller: Caller,
+        credentials: Credentials,
+        secret_removed: Option<Signal>,
+    ) -> Self {
+        Self(Arc::new(Shared {
             service: Arc::clone(service),
             link: link.clone(),
             caller,
-            credentials: Credentials::new(login, expires_ms, verified_at),
+            credentials,
+            secret_removed,
             permits: Permits::new(service.policies.changes().count()),
-        })))
+        }))
     }
 
     /// Returns the authenticated role, which never changes.
@@ -92,8 +120,13 @@ impl Session {
         if !self.0.service.access.is_on() {
             return std::future::pending().await;
         }
+        let invalid = async {
+            let Some(removed) = &self.0.secret_removed else { return self.credentials_ended(renewal).await };
+            removed.given().await;
+            Ended::Rejected(Rejected::Invalid("the access key was removed or changed"))
+        };
         let ended = tokio::select! {
-            ended = self.credentials_ended(renewal) => ended,
+            ended = invalid => ended,
             denied = self.permit_revoked() => Ended::Revoked(denied),
         };
         tracing::info!(peer = self.0.link.peer, role = self.caller().principal(), reason = %ended, "closing a client's session because its credentials or permissions are not valid any more");

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use futures::FutureExt;
+use magnetar_broker_core::access::check_not_internal;
 use magnetar_broker_core::session::{Permit, Renewal, Session};
 use magnetar_common::identity::{Credentials, Rejected};
 use magnetar_proto_pulsar::api;
@@ -100,6 +101,16 @@ async fn check_requests(
             Err(error) => reject(context, &next.1, error),
         }
     }
+}
+
+/// Handles a request while authentication is disabled. A request with an invalid name is left to its handler.
+pub(crate) fn on_unguarded_request(context: &Context, request_permit: RequestPermit, request: Request) {
+    for permission in request.permissions().unwrap_or_default() {
+        if let Err(denied) = check_not_internal(&context.caller, &permission) {
+            return reject(context, &request, denied.into());
+        }
+    }
+    context.on_request(request_permit, request);
 }
 
 async fn permit(session: &Session, request: &Request) -> Result<Permit, PulsarError> {

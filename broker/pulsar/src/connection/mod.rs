@@ -32,7 +32,7 @@ use magnetar_proto_pulsar::frame::{Decoder, FRAME_PADDING, Frame, FrameError};
 use tokio::io::AsyncReadExt;
 
 use super::outbound::{Outbound, State};
-use crate::auth::guard::Guard;
+use crate::auth::guard::{Guard, on_unguarded_request};
 use crate::connection::commands::{Route, route};
 use crate::connection::context::Context;
 use crate::connection::keepalive::{KeepAlive, Tick};
@@ -316,7 +316,7 @@ impl Reader {
                     self.pause(Context::acquire_request_permit(self.context.requests(), memory)).await?;
                 match &self.guard {
                     Some(guard) => guard.on_request(request_permit, request),
-                    None => self.context.on_request(request_permit, request),
+                    None => on_unguarded_request(&self.context, request_permit, request),
                 }
                 Ok(())
             }

@@ -1,6 +1,7 @@
 //! Handles the calls of consumers, and keeps a push consumer's messages invisible while it is connected.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http;
@@ -15,6 +16,7 @@ use tonic::body::Body;
 use super::messages::{duration, timestamp, to_api, to_duration};
 use super::{Call, REQUEST_BYTES_MAX, full_name, ok, only_message, queue, reply_with};
 use crate::Rocket;
+use crate::access::Client;
 use crate::calls::{GroupWork, Pop};
 use crate::failure::{Kind, Outcome};
 use crate::filter::Expression;
@@ -48,9 +50,14 @@ impl Receipt {
     }
 }
 
-/// The messages that the connection's push consumers hold, each with the time of its delivery.
+struct Holder {
+    client: Arc<Client>,
+    since: Duration,
+}
+
+/// The messages that the connection's push consumers hold. They are renewed only while their holders may consume.
 #[derive(Default)]
-pub(super) struct Renewals(Mutex<BTreeMap<Receipt, Duration>>);
+pub(super) struct Renewals(Mutex<BTreeMap<Receipt, Holder>>);
 
 impl Renewals {
     /// Runs until it is dropped.
@@ -58,21 +65,24 @@ impl Renewals {
         loop {
             rocket.service.clock.sleep(RENEWAL_INTERVAL).await;
             let now = rocket.now();
-            self.0.lock().retain(|_, since| now < *since + RENEWED_MAX);
+            self.0.lock().retain(|_, holder| now < holder.since + RENEWED_MAX);
             let due = Vec::from_iter(
                 self.0
                     .lock()
                     .iter()
-                    .filter(|(_, since)| now >= **since + RENEWAL_INTERVAL / 2)
+                    .filter(|(_, holder)| now >= holder.since + RENEWAL_INTERVAL / 2)
                     .map(|(receipt, _)| receipt.clone()),
             );
             let renew = |receipt: Receipt| async move {
-                let is_held = self.0.lock().contains_key(&receipt);
-                if is_held
-                    && receipt
-                        .hide(rocket, LEASE)
-                        .await
-                        .is_err_and(|failure| !matches!(failure.kind, Kind::Moved | Kind::Unavailable))
+                let client = self.0.lock().get(&receipt).map(|holder| Arc::clone(&holder.client));
+                let Some(client) = client else { return };
+                let renewed = async {
+                    client.check_consumer(&receipt.partition.without_partition(), &receipt.group).await?;
+                    receipt.hide(rocket, LEASE).await
+                };
+                if renewed
+                    .await
+                    .is_err_and(|failure| !matches!(failure.kind, Kind::Moved | Kind::Unavailable))
                 {
                     self.0.lock().remove(&receipt);
                 }
@@ -209,7 +219,7 @@ impl Call {
             messages.push(message);
             let mut renewals = self.shared.renewals.0.lock();
             if request.renews_itself && renewals.len() < RENEWALS_MAX {
-                renewals.insert(receipt, rocket.now());
+                renewals.insert(receipt, Holder { client: Arc::clone(&self.client), since: rocket.now() });
             }
         }
         Ok((messages, turn))

@@ -13,7 +13,7 @@ use tonic::codec::Streaming;
 
 use super::messages::{to_api, to_duration};
 use super::{Call, REQUEST_BYTES_MAX, full_name, ok, received, reply_with};
-use crate::clients::{Contact, Member, Notice, Role, group_name};
+use crate::clients::{Contact, Member, Notice, Role};
 use crate::failure::Outcome;
 use crate::groups::RETRIES_DEFAULT;
 use crate::names::check_group;
@@ -102,18 +102,14 @@ impl Session {
 /// Adds the broker's part to a client's settings, and registers a producer for check-backs.
 async fn complete(call: &Call, contact: &Contact, mut settings: api::Settings) -> Outcome<api::Settings> {
     let (rocket, client) = (call.rocket(), &call.client);
+    // The stream outlives the check of its call.
+    client.check_entry().await?;
     settings.metrics = Some(api::Metrics { is_on: false });
     if let Some(publishing) = &mut settings.publishing {
         for topic in &publishing.topics {
             let topic = call.topic(Some(topic))?;
             if client.check_producer(&topic).await.is_ok() {
-                rocket.join(
-                    contact,
-                    Role::Producer,
-                    group_name(&client.namespace, topic.local()),
-                    Member::default(),
-                    client,
-                )?;
+                rocket.join(contact, Role::Producer, topic.local(), Member::default(), client)?;
             }
         }
         publishing.body_bytes_max = rocket.service.config.max_message_bytes.try_into().unwrap_or(i32::MAX);

@@ -1,6 +1,6 @@
 //! Holds messages back until they are due or their transaction is decided, and then appends them to their queues.
 //!
-//! Each namespace has two holding logs, which are topics with one subscription. An entry there is the message with the
+//! Each namespace has two holding logs, which are internal topics with one subscription. An entry there is the message with the
 //! name of its queue and a delivery time. A delayed or retried message is released at that time. For a half message that
 //! time is the first check-back. A release appends the message and then acknowledges the held entry, so a crash between
 //! the two steps stores the message twice, and nothing can lose it.
@@ -12,11 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_core::namespace::internal_topics::{DELAYED_MESSAGES, HALF_MESSAGES};
 use magnetar_broker_core::namespace::{Purpose, TIMED_TOPICS};
 use magnetar_broker_core::service::KeyedLocks;
 use magnetar_broker_message::contents;
 use magnetar_broker_message::selector::properties::find;
-use magnetar_broker_topic::{Acked, Acks, Handle, StartPosition, TopicError};
+use magnetar_broker_topic::{Acked, Acks, Handle, StartPosition, TopicError, is_internal_cursor};
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
@@ -53,8 +54,8 @@ pub(crate) enum Log {
 impl Log {
     fn name(self) -> &'static str {
         match self {
-            Log::Delayed => "__rocketmq_delayed",
-            Log::Half => "__rocketmq_half",
+            Log::Delayed => DELAYED_MESSAGES,
+            Log::Half => HALF_MESSAGES,
         }
     }
 
@@ -104,6 +105,12 @@ fn never_inactive() -> (String, Value) {
 
 /// Creates the subscription of a holding log, before anything is appended to it.
 pub(crate) async fn prepare(topic: &Handle) -> Outcome {
+    // Earlier releases let pattern consumers subscribe. Their subscriptions would keep every entry for ever.
+    for name in topic.subscriptions().await? {
+        if name != SUBSCRIPTION && !is_internal_cursor(&name) {
+            topic.delete_subscription(&name, true).await?;
+        }
+    }
     match topic.copy_subscription(SUBSCRIPTION, StartPosition::Earliest, Default::default()).await {
         Ok(()) | Err(TopicError::Exists(_)) => Ok(()),
         Err(error) => Err(error.into()),

@@ -142,13 +142,7 @@ impl Request<'_> {
             start: group.consume_from_where,
             ..known
         };
-        self.rocket.join(
-            &self.shared.contact,
-            role,
-            group_name(&self.client.namespace, name),
-            member,
-            self.client,
-        )
+        self.rocket.join(&self.shared.contact, role, name, member, self.client)
     }
 
     pub(super) fn leave(&self) -> Command {

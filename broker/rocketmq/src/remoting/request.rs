@@ -42,7 +42,7 @@ impl From<Command> for Response {
 pub(super) struct Request<'a> {
     pub(super) shared: &'a Shared,
     pub(super) rocket: &'a Rocket,
-    pub(super) client: &'a Client,
+    pub(super) client: &'a Arc<Client>,
     pub(super) command: &'a Command,
 }
 

@@ -80,3 +80,10 @@ impl Grants {
         }
     }
 }
+
+/// Returns whether the role may produce or consume in the whole namespace, or on at least one of its topics.
+pub fn has_any_grant(grants: &Grants, role: &str) -> bool {
+    let has_effect = |action: &Action| matches!(action, Action::Produce | Action::Consume);
+    let has = |roles: &ByRole| roles.get(role).is_some_and(|actions| actions.iter().any(has_effect));
+    has(&grants.namespace_auth) || grants.destination_auth.values().any(has)
+}

@@ -22,7 +22,7 @@ mod values;
 pub use auto_scale::{AUTO_SCALE, AutoScale, Traffic};
 pub use ceilings::Ceilings;
 pub use dead_letter::{DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, DeadLetterPolicies, DeadLetterPolicy};
-pub use grants::{Action, GRANTS, Grants};
+pub use grants::{Action, GRANTS, Grants, has_any_grant};
 pub use kind::Kind;
 pub use rate::Rate;
 pub use read::pulsar_retention;

@@ -189,6 +189,13 @@ impl TopicRegistry {
         Ok((policies, Op::Check { key, expect: Expect::Version(version) }))
     }
 
+    /// Returns whether the namespace lets a client create this topic by using it.
+    #[magnetar_common::boxed]
+    pub async fn allows_auto_creation(&self, topic: &TopicName) -> Result<bool, LoadError> {
+        let (policies, _) = self.policies(topic).await?;
+        Ok(self.may_create(&policies))
+    }
+
     fn may_create(&self, policies: &Policies) -> bool {
         let allowed = policies.auto_topic_creation.as_ref().map(|rule| rule.allow_auto_topic_creation);
         allowed.unwrap_or(self.auto_create.topics)

@@ -1,0 +1,15 @@
+//! Names the topics that the brokers keep for themselves inside a tenant's namespace.
+//!
+//! An internal topic is left out of listings, patterns, topic limits and operations on all subscriptions of a
+//! namespace. No role may produce to it or consume from it, and only the tenant's administrators may look it up.
+
+use magnetar_common::topic_name::{Domain, TopicName};
+
+/// The topic of the delayed and retried messages of RocketMQ's clients. The name is part of the stored format.
+pub const DELAYED_MESSAGES: &str = "__rocketmq_delayed";
+/// The topic of the undecided half messages of RocketMQ's clients. The name is part of the stored format.
+pub const HALF_MESSAGES: &str = "__rocketmq_half";
+
+pub fn is_internal(topic: &TopicName) -> bool {
+    topic.domain() == Domain::Persistent && [DELAYED_MESSAGES, HALF_MESSAGES].contains(&topic.local())
+}
