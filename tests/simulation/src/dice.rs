@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use magnetar_common::random::{Random, SeededRandom};
 
+/// The longest latency, as a multiple of the typical one.
+pub(crate) const LATENCY_FACTOR_MAX: u32 = 400;
+
 /// A seeded source of random choices. Each part of a run has its own, so that removing one step from a plan does not
 /// change the choices of the others.
 pub(crate) struct Dice(SeededRandom);
@@ -51,7 +54,7 @@ impl Dice {
     /// Returns a latency that is usually below `typical`, and sometimes 20 or 400 times as long.
     pub(crate) fn latency(&self, typical: Duration) -> Duration {
         let factor = match self.index(1000) {
-            0 => 400,
+            0 => LATENCY_FACTOR_MAX.into(),
             1..=20 => 20,
             _ => 1,
         };

@@ -8,11 +8,12 @@ use magnetar_test_history::Position;
 
 use super::{Connection, Partition, unexpected};
 use crate::clients::{Context, Retry};
-use crate::dice::Dice;
+use crate::dice::{Dice, LATENCY_FACTOR_MAX};
 use crate::plan::{StepId, TopicId};
 use crate::world::within;
 
-/// The silence after which a reader on a healthy cluster has reached the end of its partition.
+/// The silence after which a reader on a healthy cluster has reached the end of its partition, in addition to the slowest
+/// sync. That sync can delay the marker that makes committed messages visible.
 const END_SILENCE: Duration = Duration::from_secs(8);
 
 /// Returns when the reader has reached the end of the partition after all messages were stored.
@@ -60,7 +61,8 @@ impl Reader<'_> {
         connection.send(api::CommandFlow { consumer_id: 0, message_permits: self.dice.pick(&[1, 1_000]) });
         loop {
             let is_draining = context.is_draining();
-            let frame = match within(END_SILENCE, connection.receive()).await {
+            let silence = END_SILENCE + context.plan.cluster.sync_latency * LATENCY_FACTOR_MAX;
+            let frame = match within(silence, connection.receive()).await {
                 Some(frame) => frame?,
                 None if is_draining => return Ok(()),
                 None => continue,
