@@ -25,7 +25,7 @@ fn put(out: &mut Vec<u8>, channel: u16, method: &Method) {
 fn failure(code: u16, is_of_connection: bool) -> Failure {
     match code {
         403 if is_of_connection => Failure::Unauthenticated,
-        403 => Failure::Forbidden,
+        403 | 530 => Failure::Forbidden,
         320 => Failure::Closed,
         541 => Failure::Retriable,
         _ => Failure::Other(format!("reply code {code}")),

@@ -63,9 +63,8 @@ pub(super) async fn a_wrong_login_is_rejected<D: Driver>() {
 
 pub(super) async fn a_role_without_a_grant_can_neither_publish_nor_consume<D: Driver>() {
     let site = TestBroker::start().await;
-    let mut client: D = site.client("beta").await;
-    assert_eq!(client.subscribe(ACME).await, Err(Failure::Forbidden));
-    assert_eq!(open_and_publish(&mut client, ACME).await, Err(Failure::Forbidden));
+    assert_eq!(site.client::<D>("beta").await.subscribe(ACME).await, Err(Failure::Forbidden));
+    assert_eq!(open_and_publish(&mut site.client::<D>("beta").await, ACME).await, Err(Failure::Forbidden));
     assert_eq!(open_and_publish(&mut site.client::<D>("beta").await, BETA).await, Ok(()));
     site.stop().await;
 }

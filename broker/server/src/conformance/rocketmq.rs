@@ -90,11 +90,14 @@ impl Driver for RocketMq {
         &mut self.wire
     }
 
-    /// The protocol has no login, so this sends a request that needs no permission.
+    /// The protocol has no login, so this sends a request and expects only that it is authenticated.
     async fn login(&mut self, token: &str) -> Outcome {
         self.token = token.to_owned();
         self.wire.send(&self.encode(Command::new(request::CLUSTER), ""));
-        self.response().await.map(drop)
+        match self.response().await {
+            Err(Failure::Forbidden) => Ok(()),
+            response => response.map(drop),
+        }
     }
 
     fn encode_publish(&mut self, topic: &str, payload: &str) -> Vec<u8> {
