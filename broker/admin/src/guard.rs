@@ -12,6 +12,7 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use magnetar_broker_core::access::{Login, Permission, Scope, Subscriptions, audit};
+use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::namespace::recording;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::ORIGINAL_PRINCIPAL;
@@ -149,20 +150,26 @@ async fn admit(
         Err(_) => None,
     };
     let permit = session.permit(Vec::from_iter(permission)).await?;
-    check_state_topic(route, head).await?;
+    check_brokers_topic(route, head).await?;
     Ok(Some(Admitted { session, permit }))
 }
 
-/// Rejects the changes that could lose the state of the transaction coordinators, or stop them.
-async fn check_state_topic(route: &str, head: &mut Parts) -> AdminResult<()> {
+/// Rejects the changes that would make a topic of the brokers unusable, or lose the state of the transaction coordinators.
+async fn check_brokers_topic(route: &str, head: &mut Parts) -> AdminResult<()> {
     let is_harmless = ["/unload", "/compaction", "/trim"].iter().any(|verb| route.ends_with(verb));
     if head.method.is_safe() || is_harmless || !route.contains("{topic}") {
         return Ok(());
     }
+    let disables = route.ends_with("/partitions") || route.ends_with("/terminate");
     match head.extract::<Topic>().await {
         Ok(Topic(topic)) if is_state_topic(&topic) => Err(AdminError::precondition(format!(
             "{topic} stores the state of transactions; it can only be unloaded, compacted and trimmed"
         ))),
+        Ok(Topic(topic)) if is_internal(&topic) && disables && head.method != Method::DELETE => {
+            Err(AdminError::precondition(format!(
+                "{topic} is internal to the brokers; it cannot be partitioned or terminated"
+            )))
+        }
         _ => Ok(()),
     }
 }
@@ -174,6 +181,15 @@ async fn permission(
     route: &str,
     head: &mut Parts,
 ) -> AdminResult<Option<Permission>> {
+    // These routes show no message, so the administrators of an internal topic keep them.
+    let is_diagnosis = route.ends_with("/why") || route.ends_with("/subscriptions");
+    if is_diagnosis
+        && requirement == Requirement::Consume
+        && let Scope::Topic(topic) = scope(route, head).await?
+        && is_internal(&topic)
+    {
+        return Ok(Some(Permission::Lookup(Scope::Topic(topic))));
+    }
     Ok(Some(match requirement {
         Requirement::Public | Requirement::Login => return Ok(None),
         Requirement::Metrics => Permission::Metrics,

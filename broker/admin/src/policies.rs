@@ -257,13 +257,26 @@ pub(super) async fn check_initial(
             value => vec![value],
         };
         for value in values {
-            // Tools send these values for the policies that they leave unset.
-            if ![Value::Null, json!(0), json!(-1), json!({})].contains(value) {
+            if !means_unset(policy, value) {
                 check_value(service, caller, &level, policy, policy.property, value).await?;
             }
         }
     }
     Ok(())
+}
+
+/// Returns whether tools send this value for a policy that they leave unset in a new namespace.
+fn means_unset(policy: &Policy, value: &Value) -> bool {
+    let is_number = policy.kind == Kind::Count || offload::is_policy(policy.property);
+    match value {
+        Value::Null => true,
+        Value::Number(number) => is_number && matches!(number.as_i64(), Some(0 | -1)),
+        Value::Object(fields) => {
+            fields.is_empty()
+                && !matches!(policy.kind, Kind::Count | Kind::Flag | Kind::Switch | Kind::Text | Kind::List)
+        }
+        _ => false,
+    }
 }
 
 /// Checks that the value is valid, and that the caller may set it. An error calls the policy `name`.

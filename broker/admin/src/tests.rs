@@ -250,6 +250,13 @@ async fn namespace_creation_refuses_each_policy_value_that_could_not_be_set() {
         }
     }
     assert!(refusals > POLICIES.len());
+    for invalid in [
+        json!({"deduplicationEnabled": -1}),
+        json!({"retention_policies": 0}),
+        json!({"max_consumers_per_topic": {}}),
+    ] {
+        assert_eq!(admin.status("PUT", "/admin/v2/namespaces/public/new", invalid).await, 412);
+    }
     let unset = json!({"offload_threshold": -1, "max_consumers_per_topic": 0, "topicDispatchRate": {}, "persistence": null});
     assert_eq!(admin.status("PUT", "/admin/v2/namespaces/public/new", unset).await, 204);
 }

@@ -103,6 +103,9 @@ class Isolation(unittest.TestCase):
             self.assertRaises(pulsar.AuthorizationError, on.client.create_producer, log)
             for line in (f"client browse {log}", f"admin topics clear-backlog {log} -s rocketmq"):
                 self.assertIn("internal to the brokers", on.attempt(line).stderr)
+            self.assertIn("internal to the brokers", on.attempt(f"admin topics terminate {log}").stderr)
+            self.assertIn("delayed", on.run(f"admin topics why {log} rocketmq"))
+            self.assertEqual(on.admin(f"topics subscriptions {log}"), ["rocketmq"])
         for line in ("clear-backlog public/default", "clear-backlog public/default -s rocketmq", "unsubscribe public/default -s rocketmq"):
             on.admin(f"namespaces {line}")
         for log in HOLDING_LOGS:

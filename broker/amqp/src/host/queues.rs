@@ -98,7 +98,13 @@ impl Host {
         if topology.queue(&self.namespace, planned.name()).is_some() {
             return Ok(());
         }
-        self.check(may_consume(planned)).await
+        self.check(may_consume(planned)).await.map_err(|error| match error.code {
+            Code::AccessRefused => Code::AccessRefused.because(format_args!(
+                "{} would subscribe to a topic that exists, so a role that may consume it must declare it first",
+                planned.describe()
+            )),
+            _ => error,
+        })
     }
 
     /// Checks that the caller may create the topic of a queue. Only an administrator of the tenant may go beyond the
@@ -114,7 +120,7 @@ impl Host {
         let reason = if !may_create.map_err(|error| Code::InternalError.because(error))? {
             "the namespace does not allow the automatic creation of topics"
         } else if planned.settings.kind == QueueKind::Stream && self.exceeds_retention(planned).await? {
-            "x-max-age and x-max-length-bytes are not within the namespace's retention"
+            "the namespace has no retention policy that covers x-max-age and x-max-length-bytes"
         } else {
             return Ok(());
         };

@@ -251,7 +251,7 @@ impl Task {
         let limits = [policies.consumers_max, policies.consumers_per_subscription_max];
         match limits.into_iter().flatten().min() {
             Some(max) if self.consumers() >= u64::from(max) => Err(Code::AccessRefused.because(format_args!(
-                "{} has the {max} consumers that its policies allow; raise maxConsumers or maxConsumersPerSubscription",
+                "{} has the {max} consumers that its policies allow; raise maxConsumersPerTopic or maxConsumersPerSubscription",
                 self.queue.describe()
             ))),
             _ => Ok(()),
