@@ -24,8 +24,10 @@ impl FormatVersion {
     pub const FIRST: Self = Self(1);
     /// Adds the gaps that an accepted loss leaves in a ledger.
     pub const ACCEPTED_LOSSES: Self = Self(2);
+    /// Adds parts of records, in which AMQP's bindings are stored apart from their queues and exchanges.
+    pub const RECORD_PARTS: Self = Self(3);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self::ACCEPTED_LOSSES;
+    pub const NEWEST: Self = Self::RECORD_PARTS;
 
     /// Returns the version as a number.
     pub const fn number(self) -> u32 {

@@ -95,7 +95,7 @@ async fn authorize_and_run(
         }
         response
     };
-    Ok(if service.access.is_on() { streaming::end_with_session(response, session, permit) } else { response })
+    Ok(streaming::end_with_session(response, session, permit))
 }
 
 /// The session of a request, and its permit. The request to open a WebSocket has them in its extensions.

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::session::{Charge, Evicted, Payer, RequestMemory, UNCHARGED_BYTES};
+use magnetar_broker_core::session::{Evicted, Payer, RequestCharge, RequestMemory, UNCHARGED_BYTES};
 use magnetar_common::shutdown::Signal;
 
 use super::error::AdminError;
@@ -24,7 +24,7 @@ struct BodyMemory {
     /// discarded.
     kept_bytes_max: usize,
     /// The memory charge, created once more than [`UNCHARGED_BYTES`] have arrived.
-    charge: OnceLock<Charge>,
+    charge: OnceLock<RequestCharge>,
     evicted: Signal,
     /// Whether a read by the handler failed because the body was evicted.
     is_interrupted: AtomicBool,

@@ -19,7 +19,6 @@ mod exception;
 mod host;
 mod links;
 mod management;
-mod memory;
 mod message;
 mod monitoring;
 mod names;
@@ -35,7 +34,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::accounts::Account;
 use magnetar_common::shutdown::{Gate, Signal};
+use magnetar_common::topic_name::NamespaceName;
 
 pub use self::registration::{AmqpPorts, AmqpProtocol};
 
@@ -57,7 +58,6 @@ struct State {
     queues: queue::Registry,
     tunnels: tunnel::Tunnels,
     replies: replies::Replies,
-    memory: memory::Memory,
     lease: host::MemoryLease,
     /// Number of published messages that were routed to no queue.
     unroutable: AtomicU64,
@@ -79,6 +79,10 @@ impl Amqp {
                 () = stopped.given() => {}
             }
         });
+    }
+
+    fn account_of(&self, namespace: &NamespaceName) -> Account {
+        self.service.accounts.of_tenant(namespace.tenant())
     }
 
     /// Returns a random id that JSON tools keep exact. It is never 0.

@@ -30,7 +30,7 @@ const OMITTED_HEADER: &str = "x-properties-omitted";
 const FOREIGN_HEADER_BYTES_MAX: usize = 100 << 10;
 
 /// The memory that is counted for a message besides its bytes.
-pub(crate) const MESSAGE_COST_BYTES: usize = 320;
+pub(crate) const MESSAGE_COST_BYTES: usize = 512;
 
 /// Maximum time to live and maximum delay: ten years, as in RabbitMQ.
 pub(crate) const DURATION_MS_MAX: u64 = 315_360_000_000;
@@ -59,8 +59,10 @@ pub(crate) struct Decoded {
 }
 
 impl Message {
+    /// Returns the message's memory. The body keeps its entry alive, which has the names and the properties again.
     pub(crate) fn cost(&self) -> usize {
-        MESSAGE_COST_BYTES + self.properties.len() + self.body.len()
+        let names = self.exchange.len() + self.routing_key.len();
+        MESSAGE_COST_BYTES + 2 * names + 3 * self.properties.len() + self.body.len()
     }
 
     pub(crate) fn decoded_properties(&self) -> Properties {

@@ -82,14 +82,9 @@ impl Amqp {
 
     /// Names the exchanges that are bound to the queue, because a missing binding is the usual reason for an empty one.
     fn explain_routes(&self, queue: &Queue, why: &mut Why) {
-        let sources = self.state.topology.read(queue.namespace(), |host| {
-            let live = queue.record.bindings.iter().filter(|binding| {
-                host.exchanges
-                    .get(&binding.source)
-                    .is_some_and(|source| source.record.id == binding.source_id)
-            });
-            BTreeSet::from_iter(live.map(|binding| &*binding.source))
-        });
+        let mut bindings = self.bindings_to_queue(queue);
+        bindings.retain(|record| self.state.topology.is_in_force(queue.namespace(), record));
+        let sources = BTreeSet::from_iter(bindings.iter().map(|record| &*record.binding.source));
         let named = Vec::from_iter(sources.iter().take(EXCHANGES_NAMED_MAX).map(|name| format!("{name:?}")))
             .join(", ");
         why.because += &match sources.len() {
@@ -185,7 +180,7 @@ impl Amqp {
                 host.exchanges.len()
             }),
             of_hosts("magnetar_amqp_bindings", "Number of bindings in the whole cluster", |host| {
-                host.exchanges.values().map(|source| host.bindings_from(&source.record).count()).sum()
+                host.count_bindings()
             }),
         ]
     }

@@ -41,25 +41,24 @@ impl Host {
     }
 
     /// Returns the queues for a message, by this broker's copy of the bindings.
-    pub(crate) fn route(
+    pub(crate) async fn route(
         &self,
         exchange: &str,
         routing_key: &str,
         headers: &Table,
     ) -> Result<Route, Exception> {
-        self.amqp.state.topology.read(&self.namespace, |host| match host.exchanges.get(exchange) {
-            None => Err(names::not_found("exchange", exchange, &self.namespace)),
-            Some(found) if found.record.internal => {
-                let described = names::describe("exchange", exchange, &self.namespace);
-                Err(Code::AccessRefused.because(format_args!("cannot publish to internal {described}")))
-            }
-            Some(found) => Ok(host.route(found, routing_key, headers)),
-        })
+        let found = self.amqp.state.topology.exchange(&self.namespace, exchange);
+        let found = found.ok_or_else(|| names::not_found("exchange", exchange, &self.namespace))?;
+        if found.record.internal {
+            let described = names::describe("exchange", exchange, &self.namespace);
+            return Err(Code::AccessRefused.because(format_args!("cannot publish to internal {described}")));
+        }
+        Ok(self.amqp.route(&self.namespace, found, routing_key, headers).await)
     }
 
     /// Prepares a message. `user` is the name under which the client has logged in, and `reply_address` is that of its
     /// channel. The caller checks the permission for each queue.
-    pub(crate) fn prepare(
+    pub(crate) async fn prepare(
         &self,
         mut message: Message,
         user: &str,
@@ -92,7 +91,8 @@ impl Host {
         {
             return refuse("invalid message: the headers CC and BCC must be arrays".into());
         }
-        let Route { queues, delay_ms } = self.route(&message.exchange, &message.routing_key, &headers)?;
+        let Route { queues, delay_ms } =
+            self.route(&message.exchange, &message.routing_key, &headers).await?;
         if properties.string(Property::ReplyTo) == Some(replies::PSEUDO_QUEUE.as_bytes()) {
             let Some(address) = reply_address else {
                 return refuse("fast reply consumer does not exist".into());

@@ -15,12 +15,13 @@ use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Greeting, HttpApi, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
 };
+use magnetar_broker_core::records::RecordType;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
 
-use crate::{Amqp, State, connection, management, tunnel};
+use crate::{Amqp, State, connection, management, topology, tunnel};
 
 /// Time for which the queues go on after the broker has begun to shut down, so that they report their last receipts.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
@@ -98,16 +99,23 @@ impl Protocol for AmqpProtocol {
                 // Connections outlive the signal, and their exclusive queues are deleted when they close.
                 amqp.within(SHUTDOWN_GRACE, amqp.state.connections.empty()).await;
             };
+            let maintain = async {
+                amqp.load_topology().await;
+                future::join(amqp.wake_queues(), amqp.sweep_bindings()).await;
+            };
             tokio::select! {
                 biased;
-                () = amqp.state.topology.follow(&amqp) => {}
-                () = amqp.wake_queues() => {}
+                () = maintain => {}
                 () = shut_down => {}
             }
             amqp.state.stopped.give();
             amqp.state.lease.end();
         }
         .boxed()
+    }
+
+    fn records(&self) -> Vec<RecordType> {
+        topology::record_types(&self.state)
     }
 
     fn greeting(&self) -> &dyn Greeting {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
@@ -26,6 +27,7 @@ pub(crate) struct DirectReply {
     pub(crate) channel: u16,
     pub(crate) message: Arc<Message>,
     _ticket: Ticket,
+    _charge: Charge,
 }
 
 /// A connection's mailbox for replies.
@@ -33,12 +35,13 @@ pub(crate) struct DirectReply {
 pub(crate) struct Mailbox {
     sender: mpsc::UnboundedSender<DirectReply>,
     budget: ByteBudget,
+    account: Account,
 }
 
 impl Mailbox {
-    pub(crate) fn new() -> (Mailbox, mpsc::UnboundedReceiver<DirectReply>) {
+    pub(crate) fn new(account: Account) -> (Mailbox, mpsc::UnboundedReceiver<DirectReply>) {
         let (sender, receiver) = mpsc::unbounded_channel();
-        (Mailbox { sender, budget: ByteBudget::new(WAITING_BYTES_MAX) }, receiver)
+        (Mailbox { sender, budget: ByteBudget::new(WAITING_BYTES_MAX), account }, receiver)
     }
 }
 
@@ -106,8 +109,14 @@ impl Amqp {
         if let Some((_, channel, mailbox)) =
             requesters.get(&message.routing_key).filter(|(own, ..)| own == namespace)
             && let Some(ticket) = mailbox.budget.try_acquire(message.cost())
+            && let Ok(charge) = mailbox.account.try_charge(Purpose::Queues, message.cost())
         {
-            let _ = mailbox.sender.send(DirectReply { channel: *channel, message, _ticket: ticket });
+            let _ = mailbox.sender.send(DirectReply {
+                channel: *channel,
+                message,
+                _ticket: ticket,
+                _charge: charge,
+            });
         }
     }
 }

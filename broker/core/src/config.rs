@@ -77,6 +77,8 @@ pub struct BrokerConfig {
     pub ack_quorum: u32,
     /// Maximum message size. The broker announces it to clients, which can split larger messages into chunks.
     pub max_message_bytes: usize,
+    /// The memory that the broker divides among its tenants' accounts.
+    pub memory_bytes: usize,
     /// Maximum total size of messages that were received but are not yet durable, across all connections. At
     /// this limit, publishing connections are paused.
     pub publish_buffer_bytes: usize,
@@ -131,6 +133,7 @@ impl Default for BrokerConfig {
             write_quorum: 3,
             ack_quorum: 2,
             max_message_bytes: MAX_MESSAGE_SIZE,
+            memory_bytes: usize::try_from(memory::limit()).unwrap_or(usize::MAX),
             publish_buffer_bytes: fitting(128 * 1024 * 1024),
             tail_cache_bytes: fitting(256 * 1024 * 1024),
             read_ahead_bytes: fitting(128 * 1024 * 1024),

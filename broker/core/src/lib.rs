@@ -18,6 +18,7 @@ pub mod deletion;
 pub mod losses;
 pub mod namespace;
 pub mod protocol;
+pub mod records;
 pub mod replication;
 pub mod scalable;
 pub mod service;

@@ -23,6 +23,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use crate::access::Caller;
 use crate::config::BrokerConfig;
 use crate::namespace::{Owner, StoreError};
+use crate::records::RecordType;
 use crate::service::BrokerService;
 
 /// One wire protocol of a broker.
@@ -53,6 +54,11 @@ pub trait Protocol: Send + Sync {
     /// the protocol has ports.
     fn run<'a>(&'a self, _service: &'a Arc<BrokerService>, _stop: &'a Signal) -> BoxFuture<'a, ()> {
         future::ready(()).boxed()
+    }
+
+    /// Declares the types of the records that the protocol stores. Runs once, and only if the protocol has ports.
+    fn records(&self) -> Vec<RecordType> {
+        Vec::new()
     }
 
     /// Returns the detector for this protocol's clients, which builds the error for a client that connects to

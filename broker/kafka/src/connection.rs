@@ -273,7 +273,7 @@ impl Connection {
             Api::SaslAuthenticate => self.authentication.on_authenticate(&header, frame, &mut self.out).await,
             Api::Fetch => {
                 let context = self.authentication.context().await?;
-                let (slices, _ticket) = self.fetching.fetch(&context, &header, frame).await?;
+                let slices = self.fetching.fetch(&context, &header, frame).await?;
                 self.write(&slices).await
             }
             _ => {
@@ -340,9 +340,12 @@ impl Connection {
 
     async fn write(&mut self, parts: &[Bytes]) -> Result<(), CloseReason> {
         let mut slices = Vec::from_iter(parts.iter().map(|part| IoSlice::new(part)));
+        self.authentication.set_unsent(parts.iter().map(Bytes::len).sum());
         let written =
-            tokio::time::timeout(WRITE_TIMEOUT, vectored::write_all(&mut self.stream.writer, &mut slices));
-        Ok(written.await.map_err(|_| {
+            tokio::time::timeout(WRITE_TIMEOUT, vectored::write_all(&mut self.stream.writer, &mut slices))
+                .await;
+        self.authentication.set_unsent(0);
+        Ok(written.map_err(|_| {
             CloseReason::Rejected(
                 "timed out writing a response; the client is not reading from the connection".into(),
             )

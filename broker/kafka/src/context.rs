@@ -7,7 +7,7 @@ use std::time::Duration;
 use magnetar_broker_core::access::{Denied, Permission, Scope, Subscriptions, audit};
 use magnetar_broker_core::namespace::{LoadError, Purpose, recording};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::session::Session;
+use magnetar_broker_core::session::{Session, Unsent};
 use magnetar_broker_core::transactions::{Origin, is_state_topic};
 use magnetar_broker_topic::Handle;
 use magnetar_common::net::Link;
@@ -36,6 +36,8 @@ pub(super) struct Context {
     pub(super) link: Link,
     pub(super) origin: Origin,
     pub(super) session: Session,
+    /// The charge for the response that is being written.
+    pub(super) unsent: Unsent,
     /// The namespace of this connection's groups, and of topics that it names without a namespace.
     pub(super) namespace: NamespaceName,
 }

@@ -10,9 +10,8 @@ use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_message::marker;
 use magnetar_broker_message::{Entry, Form};
-use magnetar_broker_topic::Isolation;
-use magnetar_broker_topic::{IndexReader, Read};
-use magnetar_common::budget::Ticket;
+use magnetar_broker_topic::accounts::{Charge, Purpose};
+use magnetar_broker_topic::{IndexReader, Isolation, Read};
 use magnetar_proto_kafka::fetch::{self, Partition};
 use magnetar_proto_kafka::frame::{Header, RequestError};
 use magnetar_proto_kafka::messages::fetch_request::FetchRequestData;
@@ -26,7 +25,7 @@ use super::produce::owned;
 
 /// Maximum size of a Fetch response, regardless of the size that the client requests.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
-/// Number of bytes that a Fetch response may still grow by when the memory for responses is exhausted.
+/// Number of bytes that a Fetch response may still grow by when the memory for responses is scarce.
 const LOW_MEMORY_BYTES: usize = 64 << 10;
 
 /// Maximum time that a Fetch waits for data. The broker notices a disconnected client only when it sends the
@@ -69,7 +68,7 @@ struct FetchProgress {
     bytes: usize,
     bytes_max: usize,
     /// The memory reserved for the collected bytes and for the read in progress.
-    ticket: Option<Ticket>,
+    charge: Charge,
     /// Whether a partition has more data than fits in the response. If so, the response is sent without
     /// waiting.
     is_behind: bool,
@@ -91,20 +90,19 @@ impl FetchState {
         });
     }
 
-    /// Handles a Fetch request. Returns the encoded response and its memory reservation, which the caller
-    /// holds until the response is written.
+    /// Handles a Fetch request. Returns the encoded response, which the caller must charge at once.
     pub(super) async fn fetch(
         &mut self,
         context: &Context,
         header: &Header,
         mut body: Bytes,
-    ) -> Result<(Vec<Bytes>, Option<Ticket>), CloseReason> {
+    ) -> Result<Vec<Bytes>, CloseReason> {
         let request = FetchRequestData::read(&mut body, header.version)?;
         if request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() > REQUEST_ITEMS_MAX {
             return Err(RequestError::TooMany(REQUEST_ITEMS_MAX).into());
         }
         if request.session_id != 0 {
-            return Ok((fetch::answer(header, Code::FetchSessionIdNotFound, &[]), None));
+            return Ok(fetch::answer(header, Code::FetchSessionIdNotFound, &[]));
         }
         let (clock, size) = (&context.service.clock, |bytes: i32| bytes.max(0).unsigned_abs() as usize);
         // The wait ends when the credentials expire, because the client's request to renew them is queued
@@ -115,7 +113,7 @@ impl FetchState {
         let mut progress = FetchProgress {
             bytes: 0,
             bytes_max: size(request.max_bytes).min(RESPONSE_BYTES_MAX),
-            ticket: None,
+            charge: context.session.account().charge(Purpose::Responses, 0),
             is_behind: false,
             resumes_at: None,
             deadline,
@@ -159,7 +157,7 @@ impl FetchState {
             context.count_error(response.error);
             responses.push(response);
         }
-        Ok((fetch::answer_with_stable(header, Code::None, &responses, stable.into_iter()), progress.ticket))
+        Ok(fetch::answer_with_stable(header, Code::None, &responses, stable.into_iter()))
     }
 
     /// Returns the initial state of each partition in the request, and opens a reader for each partition that
@@ -253,7 +251,7 @@ impl PartitionFetch {
         let end = bounds.end_for(self.isolation).cast_signed();
         self.stable = bounds.stable.cast_signed();
         while self.next < end && progress.has_capacity(self.bytes_left) {
-            let wanted = progress.reserve(context, self.bytes_left);
+            let wanted = progress.reserve(self.bytes_left).await;
             let read = session.reader.read(self.next.unsigned_abs(), wanted, self.isolation).await?;
             let mut appender = BatchAppender {
                 response: &mut self.response,
@@ -286,7 +284,7 @@ impl PartitionFetch {
                 break;
             }
         }
-        progress.ticket.iter_mut().for_each(|ticket| ticket.keep(progress.bytes));
+        progress.charge.set(progress.bytes);
         self.response.end = self.response.end.max(self.next);
         if self.isolation == Isolation::Committed && !self.response.batches.is_empty() {
             self.stable = self.stable.max(self.next);
@@ -375,13 +373,17 @@ impl FetchProgress {
     }
 
     /// Reserves response memory for the next read, and returns the maximum number of bytes to read.
-    fn reserve(&mut self, context: &Context, bytes_left: usize) -> usize {
-        let wanted = bytes_left.min(self.bytes_max.saturating_sub(self.bytes));
-        match (context.handler.unsent.try_acquire(wanted), &mut self.ticket) {
-            (Some(more), Some(ticket)) => ticket.merge(more),
-            (Some(first), none) => *none = Some(first),
-            (None, _) => self.bytes_max = self.bytes_max.min(self.bytes + LOW_MEMORY_BYTES),
+    async fn reserve(&mut self, bytes_left: usize) -> usize {
+        self.charge.set(self.bytes);
+        // A response that has batches does not wait, because it may itself hold the memory that it would wait for.
+        if self.bytes == 0 {
+            self.charge.account().wait_for_room(Purpose::Responses).await;
         }
-        wanted.min(self.bytes_max.saturating_sub(self.bytes))
+        if self.charge.is_scarce() {
+            self.bytes_max = self.bytes_max.min(self.bytes + LOW_MEMORY_BYTES);
+        }
+        let wanted = bytes_left.min(self.bytes_max.saturating_sub(self.bytes));
+        self.charge.add(wanted);
+        wanted
     }
 }

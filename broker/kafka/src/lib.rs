@@ -37,8 +37,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use magnetar_broker_core::service::BrokerService;
-use magnetar_common::budget::ByteBudget;
-use magnetar_common::memory::fitting;
 
 pub use config::{KafkaConfig, KafkaPort};
 use nodes::Node;
@@ -57,14 +55,11 @@ pub(crate) struct KafkaHandler {
     node: Node,
     /// Unused producer ids from this broker's current block.
     producer_ids: tokio::sync::Mutex<Range<i64>>,
-    /// The memory budget for fetched batches that have not been written to their clients yet.
-    unsent: ByteBudget,
 }
 
 impl KafkaHandler {
     fn new(kafka: Kafka, config: KafkaConfig, node: Node) -> Arc<Self> {
-        let unsent = ByteBudget::new(fitting(128 << 20));
         let service = Arc::clone(&kafka.service);
-        Arc::new(KafkaHandler { service, kafka, config, node, producer_ids: Default::default(), unsent })
+        Arc::new(KafkaHandler { service, kafka, config, node, producer_ids: Default::default() })
     }
 }

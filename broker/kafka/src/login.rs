@@ -191,7 +191,9 @@ impl Authentication {
             tokio::spawn(close_at_end(session.clone(), self.uninterruptible.clone(), self.closed.clone()));
         }
         let handler = Arc::clone(&self.handler);
+        let closed = self.closed.clone();
         self.context = Some(Arc::new(Context {
+            unsent: session.unsent(move || closed.give()),
             handler,
             service,
             link: self.link.clone(),
@@ -200,6 +202,13 @@ impl Authentication {
             namespace,
         }));
         Ok(())
+    }
+
+    /// Sets the size of the response that is being written. It is not charged before the login.
+    pub(super) fn set_unsent(&self, bytes: usize) {
+        if let Some(context) = &self.context {
+            context.unsent.set(bytes);
+        }
     }
 }
 

@@ -84,6 +84,16 @@ pub fn for_each_message(
     expansion: &mut Expansion,
     mut visit: impl FnMut(SingleMessageMetadata, Bytes),
 ) -> Option<()> {
+    for_each_message_within(metadata, payload, expansion, |single, payload, _| visit(single, payload))
+}
+
+/// Works like [`for_each_message`], for a visitor that charges its own work to the expansion limit.
+pub fn for_each_message_within(
+    metadata: &MessageMetadata,
+    payload: &Bytes,
+    expansion: &mut Expansion,
+    mut visit: impl FnMut(SingleMessageMetadata, Bytes, &mut Expansion),
+) -> Option<()> {
     let count = u32::try_from(metadata.num_messages_in_batch?).ok()?;
     expansion.take((count as usize).saturating_mul(MESSAGE_BYTES))?;
     let plain = plain_payload(metadata, payload, expansion)?;
@@ -95,7 +105,7 @@ pub fn for_each_message(
         expansion.check(size.saturating_mul(DECODED_FACTOR))?;
         let (single, payload) = messages.next()?.ok()?;
         expansion.take(size + properties_bytes(&single.properties))?;
-        visit(single, payload);
+        visit(single, payload, expansion);
     }
     Some(())
 }

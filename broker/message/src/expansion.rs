@@ -51,6 +51,15 @@ impl Expansion {
         (!self.is_exceeded).then_some(())
     }
 
+    /// Charges work that allocates nothing, so that much of it moves to another thread. It never exceeds the highest
+    /// limit, because the result must not depend on it.
+    pub(crate) fn take_time(&mut self, steps: usize) {
+        const STEPS_PER_BYTE: usize = 16;
+        if self.limit < Self::LARGEST_BYTES {
+            _ = self.take(steps / STEPS_PER_BYTE);
+        }
+    }
+
     /// Records that the entry is too large, whatever the limit is.
     pub fn exceed(&mut self) {
         self.is_exceeded = true;

@@ -14,7 +14,6 @@ use magnetar_common::net::{Link, Stream};
 use magnetar_proto_pulsar::{api, frame};
 
 use super::connection;
-use crate::outbound::slow_clients::SlowClients;
 
 /// The implementation of Pulsar's binary protocol on one broker.
 pub struct PulsarProtocol;
@@ -38,7 +37,7 @@ impl Protocol for PulsarProtocol {
     }
 
     fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler> {
-        Arc::new(Handler { service: Arc::clone(service), slow_clients: SlowClients::default() })
+        Arc::new(Handler { service: Arc::clone(service) })
     }
 
     fn greeting(&self) -> &dyn Greeting {
@@ -48,7 +47,6 @@ impl Protocol for PulsarProtocol {
 
 struct Handler {
     service: Arc<BrokerService>,
-    slow_clients: SlowClients,
 }
 
 impl ConnectionHandler for Handler {
@@ -58,8 +56,7 @@ impl ConnectionHandler for Handler {
         link: Link,
         login_deadline: Duration,
     ) -> BoxFuture<'static, ()> {
-        connection::serve(self.slow_clients.clone(), Arc::clone(&self.service), stream, link, login_deadline)
-            .boxed()
+        connection::serve(Arc::clone(&self.service), stream, link, login_deadline).boxed()
     }
 }
 

@@ -22,7 +22,7 @@ use crate::failure::{Kind, Outcome};
 use crate::{Rocket, names};
 
 /// Maximum number of permissions that are remembered for one client.
-const GRANTED_MAX: usize = 10_000;
+const GRANTED_MAX: usize = 1_000;
 /// Maximum number of identities that have requests, streams or memberships on one connection at a time.
 const IDENTITIES_MAX: usize = 64;
 
@@ -138,7 +138,7 @@ pub(crate) struct Client {
     pub(crate) peer: String,
     access_key: String,
     proof: Proof,
-    session: Session,
+    pub(crate) session: Session,
     /// The permissions that were granted, each with the count of policy changes at that time.
     granted: Mutex<HashMap<Usage, u64>>,
 }
@@ -342,7 +342,8 @@ impl Client {
     /// Checks a permission once for each change of policies. It stays granted while the grants cannot be read.
     async fn check_often(&self, usage: Usage) -> Outcome {
         let service = &self.rocket.service;
-        if !service.access.is_on() {
+        // The first check also counts the connection for its tenant.
+        if !service.access.is_on() && usage != Usage::Enter {
             return Ok(());
         }
         let changes = service.policies.changes().count();

@@ -1,22 +1,17 @@
-//! Reads and caches the number of a topic's queues, and creates topics.
+//! Describes the queues of topics, and creates topics.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::KeyedLocks;
 use magnetar_common::topic_name::TopicName;
-use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use crate::failure::{Failure, Kind, Outcome};
 use crate::{Rocket, names};
 
-const CACHED_TOPICS_MAX: usize = 1 << 16;
 /// Maximum age of a description that has the queue of a request.
 const AGE_MAX: Duration = Duration::from_secs(5);
-/// Time after which the last description is used, so that open topics keep working without the metadata store.
-const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retention of a new topic whose namespace has none. It is RocketMQ's default.
 const RETENTION_MINUTES: u32 = 72 * 60;
 
@@ -44,12 +39,9 @@ impl Described {
     }
 }
 
-/// Knows each topic's description, with the count of policy changes and the time at which it was read.
+/// The topics whose descriptions are being read anew.
 #[derive(Default)]
-pub(crate) struct Catalog {
-    known: Mutex<HashMap<TopicName, (Described, u64, Duration)>>,
-    reading: KeyedLocks<TopicName, ()>,
-}
+pub(crate) struct Catalog(KeyedLocks<TopicName, ()>);
 
 pub(crate) fn no_topic(topic: &TopicName) -> Failure {
     Kind::NoTopic.because(format_args!("topic {topic} does not exist"))
@@ -63,51 +55,20 @@ impl Rocket {
     /// Returns a description whose read began after this call. Concurrent calls share one read.
     pub(crate) async fn describe_anew(&self, topic: &TopicName) -> Outcome<Described> {
         let asked_at = self.now();
-        let _turn = self.state.catalog.reading.lock(topic).await;
-        let known = self.state.catalog.known.lock().get(topic).cloned();
-        match known {
-            Some((known, _, read_at)) if read_at > asked_at => Ok(known),
-            _ => self.describe_within(topic, Duration::ZERO).await,
-        }
+        let _turn = self.state.catalog.0.lock(topic).await;
+        self.describe_within(topic, self.now().saturating_sub(asked_at)).await
     }
 
     pub(crate) async fn describe_within(&self, topic: &TopicName, age_max: Duration) -> Outcome<Described> {
         if names::is_implicit(topic) {
             return Ok(Described { topic: topic.clone(), partitions: 0, incarnation: None });
         }
-        let (changes, now) = (self.service.policies.changes().count(), self.now());
-        let known = match self.state.catalog.known.lock().get(topic).cloned() {
-            Some((known, at_changes, at)) if at_changes == changes && now < at + age_max => return Ok(known),
-            known => known.map(|(known, ..)| known),
-        };
-        let read = Box::pin(self.within(METADATA_TIMEOUT, self.read_description(topic))).await;
-        let mut cache = self.state.catalog.known.lock();
-        match read
-            .unwrap_or_else(|| Err(Kind::Unavailable.because("the metadata store did not respond in time")))
-        {
-            Ok(described) => {
-                if cache.len() >= CACHED_TOPICS_MAX {
-                    cache.clear();
-                }
-                cache.insert(topic.clone(), (described.clone(), changes, now));
-                Ok(described)
-            }
-            Err(failure) if failure.kind == Kind::NoTopic => {
-                cache.remove(topic);
-                Err(failure)
-            }
-            Err(failure) => {
-                let known = known.ok_or(failure)?;
-                cache.insert(topic.clone(), (known.clone(), changes, self.now()));
-                Ok(known)
-            }
-        }
-    }
-
-    async fn read_description(&self, topic: &TopicName) -> Outcome<Described> {
-        let partitions = self.service.topics.partitions_for_use(topic, false).await?;
-        let incarnation = self.service.store.incarnation(topic).await?.ok_or_else(|| no_topic(topic))?;
-        Ok(Described { topic: topic.clone(), partitions, incarnation: Some(incarnation) })
+        let described = self.service.describe(topic, age_max).await?.ok_or_else(|| no_topic(topic))?;
+        Ok(Described {
+            topic: topic.clone(),
+            partitions: described.partitions,
+            incarnation: Some(described.incarnation),
+        })
     }
 
     /// Returns the partition that stores a queue.

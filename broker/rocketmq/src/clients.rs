@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use magnetar_broker_core::access::{Permission, Scope};
+use magnetar_broker_topic::accounts::{Charge, Count, Limit, Purpose};
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_rocketmq::fields::Fields;
 use parking_lot::Mutex;
@@ -29,6 +30,9 @@ const NOTICES_MAX: usize = 64;
 const GROUPS_MAX: usize = 1_024;
 /// Maximum number of members of one group on one broker.
 const MEMBERS_MAX: usize = 4_096;
+/// The memory of a membership and of each of its filters, besides their texts.
+const MEMBER_BYTES: usize = 1 << 10;
+const FILTER_BYTES: usize = 256;
 /// Time without a heartbeat after which a client has left.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// Time that a client has to answer the broker's request.
@@ -60,6 +64,16 @@ pub(crate) struct Member {
     pub(crate) start: String,
     /// The filter for each topic, with the time at which the client set it.
     pub(crate) filters: BTreeMap<String, (Expression, i64)>,
+}
+
+impl Member {
+    fn memory_bytes(&self) -> usize {
+        let texts =
+            [&self.client, &self.address, &self.language, &self.consume_type, &self.model, &self.start];
+        let filters =
+            self.filters.iter().map(|(topic, (filter, _))| FILTER_BYTES + topic.len() + filter.text.len());
+        MEMBER_BYTES + texts.iter().map(|text| text.len()).chain(filters).sum::<usize>()
+    }
 }
 
 /// Something that a connection must tell its client.
@@ -108,6 +122,9 @@ struct Entry {
     /// The identity under which the connection has joined. Its session is watched while this entry exists.
     client: Arc<Client>,
     heard_at: Duration,
+    charge: Charge,
+    /// The count of the group, which its members share.
+    counted: Arc<Count>,
 }
 
 #[derive(Default)]
@@ -118,7 +135,7 @@ pub(crate) struct Clients {
 
 #[derive(Default)]
 struct Tables {
-    by_group: BTreeMap<(Role, GroupName), BTreeMap<u64, Entry>>,
+    by_group: BTreeMap<(Role, GroupName), BTreeMap<u64, Box<Entry>>>,
     /// The groups of each connection.
     by_connection: BTreeMap<u64, Vec<(Role, GroupName)>>,
 }
@@ -154,7 +171,7 @@ impl Clients {
             .get(&(role, group.clone()))
             .into_iter()
             .flat_map(BTreeMap::values)
-            .map(read)
+            .map(|entry| read(entry))
             .collect()
     }
 
@@ -195,22 +212,35 @@ impl Rocket {
         {
             let Tables { by_group, by_connection } = &mut *self.state.clients.tables.lock();
             key = (role, group);
-            let (members, own) = (by_group.get(&key), by_connection.entry(contact.connection).or_default());
-            let before =
-                members.and_then(|members| members.get(&contact.connection)).map(|entry| &entry.member);
+            let members = by_group.get(&key);
+            let groups = by_connection.get(&contact.connection).map_or(0, Vec::len);
+            let earlier = members.and_then(|members| members.get(&contact.connection));
+            let before = earlier.map(|entry| &entry.member);
             if before.is_none()
-                && (own.len() >= GROUPS_MAX || members.is_some_and(|members| members.len() >= MEMBERS_MAX))
+                && (groups >= GROUPS_MAX || members.is_some_and(|members| members.len() >= MEMBERS_MAX))
             {
                 return Err(Kind::Full.because(format_args!("a connection may be in {GROUPS_MAX} groups, and a group may have {MEMBERS_MAX} members on one broker")));
             }
             has_changed = before.is_none_or(|before| {
                 before.client != member.client || !before.filters.keys().eq(member.filters.keys())
             });
-            own.extend(before.is_none().then(|| key.clone()));
-            by_group.entry(key.clone()).or_default().insert(
-                contact.connection,
-                Entry { member, contact: contact.clone(), client: Arc::clone(client), heard_at: self.now() },
-            );
+            let account = self.service.accounts.of_tenant(client.namespace.tenant());
+            let (_, (namespace, name)) = &key;
+            let bytes = member.memory_bytes() + 2 * (namespace.len() + name.len());
+            if earlier.is_none_or(|entry| entry.charge.bytes() < bytes) {
+                account.check_memory(Purpose::Clients, bytes)?;
+            }
+            let counted = match members.and_then(|members| members.values().next()) {
+                Some(other) => Arc::clone(&other.counted),
+                None => Arc::new(account.try_count(Limit::Groups, 1)?),
+            };
+            if before.is_none() {
+                by_connection.entry(contact.connection).or_default().push(key.clone());
+            }
+            let (contact, client, charge) =
+                (contact.clone(), Arc::clone(client), account.charge(Purpose::Clients, bytes));
+            let entry = Box::new(Entry { member, contact, client, heard_at: self.now(), charge, counted });
+            by_group.entry(key.clone()).or_default().insert(entry.contact.connection, entry);
         }
         if has_changed && role == Role::Consumer {
             self.announce(vec![key.1]);

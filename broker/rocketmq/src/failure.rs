@@ -5,6 +5,7 @@ use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::partitions::ChangeError;
 use magnetar_broker_topic::TopicError;
+use magnetar_broker_topic::accounts::Refused;
 use magnetar_common::identity::Rejected;
 use magnetar_common::metadata::MetadataError;
 use magnetar_proto_rocketmq::Malformed;
@@ -104,6 +105,12 @@ impl From<ChangeError> for Failure {
             ChangeError::Here(error) => error.into(),
             other => Kind::Unavailable.because(other),
         }
+    }
+}
+
+impl From<Refused> for Failure {
+    fn from(refused: Refused) -> Self {
+        Kind::Full.because(refused)
     }
 }
 

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::{Kind, Outcome};
 
+/// The work of a filter after which a pull or a pop ends, and waits for its tenant's next turn.
+pub(crate) const STEPS_PER_TURN: usize = 1 << 20;
+
 /// A filter as a client states it. The default selects every message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Expression {
@@ -49,14 +52,16 @@ impl Expression {
 }
 
 impl Filter<'_> {
-    pub(crate) fn selects(&self, properties: &Properties) -> bool {
+    /// Returns whether a message is selected, and adds the work to `steps`.
+    pub(crate) fn selects(&self, properties: &Properties, steps: &mut usize) -> bool {
         match self {
             Filter::Tags(tags) => {
                 tags.is_empty() || properties.get(TAG).is_some_and(|tag| tags.contains(tag))
             }
-            Filter::Sql(selector) => {
-                selector.matches(|name| properties.get(name).map(|text| Value::Text(Cow::Borrowed(text))))
-            }
+            Filter::Sql(selector) => selector.matches_counting(
+                |name| properties.get(name).map(|text| Value::Text(Cow::Borrowed(text))),
+                steps,
+            ),
         }
     }
 }

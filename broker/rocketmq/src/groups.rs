@@ -1,33 +1,25 @@
 //! Stores the settings of consumer groups. A group needs no record: it has the default settings until a tool changes them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::namespace::routing_key;
-use magnetar_common::metadata::{Expect, Op};
+use magnetar_broker_core::records::{Record, key_of};
+use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::topic_name::NamespaceName;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::Rocket;
-use crate::failure::{Kind, Outcome};
+use crate::failure::Outcome;
 
-const KIND: &str = "rocketmq-groups";
-const FORMAT: &str = "rocketmq-group-1";
-const RECORD_BYTES_MAX: usize = 64 << 10;
-const CACHED_GROUPS_MAX: usize = 1 << 16;
-/// Time after which another broker's change takes effect.
-const AGE_MAX: Duration = Duration::from_secs(5);
-const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
-const ATTEMPTS_MAX: usize = 10;
+/// Time for which a request waits for a starting broker to read its records.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const RETRIES_DEFAULT: u32 = 16;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Settings {
-    format: String,
     /// Number of retries after which a message becomes a dead letter.
     pub(crate) retries_max: u32,
     /// The delays before the retries of a gRPC push consumer. RocketMQ's delay levels apply if the list is empty.
@@ -40,7 +32,6 @@ pub(crate) struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Settings {
-            format: FORMAT.into(),
             retries_max: RETRIES_DEFAULT,
             retry_delays_ms: Vec::new(),
             is_ordered: false,
@@ -49,54 +40,28 @@ impl Default for Settings {
     }
 }
 
-/// A group's settings, with the count of policy changes and the time at which they were read.
-type Known = (Arc<Settings>, u64, Duration);
+impl Record for Settings {
+    const KIND: &str = "rocketmq-groups";
+    const FORMAT: &str = "rocketmq-group-1";
+    const BYTES_MAX: usize = 64 << 10;
+    const LIMIT: Option<Limit> = Some(Limit::Groups);
 
-/// The settings by their metadata keys.
-#[derive(Default)]
-pub(crate) struct Cache(Mutex<HashMap<String, Known>>);
+    fn memory_bytes(&self) -> usize {
+        let topics: usize =
+            self.popped_topics.iter().map(|topic| 3 * size_of::<String>() + topic.len()).sum();
+        4 * size_of::<Settings>() + 2 * size_of_val(self.retry_delays_ms.as_slice()) + topics
+    }
+}
 
 impl Rocket {
-    /// Returns a group's settings. The last known ones stay in force while the metadata store is unavailable.
     pub(crate) async fn group_settings(
         &self,
         namespace: &NamespaceName,
         group: &str,
     ) -> Outcome<Arc<Settings>> {
-        let key = routing_key(namespace, KIND, group);
-        // The deletion of a namespace counts as a change of policies.
-        let changes = self.service.policies.changes().count();
-        let known = match self.state.groups.0.lock().get(&key).cloned() {
-            Some((known, at_changes, at)) if at_changes == changes && self.now() < at + AGE_MAX => {
-                return Ok(known);
-            }
-            known => known.map(|(known, ..)| known),
-        };
-        let read = self.within(METADATA_TIMEOUT, self.read_settings(&key)).await;
-        let read = read
-            .unwrap_or_else(|| Err(Kind::Unavailable.because("the metadata store did not respond in time")));
-        let settings =
-            read.map(|(settings, _)| Arc::new(settings)).or_else(|failure| known.ok_or(failure))?;
-        let mut cache = self.state.groups.0.lock();
-        if cache.len() >= CACHED_GROUPS_MAX {
-            cache.clear();
-        }
-        cache.insert(key, (Arc::clone(&settings), changes, self.now()));
-        Ok(settings)
-    }
-
-    async fn read_settings(&self, key: &str) -> Outcome<(Settings, Expect)> {
-        let Some(found) = self.service.metadata.get(key).await? else {
-            return Ok((Settings::default(), Expect::Missing));
-        };
-        let settings =
-            serde_json::from_slice(&found.bytes).ok().filter(|settings: &Settings| settings.format == FORMAT);
-        Ok((
-            settings.ok_or_else(|| {
-                Kind::Unavailable.because(format_args!("the record {key} has an unknown format"))
-            })?,
-            Expect::Version(found.version),
-        ))
+        let records = &self.service.records;
+        self.within(LOAD_TIMEOUT, records.loaded()).await;
+        Ok(records.get(&key_of::<Settings>(namespace, group))?.unwrap_or_default())
     }
 
     /// Changes a group's settings, or deletes them if `change` returns `None`.
@@ -106,26 +71,14 @@ impl Rocket {
         group: &str,
         change: impl Fn(Settings) -> Option<Settings>,
     ) -> Outcome {
-        let key = routing_key(namespace, KIND, group);
-        for _ in 0..ATTEMPTS_MAX {
-            let (current, expect) = self.read_settings(&key).await?;
-            let op = match change(current)
-                .map(|settings| serde_json::to_vec(&settings).expect("the settings have only string keys"))
-            {
-                Some(record) if record.len() > RECORD_BYTES_MAX => {
-                    return Err(Kind::Full.because(format_args!(
-                        "the settings of a group must have at most {RECORD_BYTES_MAX} bytes"
-                    )));
-                }
-                Some(record) => Op::Put { key: key.clone(), value: record.into(), expect, lease: None },
-                None if matches!(expect, Expect::Missing) => return Ok(()),
-                None => Op::Delete { key: key.clone(), expect },
-            };
-            if self.service.store.write_routing(namespace, op).await? {
-                self.state.groups.0.lock().remove(&key);
-                return Ok(());
-            }
-        }
-        Err(Kind::Unavailable.because("other requests keep changing the group's settings; retry later"))
+        let change = |record: &mut Option<Settings>| {
+            *record = change(record.take().unwrap_or_default());
+            Ok(())
+        };
+        self.service
+            .records
+            .change(namespace, &key_of::<Settings>(namespace, group), None, change)
+            .await
+            .map(drop)
     }
 }

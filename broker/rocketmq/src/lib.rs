@@ -58,7 +58,6 @@ struct State {
     addresses: OnceLock<Addresses>,
     catalog: catalog::Catalog,
     clients: clients::Clients,
-    groups: groups::Cache,
     holding: holding::Known,
     partitions: partition::Registry,
     tunnels: tunnel::Tunnels,

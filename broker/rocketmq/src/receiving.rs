@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::select_all;
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -17,12 +18,18 @@ use crate::calls::{Answer, Bounds, GroupWork, Pop, Pull, Pulled};
 use crate::failure::Outcome;
 
 const TURNS: usize = 8;
+/// The memory that is charged for a read before its size is known.
+const RESERVED_BYTES: usize = 512 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 pub(crate) const COUNT_MAX: usize = 1_024;
 pub(crate) const INVISIBLE_MAX: Duration = Duration::from_secs(12 * 3_600);
 
 /// The permission to hold one response with messages. Drop it when the response has left.
-pub(crate) type Turn = OwnedSemaphorePermit;
+pub(crate) struct Turn {
+    _permit: OwnedSemaphorePermit,
+    /// The memory for the read. The connection releases it when it charges the response as its output.
+    pub(crate) reserved: Charge,
+}
 
 /// The state that the pulls and pops of one connection share.
 pub(crate) struct Receiver {
@@ -43,8 +50,14 @@ impl Receiver {
         Receiver { turns: Arc::new(Semaphore::new(TURNS)), closing: Signal::new() }
     }
 
-    pub(crate) async fn turn(&self) -> Turn {
-        Arc::clone(&self.turns).acquire_owned().await.expect("the semaphore is never closed")
+    /// Waits for a turn and for memory. While that is scarce, a turn takes the place of all others.
+    pub(crate) async fn turn(&self, client: &Client) -> Turn {
+        let account = client.session.account();
+        let count = if account.is_scarce(Purpose::Responses) { TURNS as u32 } else { 1 };
+        let permit = Arc::clone(&self.turns).acquire_many_owned(count).await;
+        account.wait_for_room(Purpose::Responses).await;
+        let reserved = account.charge(Purpose::Responses, RESERVED_BYTES);
+        Turn { _permit: permit.expect("the semaphore is never closed"), reserved }
     }
 
     pub(crate) async fn pull(
@@ -58,7 +71,7 @@ impl Receiver {
         let (rocket, topic) = (&client.rocket, partition.without_partition());
         let deadline = rocket.now() + wait.min(WAIT_MAX);
         loop {
-            let turn = self.turn().await;
+            let turn = self.turn(client).await;
             client.check_consumer(&topic, group).await?;
             let reply = rocket.ask_for(partition, group, GroupWork::Pull(pull.clone())).await?;
             let Answer::Pulled { status, next, bounds } = reply.answer else { return reply.unexpected() };
@@ -86,7 +99,7 @@ impl Receiver {
         let first = rocket.service.random.next_u64() as usize % partitions.len();
         partitions.rotate_left(first);
         loop {
-            let turn = self.turn().await;
+            let turn = self.turn(client).await;
             client.check_consumer(&topic, group).await?;
             // A partition that is unavailable must not keep the consumer from the others.
             let mut failure = None;

@@ -13,6 +13,7 @@ use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Greeting, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
 };
+use magnetar_broker_core::records::RecordType;
 use magnetar_broker_core::service::{BrokerService, Closer};
 use magnetar_common::address::HostPort;
 use magnetar_common::metadata::SharedMetadata;
@@ -22,7 +23,7 @@ use magnetar_common::shutdown::Signal;
 use tokio::io::AsyncReadExt;
 
 use crate::access::Door;
-use crate::{AccessKeys, Addresses, Rocket, State, grpc, remoting, tunnel};
+use crate::{AccessKeys, Addresses, Rocket, State, groups, grpc, remoting, tunnel};
 
 /// Time for which the partitions go on after the broker has begun to shut down, so that they report their last receipts.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
@@ -136,6 +137,10 @@ impl Protocol for RocketMqProtocol {
             rocket.state.partitions.clear();
         }
         .boxed()
+    }
+
+    fn records(&self) -> Vec<RecordType> {
+        vec![RecordType::of::<groups::Settings>()]
     }
 
     fn greeting(&self) -> &dyn Greeting {

@@ -16,6 +16,7 @@ use magnetar_broker_core::protocol::Registration;
 use magnetar_broker_core::service::loader::Loader;
 use magnetar_broker_core::service::{
     BrokerService, EntryStore, balancing, group_lag, group_rates, history, idle, object_sweep, policy_store,
+    tenant_limits,
 };
 use magnetar_broker_core::transactions;
 use magnetar_broker_core::{controller, unloaded};
@@ -23,6 +24,7 @@ use magnetar_broker_kafka::KafkaProtocol;
 use magnetar_broker_log::managed_ledger::MlEnv;
 use magnetar_broker_log::offload::Tier;
 use magnetar_broker_rocketmq::RocketMqProtocol;
+use magnetar_broker_topic::accounts::Accounts;
 use magnetar_broker_topic::meters::Meters;
 use magnetar_broker_topic::policies::PolicySource;
 use magnetar_broker_topic::{ProducerNames, ResourceGroups, TailBudget, TopicEnv, TopicLimits};
@@ -111,6 +113,8 @@ pub struct Broker {
     registrations: BTreeMap<&'static str, Registration>,
     /// The task that notifies topics of policy changes.
     following: JoinHandle<()>,
+    /// The task that keeps the copies of the protocols' records current, if a protocol has any.
+    following_records: Option<JoinHandle<()>>,
 }
 
 impl Broker {
@@ -159,6 +163,7 @@ impl Broker {
             policies: policies.clone(),
             tail_budget: Arc::new(TailBudget::new(config.tail_cache_bytes)),
             read_budget: Arc::new(TailBudget::new(config.read_ahead_bytes)),
+            accounts: Accounts::new(config.memory_bytes),
             compactions: Arc::new(Semaphore::new(CONCURRENT_COMPACTIONS_MAX)),
             dead_letters: entries.clone(),
             coordinators: Some(entries.clone()),
@@ -207,6 +212,14 @@ impl Broker {
         let following = tokio::spawn(following);
         let (stop_accepting, connections, http_connections) = (Signal::new(), Gate::new(), Gate::new());
         tokio::spawn(controller::follow_records(Arc::clone(&service), stop_accepting.clone()));
+        tokio::spawn(tenant_limits::follow(Arc::clone(&service), stop_accepting.clone()).await);
+        tokio::spawn(service.stalled_readers.clone().run(Arc::clone(&service.clock), stop_accepting.clone()));
+        let record_types =
+            Vec::from_iter(ports.of_protocols.iter().flat_map(|(protocol, _)| protocol.records()));
+        let following_records = (!record_types.is_empty()).then(|| {
+            let service = Arc::clone(&service);
+            tokio::spawn(async move { service.records.follow(record_types, &service.clock).await })
+        });
         let mut accepting = Vec::new();
         for (protocol, bound) in ports.of_protocols {
             let handler = protocol.listen(&service);
@@ -259,6 +272,7 @@ impl Broker {
             accepting,
             registrations,
             following,
+            following_records,
         })
     }
 
@@ -333,6 +347,9 @@ impl Broker {
         let _ = tokio::time::timeout(HTTP_TIMEOUT, self.http_connections.empty()).await;
         // The accept loops stop on the signal that was sent above.
         futures::future::join_all(self.accepting).await;
+        if let Some(following) = self.following_records {
+            following.abort();
+        }
         if let Some(cluster) = &self.service.cluster {
             tokio::select! {
                 () = cluster.stop() => {}

@@ -134,6 +134,7 @@ impl From<BrokerConfig> for inner::BrokerConfig {
             max_partitions: released.max_partitions,
             idle_topics: released.idle_topics,
             max_connections: released.max_connections,
+            memory_bytes: Self::default().memory_bytes,
             ledger_entries_max: released.ledger_entries_max,
             ledger_bytes_max: released.ledger_bytes_max,
             ledger_age_max: released.ledger_age_max,

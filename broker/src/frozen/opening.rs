@@ -48,6 +48,7 @@ impl From<TopicEnv> for inner::TopicEnv {
             policies: adapt(released.policies),
             tail_budget: released.tail_budget,
             read_budget: released.read_budget,
+            accounts: Default::default(),
             compactions: released.compactions,
             groups: released.groups,
             unused: released.unused,

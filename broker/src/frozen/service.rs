@@ -19,7 +19,7 @@ use magnetar_broker_core::service::peers::{PeerAnswer, PeerClient, Unreachable};
 use magnetar_broker_core::service::{Census, Connections, ListError};
 use magnetar_broker_core::session::{Payer, RequestMemory};
 use magnetar_broker_core::unloaded::Unloaded;
-use magnetar_broker_topic::{ConnectionId, PublishQuota};
+use magnetar_broker_topic::{ConnectionId, RateQuota};
 use magnetar_common::Environment;
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
@@ -388,7 +388,7 @@ impl BrokerService {
 
     /// Returns the publish quota for a namespace's writes to a state topic. Fails only if the policies cannot
     /// be read and none are cached.
-    pub async fn publish_quota(&self, namespace: &NamespaceName) -> Result<PublishQuota, StoreError> {
+    pub async fn publish_quota(&self, namespace: &NamespaceName) -> Result<RateQuota, StoreError> {
         self.inner().publish_quota(namespace).await.map_err(Into::into)
     }
 

@@ -18,6 +18,7 @@ use super::opening::TopicEnv;
 use super::request::Name;
 use super::subscription::Context;
 use super::upkeep::StorageTimes;
+use crate::accounts::Charge;
 use crate::dispatch::Limits;
 use crate::policies::TopicPolicies;
 use crate::transactions::Transactions;
@@ -26,6 +27,8 @@ pub(super) struct Base {
     pub(super) name: Name,
     pub(super) partition: Option<i32>,
     pub(super) env: TopicEnv,
+    /// The charge for the topic itself, without its subscriptions and messages.
+    pub(super) charge: Charge,
     pub(super) policies: TopicPolicies,
     /// The broker's default quorums, used if no policy overrides them.
     pub(super) quorums: Quorums,
@@ -86,7 +89,8 @@ impl Base {
     }
 
     pub(super) fn converter(&self) -> &Converter {
-        self.converter.get_or_init(|| self.env.read_budget.converters().for_topic(&self.name))
+        self.converter
+            .get_or_init(|| self.env.read_budget.converters(&self.env.accounts).for_topic(&self.name))
     }
 
     /// Returns the number of clients that read by index (Kafka consumers).

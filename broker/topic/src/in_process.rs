@@ -2,14 +2,16 @@
 
 use std::any::TypeId;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use super::accounts::{Account, Charge, Purpose};
 use super::client::{
     AckError, Addressee, Attached, Client, ConnectionId, Delivery, Encoded, Receipt, TakesRuns,
 };
@@ -19,6 +21,9 @@ use super::request::ProducerReady;
 
 /// Maximum bytes of delivered entries that may be queued for the receiver before delivery pauses.
 pub(super) const QUEUED_BYTES_MAX: usize = 1 << 20;
+
+/// The queued entries are charged in steps of this size, so that a short queue never touches a shared counter.
+const CHARGE_STEP_BYTES: usize = 8 << 10;
 
 /// An event that a topic sends to an in-process client. Each variant corresponds to a method of [`Client`].
 #[derive(Debug)]
@@ -49,6 +54,9 @@ struct Sender {
     queued_bytes: AtomicUsize,
     /// Whether the topic found the queue full and is waiting for a `writable` notification.
     is_awaited: AtomicBool,
+    /// Whether the receiver wants an entry now.
+    is_wanted: AtomicBool,
+    payer: OnceLock<(Account, Mutex<Charge>)>,
 }
 
 impl InProcess {
@@ -58,6 +66,20 @@ impl InProcess {
         let client =
             Sender::new(connection, ["broker".into(), String::new()], move |event| drop(sender.send(event)));
         InProcess { topic, client, event }
+    }
+
+    /// Charges the queued entries. While the account's memory for queues is scarce, an entry is delivered only if the
+    /// receiver has called [`Self::set_wanted`] and has no other.
+    pub fn charged_to(self, account: Account) -> Self {
+        self.client.payer.get_or_init(|| (account.clone(), Mutex::new(account.charge(Purpose::Queues, 0))));
+        self
+    }
+
+    pub fn set_wanted(&self, is_wanted: bool) {
+        self.client.is_wanted.store(is_wanted, Ordering::SeqCst);
+        if is_wanted && self.queued_bytes() == 0 && self.client.is_awaited.swap(false, Ordering::SeqCst) {
+            self.topic.writable(self.client.connection);
+        }
     }
 
     pub fn topic(&self) -> &Handle {
@@ -91,6 +113,7 @@ impl InProcess {
     fn on_received(&self, event: &TopicEvent) {
         let TopicEvent::Delivered(delivery) = event else { return };
         let before = self.client.queued_bytes.fetch_sub(delivery.bytes.len(), Ordering::SeqCst);
+        self.client.update_charge(before, before - delivery.bytes.len());
         let has_capacity = before - delivery.bytes.len() < QUEUED_BYTES_MAX / 2;
         if has_capacity && self.client.is_awaited.swap(false, Ordering::SeqCst) {
             self.topic.writable(self.client.connection);
@@ -121,8 +144,34 @@ impl Sender {
         names: [String; 2],
         on_event: impl Fn(TopicEvent) + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (queued_bytes, is_awaited) = Default::default();
-        Arc::new(Sender { connection, names, on_event: Box::new(on_event), queued_bytes, is_awaited })
+        let (queued_bytes, is_awaited, is_wanted, payer) = Default::default();
+        Arc::new(Sender {
+            connection,
+            names,
+            on_event: Box::new(on_event),
+            queued_bytes,
+            is_awaited,
+            is_wanted,
+            payer,
+        })
+    }
+
+    fn update_charge(&self, before: usize, after: usize) {
+        if before / CHARGE_STEP_BYTES != after / CHARGE_STEP_BYTES
+            && let Some((_, charge)) = self.payer.get()
+        {
+            let mut charge = charge.lock();
+            charge.set(self.queued_bytes.load(Ordering::SeqCst) / CHARGE_STEP_BYTES * CHARGE_STEP_BYTES);
+        }
+    }
+
+    /// Returns whether the queue has room, which it normally has below `bytes_max`.
+    fn has_room(&self, bytes_max: usize) -> bool {
+        let queued_bytes = self.queued_bytes.load(Ordering::SeqCst);
+        if self.payer.get().is_some_and(|(account, _)| account.is_scarce(Purpose::Queues)) {
+            return queued_bytes == 0 && self.is_wanted.load(Ordering::SeqCst);
+        }
+        queued_bytes < bytes_max
     }
 
     fn emit(&self, event: TopicEvent) {
@@ -160,17 +209,17 @@ impl Client for Sender {
     }
 
     fn takes_more(&self) -> bool {
-        let has_capacity = || self.queued_bytes.load(Ordering::SeqCst) < QUEUED_BYTES_MAX;
-        if has_capacity() {
+        if self.has_room(QUEUED_BYTES_MAX) {
             return true;
         }
         self.is_awaited.store(true, Ordering::SeqCst);
         // Check again, because the receiver may have drained the queue before it could see the flag.
-        self.queued_bytes.load(Ordering::SeqCst) < QUEUED_BYTES_MAX / 2
+        self.has_room(QUEUED_BYTES_MAX / 2)
     }
 
     fn deliver(&self, delivery: Delivery) {
-        self.queued_bytes.fetch_add(delivery.bytes.len(), Ordering::SeqCst);
+        let before = self.queued_bytes.fetch_add(delivery.bytes.len(), Ordering::SeqCst);
+        self.update_charge(before, before + delivery.bytes.len());
         self.emit(TopicEvent::Delivered(delivery));
     }
 

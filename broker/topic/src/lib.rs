@@ -10,6 +10,7 @@
 //! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
 //! paths.
 
+pub mod accounts;
 mod actor;
 mod admin;
 mod backup;
@@ -74,7 +75,7 @@ pub use in_process::{InProcess, TopicEvent, client_with_callback};
 pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Isolation, Read, SequenceError};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if};
 pub use publishing::{Copies, ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};
-pub use rates::{PublishQuota, ResourceGroups};
+pub use rates::{RateQuota, ResourceGroups};
 pub use request::{
     AccessMode, Acked, Acks, AddProducer, CloseReason, ConsumerKey, InitialPosition, KeySharedPolicy,
     LastMessageId, Origin, PeekedEntry, ProducerKey, ProducerReady, Publish, SeekTarget, StartPosition,

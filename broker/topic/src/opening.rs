@@ -14,6 +14,7 @@ use magnetar_common::runtime::chained;
 use magnetar_common::topic_name::{Domain, TopicName};
 use tokio::sync::{Semaphore, mpsc};
 
+use super::accounts::{self, Accounts};
 use super::actor::{TOPIC_FAILURES, Topic, run};
 use super::base::{Base, PendingWork};
 use super::compaction;
@@ -36,6 +37,9 @@ use crate::policies::{PolicySource, TopicPolicies};
 use crate::replication::Replicators;
 use crate::transactions::{self, Coordinators};
 
+/// The memory that is charged for a loaded topic.
+const TOPIC_BYTES: usize = 32 << 10;
+
 /// Dependencies and settings that all topics of a broker share. Cheap to clone.
 #[derive(Clone)]
 pub struct TopicEnv {
@@ -51,6 +55,7 @@ pub struct TopicEnv {
     pub tail_budget: Arc<TailBudget>,
     /// Memory budget for the entries that all subscriptions read from bookies.
     pub read_budget: Arc<TailBudget>,
+    pub accounts: Accounts,
     /// Semaphore that limits how many topics are compacted at the same time.
     pub compactions: Arc<Semaphore>,
     /// The writer that stores dead letters in other topics.
@@ -186,6 +191,10 @@ pub async fn open_if(
         failed: None,
 
         quorums: env.config.quorums,
+        charge: env
+            .accounts
+            .of_tenant(name.namespace().tenant())
+            .charge(accounts::Purpose::Topics, TOPIC_BYTES),
         env,
     };
     let status = SharedStatus::new(base.name.clone());

@@ -63,6 +63,7 @@ impl World {
             policies: Arc::new(Fixed(TopicPolicies::default())),
             tail_budget: Arc::new(TailBudget::new(1 << 30)),
             read_budget: Arc::new(TailBudget::new(1 << 30)),
+            accounts: accounts::Accounts::new(2 << 30),
             compactions: Arc::new(tokio::sync::Semaphore::new(1)),
             dead_letters: Arc::new(NoOtherTopics),
             coordinators: None,

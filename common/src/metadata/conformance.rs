@@ -31,6 +31,7 @@ pub async fn run_all<S: MetadataStore>(make: impl AsyncFn() -> Arc<S>) {
     keys_are_paths(make().await).await;
     children_and_scans_are_sorted_and_complete(make().await).await;
     a_transaction_is_all_or_nothing(make().await).await;
+    a_transaction_beyond_the_default_limits_of_etcd_is_refused(make().await).await;
     sequences_never_repeat(make().await).await;
     watches_report_changes_in_order(make().await).await;
     a_watch_of_deletions_reports_every_deletion_in_its_range(make().await).await;
@@ -128,6 +129,29 @@ async fn a_transaction_is_all_or_nothing(store: SharedMetadata) {
     assert_eq!(store.get("/a").await, Ok(None));
     let twice = store.transact(vec![put("/x", "1", Expect::Any), put("/x", "2", Expect::Any)]).await;
     assert!(matches!(twice, Err(MetadataError::InvalidKey(_))), "{twice:?}");
+}
+
+async fn a_transaction_beyond_the_default_limits_of_etcd_is_refused<S: MetadataStore>(store: Arc<S>) {
+    let puts = |count: usize, value_bytes: usize| {
+        let value = Bytes::from(vec![b'x'; value_bytes]);
+        let put = |number| Op::Put {
+            key: format!("/k{number}"),
+            value: value.clone(),
+            expect: Expect::Any,
+            lease: None,
+        };
+        (0..count).map(put).collect()
+    };
+    for (count, value_bytes) in [(129, 1), (1, 1537 << 10), (128, 12 << 10)] {
+        let outcome = store.transact(puts(count, value_bytes)).await;
+        assert!(matches!(outcome, Err(MetadataError::Refused(_))), "{count} values of {value_bytes} bytes");
+    }
+    for (count, value_bytes) in [(128, 1), (1, 1535 << 10)] {
+        assert!(
+            store.transact(puts(count, value_bytes)).await.is_ok(),
+            "{count} values of {value_bytes} bytes"
+        );
+    }
 }
 
 async fn sequences_never_repeat(store: SharedMetadata) {

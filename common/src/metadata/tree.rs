@@ -10,6 +10,16 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// etcd's default limit of operations in one transaction (`--max-txn-ops`). Every store checks it, so that a caller does not
+/// depend on the kind of store or on the cluster's setting.
+const OPS_MAX: usize = 128;
+
+/// etcd's default limit on the size of a request (`--max-request-bytes`).
+const REQUEST_BYTES_MAX: usize = 1536 << 10;
+
+/// Upper bound on the size of an operation in etcd's request, without its key and its value.
+const OP_OVERHEAD_BYTES: usize = 64;
+
 /// A planned change of one key: its new value, or `None` for a removal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Change {
@@ -38,14 +48,37 @@ pub(super) fn check_key(key: &str) -> Result<(), MetadataError> {
     if valid { Ok(()) } else { Err(MetadataError::InvalidKey(key.to_owned())) }
 }
 
-/// Checks that every key of a transaction is a valid path and occurs only once.
-pub(super) fn check_keys(ops: &[Op]) -> Result<(), MetadataError> {
+/// Checks the number of operations, and that every key of a transaction is a valid path and occurs only once.
+pub(super) fn check_transaction(ops: &[Op]) -> Result<(), MetadataError> {
+    if ops.len() > OPS_MAX {
+        let reason = format!("a transaction has {} operations, but at most {OPS_MAX} are allowed", ops.len());
+        return Err(MetadataError::Refused(reason));
+    }
     let mut seen = HashSet::with_capacity(ops.len());
     for op in ops {
         check_key(op.key())?;
         if !seen.insert(op.key()) {
             return Err(MetadataError::InvalidKey(format!("{} (twice in one transaction)", op.key())));
         }
+    }
+    Ok(())
+}
+
+/// Fails for a transaction that etcd would refuse with its default settings, so that whatever a standalone server stores
+/// can be restored into a cluster.
+fn check_size(ops: &[Op]) -> Result<(), MetadataError> {
+    let mut bytes = 0;
+    for op in ops {
+        // etcd receives each key for the comparison, for the change, and for the read after a conflict.
+        bytes += 3 * op.key().len() + OP_OVERHEAD_BYTES;
+        if let Op::Put { value, .. } = op {
+            bytes += value.len();
+        }
+    }
+    if bytes > REQUEST_BYTES_MAX {
+        let reason =
+            format!("the request is too large; it has {bytes} bytes, and the limit is {REQUEST_BYTES_MAX}");
+        return Err(MetadataError::Refused(reason));
     }
     Ok(())
 }
@@ -161,7 +194,8 @@ impl Tree {
     }
 
     fn check(&self, pending: &Pending, ops: &[Op]) -> Result<(), MetadataError> {
-        check_keys(ops)?;
+        check_transaction(ops)?;
+        check_size(ops)?;
         let mut mismatches = ops.iter().filter_map(|op| mismatch(op, self.version(pending, op.key())));
         mismatches.next().map_or(Ok(()), Err)
     }

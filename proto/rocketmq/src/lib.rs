@@ -9,6 +9,7 @@ pub mod codes;
 pub mod fields;
 pub mod frame;
 pub mod grpc;
+pub mod grpc_send;
 pub mod message;
 pub mod properties;
 pub mod signature;

@@ -4,6 +4,7 @@
 //! must never load a topic or wait for a slow one. Unloaded topics are reported with their last known values,
 //! because a backlog matters most when no consumer is connected.
 
+mod accounts;
 mod families;
 mod health;
 mod kafka;
@@ -74,6 +75,7 @@ async fn register_broker(registry: &mut Registry, service: &Arc<BrokerService>) 
         transactions::register(registry, service)
     );
     protocols::add(registry, storage);
+    protocols::add(registry, accounts::metrics(&service.accounts));
     health::register(registry, service, probe);
     service.tier.iter().for_each(|tier| object_stores::register(registry, tier));
 }

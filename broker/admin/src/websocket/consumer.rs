@@ -10,6 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::select_all;
 use magnetar_broker_core::client::{ClientError, Consumer, ConsumerOptions};
 use magnetar_broker_core::session::Payer;
+use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_broker_topic::{Acked, Acks, Delivery, InitialPosition, SubscriptionType, Timer, TopicError};
 use magnetar_common::runtime::spawn_blocking;
@@ -71,6 +72,7 @@ struct WebConsumer {
     pending: Pending,
     /// The unsent messages of the latest entry.
     unsent: Option<Unsent>,
+    account: Account,
 }
 
 struct Unsent {
@@ -78,6 +80,7 @@ struct Unsent {
     delivery: Delivery,
     entry: Arc<UnpackedEntry>,
     messages: Box<dyn Iterator<Item = (u32, UnpackedMessage)> + Send>,
+    _charge: Charge,
 }
 
 fn number(params: &Params, name: &str, default: u64) -> AdminResult<u64> {
@@ -187,8 +190,16 @@ async fn open(
         consumers.push((part.partition(), consumer));
     }
     let payer = Payer::new(Some(topic.0.namespace().tenant()), upgrade.admitted.session.caller());
-    let consumer =
-        WebConsumer { consumers, withheld, turn: 0, flow, pending: Pending::default(), unsent: None };
+    let account = upgrade.service.accounts.of_tenant(topic.0.namespace().tenant());
+    let consumer = WebConsumer {
+        account,
+        consumers,
+        withheld,
+        turn: 0,
+        flow,
+        pending: Pending::default(),
+        unsent: None,
+    };
     Ok(upgrade.accept(consumer, topic, payer, COMMAND_BYTES_MAX))
 }
 
@@ -200,6 +211,14 @@ impl Endpoint for WebConsumer {
             timer.set(self.pending.deadline());
             let may_send = self.flow.permits != Some(0) && self.pending.has_room(self.flow.window);
             let held = self.unsent.as_ref().map(|unsent| unsent.consumer);
+            let may_receive = may_send || !self.account.is_scarce(Purpose::Queues);
+            let (account, consumers, turn) = (&self.account, &mut self.consumers, self.turn);
+            let entry = async move {
+                if held.is_none() {
+                    account.wait_for_room(Purpose::Responses).await;
+                }
+                next_entry(consumers, turn, held).await
+            };
             let message = tokio::select! {
                 biased;
                 received = socket.receive() => self.on_command(&received?.bytes, clock.now())?,
@@ -209,8 +228,8 @@ impl Endpoint for WebConsumer {
                     }
                     None
                 }
-                () = std::future::ready(()), if may_send && self.unsent.is_some() => self.next_message(clock.now())?,
-                (consumer, delivery) = next_entry(&mut self.consumers, self.turn, held) => {
+                () = account.wait_for_room(Purpose::Responses), if may_send && self.unsent.is_some() => self.next_message(clock.now())?,
+                (consumer, delivery) = entry, if may_receive || held.is_some() => {
                     self.turn = consumer + 1;
                     self.on_entry(consumer, delivery).await?;
                     None
@@ -241,9 +260,11 @@ async fn next_entry(
     ((first + index) % count, Some(delivery))
 }
 
-async fn unpack(consumer: usize, delivery: Delivery) -> Result<Unsent, Closed> {
+async fn unpack(account: &Account, consumer: usize, delivery: Delivery) -> Result<Unsent, Closed> {
     let bytes = delivery.bytes.clone();
-    let entry = if summarize_entry(&bytes).is_ok_and(|summary| summary.uncompressed_size > INLINE_BYTES_MAX) {
+    let uncompressed_bytes = summarize_entry(&bytes).map_or(0, |summary| summary.uncompressed_size);
+    let _charge = account.charge(Purpose::Queues, bytes.len().max(uncompressed_bytes as usize));
+    let entry = if uncompressed_bytes > INLINE_BYTES_MAX {
         spawn_blocking(move || UnpackedEntry::new(&bytes))
             .await
             .map_err(|error| Closed::Failed(error.to_string()))?
@@ -252,7 +273,7 @@ async fn unpack(consumer: usize, delivery: Delivery) -> Result<Unsent, Closed> {
     };
     let entry = Arc::new(entry);
     let messages = Box::new((0..).zip(UnpackedEntry::parts_of(Arc::clone(&entry))));
-    Ok(Unsent { consumer, delivery, entry, messages })
+    Ok(Unsent { consumer, delivery, entry, messages, _charge })
 }
 
 impl WebConsumer {
@@ -262,8 +283,10 @@ impl WebConsumer {
         delivery: Option<Result<Delivery, ClientError>>,
     ) -> Result<(), Closed> {
         if let Some(delivery) = delivery {
-            self.unsent =
-                Some(unpack(consumer, delivery.map_err(|error| Closed::Failed(error.to_string()))?).await?);
+            self.unsent = Some(
+                unpack(&self.account, consumer, delivery.map_err(|error| Closed::Failed(error.to_string()))?)
+                    .await?,
+            );
         } else if let Some(stale) = self.unsent.take() {
             // The topic delivers the entry again in its proper order, if the subscription still needs it.
             self.consumers[consumer].1.grant(stale.messages.count() as u32);
@@ -326,7 +349,9 @@ impl WebConsumer {
 
     /// Takes the next message of the latest entry. Returns `None` if it is skipped, or if the entry has no more.
     fn next_message(&mut self, now: Duration) -> Result<Option<Value>, Closed> {
-        let Some(Unsent { consumer, delivery, entry, messages }) = &mut self.unsent else { return Ok(None) };
+        let Some(Unsent { consumer, delivery, entry, messages, .. }) = &mut self.unsent else {
+            return Ok(None);
+        };
         let withheld = &mut self.withheld[*consumer];
         let (partition, consumer) = &mut self.consumers[*consumer];
         let Some((index, message)) = messages.next() else {

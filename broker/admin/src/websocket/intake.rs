@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_core::session::{Charge, Evicted, Payer, RequestMemory, UNCHARGED_BYTES};
+use magnetar_broker_core::session::{Evicted, Payer, RequestCharge, RequestMemory, UNCHARGED_BYTES};
 use magnetar_common::shutdown::Signal;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -20,7 +20,7 @@ pub(super) struct Charged<S> {
     pub(super) evicted: Signal,
     /// Number of bytes that were read since the last complete message.
     arrived: usize,
-    charge: Option<Arc<Charge>>,
+    charge: Option<Arc<RequestCharge>>,
     growing: Option<BoxFuture<'static, Result<(), Evicted>>>,
 }
 
@@ -36,7 +36,7 @@ impl<S> Charged<S> {
     }
 
     /// Ends the accounting of a message. The caller holds the result until the message is charged elsewhere.
-    pub(super) fn finish(&mut self) -> Option<Arc<Charge>> {
+    pub(super) fn finish(&mut self) -> Option<Arc<RequestCharge>> {
         let arrived = std::mem::take(&mut self.arrived);
         self.growing = None;
         self.charge.take().inspect(|charge| charge.complete(arrived))

@@ -124,7 +124,8 @@ impl Upgrade {
         let Upgrade { service, accept_key, connection, takeover, admitted } = self;
         let serve = async move {
             let Ok(connection) = connection.await else { return };
-            let mut socket = Socket::new(&service, connection, payer, message_bytes_max).await;
+            let mut socket =
+                Socket::new(&service, &admitted.session, connection, payer, message_bytes_max).await;
             let closed = tokio::select! {
                 biased;
                 ended = admitted.session.ended(Renewal::Unsupported) => Closed::Refused(ended.to_string()),

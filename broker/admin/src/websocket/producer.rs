@@ -11,7 +11,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use magnetar_broker_core::client::{Producer, ProducerEvent, ProducerOptions};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::session::Charge;
+use magnetar_broker_core::session::RequestCharge;
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::TopicName;
@@ -64,7 +64,7 @@ struct InFlight {
     context: Option<Value>,
     partition: Option<u32>,
     /// A large message stays charged to its tenant while its topic is throttled.
-    _charge: Option<Arc<Charge>>,
+    _charge: Option<Arc<RequestCharge>>,
 }
 
 type KeyHash = fn(&str) -> u32;

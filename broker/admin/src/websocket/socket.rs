@@ -8,11 +8,12 @@ use futures::{SinkExt, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::session::{Charge, Evicted, Payer};
+use magnetar_broker_core::session::{Evicted, Payer, RequestCharge, Session, Unsent};
 use magnetar_broker_topic::Timer;
 use serde_json::Value;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
@@ -28,6 +29,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const BUFFER_BYTES: usize = 8 << 10;
+
+/// Size of the frames of a long message. The library copies each frame into a buffer that never shrinks.
+const FRAME_BYTES_MAX: usize = 32 << 10;
 
 /// Maximum length of the reason in a close frame (RFC 6455).
 const REASON_BYTES_MAX: usize = 123;
@@ -57,12 +61,13 @@ impl From<Error> for Closed {
 /// A message from the client, with the charge for its memory.
 pub(super) struct Received {
     pub(super) bytes: Bytes,
-    pub(super) charge: Option<Arc<Charge>>,
+    pub(super) charge: Option<Arc<RequestCharge>>,
 }
 
 pub(super) struct Socket {
     pub(super) service: Arc<BrokerService>,
     stream: WebSocketStream<Charged<TokioIo<Upgraded>>>,
+    unsent: Unsent,
     timer: Timer,
     /// The time of the client's last frame, and that of the next ping.
     heard_at: Duration,
@@ -72,6 +77,7 @@ pub(super) struct Socket {
 impl Socket {
     pub(super) async fn new(
         service: &Arc<BrokerService>,
+        session: &Session,
         connection: Upgraded,
         payer: Payer,
         bytes_max: usize,
@@ -81,7 +87,9 @@ impl Socket {
             WebSocketConfig::default().read_buffer_size(BUFFER_BYTES).write_buffer_size(BUFFER_BYTES);
         let config = config.max_message_size(Some(bytes_max)).max_frame_size(Some(bytes_max));
         let now = service.clock.now();
+        let evicted = connection.evicted.clone();
         Socket {
+            unsent: session.unsent(move || evicted.give()),
             service: Arc::clone(service),
             stream: WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await,
             timer: Timer::new(service.clock.clone()),
@@ -134,19 +142,32 @@ impl Socket {
 
     /// Sends a message, and waits while the client does not read.
     pub(super) async fn send(&mut self, message: &Value) -> Result<(), Closed> {
-        self.write(Message::text(message.to_string())).await
+        let mut text = Bytes::from(message.to_string());
+        // The caller holds the value, and the entry from which it was made.
+        let held_bytes = 3 * text.len();
+        let mut kind = Data::Text;
+        while !text.is_empty() {
+            self.unsent.set(held_bytes + text.len());
+            let part = text.split_to(text.len().min(FRAME_BYTES_MAX));
+            self.write(Message::Frame(Frame::message(part, OpCode::Data(kind), text.is_empty()))).await?;
+            kind = Data::Continue;
+        }
+        self.unsent.set(0);
+        Ok(())
     }
 
     async fn write(&mut self, message: Message) -> Result<(), Closed> {
-        let clock = &self.service.clock;
+        let (clock, evicted) = (&self.service.clock, self.stream.get_ref().evicted.clone());
         tokio::select! {
             biased;
             sent = self.stream.send(message) => Ok(sent?),
+            () = evicted.given() => Err(Closed::ByClient),
             () = async { clock.sleep(IDLE_TIMEOUT).await } => Err(Closed::ByClient),
         }
     }
 
     pub(super) async fn close(mut self, closed: Closed) {
+        self.unsent.set(0);
         let (code, reason) = match closed {
             Closed::ByClient => (CloseCode::Normal, String::new()),
             Closed::Refused(reason) => (CloseCode::Policy, reason),

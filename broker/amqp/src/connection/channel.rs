@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_proto_amqp::frame::{Frame, MethodId};
 use magnetar_proto_amqp::{Method, basic, channel, confirm};
 
@@ -15,6 +16,9 @@ use crate::exception::{Code, Exception};
 use crate::queue::{Request, Settlement};
 use crate::replies::Address;
 use crate::topology::Queue;
+
+/// The memory that is charged for a channel.
+const CHANNEL_BYTES: usize = 1 << 10;
 
 #[derive(Default)]
 pub(super) struct Channel {
@@ -38,6 +42,7 @@ pub(super) struct Channel {
     pub(super) last_queue: Option<String>,
     /// The tag and the address of the consumer of direct replies.
     pub(super) requester: Option<(String, Address)>,
+    _charge: Option<Charge>,
 }
 
 impl Channel {
@@ -112,8 +117,10 @@ impl Connection {
                     .into());
             }
             Frame::Method(_, Method::Channel(channel::AMQPMethod::Open(_))) => {
+                let charge = self.session.account().try_charge(Purpose::Clients, CHANNEL_BYTES);
+                let _charge = Some(charge.map_err(|refused| Code::NotAllowed.because(refused))?);
                 self.counter += 1;
-                self.channels.insert(number, Channel { id: self.counter, ..Channel::default() });
+                self.channels.insert(number, Channel { id: self.counter, _charge, ..Channel::default() });
                 self.output.method(number, Method::Channel(channel::AMQPMethod::OpenOk(Default::default())));
             }
             Frame::Method(_, Method::Channel(channel::AMQPMethod::CloseOk(_))) => {}

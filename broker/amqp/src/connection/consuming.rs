@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
 use magnetar_broker_core::session::Permit;
+use magnetar_broker_topic::accounts::Purpose;
 use magnetar_proto_amqp::basic::{self, AMQPMethod};
 use magnetar_proto_amqp::frame::{self, Deliver};
 use magnetar_proto_amqp::{Method, Table, Value, table};
@@ -24,6 +25,7 @@ use crate::topology::{Queue, QueueKind, interval_seconds};
 /// A consumer's credit is at most this many messages, and about this many bytes.
 const CREDIT_MAX: u64 = 512;
 const CREDIT_BYTES: usize = 1 << 20;
+const SCARCE_CREDIT_BYTES: usize = 32 << 10;
 /// The assumed size of a message before a consumer has received one.
 const INITIAL_MESSAGE_BYTES: usize = 16 << 10;
 /// Maximum number of consumers of one connection.
@@ -207,7 +209,8 @@ impl Connection {
             received: 0,
             allowed: 0,
             epoch: 0,
-            message_bytes: INITIAL_MESSAGE_BYTES,
+            // A stream cannot take a message back, so its consumer starts with one.
+            message_bytes: if offset.is_some() { CREDIT_BYTES } else { INITIAL_MESSAGE_BYTES },
             _permit: permit,
         };
         self.consumers.insert(id, consumer);
@@ -226,6 +229,7 @@ impl Connection {
     async fn get(&mut self, number: u16, get: basic::Get) -> Handled {
         let queue = self.named_queue(number, get.queue.as_str()).await?;
         let permit = self.session.permit(vec![may_consume(&queue)]).await.map_err(Exception::from)?;
+        self.while_serving(self.session.account().wait_for_room(Purpose::Responses)).await?;
         let (link, Reply::Message { delivery: Some(delivery), left }) =
             self.ask(&queue, Request::Get).await?
         else {
@@ -299,11 +303,16 @@ impl Connection {
 
     /// Tells the queues how many more messages their consumers can take.
     pub(super) fn send_credit(&mut self) {
+        let is_scarce = self.output.is_scarce;
+        if is_scarce && self.unsent.is_exhausted() {
+            return;
+        }
+        let credit_bytes = if is_scarce { SCARCE_CREDIT_BYTES } else { CREDIT_BYTES };
         while !self.output.is_congested()
             && let Some(id) = self.due_consumers.pop_first()
         {
             let Some(consumer) = self.consumers.get_mut(&id) else { continue };
-            let mut room = ((CREDIT_BYTES / consumer.message_bytes) as u64).clamp(1, CREDIT_MAX);
+            let mut room = ((credit_bytes / consumer.message_bytes) as u64).clamp(1, CREDIT_MAX);
             if consumer.acknowledges {
                 room = room.min(consumer.prefetch.saturating_sub(consumer.unacknowledged));
                 // Each consumer is offered all the room of its channel, and gives back what no longer fits.
@@ -343,7 +352,9 @@ impl Connection {
         let is_full = consumer.acknowledges
             && channel.channel_prefetch > 0
             && channel.prefetched >= channel.channel_prefetch.into();
-        if !is_of_stream && (is_full || epoch != consumer.epoch) {
+        self.output.charge_to(&self.unsent);
+        let lacks_memory = self.output.is_scarce && self.output.is_congested();
+        if !is_of_stream && (is_full || lacks_memory || epoch != consumer.epoch) {
             if epoch == consumer.epoch {
                 (consumer.epoch, consumer.allowed) = (epoch.wrapping_add(1), consumer.received);
                 self.links.send(

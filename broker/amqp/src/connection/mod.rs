@@ -22,7 +22,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_core::service::Closer;
-use magnetar_broker_core::session::{Renewal, Session};
+use magnetar_broker_core::session::{Renewal, Session, Socket, Unsent};
 use magnetar_common::net::{Link, Stream};
 use magnetar_proto_amqp::frame::{self, Frame, MethodId};
 use magnetar_proto_amqp::{Method, connection};
@@ -40,7 +40,6 @@ use crate::links::{self, LinkEvent, Links, REQUEST_TIMEOUT};
 use crate::queue::{LinkId, Reply, Request};
 use crate::replies::{DirectReply, Mailbox};
 use crate::topology::Queue;
-use magnetar_broker_core::session::Socket;
 
 /// Interval of the connection's timer if the client has turned heartbeats off.
 const IDLE_TICK: Duration = Duration::from_secs(30);
@@ -73,6 +72,7 @@ struct Connection {
     session: Session,
     opened: Opened,
     output: Output,
+    unsent: Unsent,
     closer: Closer,
     links: Links<Sent>,
     /// The reply to the open request to a queue, once it has arrived.
@@ -141,8 +141,10 @@ fn log_end(amqp: &Amqp, link: &Link, failure: &Failure) {
 
 impl Connection {
     fn new(session: Session, host: Host, opened: Opened, output: Output, closer: Closer) -> Box<Self> {
-        let (mailbox, replies) = Mailbox::new();
+        let (mailbox, replies) = Mailbox::new(host.amqp.account_of(&host.namespace));
+        let aborted = closer.aborted.clone();
         Box::new(Connection {
+            unsent: session.unsent(move || aborted.give()),
             links: Links::new(&host.amqp),
             publishing: Publishing::new(&host),
             tick: host.amqp.service.clock.sleep(opened.heartbeat.map_or(IDLE_TICK, |interval| interval / 2)),
@@ -239,12 +241,15 @@ impl Connection {
     async fn turn<T>(&mut self, is_reading: bool, work: impl Future<Output = T>) -> Handled<Option<T>> {
         self.send_confirms();
         self.links.flush();
-        self.send_credit();
-        self.publishing.note_memory(self.output.socket.unsent_bytes());
+        self.publishing.note_memory();
         if self.is_disconnected {
             self.output.socket.discard_output();
         }
+        self.output.charge_to(&self.unsent);
+        self.send_credit();
         let takes_replies = !self.output.is_congested();
+        // Only exhausted memory leaves consumers without their credit although the output has room.
+        let needs_memory = takes_replies && !self.due_consumers.is_empty();
         let mut done = None;
         tokio::select! {
             biased;
@@ -256,6 +261,7 @@ impl Connection {
             }
             event = self.links.next() => self.on_link_event(event),
             Some(reply) = self.replies.recv(), if takes_replies => self.on_direct_reply(&reply),
+            () = self.unsent.wait_for_room(), if needs_memory => {}
         }
         for _ in 0..EVENTS_PER_TURN {
             let Some(event) = self.links.next().now_or_never() else { break };
@@ -297,7 +303,9 @@ impl Connection {
         if reply.as_ref().is_err_and(|error| error.code == Code::NotFound) {
             // This broker may have learnt of the deletion from the queue before it did from the metadata store.
             let host = Arc::clone(&self.host);
-            self.while_serving(host.amqp.state.topology.refresh(queue.key())).await??;
+            self.while_serving(host.amqp.service.records.refresh(&queue.key()))
+                .await?
+                .map_err(Exception::from)?;
         }
         Ok((link, reply?))
     }

@@ -1,17 +1,19 @@
 //! Writes a connection's frames, and tells when its client reads too slowly.
 
 use bytes::BufMut;
+use magnetar_broker_core::session::{Socket, Unsent};
 use magnetar_proto_amqp::frame::{self, MethodId};
 use magnetar_proto_amqp::{Method, ShortString, channel, connection};
 
 use crate::exception::Exception;
 use crate::message::Message;
-use magnetar_broker_core::session::Socket;
 
 /// Size of the output from which consumers get no more credit.
 const CONGESTED_BYTES: usize = 512 << 10;
 /// Size of the replies to a congested client from which its frames are no longer read.
 const REPLY_BYTES_MAX: usize = 1 << 20;
+/// The value of both limits while the memory for the client's responses is scarce.
+const SCARCE_BYTES: usize = 16 << 10;
 
 pub(super) struct Output {
     pub(super) socket: Socket,
@@ -21,19 +23,26 @@ pub(super) struct Output {
     reply_bytes: usize,
     /// Whether the connection's `close` has been written, after which no other frame may follow.
     is_closed: bool,
+    /// Whether memory was scarce when the output was last charged.
+    pub(super) is_scarce: bool,
 }
 
 impl Output {
     pub(super) fn new(socket: Socket) -> Self {
-        Output { socket, body_bytes_max: usize::MAX, reply_bytes: 0, is_closed: false }
+        Output { socket, body_bytes_max: usize::MAX, reply_bytes: 0, is_closed: false, is_scarce: false }
+    }
+
+    pub(super) fn charge_to(&mut self, unsent: &Unsent) {
+        unsent.set(self.socket.unsent_bytes());
+        self.is_scarce = unsent.is_scarce();
     }
 
     pub(super) fn is_congested(&self) -> bool {
-        self.socket.unsent_bytes() >= CONGESTED_BYTES
+        self.socket.unsent_bytes() >= if self.is_scarce { SCARCE_BYTES } else { CONGESTED_BYTES }
     }
 
     pub(super) fn has_too_many_replies(&self) -> bool {
-        self.is_congested() && self.reply_bytes > REPLY_BYTES_MAX
+        self.is_congested() && self.reply_bytes > if self.is_scarce { SCARCE_BYTES } else { REPLY_BYTES_MAX }
     }
 
     pub(super) fn count_reply(&mut self, bytes: usize) {

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use magnetar_broker_core::session::{Charge, Payer, Permit, UNCHARGED_BYTES};
+use magnetar_broker_core::session::{Payer, Permit, RequestCharge, UNCHARGED_BYTES};
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_amqp::frame::{self, MethodId};
 use magnetar_proto_amqp::properties::Properties;
@@ -14,7 +15,6 @@ use super::output::short;
 use super::{Connection, Handled};
 use crate::exception::{Code, Exception};
 use crate::host::{Host, may_produce};
-use crate::memory::Account;
 use crate::message::{MESSAGE_COST_BYTES, Message};
 use crate::publication::Publication;
 use crate::queue::Outcome;
@@ -51,7 +51,7 @@ pub(super) enum Awaiting {
 pub(super) struct Sent {
     awaiting: Awaiting,
     cost: usize,
-    _charge: Option<Arc<Charge>>,
+    _charge: Option<Arc<RequestCharge>>,
 }
 
 pub(super) struct Publishing {
@@ -61,14 +61,15 @@ pub(super) struct Publishing {
     window_bytes: usize,
     /// The bytes of incomplete messages on all channels, and their charge once they are large.
     incoming_bytes: usize,
-    charge: Option<Arc<Charge>>,
+    charge: Option<Arc<RequestCharge>>,
     /// The cost of the messages of open transactions.
     pub(super) uncommitted_bytes: usize,
     /// The copies of the current commit that have no outcome, and its first failure.
     pub(super) commit: (usize, Option<Exception>),
     /// The channels that may have confirms to send.
     due_channels: BTreeSet<u16>,
-    pub(super) account: Account,
+    /// The charge for the window and the uncommitted messages.
+    pub(super) held: Charge,
 }
 
 impl Publishing {
@@ -81,23 +82,20 @@ impl Publishing {
             uncommitted_bytes: 0,
             commit: (0, None),
             due_channels: BTreeSet::new(),
-            account: host.amqp.state.memory.account(host.namespace.tenant()),
+            held: host.amqp.account_of(&host.namespace).charge(Purpose::Queues, 0),
         }
     }
 
     pub(super) fn is_window_full(&self) -> bool {
-        self.window_bytes >= WINDOW_BYTES
-            || (self.window_bytes > UNCHARGED_BYTES && self.account.is_exhausted())
+        self.window_bytes >= WINDOW_BYTES || (self.window_bytes > UNCHARGED_BYTES && self.held.is_scarce())
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.window_bytes == 0
     }
 
-    pub(super) fn note_memory(&mut self, output_bytes: usize) {
-        // A client without any permission must not use up the tenant's memory.
-        let output_bytes = if self.permits.is_empty() { 0 } else { output_bytes };
-        self.account.set(self.window_bytes + self.uncommitted_bytes + output_bytes);
+    pub(super) fn note_memory(&mut self) {
+        self.held.set(self.window_bytes + self.uncommitted_bytes);
     }
 
     pub(super) fn keep_permits(&mut self, is_needed: impl Fn(u64) -> bool) {
@@ -189,13 +187,15 @@ impl Connection {
     /// Returns the tenant if the client may publish the channel's message, and otherwise the client's role.
     async fn payer(&mut self, number: u16) -> Payer {
         let host = Arc::clone(&self.host);
-        let first_queue = self.channel(number).incoming.as_ref().and_then(|incoming| {
+        let described = self.channel(number).incoming.as_ref().and_then(|incoming| {
             let headers = Properties::decode(incoming.header.as_ref()?.1.clone()).ok()?.headers().ok()?;
-            host.route(incoming.method.exchange.as_str(), incoming.method.routing_key.as_str(), &headers)
-                .ok()?
-                .queues
-                .pop()
+            Some((&incoming.method, headers))
         });
+        let mut first_queue = None;
+        if let Some((method, headers)) = described {
+            let route = host.route(method.exchange.as_str(), method.routing_key.as_str(), &headers).await;
+            first_queue = route.ok().and_then(|mut route| route.queues.pop());
+        }
         match first_queue {
             Some(queue) if self.permit(&queue).await.is_ok() => {
                 host.amqp.service.payer_of_message(&queue.topic).await
@@ -217,11 +217,11 @@ impl Connection {
         number: u16,
         message: Message,
         is_mandatory: bool,
-        charge: Option<Arc<Charge>>,
+        charge: Option<Arc<RequestCharge>>,
     ) -> Handled {
         self.method = MethodId::PUBLISH;
         let address = self.channels[&number].requester.as_ref().map(|(_, address)| &*address.text);
-        let publication = self.host.prepare(message, &self.opened.user, address)?;
+        let publication = self.host.prepare(message, &self.opened.user, address).await?;
         for queue in &publication.queues {
             self.permit(queue).await?;
         }
@@ -247,7 +247,7 @@ impl Connection {
         queue: &Arc<Queue>,
         awaiting: Awaiting,
         claim: Option<&Claim>,
-        charge: Option<Arc<Charge>>,
+        charge: Option<Arc<RequestCharge>>,
     ) {
         let cost = MESSAGE_COST_BYTES + publication.entry.len() / publication.queues.len();
         self.publishing.window_bytes += cost;

@@ -94,11 +94,8 @@ impl Connection {
         let bytes = publication.message.cost()
             + publication.entry.len()
             + MESSAGE_COST_BYTES * publication.queues.len();
-        let bytes_max = if self.publishing.account.is_exhausted() {
-            UNCOMMITTED_BYTES_MIN
-        } else {
-            UNCOMMITTED_BYTES_MAX
-        };
+        let bytes_max =
+            if self.publishing.held.is_scarce() { UNCOMMITTED_BYTES_MIN } else { UNCOMMITTED_BYTES_MAX };
         if self.publishing.uncommitted_bytes > bytes_max {
             return Err(Code::PreconditionFailed
                 .because(format_args!("the uncommitted messages exceed {bytes_max} bytes; commit more often"))

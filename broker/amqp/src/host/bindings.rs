@@ -1,37 +1,30 @@
-//! Adds and removes bindings, which are stored in the record of their destination.
+//! Adds and removes bindings.
+
+use std::sync::Arc;
 
 use magnetar_broker_core::access::{Permission, Scope};
 
 use super::{Host, check_not_default, if_found};
 use crate::exception::{Code, Exception};
 use crate::names;
-use crate::topology::{Arguments, Binding, Destination, ExchangeKind, Record, exchange_key, queue_key};
+use crate::topology::{Arguments, Binding, BindingRecord, Destination, ExchangeKind};
 
 const MATCH_MODES: [&str; 4] = ["all", "any", "all-with-x", "any-with-x"];
 
 impl Host {
-    /// Returns the current record of a binding's destination, if the caller may use it.
-    async fn destination(&self, destination: &Destination) -> Result<Record, Exception> {
+    /// Returns the id of a binding's destination, if the caller may use it.
+    async fn destination_id(&self, destination: &Destination) -> Result<u64, Exception> {
         match destination {
             Destination::Queue(name) => {
                 let queue = self.queue(name).await?;
                 self.check(Permission::Lookup(Scope::Topic(queue.topic.clone()))).await?;
-                Ok(Record::Queue(queue.record.clone()))
+                Ok(queue.id())
             }
             Destination::Exchange(name) => {
                 check_not_default(name)?;
                 self.check_member().await?;
-                Ok(Record::Exchange(self.exchange(name).await?.record.clone()))
+                Ok(self.exchange(name).await?.record.id)
             }
-        }
-    }
-
-    fn key_of(&self, destination: &Destination) -> String {
-        match destination {
-            Destination::Queue(name) => {
-                queue_key(&self.namespace, name).expect("an existing queue has a valid name")
-            }
-            Destination::Exchange(name) => exchange_key(&self.namespace, name),
         }
     }
 
@@ -47,7 +40,7 @@ impl Host {
         check_not_default(source)?;
         names::check_short("a binding key", key)?;
         let exchange = self.exchange(source).await?;
-        let mut current = self.destination(destination).await?;
+        let destination_id = self.destination_id(destination).await?;
         let is_valid_mode = |mode: &serde_json::Value| MATCH_MODES.iter().any(|known| mode == known);
         if exchange.kind == ExchangeKind::Headers && !arguments.get("x-match").is_none_or(is_valid_mode) {
             return Err(
@@ -56,25 +49,12 @@ impl Host {
         }
         let binding =
             Binding { source: source.into(), source_id: exchange.record.id, key: key.into(), arguments };
-        if current.bindings_mut().contains(&binding) {
+        let record = BindingRecord::new(destination.clone(), destination_id, binding);
+        if self.amqp.state.topology.read(&self.namespace, |host| host.has_binding(&record)) {
             return Ok(());
         }
         self.check_reader().await?;
-        let (kind, name) = destination.kind_and_name();
-        let add = |record: &mut Option<Record>| {
-            // A predeclared exchange has no record before its first binding.
-            if record.is_none() && current.id() == 0 {
-                *record = Some(current.clone());
-            }
-            let record = record.as_mut().filter(|record| record.id() == current.id());
-            let bindings =
-                record.ok_or_else(|| names::not_found(kind, name, &self.namespace))?.bindings_mut();
-            if !bindings.contains(&binding) {
-                bindings.push(binding.clone());
-            }
-            Ok(())
-        };
-        self.amqp.change_record(&self.namespace, &self.key_of(destination), add).await.map(drop)
+        self.amqp.add_binding(&self.namespace, &record).await
     }
 
     /// Removes a binding. Returns whether it existed.
@@ -87,33 +67,18 @@ impl Host {
     ) -> Result<bool, Exception> {
         check_not_default(source)?;
         self.check_reader().await?;
-        if if_found(self.destination(destination).await)?.is_none() {
+        let Some(destination_id) = if_found(self.destination_id(destination).await)? else {
             return Ok(false);
+        };
+        let Some(exchange) = if_found(self.exchange(source).await)? else { return Ok(false) };
+        let source_id = exchange.record.id;
+        let binding =
+            Binding { source: source.into(), source_id, key: key.into(), arguments: arguments.clone() };
+        let record = Arc::new(BindingRecord::new(destination.clone(), destination_id, binding));
+        let existed = self.amqp.remove_binding(&self.namespace, &record).await?;
+        if existed {
+            self.amqp.delete_unused_sources(&self.namespace, vec![record]).await?;
         }
-        let is_named = |binding: &Binding| {
-            (&*binding.source, &*binding.key, &binding.arguments) == (source, key, arguments)
-        };
-        let removed = self.remove_bindings(destination, is_named).await?;
-        let existed = !removed.is_empty();
-        self.amqp.delete_unused_sources(&self.namespace, removed).await?;
         Ok(existed)
-    }
-
-    pub(super) async fn remove_bindings(
-        &self,
-        destination: &Destination,
-        is_removed: impl Fn(&Binding) -> bool,
-    ) -> Result<Vec<Binding>, Exception> {
-        let mut removed = Vec::new();
-        let remove = |record: &mut Option<Record>| {
-            let bindings = record.as_mut().map(Record::bindings_mut);
-            removed = bindings
-                .into_iter()
-                .flat_map(|all| all.extract_if(.., |binding| is_removed(binding)))
-                .collect();
-            Ok(())
-        };
-        self.amqp.change_record(&self.namespace, &self.key_of(destination), remove).await?;
-        Ok(removed)
     }
 }

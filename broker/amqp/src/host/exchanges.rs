@@ -1,11 +1,9 @@
 //! Declares and deletes exchanges.
 
-use std::collections::BTreeSet;
-
 use super::{Host, check_equivalent, check_not_default, check_not_reserved, if_found};
 use crate::exception::{Code, Exception};
 use crate::names;
-use crate::topology::{Exchange, ExchangeRecord, Record, exchange_key};
+use crate::topology::{Exchange, ExchangeRecord, exchange_key};
 
 /// The arguments that change how an exchange behaves.
 const EFFECTIVE_ARGUMENTS: [&str; 2] = ["alternate-exchange", "x-delayed-type"];
@@ -24,18 +22,11 @@ impl Host {
         if wanted.alternate.is_some() {
             self.check_writer().await?;
         }
-        let create = |record: &mut Option<Record>| match record
-            .get_or_insert_with(|| Record::Exchange(received.clone()))
-        {
-            Record::Exchange(current) => self.check_same_exchange(received, current),
-            Record::Queue(_) => {
-                Err(Code::InternalError.because("the record of the exchange describes a queue"))
-            }
+        let create = |record: &mut Option<ExchangeRecord>| {
+            self.check_same_exchange(received, record.get_or_insert_with(|| received.clone()))
         };
-        let is_created = self
-            .amqp
-            .change_record(&self.namespace, &exchange_key(&self.namespace, &received.name), create)
-            .await?;
+        let key = exchange_key(&self.namespace, &received.name);
+        let is_created = self.amqp.change_record(&self.namespace, &key, None, create).await?;
         if is_created {
             self.audit("declare", "exchange", &received.name);
         }
@@ -72,21 +63,15 @@ impl Host {
         self.check_writer().await?;
         self.check_reader().await?;
         let Some(exchange) = if_found(self.exchange(name).await)? else { return Ok(false) };
-        let id = exchange.record.id;
-        let destinations = self.amqp.state.topology.read(&self.namespace, |host| {
-            BTreeSet::from_iter(
-                host.bindings_from(&exchange.record).map(|(_, destination, _)| destination.clone()),
-            )
-        });
-        if only_if_unused && !destinations.is_empty() {
+        let topology = &self.amqp.state.topology;
+        if only_if_unused && topology.read(&self.namespace, |host| host.is_used(&exchange)) {
             return Err(Code::PreconditionFailed.because(format_args!("{described} in use")));
         }
-        let incoming = self.amqp.delete_exchange_record(&self.namespace, name, id).await?;
+        let incoming = self.amqp.delete_record(&self.namespace, &exchange.record).await?;
         self.audit("delete", "exchange", name);
         // The bindings have ended with the exchange. Removing them only frees their space.
-        for destination in destinations {
-            self.remove_bindings(&destination, |binding| binding.source_id == id).await?;
-        }
+        let outgoing = topology.read(&self.namespace, |host| host.bindings_from(&exchange));
+        self.amqp.remove_bindings(&self.namespace, outgoing).await?;
         self.amqp.delete_unused_sources(&self.namespace, incoming).await?;
         Ok(true)
     }

@@ -3,6 +3,7 @@
 //! Connections and the management API both call [`Host`]. Every change is in force on all reachable brokers when the
 //! call returns. This module must never depend on frames or HTTP.
 
+mod binding_store;
 mod bindings;
 mod exchanges;
 mod queues;
@@ -58,7 +59,7 @@ impl Host {
     pub(crate) async fn exchange(&self, name: &str) -> Result<Arc<Exchange>, Exception> {
         let topology = &self.amqp.state.topology;
         if topology.exchange(&self.namespace, name).is_none() {
-            topology.refresh(exchange_key(&self.namespace, name)).await?;
+            self.amqp.service.records.refresh(&exchange_key(&self.namespace, name)).await?;
         }
         topology
             .exchange(&self.namespace, name)
@@ -71,7 +72,7 @@ impl Host {
         if topology.queue(&self.namespace, name).is_none()
             && let Some(key) = queue_key(&self.namespace, name)
         {
-            topology.refresh(key).await?;
+            self.amqp.service.records.refresh(&key).await?;
         }
         let queue = topology
             .queue(&self.namespace, name)

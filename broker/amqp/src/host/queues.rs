@@ -11,7 +11,7 @@ use crate::exception::{Code, Exception};
 use crate::links;
 use crate::names::SUBSCRIPTION;
 use crate::queue::Request;
-use crate::topology::{Home, Queue, QueueKind, QueueRecord, Record, Settings};
+use crate::topology::{Home, Queue, QueueKind, QueueRecord, Settings};
 
 pub(crate) fn may_produce(queue: &Queue) -> Permission {
     Permission::Produce(Scope::Topic(queue.topic.clone()))
@@ -59,19 +59,20 @@ impl Host {
             self.check_writer().await?;
         }
         let mut received = planned.record.clone();
-        if planned.is_stored() {
-            if self.amqp.service.store.topic_exists(&planned.topic).await? {
-                self.check_adoption(planned).await?;
-                received.home = Home::AdoptedTopic;
-            } else {
-                self.check_new_topic(planned).await?;
-            }
+        let mut lease = None;
+        if !planned.is_stored() {
+            lease = Some(self.amqp.state.lease.id(&self.amqp).await?);
+        } else if self.amqp.service.store.topic_exists(&planned.topic).await? {
+            self.check_adoption(planned).await?;
+            received.home = Home::AdoptedTopic;
+        } else {
+            self.check_new_topic(planned).await?;
         }
-        let create = |record: &mut Option<Record>| {
-            record.get_or_insert_with(|| Record::Queue(received.clone()));
+        let create = |record: &mut Option<QueueRecord>| {
+            record.get_or_insert_with(|| received.clone());
             Ok(())
         };
-        self.amqp.change_record(&self.namespace, &planned.key(), create).await?;
+        self.amqp.change_record(&self.namespace, &planned.key(), lease, create).await?;
         let queue = topology.queue(&self.namespace, planned.name()).ok_or_else(|| planned.not_found())?;
         check_same_queue(planned, &queue)?;
         if queue.id() == planned.id() {
@@ -94,7 +95,7 @@ impl Host {
         }
         // Another client may have declared the queue a moment ago, and created the topic for it.
         let topology = &self.amqp.state.topology;
-        topology.refresh(planned.key()).await?;
+        self.amqp.service.records.refresh(&planned.key()).await?;
         if topology.queue(&self.namespace, planned.name()).is_some() {
             return Ok(());
         }

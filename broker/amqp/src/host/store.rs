@@ -6,20 +6,17 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use magnetar_common::metadata::{Expect, Lease, LeaseId, Op};
+use magnetar_broker_core::records::Record;
+use magnetar_common::metadata::{Lease, LeaseId};
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 
 use crate::Amqp;
-use crate::exception::{Code, Exception};
-use crate::topology::{Binding, Home, Queue, Record, exchange_key};
+use crate::exception::Exception;
+use crate::topology::{Bindable, BindingRecord, ExchangeRecord, Home, Queue, QueueRecord};
 
-/// Maximum size of a record. It holds about 2,000 bindings.
-const RECORD_BYTES_MAX: usize = 192 << 10;
-/// Maximum size of all records of a virtual host, which every broker keeps in memory.
-const HOST_BYTES_MAX: usize = 32 << 20;
-/// Maximum number of attempts to change a record that other clients change too.
-const ATTEMPTS_MAX: usize = 100;
+/// Delay before the removal of an earlier process's queues is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time for which a change waits for another broker. That broker's watch brings it up to date later.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after which the queues in a broker's memory are deleted if the broker has not reached the metadata store.
@@ -30,7 +27,7 @@ const LEASE_TTL: Duration = Duration::from_secs(10);
 pub(crate) struct MemoryLease(Mutex<Option<Arc<Lease>>>);
 
 impl MemoryLease {
-    async fn id(&self, amqp: &Amqp) -> Result<LeaseId, Exception> {
+    pub(super) async fn id(&self, amqp: &Amqp) -> Result<LeaseId, Exception> {
         let alive =
             |lease: &Option<Arc<Lease>>| lease.clone().filter(|lease| lease.lost().now_or_never().is_none());
         if let Some(lease) = alive(&self.0.lock()) {
@@ -49,126 +46,114 @@ impl MemoryLease {
 }
 
 impl Amqp {
+    /// Waits for the copies of all records, and then lets clients use them.
+    pub(crate) async fn load_topology(&self) {
+        let (records, topology) = (&self.service.records, &self.state.topology);
+        records.loaded().await;
+        // The queues in the memory of this broker's previous process are gone, although its lease may still exist.
+        let here = Home::Memory(self.service.advertised.http_url.clone());
+        for queue in topology.queues_where(|queue| queue.record.home == here) {
+            while topology.current(&queue).is_some() {
+                let Err(error) = records.delete_if_unchanged(&queue.key()).await else { continue };
+                tracing::warn!(%error, "could not remove a transient AMQP queue of the broker's previous run; retrying");
+                self.service.clock.sleep(RETRY_DELAY).await;
+            }
+        }
+        topology.loaded.give();
+    }
+
     /// Changes a record, and returns whether it differed. `change` gets the stored record, and may run several times.
-    pub(super) async fn change_record(
+    pub(super) async fn change_record<T: Record>(
         &self,
         namespace: &NamespaceName,
         key: &str,
-        mut change: impl FnMut(&mut Option<Record>) -> Result<(), Exception>,
+        lease: Option<LeaseId>,
+        change: impl FnMut(&mut Option<T>) -> Result<(), Exception>,
     ) -> Result<bool, Exception> {
-        for _ in 0..ATTEMPTS_MAX {
-            let found = self.service.metadata.get(key).await?;
-            let stored =
-                found.as_ref().map(|value| serde_json::from_slice::<Record>(&value.bytes)).transpose();
-            let stored = stored.map_err(|error| {
-                Code::InternalError.because(format_args!("record {key} is unreadable: {error}"))
-            })?;
-            let mut record = stored.clone();
-            change(&mut record)?;
-            let is_changed = record != stored;
-            let expect = found.as_ref().map_or(Expect::Missing, |value| Expect::Version(value.version));
-            let op = match record {
-                _ if !is_changed => None,
-                None => Some(Op::Delete { key: key.to_owned(), expect }),
-                Some(record) => {
-                    let value = serde_json::to_vec(&record).expect("a record has only string keys");
-                    if found.as_ref().is_none_or(|found| found.bytes.len() < value.len()) {
-                        self.check_size(namespace, value.len())?;
-                    }
-                    let lease = match (&found, &record) {
-                        (Some(found), _) => found.lease,
-                        (None, Record::Queue(queue)) if matches!(queue.home, Home::Memory(_)) => {
-                            Some(self.state.lease.id(self).await?)
-                        }
-                        (None, _) => None,
-                    };
-                    Some(Op::Put { key: key.to_owned(), value: value.into(), expect, lease })
-                }
-            };
-            let is_done = match op {
-                Some(op) => self.service.store.write_routing(namespace, op).await?,
-                None => true,
-            };
-            if is_done {
-                // A record that was already as wanted is refreshed too, because its writer may not have finished that.
-                self.refresh_everywhere(key).await?;
-                return Ok(is_changed);
-            }
-        }
-        Err(Code::InternalError.because("too many clients are changing the same exchange or queue; retry"))
+        let is_changed = self.service.records.change(namespace, key, lease, change).await?;
+        // A record that was already as wanted is refreshed too, because its writer may not have finished that.
+        self.refresh_others(key).await;
+        Ok(is_changed)
     }
 
-    fn check_size(&self, namespace: &NamespaceName, record_bytes: usize) -> Result<(), Exception> {
-        let reason = if record_bytes > RECORD_BYTES_MAX {
-            format!(
-                "the bindings and arguments of one queue or exchange may take at most {RECORD_BYTES_MAX} bytes"
-            )
-        } else if self.state.topology.read(namespace, |host| host.bytes) > HOST_BYTES_MAX {
-            format!(
-                "the exchanges, queues and bindings of a virtual host may take at most {HOST_BYTES_MAX} bytes"
-            )
-        } else {
-            return Ok(());
-        };
-        Err(Code::PreconditionFailed.because(reason))
+    pub(super) async fn refresh_others(&self, key: &str) {
+        let brokers = self.other_brokers();
+        let refreshed = join_all(brokers.iter().map(|broker| self.tunnel_to(broker).refresh(key.to_owned())));
+        self.within(PEER_TIMEOUT, refreshed).await;
     }
 
-    async fn refresh_everywhere(&self, key: &str) -> Result<(), Exception> {
-        let peers = join_all(
-            self.other_brokers().iter().map(|broker| self.tunnel_to(broker).refresh(key.to_owned())),
-        );
-        tokio::join!(self.state.topology.refresh(key.to_owned()), self.within(PEER_TIMEOUT, peers)).0
+    /// Returns the bindings that lead to a queue or an exchange, by this broker's copies.
+    pub(crate) fn bindings_to(
+        &self,
+        namespace: &NamespaceName,
+        record: &impl Bindable,
+    ) -> Vec<Arc<BindingRecord>> {
+        let mut bindings = self.service.records.parts::<BindingRecord>(&record.destination().key(namespace));
+        bindings.retain(|binding| binding.destination_id == record.id());
+        bindings.extend(record.embedded_records().into_iter().map(Arc::new));
+        bindings
+    }
+
+    /// Returns the bindings that lead to a queue now.
+    pub(crate) fn bindings_to_queue(&self, queue: &Queue) -> Vec<Arc<BindingRecord>> {
+        let current = self.state.topology.current(queue);
+        self.bindings_to(queue.namespace(), &current.as_deref().unwrap_or(queue).record)
     }
 
     /// Deletes the record of a queue, and the auto-delete exchanges that only it was bound to.
     pub(crate) async fn delete_queue_record(&self, queue: &Queue) -> Result<(), Exception> {
-        let mut bindings = queue.record.bindings.clone();
-        let delete = |record: &mut Option<Record>| {
-            if let Some(mut deleted) = record.take_if(|record| record.id() == queue.id()) {
-                bindings = std::mem::take(deleted.bindings_mut());
-            }
-            Ok(())
-        };
-        self.change_record(queue.namespace(), &queue.key(), delete).await?;
+        let bindings = self.delete_record::<QueueRecord>(queue.namespace(), &queue.record).await?;
         self.delete_unused_sources(queue.namespace(), bindings).await
     }
 
     /// Deletes each auto-delete exchange whose last binding was one of `removed`, and so on up the chain.
-    pub(super) async fn delete_unused_sources(
+    pub(crate) async fn delete_unused_sources(
         &self,
         namespace: &NamespaceName,
-        mut removed: Vec<Binding>,
+        mut removed: Vec<Arc<BindingRecord>>,
     ) -> Result<(), Exception> {
-        let mut deleted = BTreeSet::new();
-        while let Some(Binding { source, source_id, .. }) = removed.pop() {
-            let is_unused = self.state.topology.read(namespace, |host| {
-                host.exchanges.get(&source).map(|exchange| &exchange.record).is_some_and(|record| {
-                    record.auto_delete
-                        && record.id == source_id
-                        && host.bindings_from(record).next().is_none()
-                })
-            });
-            if is_unused && deleted.insert(source_id) {
-                removed.extend(self.delete_exchange_record(namespace, &source, source_id).await?);
+        let topology = &self.state.topology;
+        while !removed.is_empty() {
+            let mut sources = BTreeSet::new();
+            for record in std::mem::take(&mut removed) {
+                sources.insert((record.binding.source.clone(), record.binding.source_id));
+            }
+            for (name, id) in sources {
+                if let Some(source) = topology.exchange(namespace, &name)
+                    && source.record.auto_delete
+                    && source.record.id == id
+                    && !topology.read(namespace, |host| host.is_used(&source))
+                {
+                    removed.extend(self.delete_record::<ExchangeRecord>(namespace, &source.record).await?);
+                }
             }
         }
         Ok(())
     }
 
-    /// Deletes the record of an exchange, and returns the bindings that led to it.
-    pub(super) async fn delete_exchange_record(
+    /// Deletes the record of a queue or an exchange, and then the bindings that led to it, which it returns. The bindings
+    /// end with the record, so a failure in between only leaves records for the next sweep.
+    pub(super) async fn delete_record<T: Bindable>(
         &self,
         namespace: &NamespaceName,
-        name: &str,
-        id: u64,
-    ) -> Result<Vec<Binding>, Exception> {
-        let mut bindings = Vec::new();
-        let delete = |record: &mut Option<Record>| {
-            let deleted = record.take_if(|record| record.id() == id);
-            bindings = deleted.map(|mut deleted| std::mem::take(deleted.bindings_mut())).unwrap_or_default();
+        known: &T,
+    ) -> Result<Vec<Arc<BindingRecord>>, Exception> {
+        let key = known.destination().key(namespace);
+        let mut deleted = None;
+        let delete = |record: &mut Option<T>| {
+            deleted = record.take_if(|record| record.id() == known.id());
             Ok(())
         };
-        self.change_record(namespace, &exchange_key(namespace, name), delete).await?;
+        self.change_record(namespace, &key, None, delete).await?;
+        let Some(deleted) = deleted else { return Ok(Vec::new()) };
+        let bindings = self.bindings_to(namespace, &deleted);
+        let mut parts = Vec::new();
+        for part in self.service.records.parts::<BindingRecord>(&key) {
+            if part.destination_id == known.id() {
+                parts.push(part.key(namespace));
+            }
+        }
+        self.service.records.delete(&parts).await?;
         Ok(bindings)
     }
 }

@@ -31,28 +31,42 @@ struct Definitions {
 impl Call {
     pub(super) async fn export(&self, host: Option<&str>) -> Answered {
         let hosts = self.members(host).await?;
-        let is_declared = |name: &Value| {
-            name.as_str().is_some_and(|name| !name.is_empty() && !name.starts_with(names::RESERVED_PREFIX))
-        };
-        let all_queues = Vec::from_iter(hosts.iter().flat_map(views::queues));
-        let (lasting, temporary): (Vec<_>, Vec<_>) = all_queues
-            .iter()
-            .partition(|queue| queue.record.exclusive_to.is_none() && is_declared(&queue.name().into()));
-        let temporary = BTreeSet::from_iter(
-            temporary.iter().map(|queue| (names::virtual_host_of(queue.namespace()), queue.name())),
-        );
-        let is_lasting = |binding: &Value| {
-            let [host, kind, name] = ["vhost", "destination_type", "destination"]
-                .map(|field| binding[field].as_str().unwrap_or_default());
-            binding["source"] != "" && !(kind == "queue" && temporary.contains(&(host, name)))
-        };
-        Ok(Answer::Json(json!({
-            "rabbit_version": RABBITMQ_VERSION,
-            "vhosts": Vec::from_iter(hosts.iter().map(views::virtual_host)),
-            "exchanges": Vec::from_iter(hosts.iter().flat_map(views::exchanges).filter(|exchange| is_declared(&exchange["name"]))),
-            "queues": Vec::from_iter(lasting.into_iter().map(|queue| views::queue(queue))),
-            "bindings": Vec::from_iter(hosts.iter().flat_map(views::bindings).filter(is_lasting)),
-        })))
+        let is_declared = |name: &str| !name.is_empty() && !name.starts_with(names::RESERVED_PREFIX);
+        let is_lasting = |queue: &Queue| queue.record.exclusive_to.is_none() && is_declared(queue.name());
+        let virtual_hosts = Value::from_iter(hosts.iter().map(views::virtual_host));
+        let start =
+            format!(r#"{{"rabbit_version":"{RABBITMQ_VERSION}","vhosts":{virtual_hosts},"exchanges":["#);
+        let mut listing = self.listing(&hosts, &start);
+        for host in &hosts {
+            for exchange in views::exchanges(host) {
+                if is_declared(&exchange.record.name) {
+                    listing.push(&views::exchange(host, &exchange.record)).await?;
+                }
+            }
+        }
+        listing.write(r#"],"queues":["#);
+        for host in &hosts {
+            for queue in views::queues(host) {
+                if is_lasting(&queue) {
+                    listing.push(&views::queue(&queue)).await?;
+                }
+            }
+        }
+        listing.write(r#"],"bindings":["#);
+        for host in &hosts {
+            let is_wanted = |_: &str, destination: &Destination| match destination {
+                Destination::Queue(name) => self
+                    .amqp
+                    .state
+                    .topology
+                    .queue(&host.namespace, name)
+                    .is_some_and(|queue| is_lasting(&queue)),
+                Destination::Exchange(_) => true,
+            };
+            views::push_bindings(&mut listing, host, &is_wanted).await?;
+        }
+        listing.write("]}");
+        Ok(Answer::Listed(listing))
     }
 
     /// Checks a whole file, and then declares what it lists. An import that fails halfway can be repeated.

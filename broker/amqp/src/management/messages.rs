@@ -101,11 +101,13 @@ impl Call {
         };
         host.check_body_size(body.len() as u64)?;
         let properties = properties_from_json(&properties)?.encode();
-        let publication = host.prepare(
-            Message { exchange: exchange.into(), routing_key, properties, body: body.into() },
-            "guest",
-            None,
-        )?;
+        let publication = host
+            .prepare(
+                Message { exchange: exchange.into(), routing_key, properties, body: body.into() },
+                "guest",
+                None,
+            )
+            .await?;
         for queue in &publication.queues {
             host.check(may_produce(queue)).await?;
         }

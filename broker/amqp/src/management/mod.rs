@@ -4,12 +4,13 @@
 //! same rules and permissions as those of an AMQP client.
 
 mod definitions;
+mod listing;
 mod messages;
 mod objects;
 mod views;
 
 use axum::Json;
-use axum::http::{Request, StatusCode};
+use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use magnetar_broker_core::access::{Caller, Permission};
@@ -18,6 +19,7 @@ use magnetar_common::topic_name::{NamespaceName, decode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use self::listing::Listing;
 use crate::exception::{Code, Exception};
 use crate::host::Host;
 use crate::topology::Destination;
@@ -28,6 +30,7 @@ pub(crate) const PREFIX: &str = "/api/";
 /// The result of a request that has succeeded.
 enum Answer {
     Json(Value),
+    Listed(Listing),
     /// The request has created something, or has found it as it should be.
     Done {
         is_created: bool,
@@ -55,6 +58,9 @@ pub(crate) async fn serve(amqp: Amqp, caller: Caller, request: Request<Bytes>) -
     let call = Call { amqp, caller, peer, query, body };
     match call.route(head.method.as_str(), &Vec::from_iter(parts.iter().map(String::as_str))).await {
         Ok(Answer::Json(value)) => Json(value).into_response(),
+        Ok(Answer::Listed(listing)) => {
+            ([(header::CONTENT_TYPE, "application/json")], Bytes::from_owner(listing)).into_response()
+        }
         Ok(Answer::Done { is_created: true }) => StatusCode::CREATED.into_response(),
         Ok(Answer::Done { is_created: false }) => StatusCode::NO_CONTENT.into_response(),
         Err(exception) => {
@@ -101,10 +107,10 @@ impl Call {
             }
             ("GET", ["queues", host @ ..]) if host.len() < 2 => self.list_queues(host.first().copied()).await,
             ("GET", ["exchanges", host @ ..]) if host.len() < 2 => {
-                self.list(host.first().copied(), views::exchanges).await
+                self.list_exchanges(host.first().copied()).await
             }
             ("GET", ["bindings", host @ ..]) if host.len() < 2 => {
-                self.list(host.first().copied(), views::bindings).await
+                self.list_bindings(host.first().copied(), None, None).await
             }
             ("GET", ["queues", host, name]) => self.show_queue(host, name).await,
             ("PUT", ["queues", host, name]) => {
@@ -114,7 +120,7 @@ impl Call {
             ("DELETE", ["queues", host, name, "contents"]) => self.purge(host, name).await,
             ("POST", ["queues", host, name, "get"]) => self.get_messages(host, name).await,
             ("GET", ["queues", host, name, "bindings"]) => {
-                self.list_bindings(host, None, Some(destination("q", name))).await
+                self.list_bindings(Some(host), None, Some(destination("q", name))).await
             }
             ("GET", ["exchanges", host, name]) => {
                 let host = self.member(host).await?;
@@ -132,10 +138,10 @@ impl Call {
             }
             ("POST", ["exchanges", host, name, "publish"]) => self.publish(host, exchange_name(name)).await,
             ("GET", ["exchanges", host, name, "bindings", "source"]) => {
-                self.list_bindings(host, Some(exchange_name(name)), None).await
+                self.list_bindings(Some(host), Some(exchange_name(name)), None).await
             }
             ("GET", ["bindings", host, "e", source, kind @ ("q" | "e"), name]) => {
-                self.list_bindings(host, Some(exchange_name(source)), Some(destination(kind, name))).await
+                self.list_bindings(Some(host), Some(exchange_name(source)), Some(destination(kind, name))).await
             }
             ("POST", ["bindings", host, "e", source, kind @ ("q" | "e"), name]) => {
                 objects::bind(
@@ -170,6 +176,19 @@ impl Call {
             Code::PreconditionFailed
                 .because(format_args!("the body is not the expected JSON in UTF-8: {error}"))
         })
+    }
+
+    /// Starts a listing. The tenant of the hosts pays for it, or the caller's role if they have several.
+    fn listing(&self, hosts: &[Host], start: &str) -> Listing {
+        let account = match hosts {
+            [first, others @ ..]
+                if others.iter().all(|host| host.namespace.tenant() == first.namespace.tenant()) =>
+            {
+                self.amqp.account_of(&first.namespace)
+            }
+            _ => self.amqp.service.accounts.of_role(self.caller.principal()),
+        };
+        Listing::new(&account, start)
     }
 
     fn host_of(&self, namespace: NamespaceName) -> Host {

@@ -10,8 +10,11 @@ use super::{Answer, Answered, Call, views};
 use crate::exception::{Code, Exception};
 use crate::host::{Host, may_consume};
 use crate::queue::Request;
-use crate::topology::{Arguments, Destination, ExchangeRecord, QueueRecord};
+use crate::topology::{Arguments, Binding, Destination, ExchangeRecord, QueueRecord};
 use crate::{links, names};
+
+/// Number of bindings that are compared with a name before other tasks may run.
+const BINDINGS_PER_TURN: usize = 1_024;
 
 /// The description of an exchange, a queue or a binding, in a request or in a file of definitions.
 #[derive(Clone, Default, Deserialize)]
@@ -143,19 +146,21 @@ impl Call {
     ) -> Answered {
         let host = self.member(host).await?;
         let exchange = host.exchange(source).await?;
-        let found = self.amqp.state.topology.read(&host.namespace, |found| {
-            let is_named = |(key, to, arguments): &(&str, &Destination, &Arguments)| {
-                let encoded = views::properties_key(key, arguments);
-                *to == destination
-                    && (encoded == properties_key || (*key == properties_key && arguments.is_empty()))
-            };
-            found
-                .bindings_from(&exchange.record)
-                .find(is_named)
-                .map(|(key, _, arguments)| (key.to_owned(), arguments.clone()))
-        });
-        let (key, arguments) =
-            found.ok_or_else(|| names::not_found("binding", properties_key, &host.namespace))?;
-        host.unbind(source, destination, &key, &arguments).await.map(|_| Answer::Done { is_created: false })
+        let bindings = self.amqp.state.topology.read(&host.namespace, |found| found.bindings_from(&exchange));
+        let account = self.amqp.account_of(&host.namespace);
+        for some in bindings.chunks(BINDINGS_PER_TURN) {
+            for record in some {
+                let Binding { key, arguments, .. } = &record.binding;
+                if record.destination == *destination
+                    && (views::properties_key(key, arguments) == properties_key
+                        || (key == properties_key && arguments.is_empty()))
+                {
+                    host.unbind(source, destination, key, arguments).await?;
+                    return Ok(Answer::Done { is_created: false });
+                }
+            }
+            account.next_turn().await;
+        }
+        Err(names::not_found("binding", properties_key, &host.namespace))
     }
 }

@@ -8,12 +8,13 @@ use magnetar_common::topic_name::encode;
 use regex::RegexBuilder;
 use serde_json::{Value, json};
 
+use super::listing::Listing;
 use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
 use crate::names::{self, virtual_host_of};
 use crate::queue::Request;
-use crate::topology::{Arguments, Destination, ExchangeRecord, Queue};
+use crate::topology::{Arguments, Destination, Exchange, ExchangeRecord, Queue};
 use crate::{RABBITMQ_VERSION, links};
 
 /// Number of queues that a listing asks for their counts at the same time.
@@ -60,26 +61,26 @@ fn binding(host: &Host, source: &str, key: &str, destination: &Destination, argu
     })
 }
 
-pub(super) fn exchanges(host: &Host) -> Vec<Value> {
-    host.amqp.state.topology.read(&host.namespace, |found| {
-        found.exchanges.values().map(|one| exchange(host, &one.record)).collect()
-    })
+pub(super) fn exchanges(host: &Host) -> Vec<Arc<Exchange>> {
+    host.amqp.state.topology.read(&host.namespace, |found| found.exchanges.values().cloned().collect())
 }
 
-/// Lists the bindings, including that of each queue to the default exchange.
-pub(super) fn bindings(host: &Host) -> Vec<Value> {
-    host.amqp.state.topology.read(&host.namespace, |found| {
-        let implicit = found
-            .queues
-            .keys()
-            .map(|name| binding(host, "", name, &Destination::Queue(name.clone()), &Arguments::new()));
-        let declared = found.exchanges.iter().flat_map(|(name, source)| {
-            found
-                .bindings_from(&source.record)
-                .map(move |(key, to, arguments)| binding(host, name, key, to, arguments))
-        });
-        implicit.chain(declared).collect()
-    })
+/// Lists the declared bindings whose source and destination pass a test.
+pub(super) async fn push_bindings(
+    listing: &mut Listing,
+    host: &Host,
+    is_wanted: &(dyn Fn(&str, &Destination) -> bool + Sync),
+) -> Result<(), Exception> {
+    let topology = &host.amqp.state.topology;
+    for record in topology.read(&host.namespace, |found| found.bindings()) {
+        let own = &record.binding;
+        if is_wanted(&own.source, &record.destination) && topology.is_in_force(&host.namespace, &record) {
+            listing.push(&binding(host, &own.source, &own.key, &record.destination, &own.arguments)).await?;
+        } else {
+            listing.skip().await;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn queues(host: &Host) -> Vec<Arc<Queue>> {
@@ -102,24 +103,42 @@ impl Call {
         Ok(Answer::Json(self.members(None).await?.iter().map(virtual_host).collect()))
     }
 
-    pub(super) async fn list(&self, host: Option<&str>, items: fn(&Host) -> Vec<Value>) -> Answered {
-        Ok(Answer::Json(self.members(host).await?.iter().flat_map(items).collect()))
+    pub(super) async fn list_exchanges(&self, host: Option<&str>) -> Answered {
+        let hosts = self.members(host).await?;
+        let mut listing = self.listing(&hosts, "[");
+        for host in &hosts {
+            for found in exchanges(host) {
+                listing.push(&exchange(host, &found.record)).await?;
+            }
+        }
+        listing.write("]");
+        Ok(Answer::Listed(listing))
     }
 
+    /// Lists bindings, including that of each queue to the default exchange.
     pub(super) async fn list_bindings(
         &self,
-        host: &str,
+        host: Option<&str>,
         source: Option<&str>,
         destination: Option<Destination>,
     ) -> Answered {
-        let is_wanted = |found: &Value| {
-            let leads_there = |(kind, name): (&str, &str)| {
-                found["destination_type"] == kind && found["destination"] == name
-            };
-            source.is_none_or(|source| found["source"] == source)
-                && destination.as_ref().map(Destination::kind_and_name).is_none_or(leads_there)
+        let is_wanted = |from: &str, to: &Destination| {
+            source.is_none_or(|source| source == from)
+                && destination.as_ref().is_none_or(|wanted| wanted == to)
         };
-        Ok(Answer::Json(bindings(&self.member(host).await?).into_iter().filter(is_wanted).collect()))
+        let hosts = self.members(host).await?;
+        let mut listing = self.listing(&hosts, "[");
+        for host in &hosts {
+            for found in queues(host) {
+                let to = Destination::Queue(found.name().into());
+                if is_wanted("", &to) {
+                    listing.push(&binding(host, "", found.name(), &to, &Arguments::new())).await?;
+                }
+            }
+            push_bindings(&mut listing, host, &is_wanted).await?;
+        }
+        listing.write("]");
+        Ok(Answer::Listed(listing))
     }
 
     async fn counted(&self, found: &Arc<Queue>) -> Result<Value, Exception> {
@@ -155,7 +174,8 @@ impl Call {
 
     /// Lists queues. With `page`, the answer is one page of those whose names contain or match `name`.
     pub(super) async fn list_queues(&self, host: Option<&str>) -> Answered {
-        let mut found = Vec::from_iter(self.members(host).await?.iter().flat_map(queues));
+        let hosts = self.members(host).await?;
+        let mut found = Vec::from_iter(hosts.iter().flat_map(queues));
         let total = found.len();
         if let Some(name) = self.parameter("name") {
             let pattern = if self.flag("use_regex") { name.to_owned() } else { regex::escape(name) };
@@ -181,13 +201,19 @@ impl Call {
                 down
             })
         };
-        let items: Vec<Value> = stream::iter(shown).map(describe).buffered(CONCURRENT_COUNTS).collect().await;
-        Ok(Answer::Json(match page {
-            None => items.into(),
-            Some(page) => json!({
-                "total_count": total, "filtered_count": filtered, "item_count": items.len(), "page": page,
-                "page_size": page_size, "page_count": filtered.div_ceil(page_size), "items": items,
-            }),
-        }))
+        let mut listing = self.listing(&hosts, if page.is_some() { r#"{"items":["# } else { "[" });
+        let count = shown.len();
+        let mut items = stream::iter(shown).map(describe).buffered(CONCURRENT_COUNTS);
+        while let Some(item) = items.next().await {
+            listing.push(&item).await?;
+        }
+        listing.write("]");
+        if let Some(page) = page {
+            listing.write(&format!(
+                r#","total_count":{total},"filtered_count":{filtered},"item_count":{count},"page":{page},"page_size":{page_size},"page_count":{}}}"#,
+                filtered.div_ceil(page_size)
+            ));
+        }
+        Ok(Answer::Listed(listing))
     }
 }

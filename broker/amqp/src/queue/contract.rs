@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use magnetar_broker_topic::accounts::Charge;
 use magnetar_broker_topic::transactions::Claim;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -189,6 +190,9 @@ pub(crate) struct Delivery {
     pub(crate) is_redelivered: bool,
     #[serde(skip)]
     pub(crate) message: Arc<Message>,
+    /// The charge for a message of a stream, which no queue holds.
+    #[serde(skip)]
+    pub(crate) _charge: Option<Box<Charge>>,
 }
 
 impl Reply {

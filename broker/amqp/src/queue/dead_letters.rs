@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use magnetar_broker_topic::Timer;
 
 use super::Outcome;
@@ -10,7 +12,7 @@ use super::messages::Place;
 use crate::Amqp;
 use crate::dead_letter::DeadLetter;
 use crate::links::{LinkEvent, Links};
-use crate::topology::Queue;
+use crate::topology::{Queue, Route};
 
 /// Maximum number of letters that wait for their receipts. The queue reads no more of its backlog while that many wait.
 const IN_FLIGHT_MAX: usize = 256;
@@ -36,6 +38,8 @@ pub(super) struct DeadLetters {
     amqp: Amqp,
     links: Links<Copy>,
     waiting: VecDeque<Letter>,
+    /// The search for the queues of the first waiting letter, once it has begun.
+    routing: Option<BoxFuture<'static, Route>>,
     in_flight: BTreeMap<u64, Letter>,
     next_number: u64,
     /// No letter is sent before this time, because one has failed.
@@ -50,6 +54,7 @@ impl DeadLetters {
             amqp: amqp.clone(),
             links: Links::new(amqp),
             waiting: VecDeque::new(),
+            routing: None,
             in_flight: BTreeMap::new(),
             next_number: 0,
             paused_until: None,
@@ -76,9 +81,13 @@ impl DeadLetters {
         loop {
             while self.paused_until.is_none()
                 && self.in_flight.len() < IN_FLIGHT_MAX
-                && let Some(mut letter) = self.waiting.pop_front()
+                && let Some(first) = self.waiting.front()
             {
-                self.publish(&mut letter, source);
+                let route =
+                    self.routing.get_or_insert_with(|| route(&self.amqp, &first.letter, source)).await;
+                self.routing = None;
+                let mut letter = self.waiting.pop_front().expect("the letter was first in line");
+                self.publish(&mut letter, route);
                 if letter.copies_left == 0 {
                     return self.finish(letter);
                 }
@@ -104,14 +113,8 @@ impl DeadLetters {
     }
 
     /// Sends a copy to each queue that the letter is routed to. As in RabbitMQ, a letter without one is dropped.
-    fn publish(&mut self, letter: &mut Letter, source: &Queue) {
+    fn publish(&mut self, letter: &mut Letter, route: Route) {
         let DeadLetter { message, headers } = &letter.letter;
-        let route = self.amqp.state.topology.read(source.namespace(), |host| {
-            host.exchanges
-                .get(&message.exchange)
-                .map(|exchange| host.route(exchange, &message.routing_key, headers))
-        });
-        let route = route.unwrap_or_default();
         let entry = message.to_entry(headers, self.amqp.service.clock.unix_ms(), route.delay_ms);
         for queue in route.queues {
             if !letter.letter.is_cycle_at(queue.name()) && !letter.done.contains(&queue.id()) {
@@ -154,4 +157,17 @@ impl DeadLetters {
         self.held_bytes -= letter.letter.message.cost();
         letter.place
     }
+}
+
+fn route(amqp: &Amqp, letter: &DeadLetter, source: &Queue) -> BoxFuture<'static, Route> {
+    let (amqp, namespace) = (amqp.clone(), source.namespace().clone());
+    let (routing_key, headers) = (letter.message.routing_key.clone(), letter.headers.clone());
+    let exchange = amqp.state.topology.exchange(&namespace, &letter.message.exchange);
+    async move {
+        match exchange {
+            Some(exchange) => amqp.route(&namespace, exchange, &routing_key, &headers).await,
+            None => Route::default(),
+        }
+    }
+    .boxed()
 }

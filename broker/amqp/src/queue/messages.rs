@@ -104,6 +104,8 @@ pub(super) struct Messages {
     available: BTreeSet<(Reverse<i64>, u64, ConsumerKey)>,
     /// The only consumer that is served, if the queue has a single active consumer.
     active: Option<ConsumerKey>,
+    /// Number of further deliveries to consumers that a rate limit allows.
+    pub(super) deliveries_left: u64,
     /// The source of ids and turns.
     counter: u64,
     actions: VecDeque<Action>,
@@ -121,6 +123,7 @@ impl Messages {
             consumers: BTreeMap::new(),
             available: BTreeSet::new(),
             active: None,
+            deliveries_left: u64::MAX,
             counter: 0,
             actions: VecDeque::new(),
         }
@@ -262,6 +265,7 @@ impl Messages {
 
     fn next_consumer(&self) -> Option<ConsumerKey> {
         match self.active {
+            _ if self.deliveries_left == 0 => None,
             Some(active) => Some(active).filter(|active| self.consumers[active].credit() > 0),
             None => self.available.first().map(|(_, _, key)| *key),
         }
@@ -283,6 +287,7 @@ impl Messages {
     }
 
     fn deliver(&mut self, key: ConsumerKey, id: u64, item: Item) {
+        self.deliveries_left -= 1;
         self.update(key, |consumer| consumer.delivered += 1);
         let (client, consumer) = key;
         let delivery = self.lend(client, id, item);
@@ -302,7 +307,8 @@ impl Messages {
         } else {
             Arc::clone(&item.message)
         };
-        let delivery = Delivery { id, is_of_stream: false, is_redelivered: item.is_redelivered, message };
+        let delivery =
+            Delivery { id, is_of_stream: false, is_redelivered: item.is_redelivered, message, _charge: None };
         self.unacknowledged.insert((client, id), item);
         delivery
     }

@@ -7,6 +7,7 @@ mod contract;
 mod dead_letters;
 mod log;
 mod messages;
+mod rates;
 mod requests;
 mod stream;
 mod task;

@@ -127,6 +127,10 @@ impl Task {
             _ => {}
         }
         let Some(unread) = self.catch_up(open).await? else { return Ok(None) };
+        let is_throttled = self.messages.deliveries_left == 0 && self.messages.ready().messages > 0;
+        if is_throttled && matches!(open.request, Request::Get) {
+            return Ok(None);
+        }
         let counts = self.counts(unread.entries);
         let clock = &self.amqp.service.clock;
         Ok(Some(match open.request {
@@ -139,6 +143,9 @@ impl Task {
             Request::Get => {
                 self.used_at = clock.now();
                 let delivery = self.messages.get(client, clock.unix_ms());
+                if let Some(delivery) = &delivery {
+                    self.rates.count_delivery(delivery.message.body.len(), self.used_at);
+                }
                 Ok(Reply::Message { delivery, left: self.messages.ready().messages + unread.entries })
             }
             Request::Purge => match open.purged {

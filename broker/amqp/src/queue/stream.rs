@@ -5,16 +5,19 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use magnetar_broker_message::{Entry, Form};
+use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_broker_topic::{Handle, IndexReader, Isolation, Read, TopicError};
 use magnetar_proto_amqp::Value;
 use tokio::sync::watch;
 
 use super::{Delivery, Event, Sink, StreamOffset, log};
 use crate::Amqp;
+use crate::message::Message;
 use crate::topology::Queue;
 
-/// Maximum size of one read from the topic.
+/// Maximum size of one read from the topic, normally and while the tenant's memory is scarce.
 const READ_BYTES: usize = 256 << 10;
+const SCARCE_READ_BYTES: usize = 16 << 10;
 
 /// The queue's handle to a stream consumer. Dropping it ends the consumer.
 pub(super) struct StreamConsumer {
@@ -24,6 +27,7 @@ pub(super) struct StreamConsumer {
 struct Reading {
     amqp: Amqp,
     queue: Arc<Queue>,
+    account: Account,
     reader: IndexReader,
     sink: Sink,
     consumer: u64,
@@ -58,6 +62,7 @@ impl StreamConsumer {
         let mut reading = Reading {
             amqp: amqp.clone(),
             queue: Arc::clone(queue),
+            account: amqp.account_of(queue.namespace()),
             reader,
             sink,
             consumer,
@@ -96,10 +101,21 @@ impl Reading {
                 continue;
             }
             let clock = Arc::clone(&self.amqp.service.clock);
-            match self.reader.read(self.next, READ_BYTES, Isolation::Committed).await {
+            self.account.wait_for_room(Purpose::Responses).await;
+            let is_scarce =
+                self.account.is_scarce(Purpose::Responses) || self.account.is_scarce(Purpose::Queues);
+            let read_bytes = if is_scarce { SCARCE_READ_BYTES } else { READ_BYTES };
+            let reserved = self.account.charge(Purpose::Responses, read_bytes);
+            let read = self.reader.read(self.next, read_bytes, Isolation::Committed).await;
+            drop(reserved);
+            match read {
                 Ok(Read::Entries(entries)) => {
+                    let bytes = entries.iter().map(|entry| size_of::<Entry>() + entry.bytes.len()).sum();
+                    let held = self.account.charge(Purpose::Queues, bytes);
                     for entry in entries {
-                        self.deliver(entry).await?;
+                        if !self.deliver(entry, &held).await? {
+                            break;
+                        }
                     }
                 }
                 Ok(Read::Gap(end)) => self.next = end,
@@ -120,7 +136,9 @@ impl Reading {
             .map_err(|_| TopicError::closed())
     }
 
-    async fn deliver(&mut self, entry: Entry) -> Result<(), TopicError> {
+    /// Delivers the messages of an entry. Returns false if the read that `held` pays for must be dropped instead, and be
+    /// repeated when the consumer can take more.
+    async fn deliver(&mut self, entry: Entry, held: &Charge) -> Result<bool, TopicError> {
         let (first, end) = (entry.index, entry.end_index());
         if entry.summary.marker_type.is_none() {
             let converter = self.reader.converter().await?.clone();
@@ -130,18 +148,27 @@ impl Reading {
                 .pop()
                 .ok_or_else(TopicError::closed)?;
             let decoded = log::decode(&converter, &converted.bytes, &self.queue).await?;
+            let _decoded =
+                self.account.charge(Purpose::Queues, decoded.messages.iter().map(Message::cost).sum());
             let start = self.next;
             for (offset, message) in (first..).zip(decoded.messages).filter(|(offset, _)| *offset >= start) {
+                let has_credit = *self.allowed.borrow() > self.delivered;
+                if (!has_credit && held.is_scarce()) || self.account.is_exhausted(Purpose::Responses) {
+                    self.next = offset;
+                    return Ok(false);
+                }
                 self.wait_for_credit().await?;
                 let message = Arc::new(
                     message.with_header("x-stream-offset", Value::LongLongInt(offset.cast_signed())),
                 );
-                let delivery = Delivery { id: offset, is_of_stream: true, is_redelivered: false, message };
+                let _charge = Some(Box::new(self.account.charge(Purpose::Responses, message.cost())));
+                let delivery =
+                    Delivery { id: offset, is_of_stream: true, is_redelivered: false, message, _charge };
                 self.sink.send(Event::Delivered { consumer: self.consumer, epoch: 0, delivery });
                 self.delivered += 1;
             }
         }
         self.next = self.next.max(end);
-        Ok(())
+        Ok(true)
     }
 }

@@ -11,18 +11,19 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::Timer;
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use tokio::sync::mpsc;
 
 use super::dead_letters::DeadLetters;
 use super::log::{Log, Reader, Written};
 use super::messages::{Action, Amount, Messages, Place};
+use super::rates::Rates;
 use super::requests::{OpenRequest, PublishRate};
 use super::stream::StreamConsumer;
 use super::{ClientId, Closed, Command, Event, Input, Outcome, Publish, Sink};
 use crate::Amqp;
 use crate::dead_letter::{DeadLetter, Reason};
 use crate::exception::{Code, Exception};
-use crate::memory::Account;
 use crate::message::{self, Message};
 use crate::topology::{Overflow, Queue};
 
@@ -31,7 +32,7 @@ const IDLE_WINDOW: Amount = Amount { messages: 8, bytes: 64 << 10 };
 const BUSY_WINDOW: Amount = Amount { messages: 512, bytes: 2 << 20 };
 /// The window of a queue with priorities or a length limit. A topic lets one consumer hold 50,000 messages.
 const DEEP_WINDOW: Amount = Amount { messages: 40_000, bytes: 32 << 20 };
-/// The memory that a queue may hold although its tenant's is exhausted, so that it goes on working.
+/// The memory that a queue may hold although its tenant's is scarce, so that it goes on working.
 const UNCHARGED_BYTES: usize = 64 << 10;
 
 /// Maximum number of inputs of one kind that are handled before the other kinds get a turn.
@@ -68,7 +69,9 @@ pub(super) struct Task {
     /// The time at which the last client left.
     left_at: Duration,
     dead_letters: Option<Box<DeadLetters>>,
-    account: Account,
+    /// The rate limits of a queue in memory.
+    pub(super) rates: Box<Rates>,
+    charge: Charge,
 }
 
 /// Runs a queue until it is deleted, moves or is idle, and then closes all links to it.
@@ -111,7 +114,8 @@ impl Task {
             delete_at: None,
             left_at: now,
             dead_letters: queue.settings.dead_letters.is_some().then(|| Box::new(DeadLetters::new(amqp))),
-            account: amqp.state.memory.account(queue.namespace().tenant()),
+            rates: Box::default(),
+            charge: amqp.account_of(queue.namespace()).charge(Purpose::Queues, 0),
         })
     }
 
@@ -120,17 +124,20 @@ impl Task {
         let mut armed: Option<Duration> = None;
         let queue = Arc::clone(&self.queue);
         loop {
+            if self.log.is_none() && self.rates.is_outdated(&self.amqp) {
+                Box::pin(self.rates.update(&self.amqp, &queue)).await;
+            }
             self.take_what_has_arrived(inbox).await?;
             if !self.requests.is_empty() || self.delete_at.is_some() {
                 Box::pin(self.serve_requests()).await?;
                 self.advance();
             }
             self.reader().into_iter().for_each(Reader::flush);
-            self.account.set(self.held_bytes());
+            self.charge.set(self.held_bytes());
             // A timer that fires early costs less than setting it anew for each message.
             armed = armed.into_iter().chain(self.deadline()).min();
             timer.set(armed);
-            let wanted = self.wanted();
+            let wanted = self.readable();
             let (topic, writer, reader) = match &mut self.log {
                 Some(Log { topic, writer, reader }) => (Some(&*topic), Some(writer), reader.as_mut()),
                 None => (None, None, None),
@@ -180,9 +187,10 @@ impl Task {
             };
             self.acknowledge(place);
         }
+        self.accept_throttled();
         self.advance();
         for _ in 0..BATCH_MAX {
-            let wanted = self.wanted();
+            let wanted = self.readable();
             let Some(read) = self.reader().and_then(|reader| reader.next(wanted).now_or_never()) else {
                 break;
             };
@@ -206,7 +214,19 @@ impl Task {
     }
 
     fn is_out_of_memory(&self) -> bool {
-        self.held_bytes() > UNCHARGED_BYTES && self.account.is_exhausted()
+        match self.held_bytes() {
+            0 => false,
+            1..=UNCHARGED_BYTES => self.charge.is_exhausted(),
+            _ => self.charge.is_scarce(),
+        }
+    }
+
+    /// Works like [`Self::wanted`], but a queue that nobody waits for reads nothing ahead while memory is scarce.
+    fn readable(&self) -> u64 {
+        let is_needed = self.messages.consumers() > 0
+            || !self.requests.is_empty()
+            || self.queue.settings.needs_attention();
+        if is_needed || !self.charge.is_scarce() { self.wanted() } else { 0 }
     }
 
     /// Returns the number of further messages that the queue should read from its topic now.
@@ -238,10 +258,28 @@ impl Task {
         // The estimate of the unread messages may be too high, so none is dropped for it while the queue can read on.
         let is_full = self.queue.settings.has_length_limit() && self.wanted() == 0;
         let unread = if is_full { self.known_unread() } else { Amount::default() };
+        if !self.rates.limits_deliveries() {
+            self.messages.deliveries_left = u64::MAX;
+            return self.advance_by(unread);
+        }
+        loop {
+            let is_allowed = self.rates.delivery_delay(self.amqp.service.clock.now()).is_zero();
+            self.messages.deliveries_left = u64::from(is_allowed);
+            self.advance_by(unread);
+            if !is_allowed || self.messages.deliveries_left > 0 {
+                return;
+            }
+        }
+    }
+
+    fn advance_by(&mut self, unread: Amount) {
         self.messages.advance(self.amqp.service.clock.unix_ms(), unread);
         while let Some(action) = self.messages.poll_action() {
             match action {
                 Action::Deliver { client, consumer, epoch, delivery } => {
+                    if self.rates.limits_deliveries() {
+                        self.rates.count_delivery(delivery.message.body.len(), self.amqp.service.clock.now());
+                    }
                     self.send(client, Event::Delivered { consumer, epoch, delivery });
                 }
                 Action::Remove(item, None) => self.acknowledge(item.place),
@@ -280,6 +318,7 @@ impl Task {
             Input::Leave(id) => {
                 let had_streams = self.clients.remove(&id).is_some_and(|client| !client.streams.is_empty());
                 self.requests.retain(|request| request.client != id);
+                self.rates.throttled.retain(|(client, _)| *client != id);
                 self.left_at = self.amqp.service.clock.now();
                 if self.messages.leave(id) || had_streams {
                     self.on_consumer_left();
@@ -295,6 +334,13 @@ impl Task {
     async fn on_command(&mut self, id: ClientId, command: Command) -> Result<(), Closed> {
         let Some(client) = self.clients.get_mut(&id) else { return Ok(()) };
         match command {
+            Command::Publish(publish)
+                if self.rates.publishing.is_limited() || !self.rates.throttled.is_empty() =>
+            {
+                client.unconfirmed += 1;
+                self.rates.throttled.push_back((id, publish));
+                self.accept_throttled();
+            }
             Command::Publish(publish) => self.publish(id, publish),
             Command::Credit { consumer, total, epoch } => match client.streams.get(&consumer) {
                 Some(stream) => stream.set_credit(total),
@@ -325,6 +371,22 @@ impl Task {
         }
     }
 
+    /// Publishes the waiting messages that the publish rate allows.
+    fn accept_throttled(&mut self) {
+        while !self.rates.throttled.is_empty() {
+            let now = self.amqp.service.clock.now();
+            if !self.rates.publishing.delay(now).is_zero() {
+                return;
+            }
+            let Some((id, publish)) = self.rates.throttled.pop_front() else { return };
+            self.rates.publishing.charge(1, publish.entry.len() as u64, now);
+            if let Some(client) = self.clients.get_mut(&id) {
+                client.unconfirmed -= 1;
+            }
+            self.publish(id, publish);
+        }
+    }
+
     fn publish(&mut self, client: ClientId, Publish { number, entry, claim }: Publish) {
         self.rate.count(|| self.amqp.service.clock.now());
         let queue = Arc::clone(&self.queue);
@@ -344,7 +406,7 @@ impl Task {
                 Some(Outcome::Dropped)
             } else if queue.is_stored() {
                 None
-            } else if self.is_out_of_memory() {
+            } else if self.is_out_of_memory() || self.charge.is_exhausted() {
                 Some(Outcome::Failed(self.memory_exhausted()))
             } else {
                 self.messages.push(
@@ -355,7 +417,7 @@ impl Task {
                     now_ms,
                 );
                 self.advance();
-                self.account.set(self.held_bytes());
+                self.charge.set(self.held_bytes());
                 Some(Outcome::Stored)
             };
             if let Some(outcome) = outcome {
@@ -441,7 +503,23 @@ impl Task {
         let of_polling = is_polling.then(|| clock.now() + RETRY_DELAY);
         let of_requests = self.requests.iter().filter_map(OpenRequest::deadline).min();
         let of_deletion = self.delete_at.or_else(|| self.expires_at());
-        [of_messages, of_polling, of_requests, of_deletion, self.idle_at()].into_iter().flatten().min()
+        [of_messages, of_polling, of_requests, of_deletion, self.idle_at(), self.throttled_until()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Returns the time at which a rate limit lets a waiting publish or delivery pass.
+    fn throttled_until(&self) -> Option<Duration> {
+        let has_publishes = !self.rates.throttled.is_empty();
+        let has_deliveries = self.messages.deliveries_left == 0 && self.messages.ready().messages > 0;
+        if !has_publishes && !has_deliveries {
+            return None;
+        }
+        let now = self.amqp.service.clock.now();
+        let of_publishes = has_publishes.then(|| self.rates.publishing.delay(now));
+        let of_deliveries = has_deliveries.then(|| self.rates.delivery_delay(now));
+        Some(now + of_publishes.into_iter().chain(of_deliveries).min()?)
     }
 
     async fn on_timer(&mut self) -> Result<(), Closed> {
@@ -460,11 +538,13 @@ impl Task {
 
     /// Deletes the queue's messages and its record.
     pub(super) async fn delete(&mut self) -> Result<(), Exception> {
-        let queue = self.amqp.state.topology.current(&self.queue).unwrap_or_else(|| Arc::clone(&self.queue));
+        // The deletion of a topic also deletes the records of its queue and of the queue's bindings.
+        let bindings = self.amqp.bindings_to_queue(&self.queue);
         if let Some(log) = &mut self.log {
-            log.delete(&self.amqp, &queue).await.map_err(|error| Code::InternalError.because(error))?;
+            log.delete(&self.amqp, &self.queue).await.map_err(|error| Code::InternalError.because(error))?;
         }
-        self.amqp.delete_queue_record(&queue).await
+        self.amqp.delete_queue_record(&self.queue).await?;
+        self.amqp.delete_unused_sources(self.queue.namespace(), bindings).await
     }
 
     /// Deletes the queue if its own rules say so.

@@ -1,10 +1,10 @@
 //! Holds the exchanges, queues and bindings of all virtual hosts, and routes messages through them.
 //!
-//! The metadata store has one record for each exchange and queue, which includes the bindings that lead to it. Every
-//! broker keeps a copy of all records, and `host` changes them. This module must never touch a message's storage.
+//! The metadata store has one record for each exchange, queue and binding. Every broker indexes its copies of all records,
+//! and `host` changes them. This module must never touch a message's storage.
 
 mod arguments;
-mod cache;
+mod index;
 mod patterns;
 mod records;
 mod routing;
@@ -12,9 +12,9 @@ mod routing;
 pub(crate) use self::arguments::{
     Arguments, DeadLetterTarget, Overflow, QueueKind, Settings, interval_seconds,
 };
-pub(crate) use self::cache::Topology;
+pub(crate) use self::index::{Topology, VirtualHost, record_types};
 pub(crate) use self::records::{
-    Binding, Destination, Exchange, ExchangeKind, ExchangeRecord, Home, Queue, QueueRecord, Record,
-    exchange_key, queue_key,
+    Bindable, Binding, BindingRecord, Destination, Exchange, ExchangeKind, ExchangeRecord, Home, Queue,
+    QueueRecord, exchange_key, queue_key,
 };
-pub(crate) use self::routing::{Route, VirtualHost};
+pub(crate) use self::routing::Route;

@@ -1,17 +1,22 @@
 //! Finds the binding keys of a topic exchange that match a routing key. No IO.
 //!
-//! The keys form a tree of words, which is searched breadth-first. The time thus grows with the number of words times
-//! the number of nodes that match. A run of `#` is one node, so each match reaches at most one more node without a word.
+//! The ordered keys form a tree of words, which is searched depth-first. Each node is visited once, together with all
+//! numbers of the routing key's words that its own words can match. The time thus grows at most with the number of nodes
+//! times the number of the routing key's words. The search holds no reference to the keys between its steps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use super::index::END_OF_KEY;
 
-#[derive(Debug, Default)]
-pub(super) struct Patterns {
-    children: BTreeMap<String, Patterns>,
-    /// The binding keys that end at this node. They differ only in the lengths of their runs of `#`.
-    keys: BTreeSet<String>,
-    /// Whether the word of this node is `#`, which matches any number of words.
-    repeats: bool,
+pub(super) struct Search<'a> {
+    words: Vec<&'a str>,
+    /// The nodes that have not been visited.
+    pending: Vec<Node>,
+}
+
+struct Node {
+    /// The node's words, each followed by a dot.
+    prefix: String,
+    /// The numbers of the routing key's words that the prefix can match, in ascending order. There is at least one.
+    matched: Vec<usize>,
 }
 
 /// Returns the words of a key. The empty key has none.
@@ -19,62 +24,57 @@ fn words(key: &str) -> impl Iterator<Item = &str> {
     key.split('.').filter(move |_| !key.is_empty())
 }
 
-/// Returns the words that lead to the node of a binding key.
-fn path(key: &str) -> Vec<&str> {
-    let mut path = Vec::from_iter(words(key));
-    path.dedup_by(|word, previous| *word == "#" && *previous == "#");
-    path
-}
+impl<'a> Search<'a> {
+    pub(super) fn new(routing_key: &'a str) -> Self {
+        let root = Node { prefix: String::new(), matched: vec![0] };
+        Search { words: words(routing_key).collect(), pending: vec![root] }
+    }
 
-impl Patterns {
-    pub(super) fn insert(&mut self, key: &str) {
-        let mut node = self;
-        for word in path(key) {
-            node = node.children.entry(word.to_owned()).or_default();
-            node.repeats = word == "#";
+    pub(super) fn is_done(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Visits one node, and returns the number of lookups. `has_prefix` tells whether a binding key starts with a text. Keys
+    /// that would match are added to `found`, each followed by [`END_OF_KEY`], whether they exist or not.
+    pub(super) fn step(&mut self, has_prefix: impl Fn(&str) -> bool, found: &mut Vec<String>) -> usize {
+        let Some(Node { mut prefix, matched }) = self.pending.pop() else { return 0 };
+        let (length, count) = (prefix.len(), self.words.len());
+        if length == 0 && count == 0 {
+            found.push(END_OF_KEY.into());
         }
-        node.keys.insert(key.to_owned());
-    }
-
-    pub(super) fn remove(&mut self, key: &str) {
-        self.remove_below(&path(key), key);
-    }
-
-    fn remove_below(&mut self, path: &[&str], key: &str) {
-        let Some((word, rest)) = path.split_first() else {
-            self.keys.remove(key);
-            return;
-        };
-        let Some(child) = self.children.get_mut(*word) else { return };
-        child.remove_below(rest, key);
-        if child.keys.is_empty() && child.children.is_empty() {
-            self.children.remove(*word);
-        }
-    }
-
-    pub(super) fn matching<'a>(&'a self, routing_key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        let mut nodes = Vec::new();
-        self.enter(&mut nodes);
-        for word in words(routing_key) {
-            for node in std::mem::take(&mut nodes) {
-                let children = [word, "*"].into_iter().filter_map(|word| node.children.get(word));
-                children.chain(node.repeats.then_some(node)).for_each(|next| next.enter(&mut nodes));
+        let mut children = Vec::from_iter(matched.iter().filter_map(|at| self.words.get(*at).copied()));
+        children.extend(["*", "#"]);
+        children.sort_unstable();
+        children.dedup();
+        for word in &children {
+            prefix.truncate(length);
+            prefix.push_str(word);
+            if !has_prefix(&prefix) {
+                continue;
             }
-            nodes.sort_unstable_by_key(|node| std::ptr::from_ref(*node));
-            nodes.dedup_by_key(|node| std::ptr::from_ref(*node));
+            let matched = if *word == "#" {
+                Vec::from_iter(matched[0]..=count)
+            } else {
+                let fits = |at: &&usize| self.words.get(**at).is_some_and(|own| *word == "*" || own == word);
+                Vec::from_iter(matched.iter().filter(fits).map(|at| at + 1))
+            };
+            // The empty key has no words, so it is not the key with one empty word.
+            if matched.last() == Some(&count) && !prefix.is_empty() {
+                found.push(format!("{prefix}{END_OF_KEY}"));
+            }
+            prefix.push('.');
+            if !matched.is_empty() && has_prefix(&prefix) {
+                self.pending.push(Node { prefix: prefix.clone(), matched });
+            }
         }
-        nodes.into_iter().flat_map(|node| node.keys.iter().map(String::as_str))
-    }
-
-    /// Adds this node, and the one that a `#` reaches from it without a word.
-    fn enter<'a>(&'a self, nodes: &mut Vec<&'a Patterns>) {
-        nodes.push(self);
-        nodes.extend(self.children.get("#"));
+        2 * children.len() + matched.len() / 8
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -97,19 +97,34 @@ mod tests {
             .prop_map(|words| words.join("."))
     }
 
+    /// Returns the keys that match, and the number of lookups.
+    fn search(keys: &BTreeSet<String>, routing_key: &str) -> (BTreeSet<String>, usize) {
+        let has_prefix =
+            |prefix: &str| keys.range(prefix.to_owned()..).next().is_some_and(|key| key.starts_with(prefix));
+        let (mut search, mut found, mut lookups) = (Search::new(routing_key), Vec::new(), 0);
+        while !search.is_done() {
+            lookups += search.step(has_prefix, &mut found);
+        }
+        let found = found.iter().map(|key| key.strip_suffix(END_OF_KEY).unwrap().to_owned());
+        (found.filter(|key| keys.contains(key)).collect(), lookups)
+    }
+
+    #[test]
+    fn the_work_for_many_wildcards_grows_with_the_length_of_the_keys() {
+        let keys = BTreeSet::from_iter((0..200).map(|number| format!("{}{number}", "#.*.".repeat(60))));
+        let (found, lookups) = search(&keys, &["a"; 127].join("."));
+        assert_eq!(found.len(), 0);
+        assert!(lookups < 120 * 30, "{lookups}");
+    }
+
     proptest! {
         #[test]
-        fn the_tree_finds_exactly_the_keys_that_match(
+        fn the_search_finds_exactly_the_keys_that_match(
             keys in prop::collection::btree_set(key(), 0..20),
-            removed in prop::collection::btree_set(key(), 0..20),
             routing_key in key(),
         ) {
-            let mut patterns = Patterns::default();
-            keys.iter().for_each(|key| patterns.insert(key));
-            removed.iter().for_each(|key| patterns.remove(key));
-            let is_match = |key: &&str| matches_by_definition(&Vec::from_iter(words(key)), &Vec::from_iter(words(&routing_key)));
-            let expected = BTreeSet::from_iter(keys.difference(&removed).map(String::as_str).filter(is_match));
-            prop_assert_eq!(BTreeSet::from_iter(patterns.matching(&routing_key)), expected);
+            let is_match = |key: &&String| matches_by_definition(&Vec::from_iter(words(key)), &Vec::from_iter(words(&routing_key)));
+            prop_assert_eq!(search(&keys, &routing_key).0, BTreeSet::from_iter(keys.iter().filter(is_match).cloned()));
         }
     }
 }

@@ -1,8 +1,15 @@
-//! Defines the stored records of exchanges and queues, and their validated forms. No IO.
+//! Defines the stored records of exchanges, queues and bindings, and their validated forms. No IO.
+//!
+//! A binding is a part of its destination's record. Before format version 3 it is embedded in that record instead, and it
+//! stays there until the destination's bindings next change.
 
 use std::sync::Arc;
 
-use magnetar_broker_core::namespace::{ROUTING, routing_key, topic_routing_key};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use magnetar_broker_core::records::{
+    Record, TOPIC_KIND, json_memory_bytes, key_of, part_key_of, topic_routing_key,
+};
+use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
@@ -20,20 +27,17 @@ pub(super) const PREDECLARED: [(&str, &str); 6] = [
     ("amq.topic", "topic"),
 ];
 
-/// The kind of the routing records that hold exchanges.
-const EXCHANGES: &str = "amqp-exchanges";
-
 const DELAYED_KIND: &str = "x-delayed-message";
 
-/// A record in the metadata store. The tag is the version of its format.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "format")]
-pub(crate) enum Record {
-    #[serde(rename = "amqp-exchange-1")]
-    Exchange(ExchangeRecord),
-    #[serde(rename = "amqp-queue-1")]
-    Queue(QueueRecord),
-}
+/// Maximum size of a record. It fits the largest frame's arguments, or about 2,000 embedded bindings.
+const RECORD_BYTES_MAX: usize = 192 << 10;
+
+/// The memory of each kind of object in the index, besides its names and arguments.
+const EXCHANGE_BYTES: usize = 1 << 10;
+const QUEUE_BYTES: usize = 1 << 10;
+const BINDING_BYTES: usize = 448;
+/// The memory of the task of a queue in memory, which runs for as long as the queue exists.
+const RUNNING_QUEUE_BYTES: usize = 12 << 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -46,7 +50,7 @@ pub(crate) struct ExchangeRecord {
     pub(crate) auto_delete: bool,
     pub(crate) internal: bool,
     pub(crate) arguments: Arguments,
-    /// The bindings that lead to this exchange.
+    /// The embedded bindings that lead to this exchange.
     pub(crate) bindings: Vec<Binding>,
 }
 
@@ -62,6 +66,7 @@ pub(crate) struct QueueRecord {
     pub(crate) exclusive_to: Option<u64>,
     pub(crate) home: Home,
     pub(crate) arguments: Arguments,
+    /// The embedded bindings that lead to this queue.
     pub(crate) bindings: Vec<Binding>,
 }
 
@@ -89,10 +94,37 @@ pub(crate) struct Binding {
     pub(crate) arguments: Arguments,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) enum Destination {
     Queue(String),
     Exchange(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct BindingRecord {
+    /// A hash of the other fields, so that equal bindings have the same key.
+    pub(crate) id: String,
+    pub(crate) destination: Destination,
+    /// The id of the destination. The binding ends with it, even if its record stays.
+    pub(crate) destination_id: u64,
+    #[serde(flatten)]
+    pub(crate) binding: Binding,
+}
+
+/// The record of something to which bindings lead.
+pub(crate) trait Bindable: Record {
+    fn id(&self) -> u64;
+    fn destination(&self) -> Destination;
+    fn embedded(&self) -> &[Binding];
+    fn embedded_mut(&mut self) -> &mut Vec<Binding>;
+
+    /// Returns the embedded bindings as they would be stored by themselves.
+    fn embedded_records(&self) -> Vec<BindingRecord> {
+        let valid = self.embedded().iter().filter(|binding| binding.check().is_ok());
+        valid.map(|binding| BindingRecord::new(self.destination(), self.id(), binding.clone())).collect()
+    }
 }
 
 impl Destination {
@@ -102,37 +134,136 @@ impl Destination {
             Destination::Exchange(name) => ("exchange", name),
         }
     }
-}
 
-impl Record {
-    pub(crate) fn id(&self) -> u64 {
+    /// Returns the key of the destination's record. It is empty for a name that no queue can have.
+    pub(crate) fn key(&self, namespace: &NamespaceName) -> String {
         match self {
-            Record::Exchange(exchange) => exchange.id,
-            Record::Queue(queue) => queue.id,
+            Destination::Queue(name) => queue_key(namespace, name).unwrap_or_default(),
+            Destination::Exchange(name) => exchange_key(namespace, name),
         }
     }
+}
 
-    pub(crate) fn bindings_mut(&mut self) -> &mut Vec<Binding> {
-        match self {
-            Record::Exchange(exchange) => &mut exchange.bindings,
-            Record::Queue(queue) => &mut queue.bindings,
-        }
+impl Binding {
+    pub(crate) fn check(&self) -> Result<(), Exception> {
+        names::check_short("a binding key", &self.key)
+    }
+
+    fn memory_bytes(&self, destination: &str) -> usize {
+        let names = self.source.len() + destination.len() + 2 * self.key.len();
+        BINDING_BYTES + names + json_memory_bytes(&self.arguments)
+    }
+}
+
+impl BindingRecord {
+    pub(crate) fn new(destination: Destination, destination_id: u64, binding: Binding) -> Self {
+        let fields = serde_json::to_vec(&(&destination, destination_id, &binding));
+        let hash =
+            ring::digest::digest(&ring::digest::SHA256, &fields.expect("a binding has only string keys"));
+        let id = BASE64_URL_SAFE_NO_PAD.encode(&hash.as_ref()[..16]);
+        BindingRecord { id, destination, destination_id, binding }
+    }
+
+    pub(crate) fn key(&self, namespace: &NamespaceName) -> String {
+        part_key_of::<Self>(&self.destination.key(namespace), &self.id)
+    }
+}
+
+/// Returns the memory of a name, arguments and embedded bindings. The record store and the index each have a copy.
+fn contents_bytes(name: &str, arguments: &Arguments, bindings: &[Binding]) -> usize {
+    let bindings: usize = bindings.iter().map(|binding| binding.memory_bytes(name)).sum();
+    2 * (3 * name.len() + json_memory_bytes(arguments) + bindings)
+}
+
+impl Record for ExchangeRecord {
+    const KIND: &str = "amqp-exchanges";
+    const FORMAT: &str = "amqp-exchange-1";
+    const BYTES_MAX: usize = RECORD_BYTES_MAX;
+    const LIMIT: Option<Limit> = Some(Limit::Exchanges);
+
+    fn memory_bytes(&self) -> usize {
+        EXCHANGE_BYTES + contents_bytes(&self.name, &self.arguments, &self.bindings)
+    }
+
+    fn embeds_parts(&self) -> bool {
+        !self.bindings.is_empty()
+    }
+}
+
+impl Record for QueueRecord {
+    const KIND: &str = TOPIC_KIND;
+    const FORMAT: &str = "amqp-queue-1";
+    const BYTES_MAX: usize = RECORD_BYTES_MAX;
+    const LIMIT: Option<Limit> = Some(Limit::Queues);
+
+    fn memory_bytes(&self) -> usize {
+        let task_bytes = if matches!(self.home, Home::Memory(_)) { RUNNING_QUEUE_BYTES } else { 0 };
+        QUEUE_BYTES + task_bytes + contents_bytes(&self.name, &self.arguments, &self.bindings)
+    }
+
+    fn embeds_parts(&self) -> bool {
+        !self.bindings.is_empty()
+    }
+}
+
+impl Record for BindingRecord {
+    const KIND: &str = "amqp-bindings";
+    const FORMAT: &str = "amqp-binding-1";
+    const BYTES_MAX: usize = RECORD_BYTES_MAX;
+    const LIMIT: Option<Limit> = Some(Limit::Bindings);
+
+    fn memory_bytes(&self) -> usize {
+        self.binding.memory_bytes(self.destination.kind_and_name().1)
+    }
+}
+
+impl Bindable for ExchangeRecord {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn destination(&self) -> Destination {
+        Destination::Exchange(self.name.clone())
+    }
+
+    fn embedded(&self) -> &[Binding] {
+        &self.bindings
+    }
+
+    fn embedded_mut(&mut self) -> &mut Vec<Binding> {
+        &mut self.bindings
+    }
+}
+
+impl Bindable for QueueRecord {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn destination(&self) -> Destination {
+        Destination::Queue(self.name.clone())
+    }
+
+    fn embedded(&self) -> &[Binding] {
+        &self.bindings
+    }
+
+    fn embedded_mut(&mut self) -> &mut Vec<Binding> {
+        &mut self.bindings
     }
 }
 
 pub(crate) fn exchange_key(namespace: &NamespaceName, name: &str) -> String {
-    routing_key(namespace, EXCHANGES, name)
+    key_of::<ExchangeRecord>(namespace, name)
 }
 
 pub(crate) fn queue_key(namespace: &NamespaceName, name: &str) -> Option<String> {
     names::topic_of(namespace, name).as_ref().map(topic_routing_key)
 }
 
-pub(super) fn namespace_of_key(key: &str) -> Option<NamespaceName> {
-    let mut parts = key.strip_prefix(ROUTING)?.split('/').skip(1);
-    let namespace = NamespaceName::new(parts.next()?, parts.next()?).ok();
-    // Other protocols have records of other kinds.
-    namespace.filter(|_| matches!(parts.next(), Some("topics" | EXCHANGES)))
+/// Returns the name under which the index has the bindings that start at an exchange.
+pub(super) fn source_name(name: &str, id: u64) -> String {
+    format!("{id:x}/{name}")
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +281,7 @@ pub(crate) struct Exchange {
     /// Whether the exchange delays each message by its `x-delay` header.
     pub(crate) is_delaying: bool,
     pub(crate) alternate: Option<String>,
+    pub(super) source_name: String,
 }
 
 impl Exchange {
@@ -174,7 +306,8 @@ impl Exchange {
             Some(None) => return Err(Code::PreconditionFailed.because("alternate-exchange must be a string")),
             name => name.flatten().map(str::to_owned),
         };
-        Ok(Arc::new(Exchange { record, kind, is_delaying, alternate }))
+        let source_name = source_name(&record.name, record.id);
+        Ok(Arc::new(Exchange { record, kind, is_delaying, alternate, source_name }))
     }
 }
 

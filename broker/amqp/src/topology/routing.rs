@@ -1,31 +1,23 @@
-//! Indexes the bindings of one virtual host, and finds the queues for a message. No IO.
+//! Finds the queues for a message.
+//!
+//! The index is locked for one slice of the work at a time. Between the slices, a costly route waits for its tenant's next
+//! turn. A binding that changes meanwhile may or may not apply to the message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_amqp::{Table, Value, table};
 
 use super::arguments::Arguments;
-use super::patterns::Patterns;
-use super::records::{Binding, Destination, Exchange, ExchangeKind, ExchangeRecord, PREDECLARED, Queue};
+use super::index::{END_OF_KEY, Source, VirtualHost};
+use super::patterns::Search;
+use super::records::{BindingRecord, Destination, Exchange, ExchangeKind, Queue};
+use crate::Amqp;
 use crate::message::DURATION_MS_MAX;
 
-pub(crate) struct VirtualHost {
-    pub(crate) exchanges: BTreeMap<String, Arc<Exchange>>,
-    pub(crate) queues: BTreeMap<String, Arc<Queue>>,
-    /// The bindings by the name and the id of their source.
-    sources: BTreeMap<String, BTreeMap<u64, Source>>,
-    /// The size of all records.
-    pub(crate) bytes: usize,
-}
-
-/// The bindings that start at one exchange.
-#[derive(Default)]
-struct Source {
-    /// The destinations of each binding key, with the arguments of their bindings.
-    by_key: BTreeMap<String, BTreeMap<Destination, Vec<Arguments>>>,
-    patterns: Patterns,
-}
+/// Number of lookups in the index that make one slice.
+const SLICE_LOOKUPS: usize = 2_048;
 
 /// The queues that get a copy of a message. No queue occurs twice.
 #[derive(Default)]
@@ -34,148 +26,189 @@ pub(crate) struct Route {
     pub(crate) delay_ms: u64,
 }
 
-fn predeclared((name, kind): (&str, &str)) -> (String, Arc<Exchange>) {
-    let record =
-        ExchangeRecord { name: name.into(), kind: kind.into(), durable: true, ..ExchangeRecord::default() };
-    (name.into(), Exchange::new(record).expect("the predeclared exchanges are valid"))
+/// The progress of one message through the exchanges.
+struct Router<'a> {
+    keys: Vec<&'a str>,
+    headers: &'a Table,
+    /// The headers as they are compared, once a headers exchange has needed them.
+    compared_headers: Option<Arguments>,
+    /// The exchanges that the message has reached after the first, and those of them that it has not passed yet.
+    reached: BTreeSet<String>,
+    pending: Vec<Arc<Exchange>>,
+    queues: BTreeMap<u64, Arc<Queue>>,
+    is_delayed: bool,
+    lookups: usize,
 }
 
-impl Default for VirtualHost {
-    fn default() -> Self {
-        let exchanges = PREDECLARED.map(predeclared).into();
-        VirtualHost { exchanges, queues: BTreeMap::new(), sources: BTreeMap::new(), bytes: 0 }
-    }
+/// The progress of a message through one exchange.
+struct Passage<'a> {
+    exchange: Arc<Exchange>,
+    /// Number of the routing keys that have been started.
+    keys_started: usize,
+    search: Option<Search<'a>>,
+    /// The prefixes of the places of the bindings that remain to be followed.
+    prefixes: Vec<String>,
+    /// The place of the last binding that was followed below the last prefix.
+    after: Option<String>,
+    has_matched: bool,
 }
 
-impl VirtualHost {
-    pub(super) fn insert_exchange(&mut self, exchange: Arc<Exchange>) {
-        let name = exchange.record.name.clone();
-        self.index(&Destination::Exchange(name.clone()), &exchange.record.bindings);
-        self.exchanges.insert(name, exchange);
-    }
-
-    pub(super) fn insert_queue(&mut self, queue: Arc<Queue>) {
-        self.index(&Destination::Queue(queue.name().into()), &queue.record.bindings);
-        self.queues.insert(queue.name().into(), queue);
-    }
-
-    pub(super) fn remove(&mut self, destination: &Destination) {
-        match destination {
-            Destination::Queue(name) => {
-                let Some(queue) = self.queues.remove(name) else { return };
-                self.unindex(destination, &queue.record.bindings);
-            }
-            Destination::Exchange(name) => {
-                let Some(exchange) = self.exchanges.remove(name) else { return };
-                self.unindex(destination, &exchange.record.bindings);
-                self.exchanges
-                    .extend(PREDECLARED.into_iter().filter(|(known, _)| known == name).map(predeclared));
-            }
-        }
-    }
-
-    fn index(&mut self, destination: &Destination, bindings: &[Binding]) {
-        for binding in bindings {
-            let source =
-                self.sources.entry(binding.source.clone()).or_default().entry(binding.source_id).or_default();
-            source.patterns.insert(&binding.key);
-            let destinations = source.by_key.entry(binding.key.clone()).or_default();
-            destinations.entry(destination.clone()).or_default().push(binding.arguments.clone());
-        }
-    }
-
-    fn unindex(&mut self, destination: &Destination, bindings: &[Binding]) {
-        for binding in bindings {
-            let Some(by_id) = self.sources.get_mut(&binding.source) else { continue };
-            let Some(source) = by_id.get_mut(&binding.source_id) else { continue };
-            let Some(destinations) = source.by_key.get_mut(&binding.key) else { continue };
-            destinations.remove(destination);
-            if destinations.is_empty() {
-                source.by_key.remove(&binding.key);
-                source.patterns.remove(&binding.key);
-            }
-            by_id.retain(|_, source| !source.by_key.is_empty());
-            if by_id.is_empty() {
-                self.sources.remove(&binding.source);
-            }
-        }
-    }
-
-    fn source(&self, exchange: &ExchangeRecord) -> Option<&Source> {
-        self.sources.get(&exchange.name)?.get(&exchange.id)
-    }
-
-    /// Returns the key, the destination and the arguments of each binding that starts at the exchange.
-    pub(crate) fn bindings_from<'a>(
-        &'a self,
-        exchange: &ExchangeRecord,
-    ) -> impl Iterator<Item = (&'a str, &'a Destination, &'a Arguments)> + use<'a> {
-        let by_key = self.source(exchange).into_iter().flat_map(|source| &source.by_key);
-        by_key.flat_map(|(key, destinations)| {
-            destinations
-                .iter()
-                .flat_map(move |(to, all)| all.iter().map(move |arguments| (&**key, to, arguments)))
-        })
-    }
-
+impl Amqp {
     /// Routes a message. The headers `CC` and `BCC` hold further routing keys.
-    pub(crate) fn route(&self, exchange: &Exchange, routing_key: &str, headers: &Table) -> Route {
-        let further_keys = ["CC", "BCC"].into_iter().flat_map(|name| match headers.inner().get(name) {
-            Some(Value::FieldArray(keys)) => keys.as_slice(),
-            _ => &[],
-        });
-        let short_keys =
-            further_keys.filter_map(table::as_text).filter(|key| key.len() <= usize::from(u8::MAX));
-        let keys = BTreeSet::from_iter(short_keys.chain([routing_key]));
-        let mut queues = BTreeSet::new();
-        let mut visited = BTreeSet::from([&*exchange.record.name]);
-        let mut pending = vec![exchange];
-        let mut is_delayed = false;
-        while let Some(exchange) = pending.pop() {
-            is_delayed |= exchange.is_delaying;
-            if exchange.record.name.is_empty() {
-                queues.extend(&keys);
-                continue;
-            }
-            let matched =
-                self.source(&exchange.record).map(|source| source.matching(exchange.kind, &keys, headers));
-            let matched = matched.unwrap_or_default();
-            let mut next = Vec::from_iter(exchange.alternate.as_deref().filter(|_| matched.is_empty()));
-            for destination in matched {
-                match destination {
-                    Destination::Queue(name) => _ = queues.insert(&**name),
-                    Destination::Exchange(name) => next.push(name),
-                }
-            }
-            let unvisited = next.into_iter().filter(|name| visited.insert(name));
-            pending.extend(unvisited.filter_map(|name| self.exchanges.get(name)).map(|exchange| &**exchange));
+    pub(crate) async fn route(
+        &self,
+        namespace: &NamespaceName,
+        exchange: Arc<Exchange>,
+        routing_key: &str,
+        headers: &Table,
+    ) -> Route {
+        let mut router = Router::new(routing_key, headers);
+        let mut passage = Passage::new(exchange);
+        while !self.state.topology.read(namespace, |host| router.work(host, &mut passage)) {
+            Box::pin(self.account_of(namespace).next_turn()).await;
         }
-        let delay = headers.inner().get("x-delay").filter(|_| is_delayed).map(table::value_to_json);
+        let delay = headers.inner().get("x-delay").filter(|_| router.is_delayed).map(table::value_to_json);
         let delay_ms = delay.and_then(|delay| delay.as_u64().or_else(|| delay.as_str()?.parse().ok()));
         Route {
-            queues: queues.into_iter().filter_map(|name| self.queues.get(name).cloned()).collect(),
+            queues: router.queues.into_values().collect(),
             delay_ms: delay_ms.unwrap_or(0).min(DURATION_MS_MAX),
         }
     }
 }
 
-impl Source {
-    fn matching(&self, kind: ExchangeKind, keys: &BTreeSet<&str>, headers: &Table) -> Vec<&Destination> {
-        let of_key = |key: &str| self.by_key.get(key).into_iter().flat_map(BTreeMap::keys);
-        match kind {
-            ExchangeKind::Direct => keys.iter().flat_map(|key| of_key(key)).collect(),
-            ExchangeKind::Fanout => self.by_key.values().flat_map(BTreeMap::keys).collect(),
-            ExchangeKind::Topic => {
-                let patterns = BTreeSet::from_iter(keys.iter().flat_map(|key| self.patterns.matching(key)));
-                patterns.into_iter().flat_map(of_key).collect()
+impl Passage<'_> {
+    fn new(exchange: Arc<Exchange>) -> Self {
+        Passage {
+            exchange,
+            keys_started: 0,
+            search: None,
+            prefixes: Vec::new(),
+            after: None,
+            has_matched: false,
+        }
+    }
+}
+
+impl<'a> Router<'a> {
+    fn new(routing_key: &'a str, headers: &'a Table) -> Self {
+        let mut keys = vec![routing_key];
+        for name in ["CC", "BCC"] {
+            if let Some(Value::FieldArray(further)) = headers.inner().get(name) {
+                let texts = further.as_slice().iter().filter_map(table::as_text);
+                keys.extend(texts.filter(|key| key.len() <= usize::from(u8::MAX)));
             }
-            ExchangeKind::Headers => {
-                let headers = table::to_json(headers);
-                let all = self.by_key.values().flatten();
-                let matching =
-                    all.filter(|(_, bindings)| bindings.iter().any(|wanted| headers_match(wanted, &headers)));
-                matching.map(|(destination, _)| destination).collect()
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        Router {
+            keys,
+            headers,
+            compared_headers: None,
+            reached: BTreeSet::new(),
+            pending: Vec::new(),
+            queues: BTreeMap::new(),
+            is_delayed: false,
+            lookups: 0,
+        }
+    }
+
+    /// Does one slice of the work, and returns whether the route is complete.
+    fn work(&mut self, host: &VirtualHost, passage: &mut Passage<'a>) -> bool {
+        self.lookups = 0;
+        while self.lookups < SLICE_LOOKUPS {
+            self.lookups += 1;
+            if self.step(host, passage) {
+                continue;
             }
+            self.is_delayed |= passage.exchange.is_delaying;
+            let alternate = passage.exchange.alternate.as_ref().filter(|_| !passage.has_matched);
+            if let Some(alternate) = alternate.and_then(|name| host.exchanges.get(name)) {
+                self.reach(alternate);
+            }
+            let Some(next) = self.pending.pop() else { return true };
+            *passage = Passage::new(next);
+        }
+        false
+    }
+
+    /// Does one step within an exchange. Returns false if there was none left.
+    fn step(&mut self, host: &VirtualHost, passage: &mut Passage<'a>) -> bool {
+        let key = self.keys.get(passage.keys_started).copied();
+        if passage.exchange.record.name.is_empty() {
+            passage.keys_started += 1;
+            if let Some(queue) = key.and_then(|key| host.queues.get(key)) {
+                self.queues.insert(queue.id(), Arc::clone(queue));
+            }
+            return key.is_some();
+        }
+        let Some(source) = host.source(&passage.exchange) else { return false };
+        if !passage.prefixes.is_empty() {
+            self.follow_prefix(host, source, passage);
+        } else if let Some(search) = passage.search.as_mut().filter(|search| !search.is_done()) {
+            let has_prefix = |prefix: &str| source.below(prefix, None).next().is_some();
+            self.lookups += search.step(has_prefix, &mut passage.prefixes);
+        } else {
+            let Some(key) = key else { return false };
+            passage.keys_started += 1;
+            match passage.exchange.kind {
+                ExchangeKind::Direct => passage.prefixes.push(format!("{key}{END_OF_KEY}")),
+                ExchangeKind::Topic => passage.search = Some(Search::new(key)),
+                ExchangeKind::Fanout | ExchangeKind::Headers => {
+                    passage.prefixes.push(String::new());
+                    passage.keys_started = self.keys.len();
+                }
+            }
+        }
+        true
+    }
+
+    /// Follows the bindings below the last prefix, until the slice ends.
+    fn follow_prefix(&mut self, host: &VirtualHost, source: &Source, passage: &mut Passage<'a>) {
+        let Some(prefix) = passage.prefixes.last() else { return };
+        for (place, record) in source.below(prefix, passage.after.as_deref()) {
+            self.lookups += 1;
+            if passage.exchange.kind != ExchangeKind::Headers || self.has_headers(&record.binding.arguments) {
+                passage.has_matched |= self.follow(host, record);
+            }
+            if self.lookups >= SLICE_LOOKUPS {
+                passage.after = Some(place.to_owned());
+                return;
+            }
+        }
+        passage.prefixes.pop();
+        passage.after = None;
+    }
+
+    fn has_headers(&mut self, wanted: &Arguments) -> bool {
+        self.lookups += wanted.len();
+        headers_match(wanted, self.compared_headers.get_or_insert_with(|| table::to_json(self.headers)))
+    }
+
+    /// Passes the message to a binding's destination. Returns false if that has ended.
+    fn follow(&mut self, host: &VirtualHost, record: &BindingRecord) -> bool {
+        let id = record.destination_id;
+        match &record.destination {
+            Destination::Queue(name) => {
+                let Some(queue) = host.queues.get(name).filter(|queue| queue.id() == id) else {
+                    return false;
+                };
+                self.queues.entry(id).or_insert_with(|| Arc::clone(queue));
+            }
+            Destination::Exchange(name) => {
+                let Some(exchange) = host.exchanges.get(name).filter(|found| found.record.id == id) else {
+                    return false;
+                };
+                self.reach(exchange);
+            }
+        }
+        true
+    }
+
+    /// Passes the message to an exchange, unless it has reached it before. The first exchange is passed twice at most, which
+    /// finds no further queue.
+    fn reach(&mut self, exchange: &Arc<Exchange>) {
+        if self.reached.insert(exchange.record.name.clone()) {
+            self.pending.push(Arc::clone(exchange));
         }
     }
 }

@@ -103,10 +103,8 @@ impl Server {
     fn refresh(&mut self, key: String, answer: Packet) {
         let amqp = self.amqp.clone();
         let refresh = async move {
-            // The topology reports a failure and retries. Any other key is not a record, and would fail forever.
-            if key.starts_with(magnetar_broker_core::namespace::ROUTING) && !key.ends_with('/') {
-                let _ = amqp.state.topology.refresh(key).await;
-            }
+            // The record store reports a failure and retries.
+            let _ = amqp.service.records.refresh(&key).await;
             answer
         };
         self.refreshing.push(refresh.boxed());

@@ -71,6 +71,14 @@ impl Access {
         self.authenticator.is_some()
     }
 
+    /// Returns whether a superuser is acting for itself.
+    pub(crate) fn is_superuser(&self, caller: &Caller) -> bool {
+        let Some((authenticator, role)) = self.authenticator.as_ref().zip(caller.principal()) else {
+            return false;
+        };
+        authenticator.roles().superusers.iter().any(|superuser| superuser == role)
+    }
+
     /// Authenticates a client and marks its link as admitted. Returns the caller and the expiry time of its
     /// credentials, in ms since the Unix epoch. Cancel-safe.
     pub async fn admit(&self, login: &Login, link: &Link) -> Result<(Caller, Option<u64>), Rejected> {

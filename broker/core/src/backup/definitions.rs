@@ -8,6 +8,7 @@ use magnetar_broker_log::cursor::CursorStore;
 use magnetar_broker_log::managed_ledger::{Restored, StoredLedgers, TopicImage};
 use magnetar_broker_log::offload::{Store, Tier};
 use magnetar_broker_topic::{check_subscription_name, is_internal_cursor, is_reserved_property};
+use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op};
 use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName, decode};
@@ -18,17 +19,22 @@ use serde_json::{Map, Value};
 use super::job::{BackupError, CONCURRENCY, log_env};
 use crate::config::BrokerConfig;
 use crate::namespace::{
-    BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, ROUTING, SCHEMAS, SYSTEM_TENANT,
-    SchemaRecord, TIMED_TOPICS, TOPIC_POLICIES, Target, TenantInfo,
+    BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, SCHEMAS, SYSTEM_TENANT, SchemaRecord,
+    TOPIC_POLICIES, Target, TenantInfo, check_depth,
 };
+use crate::records::{Area, is_part};
 use crate::service::BrokerService;
 
 const FORMAT: u32 = 1;
 
-/// The keys under which records are stored as `<tenant>/<namespace>/…`, in the order in which they are written. A topic
-/// appears only after its policies and schemas.
-const OF_NAMESPACES: [&str; 6] =
-    [TOPIC_POLICIES, SCHEMAS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS, ROUTING, TIMED_TOPICS];
+/// Returns the keys under which records are stored as `<tenant>/<namespace>/…`, in the order in which they are written. A
+/// topic appears only after its policies and schemas.
+fn of_namespaces() -> impl Iterator<Item = &'static str> {
+    let of_protocols = Area::ALL.into_iter().filter(|area| area.is_backed_up()).map(Area::root);
+    [TOPIC_POLICIES, SCHEMAS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS]
+        .into_iter()
+        .chain(of_protocols)
+}
 
 const RETENTION: &str = "retention_policies";
 
@@ -45,7 +51,8 @@ pub struct Definitions {
     /// The cluster's retention for namespaces that have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     default_retention: Option<Value>,
-    /// The metadata records by their keys. A schema is a Base64 string, and all others are JSON objects.
+    /// The metadata records by their keys. A schema or a protocol's unreadable record is a Base64 string, and all others
+    /// are JSON objects.
     #[serde(default)]
     pub(super) records: BTreeMap<String, Value>,
     /// The stored topics by their names. A backup has images instead.
@@ -80,8 +87,10 @@ enum Kind {
     Cluster,
     Tenant,
     Namespace,
-    /// A record below one of [`OF_NAMESPACES`], with the index of that key.
+    /// A record below one of [`of_namespaces`], with the index of that key.
     OfNamespace(usize),
+    /// A part of a record. It is written after its parent, because brokers delete a part that has none.
+    Part,
 }
 
 fn below<'a>(key: &'a str, parent: &str) -> Option<&'a str> {
@@ -96,7 +105,7 @@ fn classify(key: &str) -> Option<(Kind, Option<NamespaceName>)> {
     let (kind, rest) = match below(key, layout::POLICIES) {
         Some(rest) => (Kind::Namespace, rest),
         None => (0..)
-            .zip(OF_NAMESPACES)
+            .zip(of_namespaces())
             .find_map(|(at, parent)| Some((Kind::OfNamespace(at), below(key, parent)?)))?,
     };
     let mut parts = rest.splitn(3, '/');
@@ -106,6 +115,7 @@ fn classify(key: &str) -> Option<(Kind, Option<NamespaceName>)> {
         }
         (Kind::Namespace, tenant, Some(local), None)
         | (Kind::OfNamespace(_), tenant, Some(local), Some(_)) => {
+            let kind = if is_part(key) { Kind::Part } else { kind };
             Some((kind, Some(NamespaceName::new(tenant, local).ok()?)))
         }
         _ => None,
@@ -167,10 +177,19 @@ fn insert(key: String, bytes: &[u8], records: &mut BTreeMap<String, Value>) -> R
     if classify(&key).is_none() || bytes.is_empty() {
         return Ok(());
     }
-    let value = match below(&key, SCHEMAS) {
-        Some(_) => BASE64_STANDARD.encode(bytes).into(),
-        None => serde_json::from_slice::<Value>(bytes)
-            .map_err(|error| BackupError::Refused(error.to_string()).about(&key))?,
+    let parse = || {
+        check_depth(bytes).map_err(|error| error.to_string())?;
+        serde_json::from_slice::<Map<String, Value>>(bytes).map_err(|error| error.to_string())
+    };
+    let value: Value = if below(&key, SCHEMAS).is_some() {
+        BASE64_STANDARD.encode(bytes).into()
+    } else if Area::of_key(&key).is_some() {
+        parse().map(Value::from).unwrap_or_else(|reason| {
+            tracing::warn!(key, reason, "a record is unreadable; its bytes are copied as they are");
+            BASE64_STANDARD.encode(bytes).into()
+        })
+    } else {
+        serde_json::from_slice(bytes).map_err(|error| BackupError::Refused(error.to_string()).about(&key))?
     };
     if value["deleted"] != true {
         records.insert(key, value);
@@ -214,7 +233,7 @@ impl Definitions {
             add_records(service, layout::RESOURCE_GROUPS, &mut records).await?;
             add_records(service, layout::POLICIES, &mut records).await?;
         }
-        for parent in OF_NAMESPACES {
+        for parent in of_namespaces() {
             let parent = only.map_or_else(|| parent.to_owned(), |namespace| format!("{parent}/{namespace}"));
             add_records(service, &parent, &mut records).await?;
         }
@@ -276,8 +295,7 @@ impl Definitions {
             };
             let replaces = match (kind, existing) {
                 (Kind::OfNamespace(_), Existing::Keep)
-                    if below(key, ROUTING).or(below(key, TIMED_TOPICS)).is_none()
-                        && has_topic_of(service, key).await? =>
+                    if Area::of_key(key).is_none() && has_topic_of(service, key).await? =>
                 {
                     imported.count(false);
                     continue;
@@ -290,6 +308,10 @@ impl Definitions {
             if key != layout::DYNAMIC_CONFIGURATION {
                 by_kind.entry(kind).or_default().push((key.clone(), bytes, parent, replaces));
             }
+        }
+        if by_kind.contains_key(&Kind::Part) {
+            let feature = "a binding that is stored apart from its queue";
+            format_version::require(&service.metadata, FormatVersion::RECORD_PARTS, feature).await?;
         }
         self.add_broker_settings(service, &mut imported).await?;
         for records in by_kind.into_values() {
@@ -336,6 +358,9 @@ impl Definitions {
             return SchemaRecord::decode(&bytes[..])
                 .map(|_| bytes.clone())
                 .map_err(|error| error.to_string());
+        }
+        if let Some(text) = value.as_str().filter(|_| Area::of_key(key).is_some()) {
+            return BASE64_STANDARD.decode(text).map_err(|_| "it must be a JSON object, or Base64".into());
         }
         rename_cluster(
             value.as_object_mut().ok_or("it must be a JSON object")?,
@@ -396,7 +421,7 @@ fn rename_cluster(record: &mut Map<String, Value>, from: &str, to: &str) {
 async fn has_topic_of(service: &BrokerService, key: &str) -> Result<bool, BackupError> {
     let name = || {
         let (namespace, rest) =
-            (namespace_of_key(key)?, OF_NAMESPACES.iter().find_map(|parent| below(key, parent))?);
+            (namespace_of_key(key)?, of_namespaces().find_map(|parent| below(key, parent))?);
         let has_scheme = below(key, TOPIC_POLICIES).or(below(key, layout::PARTITIONED_TOPICS)).is_some();
         let mut parts = rest.split('/').skip(2);
         let scheme = if has_scheme { parts.next()? } else { Domain::Persistent.as_str() };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_broker_topic::transactions::{Claim, TransactionError};
 use magnetar_broker_topic::{
     AckError, AckWaiter, Acks, ConsumerKey, Delivery, Handle, InProcess, InitialPosition, KeySharedPolicy,
@@ -49,6 +50,8 @@ pub struct Consumer {
     /// Entries that arrived while the consumer waited for an acknowledgement. The permits at the topic bound
     /// their number.
     buffered: VecDeque<Delivery>,
+    /// The charge for `buffered`.
+    charge: Charge,
     next_request_id: u64,
     has_reached_end: bool,
 }
@@ -103,7 +106,9 @@ impl Consumer {
     }
 
     fn new(target: Target, source: Source) -> Consumer {
+        let account = target.service.accounts.of_tenant(target.topic.namespace().tenant());
         Consumer {
+            charge: account.charge(Purpose::Queues, 0),
             target: Arc::new(target),
             state: State::Subscribed(source),
             permits: Permits::new(),
@@ -124,10 +129,13 @@ impl Consumer {
     pub async fn receive(&mut self) -> Result<Delivery, ClientError> {
         let delivery = loop {
             if let Some(delivery) = self.buffered.pop_front() {
+                self.charge.subtract(delivery.bytes.len());
                 break delivery;
             }
-            let event = self.source().await?.next().await;
-            self.on_event(event);
+            match self.source().await?.next_wanted().await {
+                TopicEvent::Delivered(delivery) => break delivery,
+                event => self.on_event(event),
+            }
         };
         let messages = if delivery.ack_set.is_empty() {
             summarize_entry(&delivery.bytes).map_or(1, |summary| summary.num_messages)
@@ -143,6 +151,7 @@ impl Consumer {
     /// kept for [`Self::receive`]. Cancel-safe.
     pub async fn detached(&mut self) {
         while let State::Subscribed(source) = &mut self.state {
+            source.set_wanted(false);
             let event = source.next().await;
             self.on_event(event);
         }
@@ -228,7 +237,8 @@ impl Consumer {
 
     fn flow(&mut self) {
         if let State::Subscribed(source) = &self.state
-            && let Some(permits) = self.permits.poll_flow()
+            && let Some(permits) =
+                self.permits.poll_flow(matches!(source, Source::Remote(_)) && self.is_memory_scarce())
         {
             match source {
                 Source::Local(client, key) => client.topic().flow(*key, permits),
@@ -237,9 +247,16 @@ impl Consumer {
         }
     }
 
+    fn is_memory_scarce(&self) -> bool {
+        self.charge.is_scarce() || self.charge.account().is_scarce(Purpose::Responses)
+    }
+
     fn on_event(&mut self, event: TopicEvent) {
         match event {
-            TopicEvent::Delivered(delivery) => self.buffered.push_back(delivery),
+            TopicEvent::Delivered(delivery) => {
+                self.charge.add(delivery.bytes.len());
+                self.buffered.push_back(delivery);
+            }
             TopicEvent::Detached { .. } => self.on_detached(),
             TopicEvent::ReachedEnd { .. } => self.has_reached_end = true,
             _ => {}
@@ -249,6 +266,7 @@ impl Consumer {
     fn on_detached(&mut self) {
         // The topic redelivers the buffered entries.
         self.buffered.clear();
+        self.charge.set(0);
         self.permits.on_detached();
         self.state = if self.target.follows {
             State::Subscribing(Arc::clone(&self.target).subscribe_again().boxed())
@@ -283,7 +301,8 @@ impl Target {
         let Target { service, topic, options, .. } = self;
         let create_missing = !options.is_durable || service.may_create_subscription(topic).await?;
         let key = ConsumerKey { connection: service.new_client_id(), consumer_id: 0 };
-        let client = InProcess::new(handle.clone(), key.connection);
+        let client = InProcess::new(handle.clone(), key.connection)
+            .charged_to(service.accounts.of_tenant(topic.namespace().tenant()));
         let request = Subscribe {
             key,
             subscription: options.subscription.clone(),
@@ -315,6 +334,20 @@ impl Source {
         match self {
             Source::Local(client, _) => client.next().await,
             Source::Remote(remote) => remote.next().await,
+        }
+    }
+
+    /// Works like [`Self::next`], and lets the topic deliver an entry even while memory is scarce.
+    async fn next_wanted(&mut self) -> TopicEvent {
+        self.set_wanted(true);
+        let event = self.next().await;
+        self.set_wanted(false);
+        event
+    }
+
+    fn set_wanted(&self, is_wanted: bool) {
+        if let Source::Local(client, _) = self {
+            client.set_wanted(is_wanted);
         }
     }
 

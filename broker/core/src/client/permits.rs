@@ -4,6 +4,7 @@
 //! the topic is therefore chosen so that the messages in flight take about [`WINDOW_BYTES`].
 
 const WINDOW_BYTES: usize = 4 << 20;
+const SCARCE_WINDOW_BYTES: usize = 32 << 10;
 const WINDOW_MESSAGES_MAX: usize = 1_000;
 
 /// The assumed size of a message before the first one arrives.
@@ -43,8 +44,9 @@ impl Permits {
 
     /// Returns the number of permits to send to the topic now. Permits are sent in steps of at least half a
     /// window, to reduce the number of commands.
-    pub(super) fn poll_flow(&mut self) -> Option<u32> {
-        let window = (WINDOW_BYTES / self.message_bytes).clamp(1, WINDOW_MESSAGES_MAX) as i64;
+    pub(super) fn poll_flow(&mut self, is_memory_scarce: bool) -> Option<u32> {
+        let window_bytes = if is_memory_scarce { SCARCE_WINDOW_BYTES } else { WINDOW_BYTES };
+        let window = (window_bytes / self.message_bytes).clamp(1, WINDOW_MESSAGES_MAX) as i64;
         let target = self.granted.min(window);
         if target <= 0 || self.at_topic > target / 2 {
             return None;
@@ -62,16 +64,16 @@ mod tests {
     #[test]
     fn the_topic_gets_no_more_permits_than_were_granted() {
         let mut permits = Permits::new();
-        assert_eq!(permits.poll_flow(), None);
+        assert_eq!(permits.poll_flow(false), None);
         permits.grant(3);
-        assert_eq!((permits.poll_flow(), permits.poll_flow()), (Some(3), None));
+        assert_eq!((permits.poll_flow(false), permits.poll_flow(false)), (Some(3), None));
         permits.on_received(10, 100);
         permits.grant(7);
-        assert_eq!(permits.poll_flow(), None, "the batch has used up the new permits");
+        assert_eq!(permits.poll_flow(false), None, "the batch has used up the new permits");
         permits.grant(2);
-        assert_eq!(permits.poll_flow(), Some(9));
+        assert_eq!(permits.poll_flow(false), Some(9));
         permits.on_detached();
-        assert_eq!(permits.poll_flow(), Some(2));
+        assert_eq!(permits.poll_flow(false), Some(2));
     }
 
     #[test]
@@ -80,9 +82,9 @@ mod tests {
         permits.grant(u32::MAX);
         (0..100).for_each(|_| permits.on_received(1, 10));
         permits.on_detached();
-        assert_eq!(permits.poll_flow(), Some(1_000));
+        assert_eq!(permits.poll_flow(false), Some(1_000));
         permits.on_received(1, 2 << 20);
         permits.on_detached();
-        assert_eq!(permits.poll_flow(), Some(2));
+        assert_eq!(permits.poll_flow(false), Some(2));
     }
 }

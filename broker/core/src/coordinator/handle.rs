@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magnetar_broker_topic::PublishQuota;
+use magnetar_broker_topic::RateQuota;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::shutdown::Signal;
 use tokio::sync::{mpsc, oneshot};
@@ -34,7 +34,7 @@ pub struct Coordinator<M: StateMachine> {
     /// The signal that fires when the shard has been replayed.
     pub(super) loaded: Signal,
     pub(super) shared: M::Shared,
-    pub(super) quota: PublishQuota,
+    pub(super) quota: RateQuota,
     pub(super) clock: SharedClock,
 }
 
@@ -56,7 +56,7 @@ impl<M: StateMachine> Coordinator<M> {
     }
 
     /// Charges the records of each request through this handle to a quota. Each record counts as one message.
-    pub fn charged_to(self, quota: PublishQuota) -> Self {
+    pub fn charged_to(self, quota: RateQuota) -> Self {
         Coordinator { quota, ..self }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_topic::accounts::Accounts;
 use tokio::sync::oneshot;
 
 /// The state of one shard. An implementation does no IO and reads the time from its [`Outbox`].
@@ -21,6 +22,9 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Tells a new machine the number of its shard.
     fn set_shard(&mut self, _shard: u32) {}
+
+    /// Gives a new machine the accounts to which it charges its state.
+    fn set_accounts(&mut self, _accounts: Accounts) {}
 
     fn shared(&self) -> Self::Shared;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use magnetar_broker_topic::PublishQuota;
+use magnetar_broker_topic::RateQuota;
 use magnetar_common::runtime::chained;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
@@ -133,12 +133,13 @@ impl<M: StateMachine> Coordinators<M> {
         }
         let mut machine = M::new(service.clock.now());
         machine.set_shard(shard.number);
+        machine.set_accounts(service.accounts.clone());
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let coordinator = Coordinator {
             requests,
             loaded: Signal::new(),
             shared: machine.shared(),
-            quota: PublishQuota::default(),
+            quota: RateQuota::default(),
             clock: Arc::clone(&service.clock),
         };
         M::start_helpers(service, &coordinator);

@@ -2,8 +2,7 @@
 //! own records.
 //!
 //! A feature that stores anything under the name of a topic, a namespace or a tenant adds a variant to
-//! [`Belonging`]. The exhaustive matches then force a decision for each kind of deletion, and a test fails
-//! for a metadata key that is in no list.
+//! [`Belonging`], unless it is a declared record. The exhaustive matches then force a decision for each kind of deletion.
 
 use std::sync::Arc;
 
@@ -11,15 +10,13 @@ use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
-use crate::namespace::{
-    MIRRORS, Mode, ROUTING, SCHEMAS, StoreError, TIMED_TOPICS, TOPIC_POLICIES, Target, schemas_key,
-    topic_policies_key, topic_routing_key,
-};
+use crate::namespace::{Mode, SCHEMAS, StoreError, TOPIC_POLICIES, Target, schemas_key, topic_policies_key};
 use crate::protocol::Deleted;
+use crate::records::{Area, topic_routing_key};
 use crate::service::BrokerService;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Belonging {
+enum Belonging {
     /// Consumer groups that a protocol stores itself, and their committed offsets.
     Groups,
     /// Permissions that were granted on individual topics.
@@ -27,12 +24,8 @@ pub(super) enum Belonging {
     Schemas,
     /// Topic-level policies, which include Kafka's topic settings and topic id.
     TopicPolicies,
-    /// The records with which a protocol routes messages, such as AMQP's exchanges, queues and bindings.
-    Routing,
-    /// The records that name the topics in which a protocol has timed work. They outlive those topics.
-    TimedTopics,
-    /// The records that name the system which a namespace mirrors.
-    Mirrors,
+    /// The records of protocols, such as AMQP's exchanges, queues and bindings.
+    Records(Area),
     /// The records that hold partition counts.
     PartitionedTopics,
     /// The load that operators expect of a namespace's bundles.
@@ -42,28 +35,19 @@ pub(super) enum Belonging {
 }
 
 impl Belonging {
-    pub(super) const ALL: [Belonging; 10] = [
-        Belonging::Groups,
-        Belonging::Grants,
-        Belonging::Schemas,
-        Belonging::TopicPolicies,
-        Belonging::Routing,
-        Belonging::TimedTopics,
-        Belonging::Mirrors,
-        Belonging::PartitionedTopics,
-        Belonging::ResourceQuotas,
-        Belonging::TenantLimits,
-    ];
+    fn all() -> impl Iterator<Item = Belonging> {
+        let first = [Belonging::Groups, Belonging::Grants, Belonging::Schemas, Belonging::TopicPolicies];
+        let last = [Belonging::PartitionedTopics, Belonging::ResourceQuotas, Belonging::TenantLimits];
+        first.into_iter().chain(Area::ALL.map(Belonging::Records)).chain(last)
+    }
 
     /// Returns the metadata key under which the records are stored as `<tenant>/<namespace>/…`, if they are
     /// stored that way.
-    pub(super) fn root(self) -> Option<&'static str> {
+    fn root(self) -> Option<&'static str> {
         match self {
             Belonging::Schemas => Some(SCHEMAS),
             Belonging::TopicPolicies => Some(TOPIC_POLICIES),
-            Belonging::Routing => Some(ROUTING),
-            Belonging::TimedTopics => Some(TIMED_TOPICS),
-            Belonging::Mirrors => Some(MIRRORS),
+            Belonging::Records(area) => Some(area.root()),
             Belonging::PartitionedTopics => Some(layout::PARTITIONED_TOPICS),
             Belonging::ResourceQuotas => Some(layout::RESOURCE_QUOTAS),
             Belonging::Groups | Belonging::Grants | Belonging::TenantLimits => None,
@@ -80,7 +64,7 @@ impl BrokerService {
         mode: Mode,
         fence: &Op,
     ) -> Result<(), StoreError> {
-        for belonging in Belonging::ALL {
+        for belonging in Belonging::all() {
             match target {
                 Target::Topic(topic) => self.remove_of_topic(belonging, topic, mode, fence).await?,
                 Target::Namespace(namespace) => self.remove_of_namespace(belonging, namespace, fence).await?,
@@ -128,18 +112,17 @@ impl BrokerService {
             Belonging::Schemas if topic.domain() == Domain::NonPersistent => Ok(()),
             Belonging::Schemas => self.store.remove_below(&schemas_key(topic), fence).await,
             Belonging::TopicPolicies => self.store.remove(&topic_policies_key(topic), fence).await,
-            Belonging::Routing if topic.domain() == Domain::NonPersistent => Ok(()),
-            Belonging::Routing => {
+            Belonging::Records(Area::Routing) if topic.domain() == Domain::Persistent => {
                 let key = topic_routing_key(topic);
-                let is_stored = self.metadata.get(&key).await?.is_some_and(|found| found.lease.is_none());
-                if is_stored { self.store.remove(&key, fence).await } else { Ok(()) }
+                if self.metadata.get(&key).await?.is_some_and(|found| found.lease.is_some()) {
+                    return Ok(());
+                }
+                self.store.remove(&key, fence).await?;
+                self.store.remove_parts(&key, fence).await
             }
             // The partitioned topic's record is removed together with the mark.
             Belonging::PartitionedTopics => Ok(()),
-            Belonging::TimedTopics
-            | Belonging::Mirrors
-            | Belonging::ResourceQuotas
-            | Belonging::TenantLimits => Ok(()),
+            Belonging::Records(_) | Belonging::ResourceQuotas | Belonging::TenantLimits => Ok(()),
         }
     }
 
@@ -156,9 +139,7 @@ impl BrokerService {
             }
             Belonging::Schemas
             | Belonging::TopicPolicies
-            | Belonging::Routing
-            | Belonging::TimedTopics
-            | Belonging::Mirrors
+            | Belonging::Records(_)
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, namespace.as_str(), fence).await,
             // Grants are part of the namespace's record.
@@ -180,9 +161,7 @@ impl BrokerService {
             }
             Belonging::Schemas
             | Belonging::TopicPolicies
-            | Belonging::Routing
-            | Belonging::TimedTopics
-            | Belonging::Mirrors
+            | Belonging::Records(_)
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, tenant, fence).await,
             Belonging::Groups | Belonging::Grants => Ok(()),

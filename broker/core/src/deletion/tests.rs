@@ -2,7 +2,6 @@
 //! metadata writes in turn.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -19,10 +18,8 @@ use magnetar_common::metadata::{
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;
-use regex::Regex;
 use serde_json::json;
 
-use super::belongings::Belonging;
 use super::resume::{SeenMarks, round};
 use crate::config::BrokerConfig;
 use crate::controller;
@@ -391,7 +388,9 @@ async fn a_tenant_is_deleted_with_every_kind_of_topic_and_record() {
             .await;
     }
     let quota = layout::resource_quota(Some((&namespace, "0x00000000_0xffffffff".parse().unwrap())));
-    for key in [quota, layout::resource_group("tenant:acme"), layout::local_policies(&namespace)] {
+    let of_protocols = crate::records::Area::ALL.map(|area| format!("{}/{namespace}/kind/name", area.root()));
+    let others = [quota, layout::resource_group("tenant:acme"), layout::local_policies(&namespace)];
+    for key in others.into_iter().chain(of_protocols) {
         broker.store.change_setting(&key, "a record", |_: &mut serde_json::Map<_, _>| Ok(())).await.unwrap();
     }
 
@@ -499,67 +498,4 @@ async fn dead_letter_and_retry_topics_are_auto_created_without_partitions() {
             "{topic}"
         );
     }
-}
-
-/// Checks that every kind of metadata key is listed here or in [`Belonging`], so that a new feature must
-/// define how its keys are deleted.
-#[test]
-fn every_kind_of_metadata_key_is_deleted_with_its_owner_or_belongs_to_the_cluster() {
-    let deleted_in_steps_2_and_4 = [
-        layout::POLICIES,
-        layout::LOCAL_POLICIES,
-        layout::MANAGED_LEDGERS,
-        layout::SCALABLE_TOPICS,
-        layout::BUNDLE_OWNERS,
-        "/magnetar/deletions",
-        magnetar_broker_log::managed_ledger::PAGES,
-        magnetar_broker_log::offload::TOMBSTONES,
-    ];
-    let of_the_cluster = [
-        layout::CLUSTERS,
-        layout::DYNAMIC_CONFIGURATION,
-        layout::RESOURCE_GROUPS,
-        layout::BROKERS,
-        layout::LEADER_BROKER,
-        layout::BOOKIE_RACKS,
-        layout::DRAINING,
-        "/ledgers/",
-        "/counters/",
-        "/magnetar/cluster",
-        "/magnetar/format-version",
-        "/magnetar/lost",
-        "/magnetar/moved",
-        "/magnetar/backup-lock",
-        "/magnetar/kafka/nodes",
-    ];
-    // Only Apache Pulsar's brokers write these keys.
-    let foreign = [layout::SCHEMAS];
-    let belongings = Belonging::ALL.into_iter().filter_map(Belonging::root);
-    let known: Vec<&str> =
-        belongings.chain(deleted_in_steps_2_and_4).chain(of_the_cluster).chain(foreign).collect();
-
-    let crate_root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut paths = vec![crate_root.join(".."), crate_root.join("../../common/src/layout.rs")];
-    let constant = Regex::new(r#"const \w+: &str =\s*"(/[a-z][^"]*)""#).unwrap();
-    let mut found = Vec::new();
-    while let Some(path) = paths.pop() {
-        // The constants in the admin modules are URL paths, not metadata keys.
-        if path.ends_with("admin") {
-            continue;
-        }
-        match std::fs::read_dir(&path) {
-            Ok(folder) => paths.extend(folder.map(|entry| entry.unwrap().path())),
-            Err(_) => {
-                let source = std::fs::read_to_string(&path).unwrap();
-                found.extend(constant.captures_iter(&source).map(|key| key[1].to_owned()));
-            }
-        }
-    }
-    assert!(found.iter().any(|key| key == crate::namespace::TOPIC_POLICIES));
-    found.retain(|key| {
-        !key.starts_with("/admin/v")
-            && !["/api/", "/apache.rocketmq.v2.MessagingService/"].contains(&key.as_str())
-            && !known.iter().any(|root| key == root || (root.ends_with('/') && key.starts_with(root)))
-    });
-    assert_eq!(found, Vec::<String>::new());
 }

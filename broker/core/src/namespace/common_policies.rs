@@ -127,7 +127,7 @@ impl NamespaceStore {
     }
 
     /// Returns the name of the resource group that holds this cluster's limits.
-    pub(super) fn cluster_group(&self) -> String {
+    pub(crate) fn cluster_group(&self) -> String {
         format!("cluster:{}", self.own_cluster().unwrap_or_default())
     }
 

@@ -4,6 +4,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_log::managed_ledger::Conditions;
 pub use magnetar_broker_topic::Purpose;
+use magnetar_broker_topic::accounts::Accounts;
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::TopicName;
@@ -12,6 +13,11 @@ use magnetar_common::topic_name::TopicName;
 /// topic's previous owner.
 pub trait LoadTopic: Send + Sync + 'static {
     fn load(&self, topic: TopicName, purpose: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>>;
+
+    /// Returns the accounts to which the loaded topics are charged, if they are.
+    fn accounts(&self) -> Option<&Accounts> {
+        None
+    }
 
     /// Loads the topic only if the conditions hold when its ledgers are taken over, and fails with
     /// [`TopicError::NotFound`] otherwise. The registry always calls this method. The default implementation

@@ -4,8 +4,6 @@
 //! [`follow_policies`](super::follow_policies) records those of other brokers. That task also updates the
 //! topics that were loaded with outdated policies.
 
-use std::collections::HashMap;
-use std::hash::Hash;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -13,13 +11,13 @@ use futures::future::{BoxFuture, try_join};
 use magnetar_broker_message::schemas::Rule;
 use magnetar_broker_topic::policies::{Grants, PolicyError, PolicySource, ResourceGroup, TopicPolicies};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
-use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Map, Value};
 
 use super::common_policies::CommonPolicies;
 use super::error::StoreError;
 use super::records::PolicyChanges;
 use super::store::NamespaceStore;
+use crate::records::Cache;
 
 /// Maximum number of namespaces, and of topics, in the cache. It covers a large bundle handover, at a few KiB
 /// per entry.
@@ -29,21 +27,18 @@ const CACHED_MAX: usize = 4096;
 #[derive(Clone)]
 pub struct PolicyCache {
     store: NamespaceStore,
-    memory: Arc<Mutex<CachedPolicies>>,
-}
-
-#[derive(Default)]
-struct CachedPolicies {
-    /// The policy change count for which the cached entries are valid.
-    changes: u64,
-    namespaces: HashMap<NamespaceName, Arc<CommonPolicies>>,
-    topics: HashMap<TopicName, Arc<Map<String, Value>>>,
+    namespaces: Arc<Cache<NamespaceName, Arc<CommonPolicies>>>,
+    topics: Arc<Cache<TopicName, Arc<Map<String, Value>>>>,
 }
 
 impl PolicyCache {
     /// Creates a cache that is cleared by every change made through `store` or its clones.
     pub fn new(store: NamespaceStore) -> Self {
-        PolicyCache { store, memory: Arc::default() }
+        PolicyCache {
+            store,
+            namespaces: Arc::new(Cache::new(CACHED_MAX)),
+            topics: Arc::new(Cache::new(CACHED_MAX)),
+        }
     }
 
     /// Returns a topic's effective policies.
@@ -117,52 +112,17 @@ impl PolicyCache {
         self.store.policy_changes()
     }
 
-    /// Locks the cache, and clears it first if policies have changed.
-    fn memory(&self) -> MutexGuard<'_, CachedPolicies> {
-        let mut memory = self.memory.lock();
-        let changes = self.changes().count();
-        if memory.changes != changes {
-            *memory = CachedPolicies { changes, ..CachedPolicies::default() };
-        }
-        memory
-    }
-
     async fn common(&self, namespace: &NamespaceName) -> Result<Arc<CommonPolicies>, StoreError> {
-        let known = self.memory().namespaces.get(namespace).cloned();
-        if let Some(known) = known {
-            return Ok(known);
-        }
-        let before = self.changes().count();
-        let read = Arc::new(self.store.common_policies(namespace).await?);
-        let mut memory = self.memory();
-        if memory.changes == before {
-            insert_bounded(&mut memory.namespaces, namespace.clone(), &read);
-        }
-        Ok(read)
+        let read = async { self.store.common_policies(namespace).await.map(Arc::new) };
+        self.namespaces.current(namespace, self.changes(), read).await
     }
 
     /// Returns a topic's topic-level policies, without those inherited from its namespace.
     pub async fn own(&self, topic: &TopicName) -> Result<Arc<Map<String, Value>>, StoreError> {
-        let base = topic.whole();
-        let known = self.memory().topics.get(&base).cloned();
-        if let Some(known) = known {
-            return Ok(known);
-        }
-        let before = self.changes().count();
-        let read = Arc::new(self.store.topic_policies(&base).await?.unwrap_or_default());
-        let mut memory = self.memory();
-        if memory.changes == before {
-            insert_bounded(&mut memory.topics, base, &read);
-        }
-        Ok(read)
+        let whole = topic.whole();
+        let read = async { Ok(Arc::new(self.store.topic_policies(&whole).await?.unwrap_or_default())) };
+        self.topics.current(&whole, self.changes(), read).await
     }
-}
-
-fn insert_bounded<K: Eq + Hash, V>(known: &mut HashMap<K, Arc<V>>, key: K, read: &Arc<V>) {
-    if known.len() >= CACHED_MAX {
-        known.clear();
-    }
-    known.insert(key, Arc::clone(read));
 }
 
 impl PolicySource for PolicyCache {

@@ -209,7 +209,7 @@ pub(super) fn put<T: Serialize>(key: &str, value: &T, expect: Expect) -> Result<
 const DEPTH_MAX: usize = 64;
 
 /// Fails for a JSON record that is nested too deeply to be read back everywhere.
-pub(super) fn check_depth(json: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn check_depth(json: &[u8]) -> Result<(), StoreError> {
     let mut depth = 0_usize;
     let mut is_in_string = false;
     let mut bytes = json.iter();

@@ -9,6 +9,7 @@ use magnetar_common::topic_name::TopicName;
 use super::error::StoreError;
 use super::policies::Policies;
 use super::store::NamespaceStore;
+use crate::records::Area;
 
 /// Number of records that are read and deleted per transaction. It is small because a schema can take a
 /// megabyte.
@@ -41,8 +42,28 @@ impl NamespaceStore {
             // This bypasses the audit log, which would otherwise hold a copy of each record.
             let outcome =
                 self.records.metadata.transact([fence.clone()].into_iter().chain(deletions).collect()).await;
-            self.policy_changes().note();
+            if Area::of_key(parent).is_none() {
+                self.policy_changes().note();
+            }
             check_removed(parent, outcome.map(drop))?;
+        }
+    }
+
+    /// Deletes the parts of a deleted record. Those on a lease stay, because they belong to a successor in a broker's memory.
+    pub(crate) async fn remove_parts(&self, parent: &str, fence: &Op) -> Result<(), StoreError> {
+        const PARTS_PER_PAGE: usize = 100;
+        let prefix = format!("{parent}/");
+        loop {
+            let mut ops = vec![fence.clone()];
+            for (key, value) in self.records.metadata.scan(&prefix, None, PARTS_PER_PAGE).await? {
+                if value.lease.is_none() {
+                    ops.push(Op::Delete { key, expect: Expect::Any });
+                }
+            }
+            if ops.len() == 1 {
+                return Ok(());
+            }
+            check_removed(parent, self.records.metadata.transact(ops).await.map(drop))?;
         }
     }
 

@@ -6,6 +6,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::Conditions;
+use magnetar_broker_topic::accounts::Accounts;
 use magnetar_broker_topic::{Handle, TopicEnv, TopicError};
 use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::TopicName;
@@ -19,6 +20,10 @@ static LOAD_FAILURES: FailureLog = FailureLog::new("load topics");
 pub struct Loader(pub TopicEnv);
 
 impl LoadTopic for Loader {
+    fn accounts(&self) -> Option<&Accounts> {
+        Some(&self.0.accounts)
+    }
+
     fn load(&self, topic: TopicName, purpose: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>> {
         self.load_if(topic, purpose, Conditions::NONE)
     }

@@ -6,6 +6,7 @@
 
 pub mod balancing;
 mod budgets;
+mod catalog;
 mod census;
 mod connections;
 mod entry_store;
@@ -24,6 +25,7 @@ pub mod partitions;
 pub mod peers;
 mod quotas;
 mod searches;
+pub mod tenant_limits;
 pub mod tunnels;
 
 use std::collections::BTreeMap;
@@ -31,8 +33,9 @@ use std::sync::Arc;
 
 pub use keyed_locks::KeyedLocks;
 use magnetar_broker_message::schemas::is_of_bytes;
-use magnetar_broker_topic::ResourceGroups;
+use magnetar_broker_topic::accounts::Accounts;
 use magnetar_broker_topic::meters::Meters;
+use magnetar_broker_topic::{RateQuota, ResourceGroups};
 use magnetar_common::Environment;
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
@@ -40,9 +43,10 @@ use magnetar_common::identity::Authenticator;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::tls::TlsClient;
 use magnetar_common::random::SharedRandom;
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 
+pub use catalog::Description;
 pub use census::Census;
 pub use connections::{Closer, Connection, Connections};
 pub use entry_store::EntryStore;
@@ -59,7 +63,8 @@ use crate::namespace::{
     AutoCreate, Cluster, LoadTopic, NamespaceStore, Owner, Ownership, PolicyCache, SchemaRegistry,
     SingleBroker, StoreError, TopicFeeds, TopicRegistry,
 };
-use crate::session::RequestMemory;
+use crate::records::{Cache, RecordStore, Silence};
+use crate::session::{RequestMemory, StalledReaders};
 use crate::unloaded::Unloaded;
 use crate::{controller, protocol};
 
@@ -68,6 +73,13 @@ pub struct BrokerService {
     pub config: BrokerConfig,
     /// The records of clusters, tenants, namespaces and partitioned topics.
     pub store: NamespaceStore,
+    /// The records that protocols declare, such as exchanges, queues and bindings.
+    pub records: RecordStore,
+    pub(crate) silence: Silence,
+    descriptions: Cache<TopicName, Description>,
+    /// The memory and the objects that each tenant or role holds on this broker.
+    pub accounts: Accounts,
+    pub stalled_readers: StalledReaders,
     pub schemas: SchemaRegistry,
     pub policies: Arc<PolicyCache>,
     /// The registry that holds the loaded topics and loads others on demand.
@@ -117,7 +129,8 @@ pub struct BrokerService {
     pub request_memory: RequestMemory,
     /// The rates that the topics of tenants and resource groups share.
     pub resource_groups: Arc<ResourceGroups>,
-    publish_quotas: quotas::PublishQuotas,
+    /// Caching a quota also preserves its overdraft while the tenant has no loaded topic.
+    publish_quotas: Cache<NamespaceName, RateQuota>,
     outside_counts: outside_usage::Counts,
     pub metadata: SharedMetadata,
     pub clock: SharedClock,
@@ -146,7 +159,12 @@ impl BrokerService {
         let auto_create =
             AutoCreate { topics: config.auto_create_topics, partitions_max: config.max_partitions };
         let tls_required = config.tls.as_ref().is_some_and(|tls| tls.required);
+        let accounts = loader.accounts().cloned().unwrap_or_else(|| Accounts::new(config.memory_bytes));
         BrokerService {
+            records: RecordStore::new(store.clone(), accounts.clone()),
+            silence: Silence::default(),
+            descriptions: Cache::default(),
+            stalled_readers: StalledReaders::default(),
             access: Access::new(authenticator, tls_required, (*policies).clone()),
             peers: peers::PeerClient::new(environment.clone(), peer_tls, config.peer_credentials.clone()),
             listings: Default::default(),
@@ -182,7 +200,8 @@ impl BrokerService {
             publish_quotas: Default::default(),
             outside_counts: Default::default(),
             limited_budgets: Default::default(),
-            request_memory: RequestMemory::new(Arc::clone(&environment.clock)),
+            request_memory: RequestMemory::new(accounts.clone(), Arc::clone(&environment.clock)),
+            accounts,
             publish_budget: ByteBudget::new(config.publish_buffer_bytes),
             metadata,
             clock: environment.clock,

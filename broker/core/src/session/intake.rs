@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use magnetar_common::budget::Ticket;
 
-use super::{Charge, Evicted, Payer, RequestMemory};
+use super::{Evicted, Payer, RequestCharge, RequestMemory};
 
 /// Number of bytes of a request that a connection may buffer without being charged. The connection limit
 /// accounts for this memory. It holds the head of a request, which identifies the tenant.
@@ -25,7 +25,7 @@ pub struct Intake {
     close: Arc<dyn Fn() + Send + Sync>,
     /// The size of the large frame that is being received, or 0.
     frame_bytes: usize,
-    charge: Option<Charge>,
+    charge: Option<RequestCharge>,
     preallocated: Option<Ticket>,
 }
 
@@ -33,7 +33,7 @@ pub struct Intake {
 /// budget.
 #[derive(Default)]
 pub struct Received {
-    _memory: Option<Box<(Option<Charge>, Option<Ticket>)>>,
+    _memory: Option<Box<(Option<RequestCharge>, Option<Ticket>)>>,
 }
 
 impl Intake {
@@ -126,7 +126,7 @@ mod tests {
     #[tokio::test]
     async fn memory_follows_the_bytes_that_have_arrived_and_is_freed_with_the_frame() {
         const FRAME_BYTES: usize = 20 << 20;
-        let memory = RequestMemory::new(ManualClock::new());
+        let memory = RequestMemory::new(Default::default(), ManualClock::new());
         let mut intake = Intake::new(&memory, || ());
         let mut buffer = BytesMut::from(&[0; 6][..]);
         while buffer.len() < FRAME_BYTES {
@@ -144,7 +144,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_ordinary_message_is_read_into_one_buffer() {
-        let memory = RequestMemory::new(ManualClock::new());
+        let memory = RequestMemory::new(Default::default(), ManualClock::new());
         let mut buffer = BytesMut::from(&[0; 6][..]);
         read(&mut Intake::new(&memory, || ()), &mut buffer, 1 << 20).await;
         assert_eq!(buffer.len(), 1 << 20);

@@ -2,20 +2,18 @@
 //! the limit.
 //!
 //! A request is charged for the bytes that have arrived, never for the length that it announces. The rules
-//! are in [`accounts`](super::accounts), and this module adds the locking and waiting.
+//! are in [`arrivals`](super::arrivals), and this module adds the locking and waiting.
 
 use std::sync::Arc;
 
+use magnetar_broker_topic::accounts::Accounts;
 use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::memory;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::accounts::{Accounts, Growth, Payer, RequestId};
-
-/// The process's memory divided by this number is the limit for request memory.
-const MEMORY_DIVISOR: u64 = 4;
+use super::arrivals::{Arrivals, Growth, Payer, RequestId};
 
 /// Total size of the buffers that are allocated in full before their frames have arrived.
 const PREALLOCATED_BYTES: usize = 128 << 20;
@@ -28,13 +26,13 @@ const PREALLOCATED_FRAME_BYTES_MAX: usize = 8 << 20;
 pub struct RequestMemory(Arc<Shared>);
 
 struct Shared {
-    accounts: Mutex<Accounts>,
+    accounts: Mutex<Arrivals>,
     preallocated: ByteBudget,
     clock: SharedClock,
 }
 
 /// The memory charge of one request. Dropping it releases the memory.
-pub struct Charge {
+pub struct RequestCharge {
     memory: RequestMemory,
     payer: Payer,
     id: RequestId,
@@ -47,18 +45,12 @@ pub struct Charge {
 pub struct Evicted;
 
 impl RequestMemory {
-    pub(crate) fn new(clock: SharedClock) -> Self {
-        let limit = usize::try_from(memory::limit() / MEMORY_DIVISOR).unwrap_or(usize::MAX);
+    pub(crate) fn new(accounts: Accounts, clock: SharedClock) -> Self {
         Self(Arc::new(Shared {
-            accounts: Mutex::new(Accounts::new(limit)),
+            accounts: Mutex::new(Arrivals::new(accounts)),
             preallocated: ByteBudget::new(memory::fitting(PREALLOCATED_BYTES)),
             clock,
         }))
-    }
-
-    /// Replaces the limit, which by default follows from the memory of the process.
-    pub fn set_limit(&self, bytes: usize) {
-        self.0.accounts.lock().limit = bytes;
     }
 
     /// Returns the bytes that are charged to all payers.
@@ -67,9 +59,9 @@ impl RequestMemory {
     }
 
     /// Begins to charge a request. The broker calls `evict` if the request has to be dropped.
-    pub fn charge(&self, payer: Payer, evict: Arc<dyn Fn() + Send + Sync>) -> Charge {
+    pub fn charge(&self, payer: Payer, evict: Arc<dyn Fn() + Send + Sync>) -> RequestCharge {
         let (id, account_changed) = self.0.accounts.lock().begin(&payer, evict);
-        Charge { memory: self.clone(), payer, id, account_changed }
+        RequestCharge { memory: self.clone(), payer, id, account_changed }
     }
 
     /// Reserves memory for a whole frame before it has arrived, which saves copies. Returns `None` instead of
@@ -82,7 +74,7 @@ impl RequestMemory {
     }
 
     /// Applies a change to the accounts, and runs the resulting evictions after releasing the lock.
-    fn update<T>(&self, change: impl FnOnce(&mut Accounts) -> T) -> T {
+    fn update<T>(&self, change: impl FnOnce(&mut Arrivals) -> T) -> T {
         let mut accounts = self.0.accounts.lock();
         let outcome = change(&mut accounts);
         let evictions = accounts.take_evictions();
@@ -102,7 +94,7 @@ impl RequestMemory {
     }
 }
 
-impl Charge {
+impl RequestCharge {
     /// Charges the bytes that have arrived so far, and waits until more may be read. Cancel-safe.
     pub async fn grow(&self, arrived: usize) -> Result<(), Evicted> {
         let clock = &self.memory.0.clock;
@@ -132,7 +124,7 @@ impl Charge {
     }
 }
 
-impl Drop for Charge {
+impl Drop for RequestCharge {
     fn drop(&mut self) {
         self.memory.0.accounts.lock().remove(&self.payer, self.id);
     }

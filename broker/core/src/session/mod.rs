@@ -4,28 +4,34 @@
 //! the connection when [`Session::ended`] resolves, and receives large frames through an [`Intake`]. This
 //! module must never depend on a protocol's commands or error codes.
 
-mod accounts;
+mod arrivals;
 mod credentials;
 mod intake;
 mod memory;
+mod payers;
 mod permits;
 mod socket;
+mod unsent;
 
 use std::sync::Arc;
 
+use magnetar_broker_topic::accounts::{Account, Refused};
 use magnetar_common::identity::{self, Rejected};
 use magnetar_common::net::Link;
 use magnetar_common::shutdown::Signal;
 
-pub use self::accounts::Payer;
+pub use self::arrivals::Payer;
 use self::credentials::Credentials;
 pub use self::credentials::Renewal;
 pub use self::intake::{Intake, Received, UNCHARGED_BYTES};
-pub use self::memory::{Charge, Evicted, RequestMemory};
+pub use self::memory::{Evicted, RequestCharge, RequestMemory};
+use self::payers::Payers;
 pub use self::permits::Permit;
 use self::permits::Permits;
 pub use self::socket::Socket;
+pub use self::unsent::{StalledReaders, UNSENT_STEP_BYTES, Unsent};
 use crate::access::{Caller, Denied, Login, Permission};
+use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
 /// An authenticated client. Clones share one session.
@@ -40,6 +46,7 @@ struct Shared {
     /// Given when the secret of a session without a login is removed.
     secret_removed: Option<Signal>,
     permits: Permits,
+    payers: Arc<Payers>,
 }
 
 /// The reason why a session has ended. A temporary failure never ends a session.
@@ -64,7 +71,7 @@ impl Session {
     pub async fn login(service: &Arc<BrokerService>, login: Login, link: &Link) -> Result<Self, Rejected> {
         let verified_at = service.clock.now();
         let (caller, expires_ms) = service.access.admit(&login, link).await?;
-        Ok(Self::new(service, link, caller, Credentials::new(login, expires_ms, verified_at), None))
+        Self::new(service, link, caller, Credentials::new(login, expires_ms, verified_at), None)
     }
 
     /// Opens the session of a role whose secret the protocol checks itself, as with signed requests. The session ends
@@ -78,7 +85,7 @@ impl Session {
         let caller = service.access.caller_with_role(role, link)?;
         let login = Login { credentials: identity::Credentials::None, original: None };
         let credentials = Credentials::new(login, None, service.clock.now());
-        Ok(Self::new(service, link, caller, credentials, Some(removed)))
+        Self::new(service, link, caller, credentials, Some(removed))
     }
 
     fn new(
@@ -87,15 +94,21 @@ impl Session {
         caller: Caller,
         credentials: Credentials,
         secret_removed: Option<Signal>,
-    ) -> Self {
-        Self(Arc::new(Shared {
+    ) -> Result<Self, Rejected> {
+        let payers = Payers::new(&service.accounts, caller.principal(), service.access.is_superuser(&caller));
+        let payers = payers.map_err(|refused| {
+            tracing::warn!(peer = link.peer, reason = %refused, "rejecting a login");
+            Rejected::Unavailable("the role has too many connections to this broker")
+        })?;
+        Ok(Self(Arc::new(Shared {
+            payers: Arc::new(payers),
             service: Arc::clone(service),
             link: link.clone(),
             caller,
             credentials,
             secret_removed,
             permits: Permits::new(service.policies.changes().count()),
-        }))
+        })))
     }
 
     /// Returns the authenticated role, which never changes.
@@ -109,7 +122,37 @@ impl Session {
     /// [`Denied::Unknown`] is a temporary failure, which the handler must report in a way that makes the
     /// client retry.
     pub async fn check(&self, permission: &Permission) -> Result<(), Denied> {
-        self.0.service.access.check(&self.0.caller, permission).await
+        self.check_and_enter(permission).await.map(drop)
+    }
+
+    /// Checks a permission, counts the session against the connection limit of the permission's tenant, and returns that
+    /// tenant's account. Administration needs neither, so that it works while a tenant is at its limits.
+    async fn check_and_enter(&self, permission: &Permission) -> Result<Option<Account>, Denied> {
+        self.0.service.access.check(&self.0.caller, permission).await?;
+        match permission.tenant() {
+            Some(tenant) if !matches!(permission, Permission::Administer(_)) => {
+                self.0.payers.enter(tenant).map(Some).map_err(|refused| self.deny(&refused))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns a temporary failure for a limit. It is logged, because some protocols cannot tell their clients a reason.
+    fn deny(&self, refused: &Refused) -> Denied {
+        tracing::warn!(peer = self.0.link.peer, reason = %refused, "rejecting a client's request");
+        Denied::Unknown(StoreError::Unplaced(refused.to_string()))
+    }
+
+    /// Returns the account that pays for whatever belongs to the whole connection. It is a tenant's only after a
+    /// permission in that tenant has been granted.
+    pub fn account(&self) -> Account {
+        self.0.payers.current()
+    }
+
+    /// Returns an empty charge for the connection's output. The broker calls `disconnect` if the client does not read it
+    /// while others wait for the memory.
+    pub fn unsent(&self, disconnect: impl Fn() + Send + Sync + 'static) -> Unsent {
+        Unsent::new(Arc::clone(&self.0.payers), self.0.service.stalled_readers.clone(), disconnect)
     }
 
     /// Resolves when the credentials become invalid, or when a [`Permit`] that is in use is revoked. Never

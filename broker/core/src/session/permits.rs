@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -20,19 +21,27 @@ use crate::access::{Denied, Permission, Scope, Subscriptions};
 /// Delay between a change of policies and the check of permits, so that a burst of changes causes one check.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
+/// The memory that is charged for whatever holds a permit, such as a producer or a consumer.
+const HOLDER_BYTES: usize = 2 << 10;
+
 /// The permissions with which a producer, a consumer or a stream was opened. They are checked again until the last clone is dropped.
 #[derive(Clone, Default)]
-pub struct Permit(Option<Arc<Vec<Permission>>>);
+pub struct Permit(Option<Arc<Issued>>);
+
+struct Issued {
+    permissions: Vec<Permission>,
+    _charge: Option<Charge>,
+}
 
 impl Permit {
     /// Returns the tenant to which the first permission applies.
     pub fn tenant(&self) -> Option<&str> {
-        self.0.as_ref()?.first()?.tenant()
+        self.0.as_ref()?.permissions.first()?.tenant()
     }
 
     /// Returns the topic that a producer's permit names.
     pub fn produced_topic(&self) -> Option<&TopicName> {
-        match self.0.as_ref()?.first()? {
+        match self.0.as_ref()?.permissions.first()? {
             Permission::Produce(Scope::Topic(topic)) => Some(topic),
             _ => None,
         }
@@ -40,7 +49,7 @@ impl Permit {
 
     /// Returns the subscription that a consumer's permit names.
     pub fn subscription(&self) -> Option<&str> {
-        match self.0.as_ref()?.first()? {
+        match self.0.as_ref()?.permissions.first()? {
             Permission::Consume(_, Subscriptions::Named(name)) => Some(name),
             _ => None,
         }
@@ -48,7 +57,7 @@ impl Permit {
 }
 
 pub(super) struct Permits {
-    issued: Mutex<Vec<Weak<Vec<Permission>>>>,
+    issued: Mutex<Vec<Weak<Issued>>>,
     changes_at_login: u64,
     /// The notification that policies changed while a permit was being issued. The check after that change
     /// may have missed the permit.
@@ -60,31 +69,35 @@ impl Permits {
         Self { issued: Mutex::default(), changes_at_login, outdated: Notify::new() }
     }
 
-    fn add(&self, permissions: &Arc<Vec<Permission>>) {
+    fn add(&self, permit: &Arc<Issued>) {
         let mut issued = self.issued.lock();
         if issued.len() == issued.capacity() {
             issued.retain(|permit| permit.strong_count() > 0);
             let in_use = issued.len();
             issued.reserve(in_use);
         }
-        issued.push(Arc::downgrade(permissions));
+        issued.push(Arc::downgrade(permit));
     }
 }
 
 impl Session {
-    /// Checks all the permissions. [`Self::ended`] resolves if one of them is revoked while the permit is held. Cancel-safe.
+    /// Checks all the permissions, and charges the permit's holder to the first one's tenant.
+    /// [`Self::ended`] resolves if one of them is revoked while the permit is held. Cancel-safe.
     pub async fn permit(&self, permissions: Vec<Permission>) -> Result<Permit, Denied> {
         let changes = self.0.service.policies.changes();
         let count = changes.count();
+        let mut account = None;
         for permission in &permissions {
-            self.check(permission).await?;
+            account = account.or(self.check_and_enter(permission).await?);
         }
-        let permissions = Arc::new(permissions);
-        self.0.permits.add(&permissions);
+        let charge = account.map(|account| account.try_charge(Purpose::Clients, HOLDER_BYTES)).transpose();
+        let issued =
+            Arc::new(Issued { permissions, _charge: charge.map_err(|refused| self.deny(&refused))? });
+        self.0.permits.add(&issued);
         if changes.count() != count {
             self.0.permits.outdated.notify_one();
         }
-        Ok(Permit(Some(permissions)))
+        Ok(Permit(Some(issued)))
     }
 
     /// Checks a permission again if policies have changed. `checked` is the count of policy changes at the last check, and is
@@ -134,8 +147,8 @@ impl Session {
         let mut unreadable = HashSet::new();
         let mut outcome = Ok(());
         for permit in issued {
-            let Some(permissions) = permit.upgrade() else { continue };
-            for permission in permissions.iter() {
+            let Some(permit) = permit.upgrade() else { continue };
+            for permission in &permit.permissions {
                 let tenant = permission.tenant().unwrap_or_default();
                 if unreadable.contains(tenant) {
                     continue;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_topic::PublishQuota;
+use magnetar_broker_topic::RateQuota;
 use magnetar_broker_topic::transactions::{
     Claim, Outcome, Participant, ProducerEpoch, TransactionError, TransactionId,
 };
@@ -52,7 +52,7 @@ impl Local {
     }
 
     /// Charges the records of later requests to a tenant's publish rate limit, and waits until that allows a write.
-    pub async fn charged_to(self, quota: PublishQuota) -> Result<Local, TransactionError> {
+    pub async fn charged_to(self, quota: RateQuota) -> Result<Local, TransactionError> {
         let coordinator = self.coordinator.charged_to(quota);
         coordinator.throttle().await?;
         Ok(Local { coordinator, ..self })

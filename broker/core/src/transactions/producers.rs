@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use magnetar_broker_topic::ConnectionId;
+use magnetar_broker_topic::accounts::{Account, Accounts, Charge, Purpose};
 use magnetar_broker_topic::transactions::{Outcome, Participant, ProducerEpoch, TransactionError};
 use serde::{Deserialize, Serialize};
 
 use super::records::{Header, Key, Verdict};
-use super::table::{NUMBER_BITS, Table};
+use super::table::{NUMBER_BITS, Table, out_of_memory};
 use crate::coordinator::Outbox;
 
 /// Maximum timeout of a named producer's transactions. It is Flink's default, which Kafka's default limit rejects.
@@ -73,7 +74,8 @@ pub(super) struct LastEnd {
 #[derive(Default)]
 pub(super) struct Producers {
     by_name: BTreeMap<String, Producer>,
-    bytes_by_namespace: HashMap<String, usize>,
+    charges_by_namespace: HashMap<String, Charge>,
+    pub(super) accounts: Accounts,
 }
 
 fn namespace_of(name: &str) -> &str {
@@ -98,14 +100,24 @@ impl Producers {
 
     /// Sets or removes a producer in memory.
     pub(super) fn restore(&mut self, name: String, producer: Option<Producer>) {
-        let bytes = self.bytes_by_namespace.entry(namespace_of(&name).to_owned()).or_default();
-        *bytes -= self.by_name.remove(&name).map_or(0, |_| cost(&name));
-        if let Some(producer) = producer {
-            *bytes += cost(&name);
-            self.by_name.insert(name, producer);
-        } else if *bytes == 0 {
-            self.bytes_by_namespace.remove(namespace_of(&name));
+        let namespace = namespace_of(&name).to_owned();
+        let known = self.charges_by_namespace.remove(&namespace);
+        let mut charge = known.unwrap_or_else(|| self.payer_of(&name).charge(Purpose::Transactions, 0));
+        if self.by_name.remove(&name).is_some() {
+            charge.subtract(cost(&name));
         }
+        if let Some(producer) = producer {
+            charge.add(cost(&name));
+            self.by_name.insert(name, producer);
+        }
+        if charge.bytes() > 0 {
+            self.charges_by_namespace.insert(namespace, charge);
+        }
+    }
+
+    /// Returns the account of the tenant of a producer's name.
+    pub(super) fn payer_of(&self, name: &str) -> Account {
+        self.accounts.of_tenant(name.split('/').next().unwrap_or_default())
     }
 
     fn store(&mut self, name: &str, producer: Producer, out: &mut Outbox) {
@@ -194,13 +206,17 @@ impl Table {
         let Some(known) = self.producers.get(name).cloned() else {
             if self
                 .producers
-                .bytes_by_namespace
+                .charges_by_namespace
                 .get(namespace_of(name))
-                .is_some_and(|bytes| bytes + cost(name) > NAMESPACE_BYTES_MAX)
+                .is_some_and(|charge| charge.bytes() + cost(name) > NAMESPACE_BYTES_MAX)
             {
                 let text = "the namespace has too many transactional ids; reuse them, or wait until unused ones expire after 7 days";
                 return Err(TransactionError::NotAllowed(text.into()));
             }
+            self.producers
+                .payer_of(name)
+                .check_memory(Purpose::Transactions, cost(name))
+                .map_err(out_of_memory)?;
             let current = self.new_producer_id();
             let producer = Producer {
                 current,

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_broker_topic::ConnectionId;
+use magnetar_broker_topic::accounts::{Account, Accounts, Charge, Purpose, Refused};
 use magnetar_broker_topic::transactions::{
     Claim, Decision, Outcome, Participant, Status, TransactionError, TransactionId, TransactionInfo,
 };
@@ -41,9 +42,6 @@ const TIMEOUT_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 pub(super) const ACTIVE_PER_ROLE_MAX: usize = 10_000;
 pub(super) const PARTICIPANTS_MAX: usize = 10_000;
 
-/// Maximum memory of all transactions of one coordinator.
-const BYTES_MAX: usize = 64 << 20;
-
 /// Maximum number of participants in one record, which keeps it far below the size of an entry.
 const PARTICIPANTS_PER_RECORD: usize = 64;
 
@@ -70,7 +68,6 @@ pub(super) struct Table {
     /// The expiry time, in ms since 1970, and the number of each open transaction.
     expiries: BTreeSet<(u64, u64)>,
     active_by_role: HashMap<Option<String>, usize>,
-    bytes: usize,
     outcomes: Outcomes,
     pub(super) producers: Producers,
     /// The transactions with changes that are not written yet.
@@ -101,6 +98,7 @@ pub(super) struct Transaction {
     pub(super) since: Duration,
     /// The connection on which a named producer last added a participant.
     pub(super) connection: Option<ConnectionId>,
+    charge: Charge,
 }
 
 fn header_bytes(header: &Header) -> usize {
@@ -119,6 +117,10 @@ fn participant_bytes(participant: &Participant) -> usize {
 
 fn too_many(what: &str) -> TransactionError {
     TransactionError::NotAllowed(format!("{what}; commit or abort some transactions first"))
+}
+
+pub(super) fn out_of_memory(refused: Refused) -> TransactionError {
+    TransactionError::NotAllowed(refused.to_string())
 }
 
 impl Table {
@@ -174,7 +176,9 @@ impl Table {
                 "a role may have {ACTIVE_PER_ROLE_MAX} open transactions at one coordinator"
             )));
         }
-        self.check_memory(header_bytes(&header))?;
+        self.payer_of(&header)
+            .check_memory(Purpose::Transactions, header_bytes(&header))
+            .map_err(out_of_memory)?;
         let number = self.take_number();
         self.insert(number, header);
         self.totals.created += 1;
@@ -182,11 +186,11 @@ impl Table {
         Ok(number)
     }
 
-    fn check_memory(&self, more: usize) -> Result<(), TransactionError> {
-        if self.bytes + more > BYTES_MAX {
-            Err(too_many("the coordinator's open transactions use all its memory"))
-        } else {
-            Ok(())
+    /// Returns the tenant of a named producer. Any other transaction may span tenants, so its role pays.
+    fn payer_of(&self, header: &Header) -> Account {
+        match &header.producer {
+            Some((name, _)) => self.producers.payer_of(name),
+            None => self.producers.accounts.of_role(header.role.as_deref()),
         }
     }
 
@@ -195,8 +199,8 @@ impl Table {
             self.expiries.insert((header.began_ms + header.timeout_ms, number));
         }
         *self.active_by_role.entry(header.role.clone()).or_default() += 1;
-        self.bytes += header_bytes(&header);
         let transaction = Transaction {
+            charge: self.payer_of(&header).charge(Purpose::Transactions, header_bytes(&header)),
             header,
             participants: BTreeSet::new(),
             unsaved: Vec::new(),
@@ -215,8 +219,6 @@ impl Table {
         let transaction = self.transactions.remove(&number)?;
         let header = &transaction.header;
         self.expiries.remove(&(header.began_ms + header.timeout_ms, number));
-        self.bytes -=
-            header_bytes(header) + transaction.participants.iter().map(participant_bytes).sum::<usize>();
         let active =
             self.active_by_role.get_mut(&header.role).expect("each transaction is counted for its role");
         *active -= 1;
@@ -278,9 +280,11 @@ impl Table {
             return Err(TransactionError::NotAllowed(text));
         }
         let bytes = new.iter().map(participant_bytes).sum();
-        self.check_memory(bytes)?;
-        self.bytes += bytes;
         let transaction = self.transactions.get_mut(&number).expect("the transaction was found above");
+        if bytes > 0 {
+            transaction.charge.account().check_memory(Purpose::Transactions, bytes).map_err(out_of_memory)?;
+            transaction.charge.add(bytes);
+        }
         assert!(transaction.header.verdict.is_none(), "a decided transaction gets no participants");
         transaction.unsaved.extend(new.iter().cloned());
         transaction.participants.extend(new);
@@ -355,7 +359,7 @@ impl Table {
         assert!(transaction.header.verdict.replace(verdict).is_none(), "a transaction has only one outcome");
         self.expiries.remove(&(transaction.header.began_ms + transaction.header.timeout_ms, number));
         for never_joined in std::mem::take(&mut transaction.unsaved) {
-            self.bytes -= participant_bytes(&never_joined);
+            transaction.charge.subtract(participant_bytes(&never_joined));
             transaction.participants.remove(&never_joined);
         }
         match verdict.outcome {
@@ -435,7 +439,7 @@ impl Table {
                 Key::Participants(number, part).delete(&mut self.out);
                 continue;
             };
-            self.bytes += participants.iter().map(participant_bytes).sum::<usize>();
+            transaction.charge.add(participants.iter().map(participant_bytes).sum());
             transaction.participants.extend(participants);
             transaction.parts = part + 1;
         }
@@ -461,7 +465,6 @@ impl StateMachine for Table {
             transactions: BTreeMap::new(),
             expiries: BTreeSet::new(),
             active_by_role: HashMap::new(),
-            bytes: 0,
             outcomes: Outcomes::default(),
             producers: Producers::default(),
             unsaved: BTreeSet::new(),
@@ -478,6 +481,10 @@ impl StateMachine for Table {
 
     fn set_shard(&mut self, shard: u32) {
         self.shard = shard.into();
+    }
+
+    fn set_accounts(&mut self, accounts: Accounts) {
+        self.producers.accounts = accounts;
     }
 
     fn shared(&self) -> Completions {

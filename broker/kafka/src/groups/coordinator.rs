@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use magnetar_broker_core::coordinator::{self, Unavailable};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_topic::PublishQuota;
+use magnetar_broker_topic::RateQuota;
 use magnetar_broker_topic::transactions::{Decision, TransactionId};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
@@ -98,7 +98,7 @@ impl Coordinator {
     }
 
     /// Returns a handle whose writes count against the tenant's publish rate limit in `quota`.
-    pub(crate) fn charged_to(self, quota: PublishQuota) -> Self {
+    pub(crate) fn charged_to(self, quota: RateQuota) -> Self {
         Coordinator { shard: self.shard.charged_to(quota), ..self }
     }
 

@@ -1,4 +1,4 @@
-//! Limits the memory that a namespace's groups may use at one coordinator. No IO.
+//! Limits the memory that a namespace's groups may use at one coordinator, and a tenant's at one broker. No IO.
 //!
 //! Every request that can enlarge a group computes its growth first, and is rejected unless the growth fits.
 //! A request that enlarges nothing is always accepted, even in a namespace that an older release has left
@@ -14,6 +14,9 @@ const ADMISSION_BYTES_MAX: usize = NAMESPACE_BYTES_MAX - (1 << 20);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Headroom {
     pub(super) used: usize,
+    /// Whether the tenant's account allows a further member or offset, and the growth of an existing one.
+    pub(super) may_add: bool,
+    pub(super) may_grow: bool,
 }
 
 /// The number of bytes by which a request enlarges a group.
@@ -35,6 +38,7 @@ impl Growth {
 impl Headroom {
     pub(super) fn allows(self, growth: Growth) -> bool {
         let max = if growth.is_addition { ADMISSION_BYTES_MAX } else { NAMESPACE_BYTES_MAX };
-        growth.bytes == 0 || self.used + growth.bytes <= max
+        let has_account_room = if growth.is_addition { self.may_add } else { self.may_grow };
+        growth.bytes == 0 || (has_account_room && self.used + growth.bytes <= max)
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_broker_core::coordinator::{StateMachine, UnknownRecord};
+use magnetar_broker_topic::accounts::{Accounts, Charge, Count, Limit, Purpose};
 use magnetar_broker_topic::transactions::{Decision, Outcome};
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_kafka::Code;
@@ -36,7 +37,9 @@ pub(super) struct Table {
     pub(super) groups: BTreeMap<GroupName, Group>,
     /// Member records that were read from the log. Empty after [`Self::finish_restore`].
     restored_members: HashMap<GroupName, BTreeMap<String, Member>>,
-    bytes: HashMap<NamespaceName, usize>,
+    accounts: Accounts,
+    /// The memory and the number of each namespace's groups.
+    usage: HashMap<NamespaceName, (Charge, Count)>,
     /// The time of the next timer run. No timeout expires before it.
     pub(super) deadline: Duration,
     expire_at: Duration,
@@ -53,7 +56,8 @@ impl Table {
         Table {
             groups: BTreeMap::new(),
             restored_members: HashMap::new(),
-            bytes: HashMap::new(),
+            accounts: Accounts::default(),
+            usage: HashMap::new(),
             deadline: now,
             expire_at: now + EXPIRY_CHECK_INTERVAL,
             sweep_at: now + SWEEP_INTERVAL,
@@ -121,9 +125,35 @@ impl Table {
     /// Returns the memory usage of the group's namespace. A group that does not exist yet is counted as an
     /// empty group.
     fn headroom(&self, name: &GroupName) -> Headroom {
-        let new_group =
-            if self.groups.contains_key(name) { 0 } else { size_of::<Group>() + name.local.len() };
-        Headroom { used: self.bytes.get(&name.namespace).copied().unwrap_or(0) + new_group }
+        let is_new = !self.groups.contains_key(name);
+        let new_group = if is_new { size_of::<Group>() + name.local.len() } else { 0 };
+        let (account, used) = match self.usage.get(&name.namespace) {
+            Some((charge, _)) => (charge.account().clone(), charge.bytes()),
+            None => (self.accounts.of_tenant(name.namespace.tenant()), 0),
+        };
+        let is_within_limit = !is_new || account.check_count(Limit::Groups, 1).is_ok();
+        Headroom {
+            used: used + new_group,
+            may_add: is_within_limit && !account.is_exhausted(Purpose::Groups),
+            // A sixteenth of the share is kept for the rebalances of existing members.
+            may_grow: account.held(Purpose::Groups) < self.accounts.share(Purpose::Groups) / 16 * 17,
+        }
+    }
+
+    /// Records that a group takes `after` bytes instead of `before`. A group that does not exist takes none.
+    fn charge(&mut self, namespace: &NamespaceName, before: usize, after: usize) {
+        if before == after {
+            return;
+        }
+        let (charge, count) = self.usage.entry(namespace.clone()).or_insert_with(|| {
+            let account = self.accounts.of_tenant(namespace.tenant());
+            (account.charge(Purpose::Groups, 0), account.count(Limit::Groups, 0))
+        });
+        charge.set(charge.bytes() + after - before);
+        count.set(count.number() + u64::from(before == 0) - u64::from(after == 0));
+        if charge.bytes() == 0 {
+            self.usage.remove(namespace);
+        }
     }
 
     /// Runs `work` on a group and stores the changes. A missing group is created first, and is discarded
@@ -147,9 +177,9 @@ impl Table {
         );
         assert!(!group.has_unwritten_changes(), "the records of a change are queued before its response");
         self.deadline = group.deadline(self.out.now).map_or(self.deadline, |at| at.min(self.deadline));
-        let (bytes, total) =
-            (group.bytes() + name.local.len(), self.bytes.entry(name.namespace.clone()).or_default());
-        *total = *total + bytes - std::mem::replace(&mut group.charged_bytes, bytes);
+        let bytes = group.bytes() + name.local.len();
+        let before = std::mem::replace(&mut group.charged_bytes, bytes);
+        self.charge(&name.namespace, before, bytes);
         outcome
     }
 
@@ -376,7 +406,7 @@ impl Table {
     /// Deletes a group with its members and offsets.
     fn remove(&mut self, name: &GroupName) {
         let Some(group) = self.groups.remove(name) else { return };
-        self.bytes.entry(name.namespace.clone()).and_modify(|total| *total -= group.charged_bytes);
+        self.charge(&name.namespace, group.charged_bytes, 0);
         group.delete(name, &mut self.out);
     }
 
@@ -407,7 +437,6 @@ impl Table {
         let (now, sweeps) = (self.out.now, self.sweep_at <= self.out.now);
         if sweeps {
             self.sweep_at = now + SWEEP_INTERVAL;
-            self.bytes.retain(|_, bytes| *bytes > 0);
         }
         let expires = self.expire_at <= now;
         if expires {
@@ -435,6 +464,10 @@ impl StateMachine for Table {
 
     fn new(now: Duration) -> Self {
         Table::new(now)
+    }
+
+    fn set_accounts(&mut self, accounts: Accounts) {
+        self.accounts = accounts;
     }
 
     fn shared(&self) -> Self::Shared {

@@ -1,5 +1,7 @@
 //! Defines the errors of parsing schemas, comparing them, and encoding payloads with them.
 
+use std::sync::Arc;
+
 use magnetar_proto_pulsar::api::schema::Type;
 
 /// The reason why a schema's definition is invalid or cannot be parsed.
@@ -40,10 +42,10 @@ pub(super) enum DefinitionError {
 }
 
 /// The reason why data that was written with one schema cannot be read with another.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Mismatch {
     #[error("cannot parse a schema: {0}")]
-    Unparsable(#[from] DefinitionError),
+    Unparsable(Arc<DefinitionError>),
     #[error("this strategy accepts no schema after the first one")]
     ChangeForbidden,
     #[error("schema type {reader:?} cannot read schema type {writer:?}")]
@@ -74,6 +76,12 @@ pub(super) enum Mismatch {
     /// The mismatch is inside a field, an element type, or one half of a KEY_VALUE schema.
     #[error("{path}: {mismatch}")]
     Nested { path: String, mismatch: Box<Mismatch> },
+}
+
+impl From<DefinitionError> for Mismatch {
+    fn from(error: DefinitionError) -> Self {
+        Mismatch::Unparsable(Arc::new(error))
+    }
 }
 
 impl Mismatch {

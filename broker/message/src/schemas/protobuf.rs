@@ -97,9 +97,10 @@ pub(super) fn can_read(reader: &Schema, writer: &Schema) -> Result<(), Mismatch>
     }
     for (name, read) in &reader.messages {
         let Some(written) = writer.messages.get(name) else { continue };
+        // The order is reversed, so that the first of several fields with one number counts.
+        let by_number = BTreeMap::from_iter(written.field.iter().rev().map(|field| (field.number, field)));
         for field in &read.field {
-            let other = written.field.iter().find(|other| other.number == field.number);
-            check_field(field, other)
+            check_field(field, by_number.get(&field.number).copied())
                 .map_err(|mismatch| mismatch.within(format!("{name}.{}", field.name())))?;
         }
     }

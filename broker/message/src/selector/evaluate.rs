@@ -8,6 +8,8 @@ use super::{Arithmetic, Comparison, Dialect, Expression, Pattern, Value};
 
 /// Maximum number of characters that are examined for one message. Any further test of a text is unknown.
 const STEPS_MAX: usize = 1 << 20;
+/// Number of characters that can be examined in the time that one condition takes.
+const CONDITION_STEPS: usize = 8;
 /// Maximum length of a text that the text dialect takes for a number.
 const NUMBER_BYTES_MAX: usize = 64;
 
@@ -15,11 +17,18 @@ pub(super) struct Evaluation<'a> {
     dialect: Dialect,
     properties: &'a [Option<Value<'a>>],
     steps_left: Cell<usize>,
+    /// Number of conditions that have been evaluated.
+    conditions: Cell<usize>,
 }
 
 impl<'a> Evaluation<'a> {
     pub(super) fn new(dialect: Dialect, properties: &'a [Option<Value<'a>>]) -> Self {
-        Evaluation { dialect, properties, steps_left: Cell::new(STEPS_MAX) }
+        Evaluation { dialect, properties, steps_left: Cell::new(STEPS_MAX), conditions: Cell::new(0) }
+    }
+
+    /// Returns the work that has been done.
+    pub(super) fn steps(&self) -> usize {
+        STEPS_MAX - self.steps_left.get() + CONDITION_STEPS * self.conditions.get()
     }
 
     fn spend(&self, steps: usize) -> Option<()> {
@@ -34,6 +43,7 @@ impl<'a> Evaluation<'a> {
     }
 
     pub(super) fn truth(&self, expression: &'a Expression) -> Option<bool> {
+        self.conditions.set(self.conditions.get() + 1);
         match expression {
             Expression::Not(condition) => self.truth(condition).map(|truth| !truth),
             Expression::And(conditions) => {

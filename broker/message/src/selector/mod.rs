@@ -102,8 +102,20 @@ impl Selector {
     /// Returns whether the selector is true for the message whose properties `lookup` returns. It is called once for
     /// each property in the selector.
     pub fn matches<'a>(&self, lookup: impl FnMut(&str) -> Option<Value<'a>>) -> bool {
+        self.matches_counting(lookup, &mut 0)
+    }
+
+    /// Works like [`Self::matches`], and adds the work to `steps`. Examining one character is one step.
+    pub fn matches_counting<'a>(
+        &self,
+        lookup: impl FnMut(&str) -> Option<Value<'a>>,
+        steps: &mut usize,
+    ) -> bool {
         let Some(condition) = &self.condition else { return true };
         let values = Vec::from_iter(self.names.iter().map(String::as_str).map(lookup));
-        evaluate::Evaluation::new(self.dialect, &values).truth(condition) == Some(true)
+        let evaluation = evaluate::Evaluation::new(self.dialect, &values);
+        let is_true = evaluation.truth(condition) == Some(true);
+        *steps += evaluation.steps();
+        is_true
     }
 }

@@ -7,6 +7,7 @@ use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::api::{KeyValue, SingleMessageMetadata};
 
 use super::{Dialect, Selector, Value};
+use crate::Expansion;
 
 /// The suffix of the property in which the JMS client states the type of another property.
 const TYPE_SUFFIX: &str = "_jsmtype";
@@ -26,9 +27,25 @@ impl Selector {
 
     /// Returns whether the selector selects a message.
     pub fn selects(&self, message: &SingleMessageMetadata) -> bool {
+        self.selects_counting(message, &mut 0)
+    }
+
+    /// Works like [`Self::selects`], and charges the work to `expansion`. The result means nothing if `expansion` is
+    /// exceeded afterwards.
+    pub fn selects_within(&self, message: &SingleMessageMetadata, expansion: &mut Expansion) -> bool {
+        if expansion.is_exceeded() {
+            return false;
+        }
+        let mut steps = self.names.len() * message.properties.len();
+        let is_selected = self.selects_counting(message, &mut steps);
+        expansion.take_time(steps);
+        is_selected
+    }
+
+    fn selects_counting(&self, message: &SingleMessageMetadata, steps: &mut usize) -> bool {
         match self.dialect {
-            Dialect::Text => self.matches(|name| find(&message.properties, name).map(text)),
-            Dialect::Jms => self.matches(|name| jms_value(message, name)),
+            Dialect::Text => self.matches_counting(|name| find(&message.properties, name).map(text), steps),
+            Dialect::Jms => self.matches_counting(|name| jms_value(message, name), steps),
         }
     }
 }

@@ -7,7 +7,6 @@
 
 use bytes::Bytes;
 use futures::FutureExt;
-use magnetar_broker_core::access::check_not_internal;
 use magnetar_broker_core::session::{Permit, Renewal, Session};
 use magnetar_common::identity::{Credentials, Rejected};
 use magnetar_proto_pulsar::api;
@@ -103,14 +102,18 @@ async fn check_requests(
     }
 }
 
-/// Handles a request while authentication is disabled. A request with an invalid name is left to its handler.
-pub(crate) fn on_unguarded_request(context: &Context, request_permit: RequestPermit, request: Request) {
-    for permission in request.permissions().unwrap_or_default() {
-        if let Err(denied) = check_not_internal(&context.caller, &permission) {
-            return reject(context, &request, denied.into());
-        }
+/// Handles a request while authentication is disabled, when a permit never has to wait. A request with an invalid name is
+/// left to its handler.
+pub(crate) async fn on_unguarded_request(
+    context: &Context,
+    session: &Session,
+    request_permit: RequestPermit,
+    request: Request,
+) {
+    match session.permit(request.permissions().unwrap_or_default()).await {
+        Ok(permit) => context.permitted(permit).on_request(request_permit, request),
+        Err(denied) => reject(context, &request, denied.into()),
     }
-    context.on_request(request_permit, request);
 }
 
 async fn permit(session: &Session, request: &Request) -> Result<Permit, PulsarError> {

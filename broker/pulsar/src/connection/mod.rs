@@ -37,7 +37,6 @@ use crate::connection::commands::{Route, route};
 use crate::connection::context::Context;
 use crate::connection::keepalive::{KeepAlive, Tick};
 use crate::messaging::producer::{SendAction, Violation};
-use crate::outbound::slow_clients::SlowClients;
 use crate::outbound::writer::write_frames;
 
 /// Interval between PINGs while reading is paused. It is well below the 30 s after which clients close a
@@ -108,15 +107,9 @@ impl service::Connection for Outbound {
 /// Serves a connection until it ends. When this returns, the connection's producers and consumers have been
 /// removed from their topics. If authentication is enabled, the client must authenticate by `deadline`, on
 /// the broker's clock.
-pub(crate) async fn serve(
-    slow_clients: SlowClients,
-    service: Arc<BrokerService>,
-    stream: Stream,
-    link: Link,
-    deadline: Duration,
-) {
+pub(crate) async fn serve(service: Arc<BrokerService>, stream: Stream, link: Link, deadline: Duration) {
     let connection = service.connections.next_id();
-    let outbound = Outbound::with_shared_limit(slow_clients, connection, stream.peer.clone());
+    let outbound = Outbound::new(connection, stream.peer.clone());
     let context = Context::new(Arc::clone(&service), outbound.clone());
     let registered = service.connections.register(connection, outbound.clone());
     let writer = {
@@ -131,6 +124,7 @@ pub(crate) async fn serve(
         connected: false,
         link,
         guard: None,
+        open_session: None,
     };
     let end = reader.run(deadline).await;
     log_end(&outbound, &end);
@@ -177,6 +171,8 @@ struct Reader {
     link: Link,
     /// The task that authorizes requests. Set by CONNECT if authentication is enabled.
     guard: Option<Guard>,
+    /// The session, if authentication is disabled. Set by CONNECT.
+    open_session: Option<Session>,
 }
 
 impl Reader {
@@ -314,9 +310,10 @@ impl Reader {
             Route::Request(request) => {
                 let request_permit =
                     self.pause(Context::acquire_request_permit(self.context.requests(), memory)).await?;
-                match &self.guard {
-                    Some(guard) => guard.on_request(request_permit, request),
-                    None => on_unguarded_request(&self.context, request_permit, request),
+                if let Some(guard) = &self.guard {
+                    guard.on_request(request_permit, request);
+                } else if let Some(session) = &self.open_session {
+                    Box::pin(on_unguarded_request(&self.context, session, request_permit, request)).await;
                 }
                 Ok(())
             }
@@ -359,10 +356,14 @@ impl Reader {
                 CloseReason::Rejected(rejected)
             })?;
         self.context.caller = Arc::new(session.caller().clone());
+        let weak = outbound.downgrade();
+        outbound.charge_to(session.unsent(move || weak.upgrade().iter().for_each(|stalled| stalled.abort())));
 
         self.context.send(response);
         if service.access.is_on() {
             self.guard = Some(Guard::start(self.context.clone(), session));
+        } else {
+            self.open_session = Some(session);
         }
         self.connected = true;
         self.keepalive.on_connected();

@@ -7,16 +7,16 @@
 
 pub(crate) mod client;
 pub(crate) mod frames;
-pub(crate) mod slow_clients;
 pub(crate) mod writer;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use magnetar_broker_core::session::{UNSENT_STEP_BYTES, Unsent};
 use magnetar_broker_topic::Client;
 pub use magnetar_broker_topic::ConnectionId;
 use magnetar_broker_topic::meters::Meters;
@@ -25,7 +25,6 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use crate::outbound::frames::Part;
-use crate::outbound::slow_clients::{REDUCED_HIGH_WATER_BYTES, SlowClients};
 use crate::wire::error::error_of;
 
 /// Queue size above which no more messages should be dispatched to the connection. It is large enough to keep
@@ -36,6 +35,9 @@ pub const HIGH_WATER_BYTES: usize = 1024 * 1024;
 /// Queue size below which dispatch resumes. It is half the high-water mark, so that dispatch does not stop
 /// and resume on every write.
 pub const LOW_WATER_BYTES: usize = HIGH_WATER_BYTES / 2;
+
+/// The high-water mark while the memory for the client's responses is scarce.
+const REDUCED_HIGH_WATER_BYTES: usize = 16 * 1024;
 
 /// Queue size above which the client is disconnected for not reading. Each dispatcher stops at the high-water
 /// mark and overshoots by at most one entry or one run of small entries, so only unread responses can reach
@@ -111,7 +113,10 @@ pub struct Connection {
     /// The queue size below which dispatch resumes, if a topic has found the connection not writable;
     /// otherwise 0.
     resume_below: AtomicUsize,
-    slow_clients: SlowClients,
+    /// The charge for the queue, once the client has logged in.
+    unsent: OnceLock<Unsent>,
+    /// Notified when a topic has found the memory for the client's responses exhausted.
+    starved: Notify,
     /// Wakes the writer when a frame is queued or the state changes.
     work: Notify,
     state: watch::Sender<State>,
@@ -146,16 +151,6 @@ pub(crate) enum State {
 impl Outbound {
     /// Creates a send queue that has no writer yet. `address` is the client's address.
     pub fn new(connection: ConnectionId, address: impl Into<String>) -> Self {
-        Self::with_shared_limit(SlowClients::default(), connection, address)
-    }
-
-    /// Creates a send queue that shares the broker-wide memory limit in `slow_clients` with other
-    /// connections.
-    pub(crate) fn with_shared_limit(
-        slow_clients: SlowClients,
-        connection: ConnectionId,
-        address: impl Into<String>,
-    ) -> Self {
         let before_connect = ClientInfo { address: address.into(), ..ClientInfo::default() };
         Outbound(Arc::new(Connection {
             id: connection,
@@ -164,7 +159,8 @@ impl Outbound {
             queue: Mutex::default(),
             queued_bytes: AtomicUsize::new(0),
             resume_below: AtomicUsize::new(0),
-            slow_clients,
+            unsent: OnceLock::new(),
+            starved: Notify::new(),
             work: Notify::new(),
             state: watch::Sender::new(State::Open),
             received: AtomicU64::new(0),
@@ -173,6 +169,10 @@ impl Outbound {
             ponged: Notify::new(),
             meters: OnceLock::new(),
         }))
+    }
+
+    pub(crate) fn downgrade(&self) -> Weak<Connection> {
+        Arc::downgrade(&self.0)
     }
 
     /// Returns this connection as the [`Client`] through which topics send.
@@ -212,20 +212,41 @@ impl Connection {
     /// Returns whether more messages may be dispatched. After this has returned false, the connection calls
     /// `Handle::writable` on the topics that it consumes from as soon as the queue has drained.
     pub fn is_writable(&self) -> bool {
-        let queued_bytes = self.queued_bytes();
-        if queued_bytes < REDUCED_HIGH_WATER_BYTES {
+        let unsent = self.unsent.get().filter(|unsent| unsent.is_scarce());
+        if unsent.is_some_and(Unsent::is_exhausted) {
+            self.starved.notify_one();
+            return false;
+        }
+        let full = if unsent.is_some() { REDUCED_HIGH_WATER_BYTES } else { HIGH_WATER_BYTES };
+        if self.queued_bytes() < full {
             return true;
         }
-        let (full, not_full) = self.slow_clients.water_marks();
-        if queued_bytes < full {
-            return true;
-        }
-        if self.resume_below.swap(not_full, Ordering::SeqCst) == 0 {
-            self.slow_clients.one_more_is_full();
-        }
+        let not_full = full / 2;
+        self.resume_below.store(not_full, Ordering::SeqCst);
         // The size is checked again, because the writer may have drained the queue before it could see
         // `resume_below`.
         self.queued_bytes() < not_full
+    }
+
+    /// Resolves when there is memory again after [`Self::is_writable`] has found none.
+    pub(crate) async fn memory_freed(&self) {
+        self.starved.notified().await;
+        if let Some(unsent) = self.unsent.get() {
+            unsent.wait_for_room().await;
+        }
+    }
+
+    pub(crate) fn charge_to(&self, unsent: Unsent) {
+        // A second CONNECT closes the connection before it gets here.
+        let _ = self.unsent.set(unsent);
+    }
+
+    fn update_charge(&self, before: usize, after: usize) {
+        if before / UNSENT_STEP_BYTES != after / UNSENT_STEP_BYTES
+            && let Some(unsent) = self.unsent.get()
+        {
+            unsent.set_with(|| self.queued_bytes());
+        }
     }
 
     /// Returns the number of bytes that are queued and not yet written.
@@ -334,7 +355,8 @@ impl Connection {
     /// Records that the writer has written frames of this total cost. Returns true if dispatch was paused and
     /// may resume.
     pub(crate) fn written(&self, cost: usize) -> bool {
-        self.dequeued(cost) < self.resume_below.load(Ordering::SeqCst) && self.resume()
+        self.dequeued(cost) < self.resume_below.load(Ordering::SeqCst)
+            && self.resume_below.swap(0, Ordering::SeqCst) != 0
     }
 
     /// Appends an element to the send queue, and disconnects the client if the queue exceeds the hard cap.
@@ -346,10 +368,9 @@ impl Connection {
                 return;
             }
             queue.frames.push_back(frame);
-            let before = self.queued_bytes.fetch_add(cost, Ordering::SeqCst);
-            self.slow_clients.on_queued(before, before + cost);
-            before + cost
+            self.queued_bytes.fetch_add(cost, Ordering::SeqCst) + cost
         };
+        self.update_charge(queued_bytes - cost, queued_bytes);
         self.work.notify_one();
         if queued_bytes > HARD_CAP_BYTES {
             self.disconnect_slow_client(queued_bytes);
@@ -359,7 +380,7 @@ impl Connection {
     /// Subtracts `cost` from the queue size, and returns the remaining size.
     fn dequeued(&self, cost: usize) -> usize {
         let before = self.queued_bytes.fetch_sub(cost, Ordering::SeqCst);
-        self.slow_clients.on_queued(before, before - cost);
+        self.update_charge(before, before - cost);
         before - cost
     }
 
@@ -395,24 +416,6 @@ impl Connection {
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock()
-    }
-}
-
-impl Connection {
-    /// Clears the connection's "full" state, and returns whether a topic was waiting for the queue to drain.
-    fn resume(&self) -> bool {
-        let was_full = self.resume_below.swap(0, Ordering::SeqCst) != 0;
-        if was_full {
-            self.slow_clients.one_less_is_full();
-        }
-        was_full
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.resume();
-        self.dequeued(self.queued_bytes());
     }
 }
 
@@ -459,6 +462,8 @@ impl fmt::Debug for Outbound {
 
 #[cfg(test)]
 mod tests {
+    use magnetar_broker_topic::accounts::{Accounts, Purpose};
+
     use super::*;
 
     fn outbound() -> Outbound {
@@ -486,31 +491,40 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn thousands_of_slow_clients_share_one_memory_limit() {
-        const FULL_MAX: usize = 8;
-        let slow_clients = SlowClients::new(FULL_MAX * HIGH_WATER_BYTES);
+    async fn thousands_of_slow_clients_stay_within_their_payers_share() {
+        let accounts = Accounts::new(64 << 20);
         let message = Bytes::from(vec![0; 4096]);
-        let clients =
-            (0..1000).map(|id| Outbound::with_shared_limit(slow_clients.clone(), ConnectionId(id), "slow"));
-        let clients: Vec<_> = clients
-            .inspect(|client| {
-                while client.is_writable() {
-                    client.send_with_payload(api::CommandPing {}.into(), message.clone());
-                }
-            })
-            .collect();
+        let mut clients = Vec::new();
+        for _ in 0..1000 {
+            let client = outbound();
+            client.charge_to(Unsent::standalone(&accounts));
+            while client.is_writable() {
+                client.send_with_payload(api::CommandPing {}.into(), message.clone());
+            }
+            clients.push(client);
+        }
         let waiting: usize = clients.iter().map(|client| client.queued_bytes()).sum();
-        assert!(
-            waiting < (FULL_MAX + 1) * HIGH_WATER_BYTES + 1000 * (REDUCED_HIGH_WATER_BYTES + 8192),
-            "{waiting}"
-        );
+        assert!(waiting < accounts.share(Purpose::Responses) + 1000 * UNSENT_STEP_BYTES, "{waiting}");
         assert!(
             drain(&clients[999]).await.1,
             "a connection with a reduced limit also resumes when it has drained"
         );
         drop(clients);
-        let (full, _) = slow_clients.water_marks();
-        assert_eq!(full, HIGH_WATER_BYTES, "closed connections do not count against the shared limit");
+        assert_eq!(accounts.held(Purpose::Responses), 0);
+    }
+
+    #[tokio::test]
+    async fn dispatch_resumes_when_another_connection_frees_the_memory() {
+        let accounts = Accounts::new(64 << 20);
+        let (outbound, other) = (outbound(), Unsent::standalone(&accounts));
+        outbound.charge_to(Unsent::standalone(&accounts));
+        other.set(accounts.share(Purpose::Responses));
+        assert!(!outbound.is_writable());
+        let mut freed = std::pin::pin!(outbound.memory_freed());
+        assert!(futures::FutureExt::now_or_never(&mut freed).is_none());
+        drop(other);
+        freed.await;
+        assert!(outbound.is_writable());
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
 use bytes::{Bytes, BytesMut};
+use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_common::net::{WriteHalf, vectored};
 use magnetar_proto_pulsar::frame;
 use tokio::io::AsyncWriteExt;
@@ -37,10 +38,21 @@ pub(crate) async fn write_frames(
     mut writer: WriteHalf,
     on_writable: impl Fn() + Send + Sync,
 ) -> io::Result<()> {
+    let interrupted = async {
+        loop {
+            tokio::select! {
+                biased;
+                () = outbound.reached(State::Aborted) => return,
+                () = outbound.memory_freed() => on_writable(),
+            }
+        }
+    };
+    // The future is polled only when it was woken, and not for each write.
+    let mut interrupted = FuturesUnordered::from_iter([interrupted]);
     let result = tokio::select! {
         biased;
-        () = outbound.reached(State::Aborted) => Ok(()),
-        result = drain(&outbound, &mut writer, on_writable) => result,
+        _ = interrupted.next() => Ok(()),
+        result = drain(&outbound, &mut writer, &on_writable) => result,
     };
     outbound.abort();
     result

@@ -23,7 +23,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::task::JoinHandle;
 
 use crate::connection::serve;
-use crate::outbound::slow_clients::SlowClients;
 
 /// Timeout for every wait in these tests. It is long enough for any machine, so reaching it means that the
 /// test has failed.
@@ -68,8 +67,7 @@ impl TestService {
         let (reader, writer) = tokio::io::split(near);
         let stream = Stream { reader: Box::new(reader), writer: Box::new(writer), peer: "peer".into() };
         let service = Arc::clone(&self.service);
-        let served =
-            tokio::spawn(serve(SlowClients::default(), service, stream, Link::plain("peer"), Duration::MAX));
+        let served = tokio::spawn(serve(service, stream, Link::plain("peer"), Duration::MAX));
         Peer { socket: far, buffer: BytesMut::new(), served }
     }
 

@@ -5,8 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http;
+use bytes::Bytes;
 use futures::{StreamExt, stream};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use magnetar_broker_core::session::Unsent;
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_rocketmq::grpc::{self as api, code};
 use magnetar_proto_rocketmq::message::Message;
@@ -14,7 +18,7 @@ use parking_lot::Mutex;
 use tonic::body::Body;
 
 use super::messages::{duration, timestamp, to_api, to_duration};
-use super::{Call, REQUEST_BYTES_MAX, full_name, ok, only_message, queue, reply_with};
+use super::{Call, full_name, ok, queue, reply_with};
 use crate::Rocket;
 use crate::access::Client;
 use crate::calls::{GroupWork, Pop};
@@ -28,6 +32,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a message is no longer renewed, because its consumer seems to hang.
 const RENEWED_MAX: Duration = Duration::from_secs(3 * 3_600);
 const RENEWALS_MAX: usize = 100_000;
+/// The memory of a renewal, besides the name of its group.
+const RENEWAL_BYTES: usize = 384;
 const CONCURRENT_CALLS: usize = 64;
 
 /// A delivery of a popped message.
@@ -53,6 +59,19 @@ impl Receipt {
 struct Holder {
     client: Arc<Client>,
     since: Duration,
+    _charge: Charge,
+}
+
+/// A part of a response with messages. The connection drops it when it has been written.
+struct Unwritten {
+    data: Bytes,
+    _held: Arc<(Turn, Unsent)>,
+}
+
+impl AsRef<[u8]> for Unwritten {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
 }
 
 /// The messages that the connection's push consumers hold. They are renewed only while their holders may consume.
@@ -148,7 +167,7 @@ impl Call {
     }
 
     pub(super) async fn receive(self, request: http::Request<Incoming>) -> http::Response<Body> {
-        let popped = async { self.pop(only_message(request, REQUEST_BYTES_MAX).await?).await };
+        let popped = async { self.pop(self.only_message(request).await?).await };
         let (status, messages, turn) = match popped.await {
             Ok((messages, _)) if messages.is_empty() => (
                 Some(api::Status { code: code::NO_MESSAGE, message: "no new message".into() }),
@@ -158,6 +177,7 @@ impl Call {
             Ok((messages, turn)) => (ok(), messages, Some(turn)),
             Err(failure) => (Some(self.status(&failure)), Vec::new(), None),
         };
+        let bytes: usize = messages.iter().map(prost::Message::encoded_len).sum();
         let first = api::ReceiveResponse { status, ..Default::default() };
         let last = api::ReceiveResponse {
             sent_at: timestamp(self.rocket().service.clock.unix_ms()),
@@ -171,8 +191,16 @@ impl Call {
                     .map(|message| api::ReceiveResponse { message: Some(message), ..Default::default() }),
             )
             .chain([last]);
-        // The stream holds the turn until the response has been encoded.
-        reply_with(stream::iter(items).inspect(move |_| _ = &turn))
+        let response = reply_with(stream::iter(items));
+        let Some(mut turn) = turn else { return response };
+        let aborted = self.shared.aborted.clone();
+        let unsent = self.client.session.unsent(move || aborted.give());
+        // The messages exist twice while they are being encoded.
+        unsent.set(2 * bytes);
+        turn.reserved.set(0);
+        let held = Arc::new((turn, unsent));
+        let hold = move |data| Bytes::from_owner(Unwritten { data, _held: Arc::clone(&held) });
+        response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&hold))))
     }
 
     async fn pop(&self, request: api::ReceiveRequest) -> Outcome<(Vec<api::Message>, Turn)> {
@@ -218,8 +246,15 @@ impl Call {
             (system.receipt, system.invisible_for) = (Some(receipt.handle()), to_duration(invisible_for));
             messages.push(message);
             let mut renewals = self.shared.renewals.0.lock();
-            if request.renews_itself && renewals.len() < RENEWALS_MAX {
-                renewals.insert(receipt, Holder { client: Arc::clone(&self.client), since: rocket.now() });
+            if request.renews_itself
+                && renewals.len() < RENEWALS_MAX
+                && let Ok(_charge) =
+                    self.client.session.account().try_charge(Purpose::Clients, RENEWAL_BYTES + group.len())
+            {
+                renewals.insert(
+                    receipt,
+                    Holder { client: Arc::clone(&self.client), since: rocket.now(), _charge },
+                );
             }
         }
         Ok((messages, turn))

@@ -19,11 +19,13 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use magnetar_broker_core::service::Closer;
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_common::net::Stream;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_rocketmq::grpc::{self as api, code};
 use magnetar_proto_rocketmq::signature;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::codec::{Codec, EncodeBody, SingleMessageCompressionOverride, Streaming};
@@ -42,6 +44,10 @@ const STREAMS_MAX: u32 = 512;
 const WINDOW_BYTES: u32 = 64 << 10;
 /// Maximum size of a request other than a send.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
+/// The memory of a call in progress, besides its request.
+const CALL_BYTES: usize = 8 << 10;
+/// The factor by which a request can grow when it is decoded, answered and encoded again.
+const DECODING_FACTOR: usize = 64;
 /// Maximum number of a connection's sends whose bodies are being received at a time.
 const ARRIVING_MAX: usize = 4;
 /// Maximum size of a connection's sends that wait for their receipts.
@@ -58,6 +64,7 @@ struct Shared {
     arriving: Semaphore,
     sending: Semaphore,
     ended: Signal,
+    aborted: Signal,
 }
 
 /// An authenticated call.
@@ -65,6 +72,7 @@ struct Shared {
 struct Call {
     shared: Arc<Shared>,
     client: Arc<Client>,
+    charge: Arc<Mutex<Charge>>,
 }
 
 /// Runs the tasks of a connection until it ends.
@@ -102,6 +110,7 @@ pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
         arriving: Semaphore::new(ARRIVING_MAX),
         sending: Semaphore::new(SENDING_BYTES_MAX),
         ended: ending.0.clone(),
+        aborted: closer.aborted.clone(),
     });
     let service = service_fn(|request| respond(Arc::clone(&shared), request).map(Ok::<_, Infallible>));
     let mut builder = http2::Builder::new(Executor(shared.ended.clone()));
@@ -136,7 +145,9 @@ async fn admit(shared: Arc<Shared>, headers: &HeaderMap) -> Outcome<Call> {
             signature::is_date_signed(header("x-mq-date-time"), part("Signature="), secret)
         })
         .await?;
-    Ok(Call { shared, client })
+    // The client may fill the stream's window before the request is read.
+    let charge = client.session.account().try_charge(Purpose::Clients, CALL_BYTES + WINDOW_BYTES as usize)?;
+    Ok(Call { shared, client, charge: Arc::new(Mutex::new(charge)) })
 }
 
 async fn respond(shared: Arc<Shared>, request: http::Request<Incoming>) -> http::Response<Body> {
@@ -225,19 +236,31 @@ fn received<T: prost::Message + Default + 'static>(
     )
 }
 
-async fn only_message<T: prost::Message + Default + 'static>(
-    request: http::Request<Incoming>,
-    bytes_max: usize,
-) -> Outcome<T> {
-    let message = received(request, bytes_max).message().await;
-    let message = message.map_err(|status| {
-        if status.code() == tonic::Code::OutOfRange { Kind::TooLarge } else { Kind::Invalid }
-            .because(status.message())
-    })?;
-    message.ok_or_else(|| Kind::Invalid.because("the request has no message"))
-}
-
 impl Call {
+    async fn only_message<T: prost::Message + Default + 'static>(
+        &self,
+        request: http::Request<Incoming>,
+    ) -> Outcome<T> {
+        let message = received(request, REQUEST_BYTES_MAX).message().await;
+        let message = message.map_err(|status| {
+            if status.code() == tonic::Code::OutOfRange { Kind::TooLarge } else { Kind::Invalid }
+                .because(status.message())
+        })?;
+        let message: T = message.ok_or_else(|| Kind::Invalid.because("the request has no message"))?;
+        self.charge_request(DECODING_FACTOR * message.encoded_len())?;
+        Ok(message)
+    }
+
+    /// Changes the call's charge to that for a request of this size in memory.
+    fn charge_request(&self, bytes: usize) -> Outcome {
+        let mut charge = self.charge.lock();
+        if let Some(growth) = (CALL_BYTES + bytes).checked_sub(charge.bytes()) {
+            charge.account().check_memory(Purpose::Clients, growth)?;
+        }
+        charge.set(CALL_BYTES + bytes);
+        Ok(())
+    }
+
     fn rocket(&self) -> &Rocket {
         &self.client.rocket
     }
@@ -262,7 +285,7 @@ impl Call {
         O: prost::Message + 'static,
         F: Future<Output = Outcome<O>>,
     {
-        let outcome = async { handle(self.clone(), only_message(request, REQUEST_BYTES_MAX).await?).await };
+        let outcome = async { handle(self.clone(), self.only_message(request).await?).await };
         outcome.await.map_or_else(|failure| self.failed(&failure), reply)
     }
 

@@ -1,18 +1,27 @@
 //! Handles the calls of producers: routes, sends, and decisions about held messages.
 
 use axum::http;
+use bytes::{Buf, Bytes, BytesMut};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use magnetar_broker_core::session::{Intake, Payer, Received, UNCHARGED_BYTES};
 use magnetar_proto_rocketmq::grpc::{self as api, resolution};
+use magnetar_proto_rocketmq::grpc_send;
 use prost::Message;
 use tonic::body::Body;
 
-use super::{Call, REQUEST_BYTES_MAX, SENDING_BYTES_MAX, messages, ok, only_message, queue, reply};
+use super::{Call, REQUEST_BYTES_MAX, SENDING_BYTES_MAX, messages, ok, queue, reply};
 use crate::failure::{Kind, Outcome};
 use crate::holding::Log;
 use crate::sending::parse_held;
 
 /// Number of queues of a topic that a route creates.
 const NEW_QUEUES: u32 = 4;
+
+/// Size of the flag and the length that precede a gRPC message.
+const PREFIX_BYTES: usize = 5;
+/// The memory of the result for one message of a send.
+const RESULT_BYTES: usize = 512;
 
 impl Call {
     /// A client cannot send without a route, so a route creates the topic if the client may produce to it.
@@ -35,19 +44,74 @@ impl Call {
     pub(super) async fn send(self, request: http::Request<Incoming>) -> http::Response<Body> {
         let send = async {
             let arriving = self.shared.arriving.acquire().await;
-            let request: api::SendRequest =
-                only_message(request, self.rocket().service.config.max_message_bytes + REQUEST_BYTES_MAX)
-                    .await?;
+            let (request, _received) = self.read_send(request.into_body()).await?;
+            let request_bytes = request.len();
+            let messages = grpc_send::split(request)?;
+            self.charge_request(request_bytes.min(UNCHARGED_BYTES) + RESULT_BYTES * messages.len())?;
             let _sending =
-                self.shared.sending.acquire_many(request.encoded_len().min(SENDING_BYTES_MAX) as u32).await;
+                self.shared.sending.acquire_many(request_bytes.min(SENDING_BYTES_MAX) as u32).await;
             drop(arriving);
             let mut results = Vec::new();
-            for message in request.messages {
+            for encoded in messages {
+                let message = api::Message::decode(encoded).map_err(|error| Kind::Invalid.because(error))?;
                 results.push(self.send_one(message).await?);
             }
             Ok(api::SendResponse { status: ok(), results })
         };
         send.await.map_or_else(|failure| self.failed(&failure), reply)
+    }
+
+    /// Receives the request of a send. A large one is charged while it arrives, and is refused as soon as its start shows
+    /// that the client may not send it.
+    async fn read_send(&self, mut body: Incoming) -> Outcome<(Bytes, Received)> {
+        let service = &self.rocket().service;
+        let bytes_max = service.config.max_message_bytes + REQUEST_BYTES_MAX;
+        let aborted = self.shared.aborted.clone();
+        let mut intake = Intake::new(&service.request_memory, move || aborted.give());
+        let mut buffer = BytesMut::new();
+        loop {
+            if let Some(&[is_compressed, a, b, c, d]) = buffer.first_chunk() {
+                let length = u32::from_be_bytes([a, b, c, d]) as usize;
+                if is_compressed != 0 {
+                    return Err(
+                        Kind::Invalid.because("the request is compressed, which the broker has not offered")
+                    );
+                } else if length > bytes_max {
+                    return Err(
+                        Kind::TooLarge.because(format_args!("a send must have at most {bytes_max} bytes"))
+                    );
+                } else if buffer.len() >= PREFIX_BYTES + length {
+                    buffer.advance(PREFIX_BYTES);
+                    let request = buffer.split_to(length).freeze();
+                    return Ok((request, intake.finish(&mut buffer)));
+                }
+                if intake.needs_payer(&buffer) {
+                    intake.charge_to(
+                        self.payer(Bytes::copy_from_slice(&buffer[PREFIX_BYTES..UNCHARGED_BYTES])).await?,
+                    );
+                }
+                if length > UNCHARGED_BYTES {
+                    let room = intake.make_room(&mut buffer, PREFIX_BYTES + length).await;
+                    room.map_err(|evicted| Kind::Full.because(evicted))?;
+                }
+            }
+            let frame = body
+                .frame()
+                .await
+                .ok_or_else(|| Kind::Invalid.because("the request has no complete message"))?;
+            let frame = frame.map_err(|error| Kind::Invalid.because(error))?;
+            buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
+        }
+    }
+
+    /// Returns who is charged for a send that starts with these bytes.
+    async fn payer(&self, start: Bytes) -> Outcome<Payer> {
+        let Some(topic) = grpc_send::first_topic(start) else {
+            return Ok(Payer::new(None, &self.client.caller));
+        };
+        let topic = self.topic(Some(&topic))?;
+        self.client.check_producer(&topic).await?;
+        Ok(self.rocket().service.payer_of_message(&topic).await)
     }
 
     async fn send_one(&self, given: api::Message) -> Outcome<api::SendResult> {

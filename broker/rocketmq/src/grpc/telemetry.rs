@@ -7,12 +7,13 @@ use futures::stream;
 use hyper::body::Incoming;
 use magnetar_proto_rocketmq::grpc as api;
 use magnetar_proto_rocketmq::message::Message;
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tonic::body::Body;
 use tonic::codec::Streaming;
 
 use super::messages::{to_api, to_duration};
-use super::{Call, REQUEST_BYTES_MAX, full_name, ok, received, reply_with};
+use super::{Call, DECODING_FACTOR, REQUEST_BYTES_MAX, WINDOW_BYTES, full_name, ok, received, reply_with};
 use crate::clients::{Contact, Member, Notice, Role};
 use crate::failure::Outcome;
 use crate::groups::RETRIES_DEFAULT;
@@ -104,6 +105,7 @@ async fn complete(call: &Call, contact: &Contact, mut settings: api::Settings) -
     let (rocket, client) = (call.rocket(), &call.client);
     // The stream outlives the check of its call.
     client.check_entry().await?;
+    call.charge_request(WINDOW_BYTES as usize + DECODING_FACTOR * settings.encoded_len())?;
     settings.metrics = Some(api::Metrics { is_on: false });
     if let Some(publishing) = &mut settings.publishing {
         for topic in &publishing.topics {

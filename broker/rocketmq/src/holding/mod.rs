@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_core::namespace::Purpose;
 use magnetar_broker_core::namespace::internal_topics::{DELAYED_MESSAGES, HALF_MESSAGES};
-use magnetar_broker_core::namespace::{Purpose, TIMED_TOPICS};
+use magnetar_broker_core::records::TIMED_TOPICS;
 use magnetar_broker_core::service::KeyedLocks;
 use magnetar_broker_message::contents;
 use magnetar_broker_message::selector::properties::find;

@@ -19,6 +19,7 @@ use super::reading::{Found, Purpose};
 use crate::Rocket;
 use crate::calls::{Answer, GroupWork, Pull, Pulled, Reply};
 use crate::failure::{Kind, Outcome};
+use crate::filter::STEPS_PER_TURN;
 
 /// Interval at which a group in use compares its offset with the subscription, although it has nothing to store.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -310,22 +311,29 @@ impl Group {
         if next != pull.offset {
             return Ok(Answer::Pulled { status: Pulled::Moved, next, bounds }.into());
         }
-        let (mut selected, mut bytes) = (Vec::new(), 0);
+        let (mut selected, mut bytes, mut steps) = (Vec::new(), 0, 0);
         let collect = |found: Found| {
-            if filter.selects(&found.message.properties) {
+            if filter.selects(&found.message.properties, &mut steps) {
                 bytes += found.message.body.len();
                 if bytes > pull.bytes_max && !selected.is_empty() {
                     return ControlFlow::Break(Some(found));
                 }
                 selected.push(found);
             }
-            if selected.len() < pull.count_max { ControlFlow::Continue(()) } else { ControlFlow::Break(None) }
+            if selected.len() < pull.count_max && steps < STEPS_PER_TURN {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(None)
+            }
         };
         let next = if next < bounds.end {
             partition.scan(next..bounds.end, Purpose::Delivery, collect).await?
         } else {
             next
         };
+        if steps >= STEPS_PER_TURN {
+            partition.account.next_turn().await;
+        }
         self.remove_expired(partition, &mut selected).await?;
         let status = match selected.is_empty() {
             false => Pulled::Messages,

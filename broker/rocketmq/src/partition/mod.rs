@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_broker_core::namespace::{LoadError, Purpose};
 use magnetar_broker_core::service::KeyedLocks;
+use magnetar_broker_topic::accounts::Account;
 use magnetar_broker_topic::{Converter, Handle, is_internal_cursor};
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
@@ -47,6 +48,7 @@ pub(crate) struct Partition {
     pub(crate) name: TopicName,
     pub(crate) topic: Handle,
     bounds: watch::Receiver<magnetar_broker_topic::Bounds>,
+    account: Account,
     converter: Converter,
     writer: writer::Writer,
     readers: reading::Readers,
@@ -143,6 +145,7 @@ impl Rocket {
         let partition = Arc::new(Partition {
             name: name.clone(),
             bounds: topic.index().await?,
+            account: self.service.accounts.of_tenant(name.namespace().tenant()),
             converter: topic.converter().await?,
             locks: locks::Locks::inherit(&topic, self.now()).await?,
             topic,

@@ -16,6 +16,7 @@ use super::reading::{Found, Part, Purpose};
 use crate::Rocket;
 use crate::calls::{Pop, Reply};
 use crate::failure::{Kind, Outcome};
+use crate::filter::STEPS_PER_TURN;
 use crate::sending;
 
 /// Maximum number of popped and unacknowledged messages of a group in one partition.
@@ -149,13 +150,13 @@ impl Group {
             .filter(|_| popped.is_empty());
         let mut scanned = None;
         if let Some(from) = from {
-            let (filter, bounds, mut bytes) = (pop.filter.parse()?, partition.bounds(), 0);
+            let (filter, bounds, mut bytes, mut steps) = (pop.filter.parse()?, partition.bounds(), 0, 0);
             let collect = |found: Found| {
-                if filter.selects(&found.message.properties) {
+                if filter.selects(&found.message.properties, &mut steps) {
                     bytes += found.message.body.len();
                     popped.push(found);
                 }
-                if popped.len() < pop.count_max && bytes < POP_BYTES_MAX {
+                if popped.len() < pop.count_max && bytes < POP_BYTES_MAX && steps < STEPS_PER_TURN {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(None)
@@ -167,6 +168,9 @@ impl Group {
             } else {
                 start
             };
+            if steps >= STEPS_PER_TURN {
+                partition.account.next_turn().await;
+            }
             self.keep_unacknowledged(partition, &mut popped).await?;
             scanned = Some((from, next));
         }

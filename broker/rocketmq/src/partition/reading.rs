@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_message::{Entry, Expansion, Form};
+use magnetar_broker_topic::accounts::{self, Charge};
 use magnetar_broker_topic::{Acked, IndexReader, Isolation, Read, TopicError};
 use magnetar_proto_base::checksum::crc32;
 use magnetar_proto_base::ids::Position;
@@ -89,6 +90,16 @@ pub(super) struct Reader {
     covered: std::ops::Range<u64>,
     is_delivered: bool,
     is_recent: bool,
+    /// The charge for the last read, until all its messages are taken or dropped.
+    charge: Charge,
+}
+
+impl Reader {
+    /// Drops the decoded messages, and continues at `offset`.
+    fn restart_at(&mut self, offset: u64) {
+        (self.decoded, self.covered) = (VecDeque::new(), offset..offset);
+        self.charge.set(0);
+    }
 }
 
 #[derive(Default)]
@@ -107,7 +118,7 @@ impl Readers {
             .iter_mut()
             .filter_map(|reader| (!std::mem::take(&mut reader.is_recent)).then_some(reader))
         {
-            (reader.decoded, reader.covered) = (VecDeque::new(), reader.covered.start..reader.covered.start);
+            reader.restart_at(reader.covered.start);
         }
     }
 }
@@ -131,11 +142,17 @@ impl Partition {
                 covered: 0..0,
                 is_delivered: false,
                 is_recent: true,
+                charge: self.account.charge(accounts::Purpose::Queues, 0),
             }),
         }
     }
 
-    pub(super) fn keep_reader(&self, reader: Reader) {
+    pub(super) fn keep_reader(&self, mut reader: Reader) {
+        if reader.decoded.is_empty() {
+            reader.charge.set(0);
+        } else if reader.charge.is_scarce() {
+            reader.restart_at(reader.covered.start);
+        }
         let mut idle = self.readers.idle.lock();
         if idle.len() == READERS_MAX {
             idle.remove(0);
@@ -154,7 +171,7 @@ impl Partition {
         let (mut reader, is_delivery) =
             (self.take_reader(offsets.start).await?, purpose == Purpose::Delivery);
         if reader.covered.start != offsets.start || (is_delivery && !reader.is_delivered) {
-            (reader.decoded, reader.covered) = (VecDeque::new(), offsets.start..offsets.start);
+            reader.restart_at(offsets.start);
         }
         let end = offsets
             .end
@@ -245,6 +262,7 @@ impl Partition {
             }
             reader.covered.end = reader.covered.end.max(stored.end_index());
         }
+        reader.charge.set(bytes);
         Ok(())
     }
 

@@ -300,7 +300,7 @@ impl Request<'_> {
 
     /// Returns the time at which a message was stored, if it can be read.
     pub(super) async fn stored_ms(&self, partition: &TopicName, offset: u64) -> Option<u64> {
-        let _turn = self.shared.receiver.turn().await;
+        let _turn = self.shared.receiver.turn(self.client).await;
         let read = self.rocket.ask(partition, Work::Read { offset }).await.ok()?;
         Some(Message::decode_all(read.payload).ok()?.pop()?.1.stored_ms)
     }

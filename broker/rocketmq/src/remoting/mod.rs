@@ -21,8 +21,10 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_broker_core::service::Closer;
-use magnetar_broker_core::session::{Intake, Payer, Socket, UNCHARGED_BYTES};
+use magnetar_broker_core::session::{Intake, Payer, Socket, UNCHARGED_BYTES, Unsent};
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_common::net::Stream;
+use magnetar_common::shutdown::Signal;
 use magnetar_proto_rocketmq::codes::{request as code, response};
 use magnetar_proto_rocketmq::frame::{self, Command, Sizes};
 use magnetar_proto_rocketmq::message::{self, Message};
@@ -38,8 +40,14 @@ use crate::receiving::{Receiver, Turn};
 /// Maximum number of a connection's requests in progress, and their size. Further ones are not read.
 const REQUESTS_MAX: usize = 8_192;
 const REQUEST_BYTES_MAX: usize = 4 << 20;
+/// The memory of a request in progress, besides its frame.
+const REQUEST_COST_BYTES: usize = 4 << 10;
+/// Number of requests in progress that need no charge. Further ones are charged in steps of this number.
+const UNCHARGED_REQUESTS: usize = 16;
 /// Size of the unsent output from which no request is read, and no turn is given back.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
+/// Size of the unsent output from which no request is read while memory is scarce.
+const SCARCE_UNSENT_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of the broker's requests that wait for the client's response.
 const ASKED_MAX: usize = 1_024;
 /// Allowance for the header of a frame with the largest message.
@@ -67,6 +75,10 @@ struct Connection {
     /// Each request returns its size, and its response unless it is one-way.
     running: FuturesUnordered<BoxFuture<'static, (usize, Option<Response>)>>,
     running_bytes: usize,
+    running_charge: Option<Charge>,
+    /// The charge for the output, once a client has been identified.
+    unsent: Option<Unsent>,
+    aborted: Signal,
     /// The turns of the responses in the output.
     turns: Vec<Turn>,
     notices: mpsc::Receiver<Notice>,
@@ -85,6 +97,9 @@ pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
         large: Large::None,
         running: FuturesUnordered::new(),
         running_bytes: 0,
+        running_charge: None,
+        unsent: None,
+        aborted: closer.aborted.clone(),
         turns: Vec::new(),
         notices,
         asked: BTreeMap::new(),
@@ -120,7 +135,10 @@ impl Connection {
         let rocket = self.shared.door.rocket.clone();
         let mut tick = rocket.service.clock.sleep(TICK);
         loop {
-            while self.may_read() && self.take_frame()? {}
+            self.update_charges();
+            while self.may_read() && self.take_frame()? {
+                self.update_charges();
+            }
             if self.socket.unsent_bytes() < UNSENT_BYTES_MAX {
                 self.turns.clear();
             }
@@ -178,9 +196,37 @@ impl Connection {
     }
 
     fn may_read(&self) -> bool {
-        self.running.len() < REQUESTS_MAX
+        let has_memory = self.running_charge.as_ref().is_some_and(|charge| !charge.is_exhausted());
+        let is_scarce = self.unsent.as_ref().is_none_or(Unsent::is_scarce);
+        let unsent_max =
+            if is_scarce { SCARCE_UNSENT_BYTES_MAX } else { 2 * UNSENT_BYTES_MAX + REQUEST_BYTES_MAX };
+        self.running.len() < if has_memory { REQUESTS_MAX } else { UNCHARGED_REQUESTS }
             && self.running_bytes < REQUEST_BYTES_MAX
-            && self.socket.unsent_bytes() < 2 * UNSENT_BYTES_MAX + REQUEST_BYTES_MAX
+            && self.socket.unsent_bytes() < unsent_max
+    }
+
+    fn update_charges(&mut self) {
+        let door = &self.shared.door;
+        let requests = self.running.len() - self.running.len() % UNCHARGED_REQUESTS;
+        if requests == 0 {
+            self.running_charge = None;
+        } else {
+            let bytes = requests * REQUEST_COST_BYTES + self.running_bytes;
+            match &mut self.running_charge {
+                Some(charge) => charge.set(bytes - bytes % UNCHARGED_BYTES),
+                none => {
+                    *none =
+                        door.latest().map(|client| client.session.account().charge(Purpose::Clients, bytes))
+                }
+            }
+        }
+        if self.unsent.is_none() {
+            let aborted = self.aborted.clone();
+            self.unsent = door.latest().map(|client| client.session.unsent(move || aborted.give()));
+        }
+        if let Some(unsent) = &self.unsent {
+            unsent.set(self.socket.unsent_bytes());
+        }
     }
 
     /// Starts the next request. Returns false if its frame is incomplete.
@@ -243,7 +289,11 @@ impl Connection {
         self.running_bytes -= bytes;
         if let Some(Response { command, turn }) = response {
             self.send(command);
-            self.turns.extend(turn);
+            if let Some(mut turn) = turn {
+                self.update_charges();
+                turn.reserved.set(0);
+                self.turns.push(turn);
+            }
         }
     }
 

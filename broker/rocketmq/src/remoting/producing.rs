@@ -154,7 +154,7 @@ impl Request<'_> {
         client.check_consumer(&topic, group).await?;
         client.check_member(group).await?;
         let (queue, offset) = physical.queue_and_offset();
-        let _turn = self.shared.receiver.turn().await;
+        let _turn = self.shared.receiver.turn(self.client).await;
         let read =
             self.rocket.ask(&self.rocket.partition_of(&topic, queue).await?, Work::Read { offset }).await?;
         let (place, message) = Message::decode_all(read.payload)?

@@ -198,7 +198,8 @@ impl Request<'_> {
         {
             return Err(Kind::NotFound.because("the id is not that of a message in this topic; a held message gets its id when it is released"));
         }
-        let ((queue, offset), turn) = (physical.queue_and_offset(), self.shared.receiver.turn().await);
+        let ((queue, offset), turn) =
+            (physical.queue_and_offset(), self.shared.receiver.turn(self.client).await);
         let read =
             self.rocket.ask(&self.rocket.partition_of(&topic, queue).await?, Work::Read { offset }).await?;
         Ok(Response { command: success().with_body(read.payload), turn: Some(turn) })
@@ -213,7 +214,7 @@ impl Request<'_> {
             to_ms: self.unsigned("endTimestamp")?.unwrap_or(u64::MAX),
             count_max: self.unsigned("maxNum")?.unwrap_or(1).clamp(1, FOUND_MAX) as usize,
         };
-        let (mut found, turn) = (BytesMut::new(), self.shared.receiver.turn().await);
+        let (mut found, turn) = (BytesMut::new(), self.shared.receiver.turn(self.client).await);
         for partition in self.rocket.describe(&topic).await?.all_partitions() {
             if found.len() < FOUND_BYTES_MAX {
                 found.extend_from_slice(

@@ -21,9 +21,11 @@ fn payload(bytes: usize) -> String {
 }
 
 async fn with_little_memory() -> TestBroker {
-    let site = TestBroker::start_with(|config| config.publish_buffer_bytes = 1 << 20).await;
-    site.broker.service().request_memory.set_limit(MEMORY_BYTES);
-    site
+    TestBroker::start_with(|config| {
+        config.memory_bytes = 4 * MEMORY_BYTES;
+        config.publish_buffer_bytes = 1 << 20;
+    })
+    .await
 }
 
 /// Sends a large message without its last byte, and returns that byte.

@@ -3,13 +3,8 @@
 //! A converted entry is charged once, for as long as the cache or any reader holds it. Its size is known only
 //! after the conversion. A tenant may therefore start a conversion while it holds less than its share, and
 //! its running jobs may exceed the share.
-//!
-//! A pool is full when [`SHARES`] shares are in use. A tenant counts with one share at most, so fewer tenants
-//! cannot fill it. Large entries have their own pool, so that an unread large response does not stop the
-//! conversion of ordinary entries.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -21,13 +16,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::workers::Size;
-
-/// The size of a memory pool, as a multiple of one tenant's share.
-pub(super) const SHARES: usize = 4;
-
-/// Memory guaranteed to each tenant. A tenant that holds less may convert ordinary entries even if the pool
-/// is full.
-const GUARANTEED_BYTES: usize = 256 << 10;
+use crate::accounts::{Account, Accounts, Charge, Purpose};
 
 /// Maximum size of an ordinary converted entry. A larger one is charged to the pool for large entries.
 const SMALL_BYTES_MAX: usize = 8 << 20;
@@ -52,28 +41,19 @@ impl Key {
     }
 }
 
-/// The conversion memory of all tenants.
-pub(super) struct Pools {
-    /// The pools for ordinary and for large entries, indexed by [`Size`].
-    pools: [Pool; 2],
-    accounts: Mutex<HashMap<String, Weak<Account>>>,
+/// The cached entries of all tenants.
+pub(super) struct Caches {
+    accounts: Accounts,
+    tenants: Mutex<HashMap<String, Weak<TenantCache>>>,
 }
 
-struct Pool {
-    share: usize,
-    /// The sum of the bytes that the tenants hold, counting at most `share` for each tenant.
-    used: AtomicUsize,
-}
-
-/// The conversion memory of one tenant.
-pub(super) struct Account {
-    pools: Arc<Pools>,
-    /// Bytes that the tenant holds in each pool, indexed by [`Size`].
-    held: [Mutex<usize>; 2],
-    /// The tenant's cached entries in each pool, indexed by [`Size`]. Entries must be dropped only after this
-    /// lock is released.
+/// The cached entries of one tenant.
+pub(super) struct TenantCache {
+    all: Arc<Caches>,
+    account: Account,
+    /// The entries of each size, indexed by [`Size`]. They must be dropped only after this lock is released.
     recent: [Mutex<Recent>; 2],
-    changed: Notify,
+    inserted: Notify,
 }
 
 /// Recently converted entries that are cached for other readers, oldest first.
@@ -85,7 +65,7 @@ struct Recent {
 
 /// The converted entries of one topic that the tenant's [`Recent`] list or a reader holds.
 pub(super) struct Cache {
-    account: Arc<Account>,
+    tenant: Arc<TenantCache>,
     entries: Arc<Entries>,
 }
 
@@ -94,11 +74,9 @@ type Entries = Mutex<HashMap<Key, Weak<ConvertedEntry>>>;
 /// A converted entry. Dropping it releases its memory charge.
 struct ConvertedEntry {
     bytes: Bytes,
-    cost: usize,
-    size: Size,
+    charge: Charge,
     key: Key,
     entries: Arc<Entries>,
-    account: Arc<Account>,
 }
 
 /// A reader's reference to a converted entry, which keeps the entry charged to its tenant.
@@ -110,119 +88,102 @@ impl AsRef<[u8]> for Lease {
     }
 }
 
-impl Pools {
-    pub(super) fn new(share: usize) -> Arc<Self> {
-        let pool = |share: usize| Pool { share: share.max(1), used: AtomicUsize::new(0) };
-        Arc::new(Pools { pools: [pool(share), pool(share / 4)], accounts: Mutex::default() })
+fn purpose_of(size: Size) -> Purpose {
+    match size {
+        Size::Small => Purpose::Conversions,
+        Size::Large => Purpose::LargeConversions,
+    }
+}
+
+/// Returns the sizes for which a job needs memory. The result of a large job may be small.
+fn sizes_of_job(size: Size) -> &'static [Size] {
+    match size {
+        Size::Small => &[Size::Small],
+        Size::Large => &[Size::Small, Size::Large],
+    }
+}
+
+impl Caches {
+    pub(super) fn new(accounts: Accounts) -> Arc<Self> {
+        Arc::new(Caches { accounts, tenants: Mutex::default() })
     }
 
-    /// Returns a tenant's account. The account outlives the tenant's topics for as long as a reader holds one
-    /// of their entries.
-    pub(super) fn account(self: &Arc<Self>, tenant: &str) -> Arc<Account> {
-        let mut accounts = self.accounts.lock();
-        if let Some(account) = accounts.get(tenant).and_then(Weak::upgrade) {
-            return account;
-        }
-        let account = Arc::new(Account {
-            pools: Arc::clone(self),
-            held: Default::default(),
+    /// Returns the cache of a tenant that has none yet.
+    pub(super) fn add_tenant(self: &Arc<Self>, tenant: &str) -> Arc<TenantCache> {
+        let cache = Arc::new(TenantCache {
+            all: Arc::clone(self),
+            account: self.accounts.of_tenant(tenant),
             recent: Default::default(),
-            changed: Notify::new(),
+            inserted: Notify::new(),
         });
-        accounts.retain(|_, account| account.strong_count() > 0);
-        accounts.insert(tenant.to_owned(), Arc::downgrade(&account));
-        account
+        let mut tenants = self.tenants.lock();
+        tenants.retain(|_, cache| cache.strong_count() > 0);
+        tenants.insert(tenant.to_owned(), Arc::downgrade(&cache));
+        cache
     }
 
-    fn accounts(&self) -> Vec<Arc<Account>> {
-        self.accounts.lock().values().filter_map(Weak::upgrade).collect()
-    }
-
-    fn is_full(&self, size: Size) -> bool {
-        let pool = &self.pools[size as usize];
-        pool.used.load(Ordering::SeqCst) >= SHARES * pool.share
+    /// Returns the number of tenants that can fill the pool.
+    #[cfg(test)]
+    pub(super) fn shares(&self) -> usize {
+        self.accounts.limit(Purpose::Conversions) / self.accounts.share(Purpose::Conversions)
     }
 
     /// Evicts the cached entries of all tenants if the pool is full.
     fn evict_if_full(&self, size: Size) {
-        if self.is_full(size) {
-            for account in self.accounts() {
-                let recent = std::mem::take(&mut *account.recent[size as usize].lock());
+        if self.accounts.is_full(purpose_of(size)) {
+            let tenants = Vec::from_iter(self.tenants.lock().values().filter_map(Weak::upgrade));
+            for tenant in tenants {
+                let recent = std::mem::take(&mut *tenant.recent[size as usize].lock());
                 drop(recent);
             }
         }
     }
 }
 
-impl Account {
-    /// Resolves when an entry is released or cached after this call.
-    pub(super) fn changed(&self) -> Notified<'_> {
-        self.changed.notified()
+impl TenantCache {
+    /// Resolves when an entry is cached after this call.
+    pub(super) fn inserted(&self) -> Notified<'_> {
+        self.inserted.notified()
+    }
+
+    /// Waits until readers have released enough memory for a job of this size. Cancel-safe.
+    pub(super) async fn wait_for_room(&self, size: Size) {
+        for size in sizes_of_job(size) {
+            self.account.wait_for_room(purpose_of(*size)).await;
+        }
     }
 
     /// Evicts cached entries until a job of this size may start. Returns false if readers hold too much
     /// memory for that.
     pub(super) fn make_capacity(&self, size: Size) -> bool {
-        // A large job needs memory in both pools, because its result may be small.
-        self.make_capacity_in(Size::Small) && (size == Size::Small || self.make_capacity_in(Size::Large))
-    }
-
-    fn make_capacity_in(&self, size: Size) -> bool {
-        self.pools.evict_if_full(size);
-        loop {
-            let held = *self.held[size as usize].lock();
-            let is_guaranteed = size == Size::Small && held < GUARANTEED_BYTES;
-            if held < self.share(size) && (is_guaranteed || !self.pools.is_full(size)) {
-                return true;
-            }
-            let oldest = self.recent[size as usize].lock().pop();
-            if oldest.is_none() {
-                return false;
+        for &size in sizes_of_job(size) {
+            self.all.evict_if_full(size);
+            while self.account.is_exhausted(purpose_of(size)) {
+                let oldest = self.recent[size as usize].lock().pop();
+                if oldest.is_none() {
+                    return false;
+                }
             }
         }
-    }
-
-    fn share(&self, size: Size) -> usize {
-        self.pools.pools[size as usize].share
-    }
-
-    /// Updates the bytes that the tenant holds. Wakes all waiting tenants if the pool stops being full.
-    fn change(&self, size: Size, change: impl FnOnce(usize) -> usize) {
-        let pool = &self.pools.pools[size as usize];
-        let has_pool_opened = {
-            let mut held = self.held[size as usize].lock();
-            let before = (*held).min(pool.share);
-            *held = change(*held);
-            let after = (*held).min(pool.share);
-            if after >= before {
-                pool.used.fetch_add(after - before, Ordering::SeqCst);
-                false
-            } else {
-                let used = pool.used.fetch_sub(before - after, Ordering::SeqCst);
-                (used - (before - after) + 1..=used).contains(&(SHARES * pool.share))
-            }
-        };
-        if has_pool_opened {
-            self.pools.accounts().iter().for_each(|account| account.changed.notify_waiters());
-        }
+        true
     }
 
     /// Caches the entry for other readers. The cache uses at most half of the tenant's share, unless this
     /// entry alone is larger.
-    fn keep(&self, held: Arc<ConvertedEntry>) {
-        let size = held.size;
-        self.pools.evict_if_full(size);
+    fn keep(&self, held: Arc<ConvertedEntry>, size: Size) {
+        let accounts = &self.all.accounts;
+        self.all.evict_if_full(size);
         let mut dropped = Vec::new();
         let mut recent = self.recent[size as usize].lock();
         // Tenants that wait for a full pool are woken only when an entry is dropped, so a full pool must not
         // cache anything.
-        if self.pools.is_full(size) {
+        if accounts.is_full(purpose_of(size)) {
             dropped.push(held);
         } else {
-            recent.bytes += held.cost;
+            recent.bytes += held.charge.bytes();
             recent.entries.push_back(held);
         }
-        while recent.entries.len() > 1 && recent.bytes > self.share(size) / 2 {
+        while recent.entries.len() > 1 && recent.bytes > accounts.share(purpose_of(size)) / 2 {
             dropped.extend(recent.pop());
         }
         drop(recent);
@@ -230,19 +191,19 @@ impl Account {
 
     #[cfg(test)]
     pub(super) fn held(&self) -> usize {
-        self.held.iter().map(|held| *held.lock()).sum()
+        self.account.held(Purpose::Conversions) + self.account.held(Purpose::LargeConversions)
     }
 }
 
 impl Recent {
     fn pop(&mut self) -> Option<Arc<ConvertedEntry>> {
-        self.entries.pop_front().inspect(|held| self.bytes -= held.cost)
+        self.entries.pop_front().inspect(|held| self.bytes -= held.charge.bytes())
     }
 }
 
 impl Cache {
-    pub(super) fn new(account: Arc<Account>) -> Self {
-        Cache { account, entries: Arc::default() }
+    pub(super) fn new(tenant: Arc<TenantCache>) -> Self {
+        Cache { tenant, entries: Arc::default() }
     }
 
     pub(super) fn get(&self, key: &Key) -> Option<Bytes> {
@@ -258,12 +219,11 @@ impl Cache {
         };
         let cost = capacity + ENTRY_OVERHEAD_BYTES;
         let size = if cost > SMALL_BYTES_MAX { Size::Large } else { Size::Small };
-        self.account.change(size, |held| held + cost);
-        let (entries, account) = (Arc::clone(&self.entries), Arc::clone(&self.account));
-        let held = Arc::new(ConvertedEntry { bytes, cost, size, key, entries, account });
+        let charge = self.tenant.account.charge(purpose_of(size), cost);
+        let held = Arc::new(ConvertedEntry { bytes, charge, key, entries: Arc::clone(&self.entries) });
         self.entries.lock().insert(key, Arc::downgrade(&held));
-        self.account.keep(Arc::clone(&held));
-        self.account.changed.notify_waiters();
+        self.tenant.keep(Arc::clone(&held), size);
+        self.tenant.inserted.notify_waiters();
         Bytes::from_owner(Lease(held))
     }
 }
@@ -273,12 +233,12 @@ impl Drop for Cache {
         if self.entries.lock().is_empty() {
             return;
         }
-        for recent in &self.account.recent {
+        for recent in &self.tenant.recent {
             let mut recent = recent.lock();
             let is_own = |held: &Arc<ConvertedEntry>| Arc::ptr_eq(&held.entries, &self.entries);
             let own: VecDeque<_>;
             (own, recent.entries) = std::mem::take(&mut recent.entries).into_iter().partition(is_own);
-            recent.bytes -= own.iter().map(|held| held.cost).sum::<usize>();
+            recent.bytes -= own.iter().map(|held| held.charge.bytes()).sum::<usize>();
             drop(recent);
         }
     }
@@ -294,8 +254,5 @@ impl Drop for ConvertedEntry {
         if entries.len() < entries.capacity() / 8 {
             entries.shrink_to_fit();
         }
-        drop(entries);
-        self.account.change(self.size, |held| held - self.cost);
-        self.account.changed.notify_waiters();
     }
 }

@@ -23,8 +23,9 @@ use magnetar_broker_message::expansion::Expansion;
 use magnetar_proto_kafka::batch::{BatchError, Header};
 use parking_lot::Mutex;
 
+use super::accounts::Accounts;
 use super::error::TopicError;
-use memory::{Account, Cache, Key, Pools};
+use memory::{Cache, Caches, Key, TenantCache};
 use workers::{Lanes, Size};
 
 /// Decompressed bytes after which a job ends and frees its worker thread for the next tenant.
@@ -36,13 +37,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The worker threads and the memory for the conversions of all tenants of a broker.
 pub(crate) struct Converters {
     lanes: Lanes,
-    pools: Arc<Pools>,
+    caches: Arc<Caches>,
     tenants: Mutex<HashMap<String, Weak<Tenant>>>,
 }
 
 struct Tenant {
     lanes: Lanes,
-    account: Arc<Account>,
+    cache: Arc<TenantCache>,
 }
 
 /// Converts the entries of one topic. Clones share the converted entries.
@@ -58,10 +59,8 @@ struct TopicState {
 }
 
 impl Converters {
-    /// Creates the converters. `share_bytes` is the memory limit for one tenant's converted entries of
-    /// ordinary size.
-    pub(crate) fn new(share_bytes: usize) -> Self {
-        Converters { lanes: Lanes::of_broker(), pools: Pools::new(share_bytes), tenants: Mutex::default() }
+    pub(crate) fn new(accounts: Accounts) -> Self {
+        Converters { lanes: Lanes::of_broker(), caches: Caches::new(accounts), tenants: Mutex::default() }
     }
 
     /// Returns a converter with an empty cache for the topic `domain://tenant/…`.
@@ -70,12 +69,12 @@ impl Converters {
         let mut tenants = self.tenants.lock();
         let tenant = tenants.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
             let tenant =
-                Arc::new(Tenant { lanes: self.lanes.for_tenant(), account: self.pools.account(name) });
+                Arc::new(Tenant { lanes: self.lanes.for_tenant(), cache: self.caches.add_tenant(name) });
             tenants.retain(|_, tenant| tenant.strong_count() > 0);
             tenants.insert(name.to_owned(), Arc::downgrade(&tenant));
             tenant
         });
-        let cache = Cache::new(Arc::clone(&tenant.account));
+        let cache = Cache::new(Arc::clone(&tenant.cache));
         Converter(Arc::new(TopicState { tenant, cache, converting: Arc::default() }))
     }
 }
@@ -113,20 +112,21 @@ impl Converter {
         timeout: impl Future<Output = ()>,
     ) -> Result<Vec<Entry>, TopicError> {
         let Some(first) = entries.first() else { return Ok(Vec::new()) };
-        let Tenant { lanes, account } = &*self.0.tenant;
+        let Tenant { lanes, cache } = &*self.0.tenant;
         let mut timeout = pin!(timeout);
         let mut size = Size::Small;
         loop {
-            let changed = account.changed();
+            let inserted = cache.inserted();
             let ready = self.ready_prefix(entries, form).await;
             if !ready.is_empty() {
                 return Ok(ready);
             }
-            if !account.make_capacity(size) {
+            if !cache.make_capacity(size) {
                 tokio::select! {
                     biased;
                     () = &mut timeout => return Ok(Vec::new()),
-                    () = changed => continue,
+                    () = inserted => continue,
+                    () = cache.wait_for_room(size) => continue,
                 }
             }
             let converting = Arc::clone(&self.0.converting).lock_owned().await;
@@ -135,7 +135,7 @@ impl Converter {
             }
             let turn = lanes.turn(size).await;
             // Check again, because the conversions ahead in the queue may have used up the memory.
-            if !account.make_capacity(size) {
+            if !cache.make_capacity(size) {
                 continue;
             }
             let converter = self.clone();

@@ -9,6 +9,7 @@ use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 
 use super::footprint::{self, cost};
+use crate::accounts::Accounts;
 use crate::converter::Converters;
 
 /// Minimum number of adjacent preceding entries for a small entry to stay in its receive buffer instead of
@@ -50,10 +51,9 @@ impl TailBudget {
         TailBudget { used: AtomicUsize::new(0), max, converters: OnceLock::new() }
     }
 
-    /// Returns the converters of the topics that share this budget for their reads. Converted entries are counted separately, and
-    /// one tenant's share of them is half of this budget.
-    pub(crate) fn converters(&self) -> &Converters {
-        self.converters.get_or_init(|| Converters::new(self.max / 2))
+    /// Returns the converters of the topics that share this budget for their reads. They charge their entries to `accounts`.
+    pub(crate) fn converters(&self, accounts: &Accounts) -> &Converters {
+        self.converters.get_or_init(|| Converters::new(accounts.clone()))
     }
 
     pub(super) fn is_exceeded(&self) -> bool {

@@ -6,6 +6,6 @@ mod resource_groups;
 mod throttle;
 
 pub(super) use counter::Counter;
-pub use quota::PublishQuota;
+pub use quota::RateQuota;
 pub use resource_groups::ResourceGroups;
 pub(super) use throttle::{Allowance, SharedThrottle, Throttle};

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_broker_message::Expansion;
-use magnetar_broker_message::contents::{for_each_message, open_within, single_message_metadata};
+use magnetar_broker_message::contents::{for_each_message_within, open_within, single_message_metadata};
 use magnetar_broker_message::selector::properties::{add_jms_id, find};
 use magnetar_broker_message::selector::{Dialect, Selector};
 use magnetar_proto_base::ids::Position;
@@ -73,11 +73,11 @@ impl Wish {
         self.selectors.is_empty() && self.own_connection.is_none()
     }
 
-    fn wants(&self, message: &SingleMessageMetadata) -> bool {
+    fn wants(&self, message: &SingleMessageMetadata, expansion: &mut Expansion) -> bool {
         self.own_connection
             .as_deref()
             .is_none_or(|own| find(&message.properties, JMS_CONNECTION) != Some(own))
-            && self.selectors.iter().all(|selector| selector.selects(message))
+            && self.selectors.iter().all(|selector| selector.selects_within(message, expansion))
     }
 }
 
@@ -138,14 +138,17 @@ impl Filters {
         let mut selectors =
             self.wishes.iter().map(Arc::as_ref).chain([&self.own]).flat_map(|wish| &wish.selectors);
         let (needs_id, mut index) = (selectors.any(Selector::needs_jms_id), 0);
-        let mut add = |mut message: SingleMessageMetadata, is_batched: bool| {
+        let mut add = |mut message: SingleMessageMetadata, is_batched: bool, expansion: &mut Expansion| {
             if needs_id {
                 add_jms_id(&mut message, position, partition, is_batched.then_some(index));
             }
-            if self.meets_conditions(&message) && self.own.wants(&message) {
+            if self.meets_conditions(&message) && self.own.wants(&message, expansion) {
                 verdict.is_rejected = false;
-                for (words, _) in
-                    verdict.wanted.iter_mut().zip(&self.wishes).filter(|(_, wish)| wish.wants(&message))
+                for (words, _) in verdict
+                    .wanted
+                    .iter_mut()
+                    .zip(&self.wishes)
+                    .filter(|(_, wish)| wish.wants(&message, expansion))
                 {
                     words.resize(index / 64 + 1, 0);
                     words[index / 64] |= 1 << (index % 64);
@@ -155,12 +158,18 @@ impl Filters {
         };
         let inspected = open_within(headers_and_payload, expansion).ok().and_then(|(metadata, payload)| {
             if metadata.num_messages_in_batch.is_some() {
-                return for_each_message(&metadata, &payload, expansion, |message, _| add(message, true));
+                return for_each_message_within(&metadata, &payload, expansion, |message, _, expansion| {
+                    add(message, true, expansion)
+                });
             }
-            add(single_message_metadata(&metadata), false);
+            add(single_message_metadata(&metadata), false, expansion);
             Some(())
         });
-        if inspected.is_some() { verdict } else { Verdict { is_rejected: false, wanted: Vec::new() } }
+        if inspected.is_some() && !expansion.is_exceeded() {
+            verdict
+        } else {
+            Verdict { is_rejected: false, wanted: Vec::new() }
+        }
     }
 
     fn meets_conditions(&self, message: &SingleMessageMetadata) -> bool {
@@ -219,6 +228,21 @@ mod tests {
         assert!(!rejects(&wanted, &message(None, &[("region", "us"), ("kind", "order")])));
         assert!(rejects(&wanted, &message(None, &[("region", "asia"), ("kind", "order")])));
         assert!(rejects(&wanted, &message(None, &[("region", "eu")])));
+    }
+
+    #[test]
+    fn a_costly_selector_is_left_to_a_worker_thread_and_has_the_same_result_there() {
+        let entry = message(None, &[("text", &"a".repeat(2_000))]);
+        let needs_worker = |selector: &str| {
+            let wanted = arguments([(SELECTOR, selector)]);
+            assert!(rejects(&wanted, &entry));
+            let mut inline = Expansion::new(Expansion::INLINE_BYTES);
+            let place = (Position::new(LedgerId(1), EntryId(0)), None);
+            Filters::new(&wanted, true, Vec::new()).unwrap().judge(&entry, place, &mut inline);
+            inline.needs_retry()
+        };
+        assert!(!needs_worker("text = 'b'"));
+        assert!(needs_worker(&format!("text LIKE '%{}b'", "a_".repeat(100))));
     }
 
     #[test]

@@ -18,6 +18,7 @@ use super::durability::Durability;
 use super::preparing::Preparation;
 use super::selecting::KnownFilters;
 use super::selection::Selection;
+use crate::accounts::Charge;
 use crate::base::Base;
 use crate::delivery::Reads;
 use crate::dispatch::{
@@ -81,6 +82,7 @@ pub(super) struct Subscription {
     /// The position from which dispatch looks for the next new entry.
     pub(super) read_position: Position,
     pub(super) reads: Reads,
+    pub(super) _charge: Charge,
     /// The conversion and filter state. `None` until an entry has needed a background job.
     pub(super) preparation: Option<Box<Preparation>>,
     pub(super) known_filters: KnownFilters,

@@ -19,6 +19,7 @@ use super::selecting::KnownFilters;
 use super::state::{Counters, Subscription, dispatcher};
 use super::storing::take_up_cursor;
 use super::{Context, Subscriptions};
+use crate::accounts::Purpose;
 use crate::base::Base;
 use crate::compaction::Compacted;
 use crate::delivery::{Finder, Reads};
@@ -30,6 +31,11 @@ use crate::request::{
     ConsumerKey, InitialPosition, KeySharedPolicy, Name, StartPosition, Subscribe, SubscriptionType,
 };
 use crate::timestamp::iso8601;
+
+/// The memory that is charged for a subscription.
+const SUBSCRIPTION_BYTES: usize = 3 << 10;
+/// Number of subscriptions that a topic may have although its tenant's memory for topics is exhausted.
+const GUARANTEED_SUBSCRIPTIONS: usize = 4;
 
 /// Hard limit on the subscriptions of one topic. Each needs a cursor in memory and, if it is durable, a
 /// ledger.
@@ -212,6 +218,10 @@ impl Subscriptions {
     /// Enforces the subscription limit for a client's request, including the usage held outside the topic.
     /// The broker's own requests do not refresh that usage, so they ignore it.
     pub(crate) fn check_total_subscriptions(&self, base: &Base) -> Result<(), TopicError> {
+        if self.by_name.len() >= GUARANTEED_SUBSCRIPTIONS {
+            let fits = base.charge.account().check_memory(Purpose::Topics, SUBSCRIPTION_BYTES);
+            fits.map_err(|refused| TopicError::NotAllowed(refused.to_string()))?;
+        }
         self.check_subscription_limit(self.outside.subscriptions, base)
     }
 
@@ -253,6 +263,7 @@ impl Subscriptions {
             preparation: None,
             known_filters: KnownFilters::default(),
             selection: None,
+            _charge: base.charge.account().charge(Purpose::Topics, SUBSCRIPTION_BYTES),
             reads: Reads::new(name.clone(), self.next_serial, &base.env.read_budget),
             delayed: Delayed::default(),
             withheld: BTreeMap::new(),

@@ -100,7 +100,7 @@ async fn entries_of_both_formats_keep_their_order_from_the_cache_from_bookies_an
 #[tokio::test]
 async fn subscriptions_share_a_conversion_that_stays_charged_until_the_last_of_them_has_sent_it() {
     let mut world = World::start().await;
-    world.env.read_budget = Arc::new(TailBudget::new(VALUE_BYTES));
+    world.env.accounts = accounts::Accounts::new(16 * VALUE_BYTES);
     let topic = world.topic().await;
     let mut peer = Peer::new(&topic);
     peer.join(0, "first", SubscriptionType::Exclusive, 1).await;

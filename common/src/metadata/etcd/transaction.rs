@@ -8,10 +8,6 @@ use etcd_client::{
     Compare, CompareOp, GetOptions, GetResponse, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse,
 };
 
-/// etcd's default limit of operations in one Txn (`--max-txn-ops`), checked here so that a caller does not
-/// depend on the cluster's setting.
-const OPS_MAX: usize = 128;
-
 /// Returns a key's version, which is its modification revision. etcd's own per-key version is not used,
 /// because it restarts when the key is recreated.
 pub(super) fn version_of(found: &KeyValue) -> Version {
@@ -30,14 +26,7 @@ pub(super) struct Plan {
 impl Plan {
     /// Validates the keys and the number of operations before anything is sent.
     pub(super) fn new(ops: Vec<Op>) -> Result<Self> {
-        tree::check_keys(&ops)?;
-        if ops.len() > OPS_MAX {
-            let reason = format!(
-                "etcd: a transaction has {} operations, but at most {OPS_MAX} are allowed",
-                ops.len()
-            );
-            return Err(MetadataError::Refused(reason));
-        }
+        tree::check_transaction(&ops)?;
         Ok(Self { ops })
     }
 

@@ -12,7 +12,7 @@ const GROUP: Arg = positional("group", "Name of the resource group");
 const CLUSTER: Arg = positional("cluster", "Name of the cluster");
 /// The configurable limits, each as (option name, JSON field, help text).
 #[rustfmt::skip]
-const LIMITS: [(&str, &str, &str); 10] = [
+const LIMITS: [(&str, &str, &str); 16] = [
     ("msg-publish-rate", "publishRateInMsgs", "Maximum messages published per second, over all of the namespaces; -1 means no limit"),
     ("byte-publish-rate", "publishRateInBytes", "Maximum bytes published per second, over all of the namespaces; -1 means no limit"),
     ("msg-dispatch-rate", "dispatchRateInMsgs", "Maximum messages delivered per second, over all of the namespaces; -1 means no limit"),
@@ -23,6 +23,12 @@ const LIMITS: [(&str, &str, &str); 10] = [
     ("max-producers", "maxProducersPerTopic", "Maximum number of producers per topic; 0 or -1 means no limit"),
     ("max-consumers", "maxConsumersPerTopic", "Maximum number of consumers per topic; 0 or -1 means no limit"),
     ("max-subscriptions", "maxSubscriptionsPerTopic", "Maximum number of subscriptions per topic; 0 or -1 means no limit"),
+    ("max-connections", "maxConnectionsPerTenant", "Maximum number of a tenant's connections to one broker; 0 or -1 restores the default"),
+    ("max-groups", "maxGroupsPerTenant", "Maximum number of a tenant's Kafka and RocketMQ groups on one broker; 0 or -1 restores the default"),
+    ("max-queues", "maxQueuesPerTenant", "Maximum number of AMQP queues per tenant; 0 or -1 restores the default"),
+    ("max-exchanges", "maxExchangesPerTenant", "Maximum number of AMQP exchanges per tenant; 0 or -1 restores the default"),
+    ("max-bindings", "maxBindingsPerTenant", "Maximum number of AMQP bindings per tenant; 0 or -1 restores the default"),
+    ("max-metadata-bytes", "maxMetadataBytesPerTenant", "Maximum size of a tenant's stored exchanges, queues, bindings and group settings; 0 or -1 restores the default"),
 ];
 const ARGS: &[Arg] = &limits_of(GROUP);
 

@@ -99,7 +99,7 @@ async fn create_topic(amqp: &Amqp, queue: &Queue) -> Result<Handle, Closed> {
 }
 
 async fn check_exists(amqp: &Amqp, queue: &Queue) -> Result<(), Closed> {
-    amqp.state.topology.refresh(queue.key()).await.map_err(|error| Closed::Retry(error.reason))?;
+    amqp.service.records.refresh(&queue.key()).await.map_err(|error| Closed::Retry(error.to_string()))?;
     amqp.state.topology.current(queue).map(drop).ok_or(Closed::Missing)
 }
 

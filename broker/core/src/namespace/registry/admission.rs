@@ -5,11 +5,13 @@
 //! decision.
 
 use magnetar_broker_log::managed_ledger::Conditions;
+use magnetar_broker_topic::accounts;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, Form, TopicName};
 
 use super::TopicRegistry;
+use crate::namespace::SYSTEM_TENANT;
 use crate::namespace::error::{LoadError, StoreError};
 use crate::namespace::marks::Target;
 use crate::namespace::policies::{PartitionedTopicMetadata, Policies};
@@ -146,6 +148,7 @@ impl TopicRegistry {
         if !intent.is_creation() && !is_auto_created {
             return Err(LoadError::NotFound(topic.clone()));
         }
+        self.check_memory_for(topic)?;
         // Non-persistent topics do not count against the namespace's limit, and they never collide with scalable ones.
         if topic.domain() == Domain::Persistent {
             checks.push(Op::Check { key: layout::scalable_topic(topic), expect: Expect::Missing });
@@ -154,6 +157,16 @@ impl TopicRegistry {
             }
         }
         Ok(Some(checks))
+    }
+
+    /// Fails if the tenant's loaded topics leave no memory for a new one. A topic that exists is always loaded.
+    fn check_memory_for(&self, topic: &TopicName) -> Result<(), StoreError> {
+        let tenant = topic.namespace().tenant();
+        let Some(accounts) = self.loader.accounts().filter(|_| tenant != SYSTEM_TENANT) else {
+            return Ok(());
+        };
+        let fits = accounts.of_tenant(tenant).check_memory(accounts::Purpose::Topics, 0);
+        fits.map_err(|refused| StoreError::Invalid(format!("topic {topic} cannot be created: {refused}")))
     }
 
     /// Returns the checks under which a segment may be created, or `None` if it may only be opened. An active

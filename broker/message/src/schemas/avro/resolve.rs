@@ -1,15 +1,19 @@
 //! Implements Avro's schema resolution, which decides whether every value written with one schema can be read
 //! with another.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use super::parse::{Field, Id, Names, Primitive, Schema, Type};
 use crate::schemas::error::Mismatch;
 
+/// Number of steps from which a failed check is remembered. Remembering the cheap ones too would take memory for each
+/// pair of branches of two unions.
+const REMEMBERED_STEPS_MIN: u64 = 64;
+
 /// Checks that values written with `writer` can be read with `reader`. The error names the field and the
 /// reason.
 pub(in crate::schemas) fn can_read(reader: &Schema, writer: &Schema) -> Result<(), Mismatch> {
-    Resolution { reader, writer, seen: HashSet::new() }.check(reader.root, writer.root)
+    Resolution::new(reader, writer).check(reader.root, writer.root)
 }
 
 struct Resolution<'a> {
@@ -18,19 +22,62 @@ struct Resolution<'a> {
     /// The pairs of reader and writer types that have been visited and are assumed compatible. This ends the
     /// recursion for types that refer to themselves.
     seen: HashSet<(Id, Id)>,
+    /// The incompatible pairs whose check was costly. Nested unions would otherwise repeat it at every level.
+    failed: HashMap<(Id, Id), Mismatch>,
+    /// The types of the fields of the writer's records, by their names.
+    written_fields: HashMap<Id, HashMap<&'a str, Id>>,
+    /// The branches of the reader's unions, by their full names and aliases.
+    named_branches: HashMap<Id, HashMap<&'a str, Id>>,
+    /// Number of pairs and names that have been examined.
+    steps: u64,
 }
 
-impl Resolution<'_> {
+impl<'a> Resolution<'a> {
+    fn new(reader: &'a Schema, writer: &'a Schema) -> Self {
+        Resolution {
+            reader,
+            writer,
+            seen: HashSet::new(),
+            failed: HashMap::new(),
+            written_fields: HashMap::new(),
+            named_branches: HashMap::new(),
+            steps: 0,
+        }
+    }
+
     fn check(&mut self, reader: Id, writer: Id) -> Result<(), Mismatch> {
+        self.steps += 1;
+        if let Some(mismatch) = self.failed.get(&(reader, writer)) {
+            return Err(mismatch.clone());
+        }
         if !self.seen.insert((reader, writer)) {
             return Ok(());
         }
+        let steps_before = self.steps;
         let checked = self.check_types(reader, writer);
-        if checked.is_err() {
+        if let Err(mismatch) = &checked {
             // The failed pair is removed, so that another branch of a union does not treat it as compatible.
             self.seen.remove(&(reader, writer));
+            if self.steps - steps_before >= REMEMBERED_STEPS_MIN {
+                self.failed.insert((reader, writer), mismatch.clone());
+            }
         }
         checked
+    }
+
+    /// Returns the first branch of one of the reader's unions that has this full name or alias.
+    fn branch_named(&mut self, union: Id, branches: &[Id], name: &str) -> Option<Id> {
+        let by_name = self.named_branches.entry(union).or_insert_with(|| {
+            let mut by_name = HashMap::new();
+            for branch in branches {
+                let Some(names) = names(self.reader.get(*branch)) else { continue };
+                for name in std::iter::once(&names.full).chain(&names.aliases) {
+                    by_name.entry(name.as_str()).or_insert(*branch);
+                }
+            }
+            by_name
+        });
+        by_name.get(name).copied()
     }
 
     fn check_types(&mut self, reader: Id, writer: Id) -> Result<(), Mismatch> {
@@ -38,16 +85,12 @@ impl Resolution<'_> {
         match (readers.get(reader), writers.get(writer)) {
             (_, Type::Union(branches)) => branches.iter().try_for_each(|branch| self.check(reader, *branch)),
             (Type::Union(branches), written) => {
-                let is_namesake = |branch: &&Id| match (names(readers.get(**branch)), names(written)) {
-                    (Some(read), Some(written)) => {
-                        read.full == written.full || read.aliases.contains(&written.full)
-                    }
-                    _ => false,
-                };
                 // The branch with the writer's name takes precedence, even if another record in the union
                 // would match too.
-                if let Some(branch) = branches.iter().find(is_namesake) {
-                    return self.check(*branch, writer);
+                if let Some(names) = names(written)
+                    && let Some(branch) = self.branch_named(reader, branches, &names.full)
+                {
+                    return self.check(branch, writer);
                 }
                 let found = branches.iter().any(|branch| self.check(*branch, writer).is_ok());
                 found.then_some(()).ok_or_else(|| Mismatch::NoUnionBranch(name(written)))
@@ -72,16 +115,19 @@ impl Resolution<'_> {
             }
             // Record names are not compared, because each application may name its class differently.
             (Type::Record { fields, .. }, Type::Record { fields: there, .. }) => {
-                fields.iter().try_for_each(|field| self.check_field(field, there))
+                let by_name = || there.iter().map(|field| (field.name.as_str(), field.of)).collect();
+                self.written_fields.entry(writer).or_insert_with(by_name);
+                fields.iter().try_for_each(|field| self.check_field(field, writer))
             }
             (read, written) => Err(Mismatch::AvroType { reader: name(read), writer: name(written) }),
         }
     }
 
-    fn check_field(&mut self, field: &Field, written: &[Field]) -> Result<(), Mismatch> {
-        let called = |name: &String| written.iter().find(|other| other.name == *name);
+    fn check_field(&mut self, field: &Field, record: Id) -> Result<(), Mismatch> {
+        self.steps += 1 + field.aliases.len() as u64;
+        let called = |name: &String| self.written_fields[&record].get(name.as_str()).copied();
         match std::iter::once(&field.name).chain(&field.aliases).find_map(called) {
-            Some(other) => self.check(field.of, other.of).map_err(|mismatch| mismatch.within(&field.name)),
+            Some(other) => self.check(field.of, other).map_err(|mismatch| mismatch.within(&field.name)),
             None if field.has_default => Ok(()),
             None => Err(Mismatch::NoDefault(field.name.clone())),
         }
@@ -260,5 +306,30 @@ mod tests {
         }
         let twice = format!(r#"[{},{}]"#, record(A), record(""));
         assert!(Schema::parse(twice.as_bytes()).unwrap_err().to_string().contains("twice"));
+    }
+
+    #[test]
+    fn nested_unions_that_do_not_match_are_compared_in_few_steps() {
+        const LEVELS: usize = 16;
+        // Each level is a union of two records, and both have a field with the union of the level below.
+        let schema = |prefix: &str, leaf: &str| {
+            let mut below = format!("\"{leaf}\"");
+            let mut named = below.clone();
+            for level in 0..LEVELS {
+                let record = |name: &str, of: &str| {
+                    format!(
+                        r#"{{"type":"record","name":"{prefix}{name}{level}","fields":[{{"name":"f","type":{of}}}]}}"#
+                    )
+                };
+                below = format!("[{},{}]", record("A", &below), record("B", &named));
+                named = format!(r#"["{prefix}A{level}","{prefix}B{level}"]"#);
+            }
+            Schema::parse(below.as_bytes()).unwrap()
+        };
+        let reader = schema("R", "int");
+        let writer = schema("W", "string");
+        let mut resolution = Resolution::new(&reader, &writer);
+        assert!(resolution.check(reader.root, writer.root).is_err());
+        assert!(resolution.steps < 1_000, "{} steps", resolution.steps);
     }
 }

@@ -1,7 +1,7 @@
 //! Decides which request may use more memory, which one waits, and which one is evicted. This module does no
 //! IO and reads no clock.
 //!
-//! Each payer has an account with a fixed share of the limit. The rules are:
+//! Each payer has an account with a fixed share of the limit, whose bytes are charged in the broker's tree of accounts. The rules are:
 //!
 //! 1. A request waits for the other requests of its account when that account exceeds its share.
 //! 2. The oldest incomplete request of an account may exceed the share. Otherwise half-received requests
@@ -16,12 +16,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_topic::accounts::{Accounts, Charge, Purpose};
 use tokio::sync::Notify;
 
 use crate::access::Caller;
-
-/// The share of one account is the limit divided by this number.
-const SHARES: usize = 4;
 
 /// Maximum time that the oldest request of a full account may block the account's other requests before it is
 /// evicted.
@@ -65,8 +63,10 @@ pub(super) type Evict = Arc<dyn Fn() + Send + Sync>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RequestId(u64);
 
-pub(super) struct Accounts {
-    pub(super) limit: usize,
+pub(super) struct Arrivals {
+    tree: Accounts,
+    limit: usize,
+    share: usize,
     /// Number of bytes that are charged to all accounts together.
     used: usize,
     next_id: u64,
@@ -77,10 +77,9 @@ pub(super) struct Accounts {
     turns_stalled_since: Option<Duration>,
 }
 
-#[derive(Default)]
 struct Account {
-    used: usize,
-    /// The part of `used` that belongs to complete requests.
+    charge: Charge,
+    /// The part of the charge that belongs to complete requests.
     complete: usize,
     requests: BTreeMap<RequestId, Request>,
     /// The request that blocks the account's other requests, and the time since which it has done so.
@@ -90,6 +89,15 @@ struct Account {
 }
 
 impl Account {
+    fn new(payer: &Payer, tree: &Accounts) -> Self {
+        let owner = match payer {
+            Payer::Tenant(tenant) | Payer::Throttled(tenant) => tree.of_tenant(tenant),
+            Payer::Principal(role) => tree.of_role(Some(role)),
+        };
+        let charge = owner.charge(Purpose::Requests, 0);
+        Account { charge, complete: 0, requests: BTreeMap::new(), blocking: None, changed: Arc::default() }
+    }
+
     fn oldest_incomplete(&self) -> Option<RequestId> {
         self.requests.iter().find(|(_, request)| !request.is_complete).map(|(id, _)| *id)
     }
@@ -120,10 +128,12 @@ pub(super) enum Growth {
     Evicted,
 }
 
-impl Accounts {
-    pub(super) fn new(limit: usize) -> Self {
+impl Arrivals {
+    pub(super) fn new(tree: Accounts) -> Self {
         Self {
-            limit,
+            limit: tree.limit(Purpose::Requests),
+            share: tree.share(Purpose::Requests),
+            tree,
             used: 0,
             next_id: 0,
             accounts: HashMap::new(),
@@ -141,7 +151,7 @@ impl Accounts {
     pub(super) fn begin(&mut self, payer: &Payer, evict: Evict) -> (RequestId, Arc<Notify>) {
         let id = RequestId(self.next_id);
         self.next_id += 1;
-        let account = self.accounts.entry(payer.clone()).or_default();
+        let account = self.accounts.entry(payer.clone()).or_insert_with(|| Account::new(payer, &self.tree));
         account.requests.insert(id, Request { bytes: 0, is_complete: false, evict: Some(evict) });
         (id, Arc::clone(&account.changed))
     }
@@ -166,14 +176,14 @@ impl Accounts {
             return true;
         }
         let tenants = || self.accounts.iter().filter(|(payer, _)| !matches!(payer, Payer::Principal(_)));
-        let held: usize = tenants().map(|(_, account)| account.used).sum();
-        if held <= half || self.accounts[payer].used <= half / tenants().count() {
+        let held: usize = tenants().map(|(_, account)| account.charge.bytes()).sum();
+        if held <= half || self.accounts[payer].charge.bytes() <= half / tenants().count() {
             return true;
         }
         // A complete request that is not throttled is freed as soon as storage accepts it.
         let unthrottled = tenants().filter(|(payer, _)| matches!(payer, Payer::Tenant(_)));
         let being_stored: usize = unthrottled.map(|(_, account)| account.complete).sum();
-        let share = self.limit / SHARES;
+        let share = self.share;
         let able = tenants().filter(|(_, account)| account.complete <= share);
         being_stored <= share && able.filter_map(|(_, account)| account.oldest_incomplete()).min() == Some(id)
     }
@@ -187,14 +197,14 @@ impl Accounts {
     /// Decides whether the request may continue within its account's share (rules 1 and 2), and evicts a
     /// request that has blocked the account for too long.
     fn check_share(&mut self, payer: &Payer, id: RequestId, now: Duration) -> Growth {
-        let share = self.limit / SHARES;
+        let share = self.share;
         loop {
             let Some(account) =
                 self.accounts.get_mut(payer).filter(|account| account.requests.contains_key(&id))
             else {
                 return Growth::Evicted;
             };
-            if account.used <= share {
+            if account.charge.bytes() <= share {
                 account.blocking = None;
                 return Growth::Granted;
             }
@@ -250,7 +260,7 @@ impl Accounts {
         };
         let added = bytes.saturating_sub(request.bytes);
         request.bytes += added;
-        account.used += added;
+        account.charge.add(added);
         self.used += added;
         // A single account is bounded by its share. It may hold a request that is larger than the whole limit.
         while self.used > self.limit
@@ -269,7 +279,9 @@ impl Accounts {
         let candidates = self.accounts.iter().flat_map(|(payer, account)| {
             let has_no_tenant = matches!(payer, Payer::Principal(_));
             let evictable = account.requests.iter().filter(|(_, request)| request.evict.is_some());
-            evictable.map(move |(id, request)| ((has_no_tenant, account.used, request.bytes, *id), payer))
+            evictable.map(move |(id, request)| {
+                ((has_no_tenant, account.charge.bytes(), request.bytes, *id), payer)
+            })
         });
         candidates.max_by_key(|(rank, _)| *rank).map(|((.., id), payer)| (payer.clone(), id))
     }
@@ -284,7 +296,7 @@ impl Accounts {
         let account = self.accounts.get_mut(payer)?;
         let request = account.requests.remove(&id)?;
         self.used -= request.bytes;
-        account.used -= request.bytes;
+        account.charge.subtract(request.bytes);
         if request.is_complete {
             account.complete -= request.bytes;
         }
@@ -304,23 +316,24 @@ mod tests {
     use super::*;
 
     const SHARE: usize = 100;
+    const SHARES: usize = 4;
     const START: Duration = Duration::ZERO;
     const WAIT: Growth = Growth::Wait { until: STALL_TIMEOUT };
 
-    fn accounts() -> Accounts {
-        Accounts::new(SHARES * SHARE)
+    fn accounts() -> Arrivals {
+        Arrivals::new(Accounts::new(16 * SHARE))
     }
 
     fn tenant(name: &str) -> Payer {
         Payer::Tenant(name.into())
     }
 
-    fn receive(accounts: &mut Accounts, payer: &Payer, bytes: usize) -> (RequestId, Growth) {
+    fn receive(accounts: &mut Arrivals, payer: &Payer, bytes: usize) -> (RequestId, Growth) {
         let (id, _) = accounts.begin(payer, Arc::new(|| ()));
         (id, accounts.grow(payer, id, bytes, START))
     }
 
-    fn evicted(accounts: &mut Accounts) -> Vec<(Payer, usize)> {
+    fn evicted(accounts: &mut Arrivals) -> Vec<(Payer, usize)> {
         accounts.take_evictions().into_iter().map(|eviction| (eviction.payer, eviction.bytes)).collect()
     }
 
@@ -400,7 +413,7 @@ mod tests {
         fn healthy_tenants_wait_and_are_never_evicted(tenants in 2..30_usize, slowness in 1..200_usize) {
             const SIZE: usize = 5_000;
             const STEP: usize = 50;
-            let mut accounts = Accounts::new(64_000);
+            let mut accounts = Arrivals::new(Accounts::new(256_000));
             let mut open = Vec::new();
             for number in 0..4 * tenants {
                 let payer = tenant(&(number % tenants).to_string());

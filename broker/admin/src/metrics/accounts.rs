@@ -1,0 +1,45 @@
+//! Reports what each tenant or role holds on this broker.
+
+use magnetar_broker_core::protocol::Metric;
+use magnetar_broker_topic::accounts::{Accounts, Limit, Owner, Purpose};
+
+/// Returns the metrics of the accounts. An amount of zero is left out.
+pub(super) fn metrics(accounts: &Accounts) -> Vec<Metric> {
+    let (mut memory, mut objects) = (Vec::new(), Vec::new());
+    for account in accounts.all() {
+        let owner = match account.owner() {
+            Owner::Tenant(name) => ("tenant", name.to_string()),
+            Owner::Role(name) => ("role", name.to_string()),
+        };
+        for purpose in Purpose::ALL {
+            memory.push((
+                vec![owner.clone(), ("purpose", purpose.name().into())],
+                account.held(purpose) as u64,
+            ));
+        }
+        for limit in Limit::ALL {
+            objects.push((vec![owner.clone(), ("kind", limit.name().into())], account.counted(limit)));
+        }
+    }
+    memory.retain(|(_, bytes)| *bytes > 0);
+    objects.retain(|(_, count)| *count > 0);
+    let shares = Purpose::ALL
+        .map(|purpose| (vec![("purpose", purpose.name().into())], accounts.share(purpose) as u64));
+    vec![
+        Metric {
+            name: "magnetar_account_bytes",
+            help: "Memory that a tenant or role holds on this broker",
+            values: memory,
+        },
+        Metric {
+            name: "magnetar_account_share_bytes",
+            help: "Memory that one tenant or role may hold on this broker",
+            values: shares.into(),
+        },
+        Metric {
+            name: "magnetar_account_objects",
+            help: "Amount that counts against a tenant's limit",
+            values: objects,
+        },
+    ]
+}

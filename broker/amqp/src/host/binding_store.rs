@@ -1,0 +1,214 @@
+//! Writes the records of bindings, and moves embedded bindings into records of their own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_core::records::Stored;
+use magnetar_common::topic_name::NamespaceName;
+
+use crate::exception::{Code, Exception};
+use crate::topology::{Bindable, BindingRecord, Destination, ExchangeRecord, QueueRecord, exchange_key};
+use crate::{Amqp, names};
+
+/// Maximum number of attempts to change the bindings of a record that other clients change too.
+const ATTEMPTS_MAX: usize = 100;
+/// Interval between searches for the records of bindings that have ended.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
+/// Number of bindings that a sweep checks before other tasks may run.
+const CHECKS_PER_TURN: usize = 1_024;
+
+fn contended() -> Exception {
+    Code::InternalError.because("too many clients are changing the same exchange or queue; retry")
+}
+
+impl Amqp {
+    pub(super) async fn add_binding(
+        &self,
+        namespace: &NamespaceName,
+        new: &BindingRecord,
+    ) -> Result<(), Exception> {
+        let Destination::Exchange(name) = &new.destination else {
+            return self.add_binding_to::<QueueRecord>(namespace, new).await;
+        };
+        // A predeclared exchange has no record before its first binding.
+        if new.destination_id == 0
+            && let Some(predeclared) = self.state.topology.exchange(namespace, name)
+        {
+            let create = |record: &mut Option<ExchangeRecord>| {
+                record.get_or_insert_with(|| predeclared.record.clone());
+                Ok(())
+            };
+            self.change_record(namespace, &exchange_key(namespace, name), None, create).await?;
+        }
+        self.add_binding_to::<ExchangeRecord>(namespace, new).await
+    }
+
+    async fn add_binding_to<T: Bindable>(
+        &self,
+        namespace: &NamespaceName,
+        new: &BindingRecord,
+    ) -> Result<(), Exception> {
+        let records = &self.service.records;
+        let (kind, name) = new.destination.kind_and_name();
+        let not_found = || names::not_found(kind, name, namespace);
+        if !records.may_have_parts().await? {
+            let embed = |record: &mut Option<T>| {
+                let record = record
+                    .as_mut()
+                    .filter(|record| record.id() == new.destination_id)
+                    .ok_or_else(not_found)?;
+                if !record.embedded().contains(&new.binding) {
+                    record.embedded_mut().push(new.binding.clone());
+                }
+                Ok(())
+            };
+            return self
+                .change_record(namespace, &new.destination.key(namespace), None, embed)
+                .await
+                .map(drop);
+        }
+        let key = new.key(namespace);
+        for _ in 0..ATTEMPTS_MAX {
+            let parent = self.read_destination::<T>(namespace, new).await?.ok_or_else(not_found)?;
+            if records.add_part(namespace, &parent, &key, new).await? {
+                self.refresh_others(&key).await;
+                return Ok(());
+            }
+        }
+        Err(contended())
+    }
+
+    /// Reads the record of a binding's destination, after moving the bindings that it embeds into records of their own.
+    async fn read_destination<T: Bindable>(
+        &self,
+        namespace: &NamespaceName,
+        binding: &BindingRecord,
+    ) -> Result<Option<Stored<T>>, Exception> {
+        let records = &self.service.records;
+        let key = binding.destination.key(namespace);
+        for _ in 0..ATTEMPTS_MAX {
+            let found =
+                records.read::<T>(&key).await?.filter(|found| found.record.id() == binding.destination_id);
+            let Some(parent) = found.as_ref().filter(|found| found.record.embeds_parts()) else {
+                return Ok(found);
+            };
+            let mut parts = Vec::new();
+            for part in parent.record.embedded_records() {
+                parts.push((part.key(namespace), part));
+            }
+            let mut rest = parent.record.clone();
+            rest.embedded_mut().clear();
+            records.split(namespace, parent, &parts, &rest).await?;
+        }
+        Err(contended())
+    }
+
+    /// Removes one binding on all brokers, and returns whether it existed.
+    pub(super) async fn remove_binding(
+        &self,
+        namespace: &NamespaceName,
+        binding: &Arc<BindingRecord>,
+    ) -> Result<bool, Exception> {
+        let removed = self.remove_bindings(namespace, vec![Arc::clone(binding)]).await?;
+        // A broker that has missed the destination's last change would still find the binding embedded there.
+        for key in [binding.destination.key(namespace), binding.key(namespace)] {
+            self.service.records.refresh(&key).await?;
+            self.refresh_others(&key).await;
+        }
+        Ok(removed > 0)
+    }
+
+    /// Removes bindings, and returns how many existed. The brokers' copies follow a moment later.
+    pub(super) async fn remove_bindings(
+        &self,
+        namespace: &NamespaceName,
+        bindings: Vec<Arc<BindingRecord>>,
+    ) -> Result<usize, Exception> {
+        let mut by_destination = BTreeMap::<_, Vec<_>>::new();
+        for binding in bindings {
+            by_destination
+                .entry((binding.destination.clone(), binding.destination_id))
+                .or_default()
+                .push(binding);
+        }
+        let mut removed = 0;
+        for ((destination, _), bindings) in by_destination {
+            removed += match destination {
+                Destination::Queue(_) => self.remove_bindings_to::<QueueRecord>(namespace, &bindings).await?,
+                Destination::Exchange(_) => {
+                    self.remove_bindings_to::<ExchangeRecord>(namespace, &bindings).await?
+                }
+            };
+        }
+        Ok(removed)
+    }
+
+    /// Removes bindings that all have the same destination.
+    async fn remove_bindings_to<T: Bindable>(
+        &self,
+        namespace: &NamespaceName,
+        bindings: &[Arc<BindingRecord>],
+    ) -> Result<usize, Exception> {
+        let records = &self.service.records;
+        let Some(first) = bindings.first() else { return Ok(0) };
+        let mut removed = 0;
+        if !records.may_have_parts().await? {
+            let remove = |record: &mut Option<T>| {
+                removed = 0;
+                if let Some(record) = record.as_mut().filter(|record| record.id() == first.destination_id) {
+                    let is_named = |embedded: &mut _| bindings.iter().any(|named| named.binding == *embedded);
+                    removed = record.embedded_mut().extract_if(.., is_named).count();
+                }
+                Ok(())
+            };
+            self.change_record(namespace, &first.destination.key(namespace), None, remove).await?;
+        }
+        // The upgrade may have been finalized meanwhile, and another broker may have moved the bindings.
+        if records.may_have_parts().await? {
+            self.read_destination::<T>(namespace, first).await?;
+            let keys = Vec::from_iter(bindings.iter().map(|binding| binding.key(namespace)));
+            removed += records.delete(&keys).await?;
+        }
+        Ok(removed)
+    }
+
+    /// Now and then removes the bindings that an interrupted deletion of their source or destination has left.
+    pub(crate) async fn sweep_bindings(&self) {
+        loop {
+            self.service.clock.sleep(SWEEP_INTERVAL).await;
+            for namespace in self.state.topology.namespaces() {
+                if let Err(error) = self.sweep(&namespace).await {
+                    tracing::warn!(%namespace, error = error.reason, "could not remove the AMQP bindings that have ended; retrying later");
+                }
+            }
+        }
+    }
+
+    async fn sweep(&self, namespace: &NamespaceName) -> Result<(), Exception> {
+        let (records, topology) = (&self.service.records, &self.state.topology);
+        let mut ended = Vec::new();
+        for (number, record) in (1..).zip(topology.read(namespace, |host| host.bindings())) {
+            if number % CHECKS_PER_TURN == 0 {
+                tokio::task::yield_now().await;
+            }
+            if topology.is_in_force(namespace, &record) {
+                continue;
+            }
+            // The copies may be outdated, and a record that cannot be read has not ended.
+            let (source, destination) =
+                (exchange_key(namespace, &record.binding.source), record.destination.key(namespace));
+            records.refresh(&source).await?;
+            records.refresh(&destination).await?;
+            let is_readable = records.get::<ExchangeRecord>(&source).is_ok()
+                && match record.destination {
+                    Destination::Queue(_) => records.get::<QueueRecord>(&destination).is_ok(),
+                    Destination::Exchange(_) => records.get::<ExchangeRecord>(&destination).is_ok(),
+                };
+            if is_readable && !topology.is_in_force(namespace, &record) {
+                ended.push(record);
+            }
+        }
+        self.remove_bindings(namespace, ended).await.map(drop)
+    }
+}

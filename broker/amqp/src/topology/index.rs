@@ -1,0 +1,291 @@
+//! Indexes this broker's copies of the exchanges, queues and bindings. No IO.
+//!
+//! The record store reports each change of a copy. The broker that changes a record has every broker refresh it before it
+//! answers, because programs bind on one connection and then publish on another.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, LazyLock};
+
+use magnetar_broker_core::records::{RecordType, Update};
+use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::NamespaceName;
+use parking_lot::RwLock;
+
+use super::records::{
+    Bindable, BindingRecord, Destination, Exchange, ExchangeRecord, PREDECLARED, Queue, QueueRecord,
+    exchange_key, source_name,
+};
+use crate::State;
+
+/// The character between a binding's key and its id in the index. No key contains it.
+pub(super) const END_OF_KEY: char = '\0';
+
+/// A virtual host without records.
+static EMPTY: LazyLock<VirtualHost> = LazyLock::new(|| {
+    let mut exchanges = BTreeMap::new();
+    for (name, kind) in PREDECLARED {
+        let record =
+            ExchangeRecord { name: name.into(), kind: kind.into(), durable: true, ..Default::default() };
+        exchanges
+            .insert(name.to_owned(), Exchange::new(record).expect("the predeclared exchanges are valid"));
+    }
+    VirtualHost { exchanges, queues: BTreeMap::new(), sources: BTreeMap::new(), records: 0 }
+});
+
+#[derive(Default)]
+pub(crate) struct Topology {
+    hosts: RwLock<BTreeMap<NamespaceName, VirtualHost>>,
+    /// Given once the index is complete.
+    pub(crate) loaded: Signal,
+}
+
+#[derive(Clone)]
+pub(crate) struct VirtualHost {
+    pub(crate) exchanges: BTreeMap<String, Arc<Exchange>>,
+    pub(crate) queues: BTreeMap<String, Arc<Queue>>,
+    sources: BTreeMap<String, Source>,
+    records: usize,
+}
+
+/// The bindings that start at one exchange, ordered by their keys and then by their ids.
+#[derive(Clone, Default)]
+pub(super) struct Source(BTreeMap<Box<str>, Indexed>);
+
+#[derive(Clone)]
+struct Indexed {
+    record: Arc<BindingRecord>,
+    /// A binding is stored twice while it moves out of its destination's record.
+    copies: u32,
+}
+
+/// Declares the records of AMQP, whose changes update the index.
+pub(crate) fn record_types(state: &Arc<State>) -> Vec<RecordType> {
+    let [for_exchanges, for_queues, for_bindings] = [(); 3].map(|()| Arc::clone(state));
+    vec![
+        RecordType::observed(move |update| for_exchanges.topology.on_exchange(update)),
+        RecordType::observed(move |update: Update<'_, QueueRecord>| {
+            for_queues.topology.on_queue(&update)?;
+            let id_after = update.after.map(|record| record.id);
+            if let Some(ended) = update.before.filter(|record| Some(record.id) != id_after) {
+                for_queues.queues.on_deleted(update.namespace, ended.id);
+            }
+            Ok(())
+        }),
+        RecordType::observed(move |update| for_bindings.topology.on_binding(update)),
+    ]
+}
+
+/// Fails for a record that is stored under a key of another name. It may come from an imported file.
+fn check_key(own_key: &str, key: &str) -> Result<(), String> {
+    if own_key == key { Ok(()) } else { Err("its name does not fit its key".into()) }
+}
+
+impl Topology {
+    /// Runs `read` on a virtual host. Any namespace has one, with at least the predeclared exchanges.
+    pub(crate) fn read<T>(&self, namespace: &NamespaceName, read: impl FnOnce(&VirtualHost) -> T) -> T {
+        read(self.hosts.read().get(namespace).unwrap_or(&EMPTY))
+    }
+
+    pub(crate) fn queue(&self, namespace: &NamespaceName, name: &str) -> Option<Arc<Queue>> {
+        self.read(namespace, |host| host.queues.get(name).cloned())
+    }
+
+    pub(crate) fn exchange(&self, namespace: &NamespaceName, name: &str) -> Option<Arc<Exchange>> {
+        self.read(namespace, |host| host.exchanges.get(name).cloned())
+    }
+
+    /// Returns the current form of a queue, unless it was deleted.
+    pub(crate) fn current(&self, queue: &Queue) -> Option<Arc<Queue>> {
+        self.queue(queue.namespace(), queue.name()).filter(|current| current.id() == queue.id())
+    }
+
+    /// Returns the queues of all virtual hosts that pass a test.
+    pub(crate) fn queues_where(&self, is_wanted: impl Fn(&Queue) -> bool) -> Vec<Arc<Queue>> {
+        let hosts = self.hosts.read();
+        hosts
+            .values()
+            .flat_map(|host| host.queues.values())
+            .filter(|queue| is_wanted(queue))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the namespaces that have records.
+    pub(crate) fn namespaces(&self) -> Vec<NamespaceName> {
+        self.hosts.read().keys().cloned().collect()
+    }
+
+    /// Returns whether both ends of a binding exist.
+    pub(crate) fn is_in_force(&self, namespace: &NamespaceName, record: &BindingRecord) -> bool {
+        self.read(namespace, |host| {
+            let source = host.exchanges.get(&record.binding.source);
+            source.is_some_and(|source| source.record.id == record.binding.source_id)
+                && host.has_destination(record)
+        })
+    }
+
+    fn change<T>(&self, update: &Update<'_, T>, change: impl FnOnce(&mut VirtualHost)) {
+        let mut hosts = self.hosts.write();
+        let host = hosts.entry(update.namespace.clone()).or_insert_with(|| EMPTY.clone());
+        change(host);
+        host.records += usize::from(update.after.is_some());
+        host.records -= usize::from(update.before.is_some());
+        if host.records == 0 {
+            hosts.remove(update.namespace);
+        }
+    }
+
+    /// Works like [`Self::change`], and also replaces the record's embedded bindings.
+    fn change_bindable<T: Bindable>(&self, update: &Update<'_, T>, change: impl FnOnce(&mut VirtualHost)) {
+        let before = update.before.as_deref().map(T::embedded_records).unwrap_or_default();
+        let after = update.after.as_deref().map(T::embedded_records).unwrap_or_default();
+        self.change(update, |host| {
+            change(host);
+            for record in after {
+                host.add_binding(Arc::new(record));
+            }
+            for record in &before {
+                host.remove_binding(record);
+            }
+        });
+    }
+
+    fn on_exchange(&self, update: Update<'_, ExchangeRecord>) -> Result<(), String> {
+        let mut exchange = None;
+        if let Some(record) = &update.after {
+            check_key(&exchange_key(update.namespace, &record.name), update.key)?;
+            exchange = Some(Exchange::new(ExchangeRecord::clone(record)).map_err(|error| error.reason)?);
+        }
+        let Some(name) = update.after.as_ref().or(update.before.as_ref()).map(|record| &record.name) else {
+            return Ok(());
+        };
+        self.change_bindable(&update, |host| match exchange.or_else(|| EMPTY.exchanges.get(name).cloned()) {
+            Some(exchange) => _ = host.exchanges.insert(name.clone(), exchange),
+            None => _ = host.exchanges.remove(name),
+        });
+        Ok(())
+    }
+
+    fn on_queue(&self, update: &Update<'_, QueueRecord>) -> Result<(), String> {
+        let mut queue = None;
+        if let Some(record) = &update.after {
+            let valid =
+                Queue::new(update.namespace, QueueRecord::clone(record)).map_err(|error| error.reason)?;
+            check_key(&valid.key(), update.key)?;
+            queue = Some(valid);
+        }
+        self.change_bindable(update, |host| {
+            if let Some(record) = &update.before {
+                host.queues.remove(&record.name);
+            }
+            if let Some(queue) = queue {
+                host.queues.insert(queue.name().into(), queue);
+            }
+        });
+        Ok(())
+    }
+
+    fn on_binding(&self, update: Update<'_, BindingRecord>) -> Result<(), String> {
+        if let Some(record) = &update.after {
+            record.binding.check().map_err(|error| error.reason)?;
+            check_key(&record.key(update.namespace), update.key)?;
+        }
+        self.change(&update, |host| {
+            if let Some(record) = &update.before {
+                host.remove_binding(record);
+            }
+            if let Some(record) = &update.after {
+                host.add_binding(Arc::clone(record));
+            }
+        });
+        Ok(())
+    }
+}
+
+/// Returns the names of a binding's source, and of the binding within it.
+fn place_of(record: &BindingRecord) -> (String, String) {
+    let binding = &record.binding;
+    (source_name(&binding.source, binding.source_id), format!("{}{END_OF_KEY}{}", binding.key, record.id))
+}
+
+impl VirtualHost {
+    fn add_binding(&mut self, record: Arc<BindingRecord>) {
+        let (source, place) = place_of(&record);
+        let Source(bindings) = self.sources.entry(source).or_default();
+        let indexed =
+            bindings.entry(place.into()).or_insert(Indexed { record: Arc::clone(&record), copies: 0 });
+        *indexed = Indexed { record, copies: indexed.copies + 1 };
+    }
+
+    fn remove_binding(&mut self, record: &BindingRecord) {
+        let (source, place) = place_of(record);
+        let Some(Source(bindings)) = self.sources.get_mut(&source) else { return };
+        let Some(indexed) = bindings.get_mut(&*place) else { return };
+        indexed.copies -= 1;
+        if indexed.copies == 0 {
+            bindings.remove(&*place);
+        }
+        if bindings.is_empty() {
+            self.sources.remove(&source);
+        }
+    }
+
+    pub(crate) fn has_binding(&self, record: &BindingRecord) -> bool {
+        let (source, place) = place_of(record);
+        self.sources.get(&source).is_some_and(|source| source.0.contains_key(&*place))
+    }
+
+    fn has_destination(&self, record: &BindingRecord) -> bool {
+        let id = match &record.destination {
+            Destination::Queue(name) => self.queues.get(name).map(|queue| queue.id()),
+            Destination::Exchange(name) => self.exchanges.get(name).map(|exchange| exchange.record.id),
+        };
+        id == Some(record.destination_id)
+    }
+
+    pub(super) fn source(&self, exchange: &Exchange) -> Option<&Source> {
+        self.sources.get(&exchange.source_name)
+    }
+
+    /// Returns the bindings that start at an exchange. Their destinations may have ended.
+    pub(crate) fn bindings_from(&self, exchange: &Exchange) -> Vec<Arc<BindingRecord>> {
+        let indexed = self.source(exchange).into_iter().flat_map(|source| source.0.values());
+        indexed.map(|indexed| Arc::clone(&indexed.record)).collect()
+    }
+
+    /// Returns all bindings. Their sources and destinations may have ended.
+    pub(crate) fn bindings(&self) -> Vec<Arc<BindingRecord>> {
+        let indexed = self.sources.values().flat_map(|source| source.0.values());
+        indexed.map(|indexed| Arc::clone(&indexed.record)).collect()
+    }
+
+    pub(crate) fn count_bindings(&self) -> usize {
+        self.exchanges
+            .values()
+            .filter_map(|exchange| self.source(exchange))
+            .map(|source| source.0.len())
+            .sum()
+    }
+
+    /// Returns whether a binding leads from the exchange to something that exists.
+    pub(crate) fn is_used(&self, exchange: &Exchange) -> bool {
+        let mut indexed = self.source(exchange).into_iter().flat_map(|source| source.0.values());
+        indexed.any(|indexed| self.has_destination(&indexed.record))
+    }
+}
+
+impl Source {
+    /// Returns the bindings whose places start with `prefix`. With `after`, it returns only those that follow that place.
+    pub(super) fn below<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&str>,
+    ) -> impl Iterator<Item = (&'a str, &'a BindingRecord)> + use<'a> {
+        let start = after.map_or(Bound::Included(prefix), Bound::Excluded);
+        let following = self.0.range::<str, _>((start, Bound::Unbounded));
+        following
+            .map(|(place, indexed)| (&**place, &*indexed.record))
+            .take_while(move |(place, _)| place.starts_with(prefix))
+    }
+}

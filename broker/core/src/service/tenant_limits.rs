@@ -1,0 +1,108 @@
+//! Copies the limits in the resource groups `tenant:NAME` and `cluster:NAME` into the accounts.
+//!
+//! No request waits for the metadata store to learn a limit. The last known limits stay in force during an outage.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_topic::accounts::Limit;
+use magnetar_common::layout;
+use magnetar_common::metadata::{MetadataError, Watch, WatchEvent};
+use magnetar_common::shutdown::Signal;
+use serde_json::Value;
+
+use super::BrokerService;
+
+const PAGE_RECORDS: usize = 256;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// By default, a tenant or a role leaves the broker's limit on connections divided by this number to the others.
+const SPARE_CONNECTIONS_DIVISOR: usize = 8;
+
+/// Reads the limits, and returns the task that follows them until `stop` is signalled.
+pub async fn follow(service: Arc<BrokerService>, stop: Signal) -> impl Future<Output = ()> {
+    let connections = service.config.max_connections;
+    let of_tenant = connections - connections / SPARE_CONNECTIONS_DIVISOR;
+    service.accounts.change_limits(|limits| limits.set_default(Limit::Connections, of_tenant as u64));
+    let watch = service.metadata.watch(&prefix());
+    let is_current = read_all(&service).await.is_ok();
+    async move {
+        tokio::select! {
+            biased;
+            () = stop.given() => {}
+            () = run(&service, watch, is_current) => {}
+        }
+    }
+}
+
+fn prefix() -> String {
+    format!("{}/", layout::RESOURCE_GROUPS)
+}
+
+async fn run(service: &BrokerService, mut watch: Watch, mut is_current: bool) {
+    loop {
+        let event = if is_current { watch.next().await } else { Some(WatchEvent::Resync) };
+        let read = match event {
+            None => return,
+            Some(WatchEvent::Resync) => read_all(service).await,
+            Some(WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key }) => {
+                read_one(service, &key).await
+            }
+        };
+        is_current = read.is_ok();
+        if let Err(error) = read {
+            tracing::warn!(%error, "could not read the limits of tenants; retrying");
+            service.clock.sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+async fn read_one(service: &BrokerService, key: &str) -> Result<(), MetadataError> {
+    let found = service.metadata.get(key).await?;
+    apply(service, key, found.as_ref().map(|value| &value.bytes[..]));
+    Ok(())
+}
+
+async fn read_all(service: &BrokerService) -> Result<(), MetadataError> {
+    let mut missing = BTreeSet::from([layout::resource_group(&service.store.cluster_group())]);
+    service.accounts.change_limits(|limits| {
+        missing.extend(
+            limits.tenants().iter().map(|tenant| layout::resource_group(&format!("tenant:{tenant}"))),
+        );
+    });
+    let mut last = None;
+    loop {
+        let page = service.metadata.scan(&prefix(), last.as_deref(), PAGE_RECORDS).await?;
+        let is_last_page = page.len() < PAGE_RECORDS;
+        for (key, value) in page {
+            missing.remove(&key);
+            apply(service, &key, Some(&value.bytes));
+            last = Some(key);
+        }
+        if is_last_page {
+            break;
+        }
+    }
+    for key in missing {
+        apply(service, &key, None);
+    }
+    Ok(())
+}
+
+fn apply(service: &BrokerService, key: &str, bytes: Option<&[u8]>) {
+    let Some(name) = key.strip_prefix(&prefix()) else { return };
+    let record = match bytes.map(serde_json::from_slice::<Value>).transpose() {
+        Ok(record) => record.unwrap_or_default(),
+        Err(error) => {
+            return tracing::error!(key, %error, "a resource group is unreadable; its earlier limits stay in force");
+        }
+    };
+    service.accounts.change_limits(|limits| {
+        if let Some(tenant) = name.strip_prefix("tenant:") {
+            limits.set_tenant(tenant, &record);
+        } else if name == service.store.cluster_group() {
+            limits.set_cluster(&record);
+        }
+    });
+}
