@@ -38,6 +38,7 @@ use magnetar_broker_topic::accounts::Account;
 use magnetar_common::shutdown::{Gate, Signal};
 use magnetar_common::topic_name::NamespaceName;
 
+pub use self::management::MANAGEMENT_ROUTES;
 pub use self::registration::{AmqpPorts, AmqpProtocol};
 
 /// The version of RabbitMQ that the broker claims to be. Clients choose features by it, and this is the last line

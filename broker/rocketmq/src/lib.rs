@@ -41,7 +41,9 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_common::shutdown::{Gate, Signal};
 
 pub use self::access::{AccessKeys, KeysError};
+pub use self::grpc::GRPC_METHODS;
 pub use self::registration::{RocketMqProtocol, RocketMqSettings};
+pub use self::remoting::REQUEST_CODES;
 
 /// A broker together with its RocketMQ state. Clones share both.
 #[derive(Clone)]

@@ -27,6 +27,46 @@ use crate::{Amqp, names};
 
 pub(crate) const PREFIX: &str = "/api/";
 
+/// The method and the path pattern of each route. Another request never reaches a handler, so the conformance suite can
+/// rely on this list.
+pub const MANAGEMENT_ROUTES: &[(&str, &str)] = &[
+    ("GET", "overview"),
+    ("GET", "whoami"),
+    ("GET", "health/checks/alarms"),
+    ("GET", "health/checks/local-alarms"),
+    ("GET", "aliveness-test/{vhost}"),
+    ("GET", "vhosts"),
+    ("GET", "vhosts/{vhost}"),
+    ("PUT", "vhosts/{vhost}"),
+    ("GET", "definitions"),
+    ("POST", "definitions"),
+    ("GET", "definitions/{vhost}"),
+    ("POST", "definitions/{vhost}"),
+    ("GET", "queues"),
+    ("GET", "queues/{vhost}"),
+    ("GET", "queues/{vhost}/{queue}"),
+    ("PUT", "queues/{vhost}/{queue}"),
+    ("DELETE", "queues/{vhost}/{queue}"),
+    ("DELETE", "queues/{vhost}/{queue}/contents"),
+    ("POST", "queues/{vhost}/{queue}/get"),
+    ("GET", "queues/{vhost}/{queue}/bindings"),
+    ("GET", "exchanges"),
+    ("GET", "exchanges/{vhost}"),
+    ("GET", "exchanges/{vhost}/{exchange}"),
+    ("PUT", "exchanges/{vhost}/{exchange}"),
+    ("DELETE", "exchanges/{vhost}/{exchange}"),
+    ("POST", "exchanges/{vhost}/{exchange}/publish"),
+    ("GET", "exchanges/{vhost}/{exchange}/bindings/source"),
+    ("GET", "bindings"),
+    ("GET", "bindings/{vhost}"),
+    ("GET", "bindings/{vhost}/e/{exchange}/q/{queue}"),
+    ("POST", "bindings/{vhost}/e/{exchange}/q/{queue}"),
+    ("DELETE", "bindings/{vhost}/e/{exchange}/q/{queue}/{key}"),
+    ("GET", "bindings/{vhost}/e/{exchange}/e/{exchange}"),
+    ("POST", "bindings/{vhost}/e/{exchange}/e/{exchange}"),
+    ("DELETE", "bindings/{vhost}/e/{exchange}/e/{exchange}/{key}"),
+];
+
 /// The result of a request that has succeeded.
 enum Answer {
     Json(Value),
@@ -80,8 +120,23 @@ fn exchange_name(name: &str) -> &str {
     if name == "amq.default" { "" } else { name }
 }
 
+fn fits(pattern: &str, path: &[&str]) -> bool {
+    let parts = pattern.split('/');
+    parts.clone().count() == path.len()
+        && parts.zip(path).all(|(part, given)| part.starts_with('{') || part == *given)
+}
+
+fn unknown_route() -> Exception {
+    Code::NotFound.because(
+        "Magnetar does not have this part of RabbitMQ's management API; see the manual's page on AMQP",
+    )
+}
+
 impl Call {
     async fn route(&self, method: &str, path: &[&str]) -> Answered {
+        if !MANAGEMENT_ROUTES.iter().any(|(known, pattern)| *known == method && fits(pattern, path)) {
+            return Err(unknown_route());
+        }
         let destination = |kind: &str, name: &str| {
             if kind == "q" { Destination::Queue(name.into()) } else { Destination::Exchange(name.into()) }
         };
@@ -141,7 +196,8 @@ impl Call {
                 self.list_bindings(Some(host), Some(exchange_name(name)), None).await
             }
             ("GET", ["bindings", host, "e", source, kind @ ("q" | "e"), name]) => {
-                self.list_bindings(Some(host), Some(exchange_name(source)), Some(destination(kind, name))).await
+                self.list_bindings(Some(host), Some(exchange_name(source)), Some(destination(kind, name)))
+                    .await
             }
             ("POST", ["bindings", host, "e", source, kind @ ("q" | "e"), name]) => {
                 objects::bind(
@@ -155,8 +211,7 @@ impl Call {
             ("DELETE", ["bindings", host, "e", source, kind @ ("q" | "e"), name, key]) => {
                 self.unbind(host, source, &destination(kind, name), key).await
             }
-            _ => Err(Code::NotFound
-                .because("Magnetar does not have this part of RabbitMQ's management API; see the manual's page on AMQP")),
+            _ => Err(unknown_route()),
         }
     }
 

@@ -38,6 +38,22 @@ use crate::receiving::Receiver;
 use crate::{Rocket, RocketMqProtocol, names};
 
 const SERVICE: &str = "/apache.rocketmq.v2.MessagingService/";
+/// The methods that the broker serves. A call of another method never reaches a handler, so the conformance suite can
+/// rely on this list.
+pub const GRPC_METHODS: &[&str] = &[
+    "SendMessage",
+    "ReceiveMessage",
+    "Telemetry",
+    "QueryRoute",
+    "QueryAssignment",
+    "AckMessage",
+    "ChangeInvisibleDuration",
+    "ForwardMessageToDeadLetterQueue",
+    "EndTransaction",
+    "RecallMessage",
+    "Heartbeat",
+    "NotifyClientTermination",
+];
 const STREAMS_MAX: u32 = 512;
 /// The flow-control window of a stream. The connection's window has room for all streams, so that sends that wait cannot
 /// block the ones that are being received.
@@ -158,7 +174,8 @@ async fn respond(shared: Arc<Shared>, request: http::Request<Incoming>) -> http:
         .inspect_err(|failure| rocket.service.meters.count_error(RocketMqProtocol::NAME, failure.kind));
     let method = head.uri.path().strip_prefix(SERVICE).unwrap_or_default().to_owned();
     let request = http::Request::from_parts(head, body);
-    match (&*method, call) {
+    let served = if GRPC_METHODS.contains(&&*method) { &*method } else { "" };
+    match (served, call) {
         // Every response starts with its status, so this one fits each method.
         (_, Err(failure)) => reply(api::StatusResponse { status: Some(status_of(&failure)) }),
         ("SendMessage", Ok(call)) => call.send(request).await,

@@ -31,6 +31,7 @@ use magnetar_proto_rocketmq::message::{self, Message};
 use magnetar_proto_rocketmq::properties::ID;
 use tokio::sync::{mpsc, oneshot};
 
+pub use self::request::REQUEST_CODES;
 use self::request::{Response, Shared};
 use crate::access::Door;
 use crate::clients::Notice;

@@ -21,6 +21,58 @@ use crate::{Rocket, RocketMqProtocol};
 /// Maximum size of a body in JSON. Decoding it takes several times as much memory.
 const JSON_BYTES_MAX: usize = 1 << 20;
 
+/// The codes of the requests that the broker serves. A request with another code never reaches a handler, so the
+/// conformance suite can rely on this list.
+pub const REQUEST_CODES: &[i32] = &[
+    code::SEND,
+    code::SEND_SHORT,
+    code::SEND_BATCH,
+    code::PULL,
+    code::LITE_PULL,
+    code::POP,
+    code::FIND_BY_ID,
+    code::FIND_BY_KEY,
+    code::ROUTE,
+    code::CLUSTER,
+    code::HEARTBEAT,
+    code::LEAVE,
+    code::MEMBERS,
+    code::CHECK_FILTER,
+    code::GET_OFFSET,
+    code::STORE_OFFSET,
+    code::OFFSET_BY_TIME,
+    code::START_OFFSET,
+    code::END_OFFSET,
+    code::START_TIME,
+    code::LOCK,
+    code::UNLOCK,
+    code::ASSIGNMENT,
+    code::ACKNOWLEDGE,
+    code::HIDE,
+    code::SEND_BACK,
+    code::END_TRANSACTION,
+    code::RECALL,
+    code::REPLY,
+    code::REPLY_SHORT,
+    code::TOPIC_LIST,
+    code::TOPIC_SETTINGS,
+    code::TOPIC_STATISTICS,
+    code::BROKER_STATISTICS,
+    code::GROUP_SETTINGS,
+    code::GROUP_PROGRESS,
+    code::GROUPS_OF_TOPIC,
+    code::CONSUMER_CONNECTIONS,
+    code::CONSUMER_STATUS,
+    code::UPDATE_TOPIC,
+    code::DELETE_TOPIC,
+    code::UPDATE_GROUP,
+    code::DELETE_GROUP,
+    code::SET_CONSUME_MODE,
+    code::RESET_OFFSETS,
+    code::DELETE_ROUTE,
+    code::DELETE_NAME_SERVER_SETTING,
+];
+
 /// The state that the requests of one connection share.
 pub(super) struct Shared {
     pub(super) door: Arc<Door>,
@@ -69,6 +121,12 @@ impl From<Failure> for Command {
         };
         refusal(code, failure.reason)
     }
+}
+
+fn unsupported(code: i32) -> Failure {
+    Kind::Unsupported.because(format_args!(
+        "Magnetar does not support RocketMQ's request {code}; see the manual's page on RocketMQ"
+    ))
 }
 
 fn claimed(command: &Command) -> Claimed<'_> {
@@ -126,6 +184,7 @@ pub(super) async fn respond(shared: &Shared, command: Command) -> Option<Respons
 impl Request<'_> {
     async fn handle(&self) -> Outcome<Response> {
         match self.command.code {
+            unknown if !REQUEST_CODES.contains(&unknown) => Err(unsupported(unknown)),
             code::SEND | code::SEND_SHORT | code::SEND_BATCH => self.send().await.map(Response::from),
             code::PULL | code::LITE_PULL => Box::pin(self.pull()).await,
             _ => Box::pin(self.handle_rare()).await,
@@ -172,9 +231,7 @@ impl Request<'_> {
             code::RESET_OFFSETS => self.audited("resetOffset", self.reset_offsets()).await,
             // The name server has no state of its own.
             code::DELETE_ROUTE | code::DELETE_NAME_SERVER_SETTING => Ok(success()),
-            unknown => Err(Kind::Unsupported.because(format_args!(
-                "Magnetar does not support RocketMQ's request {unknown}; see the manual's page on RocketMQ"
-            ))),
+            unknown => Err(unsupported(unknown)),
         };
         command.map(Response::from)
     }
