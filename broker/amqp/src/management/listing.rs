@@ -1,4 +1,4 @@
-//! Writes the JSON of an answer whose length grows with a virtual host, in turns and within the memory for responses.
+//! Writes the JSON of an answer whose length grows with a virtual host or a queue, in turns and within the memory for responses.
 
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use serde_json::Value;
@@ -39,6 +39,11 @@ impl Listing {
         }
         self.skip().await;
         Ok(())
+    }
+
+    /// Returns whether the memory for responses is scarce, so that an answer which may end early should do so.
+    pub(super) fn is_scarce(&self) -> bool {
+        self.charge.is_scarce()
     }
 
     /// Counts the work for an item that is left out.

@@ -153,19 +153,26 @@ impl Call {
         };
         let count = whole_number(&get.count).ok_or_else(|| invalid("count must be a whole number"))?;
         let mut links = Links::new(&self.amqp);
-        let (mut taken, mut described, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut listing = self.listing(std::slice::from_ref(&host), "[");
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while (taken.len() as u64) < count
             && bytes < RESPONSE_BYTES_MAX
             && let (link, Reply::Message { delivery: Some(delivery), left }) =
                 links.ask(&queue, Request::Get).await?
         {
             bytes += delivery.message.cost();
-            described.push(describe(&delivery, left, get.encoding != "base64"));
+            // After a failure, the messages return to the queue when the links are dropped.
+            listing.push(&describe(&delivery, left, get.encoding != "base64")).await?;
             taken.push((link, delivery.id));
+            if listing.is_scarce() {
+                break;
+            }
         }
         taken.into_iter().for_each(|(link, id)| links.settle(link, id, how));
         links.flush();
-        Ok(Answer::Json(described.into()))
+        listing.write("]");
+        Ok(Answer::Listed(listing))
     }
 }
 
