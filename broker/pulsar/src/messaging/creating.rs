@@ -1,11 +1,15 @@
 //! Creates producers and consumers for PRODUCER and SUBSCRIBE, and undoes a creation that the client cancels.
 
 use magnetar_broker_topic::Handle;
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_proto_pulsar::api;
 
 use super::sessions::{CreateError, Creation, Kind, PendingId};
 use crate::connection::context::{Context, RequestPermit};
 use crate::wire::error::PulsarError;
+
+/// The memory of one property of a producer or a consumer, besides its text.
+const PROPERTY_BYTES: usize = 160;
 
 /// A request to create a producer or a consumer.
 pub(crate) enum CreateRequest {
@@ -19,6 +23,18 @@ impl CreateRequest {
             CreateRequest::Producer(command) => (Kind::Producer, command.producer_id),
             CreateRequest::Consumer(command) => (Kind::Consumer, command.consumer_id),
         }
+    }
+
+    /// Returns the memory for the names and the properties, whose size the client chooses.
+    fn description_bytes(&self) -> usize {
+        let (name, subscription, properties) = match self {
+            CreateRequest::Producer(command) => (command.producer_name(), "", &command.metadata),
+            CreateRequest::Consumer(command) => {
+                (command.consumer_name(), &*command.subscription, &command.metadata)
+            }
+        };
+        let property_bytes = |pair: &api::KeyValue| PROPERTY_BYTES + pair.key.len() + pair.value.len();
+        name.len() + subscription.len() + properties.iter().map(property_bytes).sum::<usize>()
     }
 
     fn request_id(&self) -> u64 {
@@ -54,7 +70,10 @@ impl Context {
             () = cancelled.given() => Err(cancelled_by_client()),
             outcome = async {
                 creation.turn.wait().await;
-                self.enter(&mut entered, &creation.id(), request).await
+                let charge = self.charge_for(&request)?;
+                self.enter(&mut entered, &creation.id(), request).await?;
+                self.sessions.keep_charge(&creation.id(), charge);
+                Ok(())
             } => outcome,
         };
         let outcome = match outcome {
@@ -72,6 +91,13 @@ impl Context {
             self.sessions.not_created(&creation);
         }
         outcome
+    }
+
+    fn charge_for(&self, request: &CreateRequest) -> Result<Option<Charge>, PulsarError> {
+        let Some(tenant) = self.permit.tenant() else { return Ok(None) };
+        let account = self.service.accounts.of_tenant(tenant);
+        let charge = account.try_charge(Purpose::Clients, request.description_bytes());
+        charge.map(Some).map_err(|refused| PulsarError::not_ready(refused.to_string()))
     }
 
     async fn enter(

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use magnetar_broker_core::session::Permit;
 use magnetar_broker_topic::Handle;
+use magnetar_broker_topic::accounts::Charge;
 use magnetar_common::shutdown::Signal;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -49,6 +50,8 @@ struct Session {
     topic: Option<Handle>,
     /// The authorization with which the producer or consumer was created.
     permit: Permit,
+    /// The charge for the name and the properties that the topic keeps for the producer or consumer.
+    _charge: Option<Charge>,
     /// The signal that cancels the creation in progress, if there is one.
     creating: Option<Signal>,
     /// A channel that closes when the most recently taken turn ends.
@@ -133,6 +136,13 @@ impl Sessions {
             session.permit = permit;
         }
         is_active
+    }
+
+    /// Keeps a charge until the created producer or consumer is closed.
+    pub(crate) fn keep_charge(&self, id: &PendingId, charge: Option<Charge>) {
+        if let Some(session) = self.table().sessions.get_mut(&id.key) {
+            session._charge = charge;
+        }
     }
 
     /// Records that a creation failed or is being undone. Also detaches the id from its previous topic.
