@@ -2,8 +2,10 @@
 //! pattern, so that it need not poll.
 
 use magnetar_broker_core::namespace::{TopicFeed, TopicWatch, topic_list};
+use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;
+use regex::RegexBuilder;
 
 use crate::connection::context::{Context, RequestPermit};
 use crate::outbound::frames::encoded;
@@ -12,6 +14,11 @@ use crate::wire::error::PulsarError;
 /// Maximum number of watchers per connection. A client has one per pattern subscription, and a compiled
 /// pattern may take a megabyte.
 pub(crate) const WATCHERS_MAX: usize = 100;
+
+/// The memory of a watcher, besides its compiled pattern.
+const WATCHER_BYTES: usize = 24 << 10;
+/// The sizes against which a compiled pattern is measured. The last one is the limit of [`topic_list::compile`].
+const PATTERN_SIZES: [usize; 4] = [8 << 10, 64 << 10, 256 << 10, 1 << 20];
 
 impl Context {
     pub(crate) fn on_watch_topic_list(
@@ -34,7 +41,8 @@ impl Context {
                     context.send_error(command.request_id, PulsarError::not_ready("the topic list watcher was closed, or replaced by a request with the same id"));
                 }
                 started = context.start_watching(&command) => match started {
-                    Ok((watch, feed)) => drop(tokio::spawn(async move {
+                    Ok((watch, feed, charge)) => drop(tokio::spawn(async move {
+                        let _charge = charge;
                         tokio::select! {
                             biased;
                             () = stop.given() => {}
@@ -54,13 +62,17 @@ impl Context {
     async fn start_watching(
         &self,
         command: &api::CommandWatchTopicList,
-    ) -> Result<(TopicWatch, TopicFeed), PulsarError> {
+    ) -> Result<(TopicWatch, TopicFeed, Charge), PulsarError> {
         let namespace: NamespaceName = command.namespace.parse()?;
         let pattern = topic_list::compile(&command.topics_pattern).ok_or_else(|| {
             PulsarError::not_allowed(
                 "the topic pattern is too long or uses unsupported syntax; list the topics instead",
             )
         })?;
+        let account = self.service.accounts.of_tenant(namespace.tenant());
+        let charge = account
+            .try_charge(Purpose::Clients, WATCHER_BYTES + pattern_bytes(&command.topics_pattern))
+            .map_err(|refused| PulsarError::not_allowed(refused.to_string()))?;
         let mut feed = self.service.feeds.follow(&namespace).await?;
         let watch = TopicWatch::new(pattern, &feed.topics());
         // The response is encoded under the tenant's limit on listings, but from the feed's snapshot, because
@@ -69,7 +81,7 @@ impl Context {
         let frame =
             self.service.list_topics(&namespace, move |_| first_response(&command, &first.known())).await?;
         self.outbound.send_encoded(frame);
-        Ok((watch, feed))
+        Ok((watch, feed, charge))
     }
 
     /// Sends an update for each change to the matching topics, until the metadata store's feed ends.
@@ -90,6 +102,14 @@ impl Context {
         self.watchers.stop(command.watcher_id);
         self.succeed(command.request_id);
     }
+}
+
+/// Estimates the memory of a compiled pattern, which has one program for each direction. A `Regex` does not report its
+/// size, so this finds the smallest limit under which the pattern compiles.
+fn pattern_bytes(pattern: &str) -> usize {
+    let [smaller @ .., largest] = PATTERN_SIZES;
+    let fits = |bytes: &usize| RegexBuilder::new(pattern).size_limit(*bytes).build().is_ok();
+    2 * smaller.into_iter().find(fits).unwrap_or(largest)
 }
 
 fn first_response(command: &api::CommandWatchTopicList, known: &[TopicName]) -> Vec<u8> {
