@@ -3,7 +3,7 @@
 use magnetar_proto_amqp::frame::{self, Frame, PROTOCOL_HEADER};
 use magnetar_proto_amqp::{Method, Table, basic, channel, confirm, connection, queue, table};
 
-use super::driver::{Driver, Failure, Outcome, Wire, text};
+use super::driver::{Driver, Failure, Login, Outcome, SECRET, Transport, USER, Wire, split_topic, text};
 use crate::Broker;
 
 const FRAME_BYTES: usize = 64 << 10;
@@ -11,25 +11,22 @@ const FRAME_BYTES: usize = 64 << 10;
 pub(super) struct Amqp {
     wire: Wire,
     /// The current channel, or 0 before the virtual host is open.
-    channel: u16,
+    pub(super) channel: u16,
 }
 
-fn split_topic(topic: &str) -> (&str, &str) {
-    topic.rsplit_once('/').expect("a topic's name")
-}
-
-fn put(out: &mut Vec<u8>, channel: u16, method: &Method) {
+pub(super) fn put(out: &mut Vec<u8>, channel: u16, method: &Method) {
     frame::put_method(out, channel, method).expect("a valid method");
 }
 
-fn failure(code: u16, is_of_connection: bool) -> Failure {
-    match code {
+fn failure(code: u16, reason: &str, is_of_connection: bool) -> Failure {
+    let failure = match code {
         403 if is_of_connection => Failure::Unauthenticated,
         403 | 530 => Failure::Forbidden,
         320 => Failure::Closed,
         541 => Failure::Retriable,
-        _ => Failure::Other(format!("reply code {code}")),
-    }
+        _ => Failure::Other(format!("reply code {code}: {reason}")),
+    };
+    failure.unless_exhausted(reason)
 }
 
 impl Amqp {
@@ -40,10 +37,10 @@ impl Amqp {
             match split.map(|(_, frame)| frame) {
                 None => self.wire.fill().await?,
                 Some(Frame::Method(_, Method::Connection(connection::AMQPMethod::Close(close)))) => {
-                    return Err(failure(close.reply_code, true));
+                    return Err(failure(close.reply_code, close.reply_text.as_str(), true));
                 }
                 Some(Frame::Method(_, Method::Channel(channel::AMQPMethod::Close(close)))) => {
-                    return Err(failure(close.reply_code, false));
+                    return Err(failure(close.reply_code, close.reply_text.as_str(), false));
                 }
                 Some(frame) => {
                     if let Some(found) = find(frame) {
@@ -54,7 +51,15 @@ impl Amqp {
         }
     }
 
-    async fn wait_for(&mut self, class: u16, method: u16) -> Outcome {
+    /// Sends a method on the current channel, and waits for the next method from the broker.
+    pub(super) async fn call(&mut self, method: Method) -> Outcome {
+        let mut out = Vec::new();
+        put(&mut out, self.channel, &method);
+        self.wire.send(&out);
+        self.find(|frame| matches!(frame, Frame::Method(..)).then_some(())).await
+    }
+
+    pub(super) async fn wait_for(&mut self, class: u16, method: u16) -> Outcome {
         self.find(|frame| {
             matches!(frame, Frame::Method(id, _) if (id.class, id.method) == (class, method)).then_some(())
         })
@@ -62,7 +67,7 @@ impl Amqp {
     }
 
     /// Encodes the opening of a new channel with confirms, and of the virtual host if that is not open yet.
-    fn encode_opening(&mut self, topic: &str) -> Vec<u8> {
+    pub(super) fn encode_opening(&mut self, topic: &str) -> Vec<u8> {
         let mut out = Vec::new();
         if self.channel == 0 {
             let tuned = connection::TuneOk { channel_max: 0, frame_max: 0, heartbeat: 0 };
@@ -78,6 +83,8 @@ impl Amqp {
 }
 
 impl Driver for Amqp {
+    type Wire = Wire;
+
     fn address(broker: &Broker) -> String {
         let [plain, _] = broker.amqp_addresses();
         plain.expect("a port for AMQP")
@@ -91,9 +98,12 @@ impl Driver for Amqp {
         &mut self.wire
     }
 
-    async fn login(&mut self, token: &str) -> Outcome {
+    async fn login(&mut self, login: Login<'_>) -> Outcome {
         let mut out = PROTOCOL_HEADER.to_vec();
-        let response = format!("\0any\0token:{token}").into();
+        let response = match login {
+            Login::Token(token) => format!("\0any\0token:{token}").into(),
+            Login::Secret => format!("\0{USER}\0{SECRET}").into(),
+        };
         let start = connection::StartOk { mechanism: "PLAIN".into(), response, ..Default::default() };
         put(&mut out, 0, &Method::Connection(connection::AMQPMethod::StartOk(start)));
         self.wire.send(&out);
@@ -123,7 +133,14 @@ impl Driver for Amqp {
     }
 
     async fn receipt(&mut self) -> Outcome {
-        self.wait_for(basic::CLASS_ID, basic::Ack::METHOD_ID).await
+        let confirmation = |frame| match frame {
+            Frame::Method(_, Method::Basic(basic::AMQPMethod::Ack(_))) => Some(Ok(())),
+            Frame::Method(_, Method::Basic(basic::AMQPMethod::Nack(_))) => {
+                Some(Err(Failure::Exhausted("the queue is full".into())))
+            }
+            _ => None,
+        };
+        self.find(confirmation).await?
     }
 
     /// Reads the queue's topic as a stream, because the cases expect each consumer to receive every message.

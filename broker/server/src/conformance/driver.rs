@@ -16,7 +16,43 @@ pub(super) enum Failure {
     Retriable,
     /// The connection or the stream has ended. Clients reconnect.
     Closed,
+    /// The tenant has reached one of its limits or its share of the memory. The text is the broker's reason.
+    Exhausted(String),
     Other(String),
+}
+
+impl Failure {
+    /// Returns [`Failure::Exhausted`] if the reason is that of an account, because no protocol has a code for it.
+    pub(super) fn unless_exhausted(self, reason: &str) -> Failure {
+        let marks = [
+            "has used its share",
+            "an operator can raise",
+            "the uncommitted messages exceed",
+            "searches in progress",
+        ];
+        if marks.iter().any(|mark| reason.contains(mark)) {
+            Failure::Exhausted(reason.to_owned())
+        } else {
+            self
+        }
+    }
+}
+
+/// The name and the secret of the password and of the access key that belong to the role `acme`.
+pub(super) const USER: &str = "acme";
+pub(super) const SECRET: &str = "secret";
+
+#[derive(Clone, Copy)]
+pub(super) enum Login<'a> {
+    Token(&'a str),
+    /// [`USER`] and [`SECRET`]. They are an access key for RocketMQ, and a password for the other protocols.
+    Secret,
+}
+
+impl Login<'_> {
+    pub(super) fn token(self) -> Option<String> {
+        if let Login::Token(token) = self { Some(token.to_owned()) } else { None }
+    }
 }
 
 pub(super) type Outcome<T = ()> = Result<T, Failure>;
@@ -27,14 +63,16 @@ pub(super) trait Driver: Sized {
     /// Whether a connection logs in once. Otherwise each request carries the credentials.
     const LOGS_IN_ONCE: bool = true;
 
+    type Wire: Transport;
+
     /// Returns the `host:port` on which the broker serves this protocol.
     fn address(broker: &Broker) -> String;
 
-    fn new(wire: Wire) -> Self;
+    fn new(wire: Self::Wire) -> Self;
 
-    fn wire(&mut self) -> &mut Wire;
+    fn wire(&mut self) -> &mut Self::Wire;
 
-    async fn login(&mut self, token: &str) -> Outcome;
+    async fn login(&mut self, login: Login<'_>) -> Outcome;
 
     /// Performs the steps that the protocol requires before the first message can be published.
     async fn open_producer(&mut self, _topic: &str) -> Outcome {
@@ -54,6 +92,16 @@ pub(super) trait Driver: Sized {
     /// response.
     fn request_messages(&mut self) {}
 
+    /// Asks for as many of the topic's messages as the protocol allows, and reads none of them.
+    async fn request_backlog(&mut self, topic: &str) -> Outcome {
+        self.subscribe(topic).await
+    }
+
+    /// Waits until the broker has refused a request that came without a login.
+    async fn refused(&mut self) {
+        self.wire().closed().await;
+    }
+
     /// Returns the payload of the next message.
     async fn receive(&mut self) -> Outcome<String>;
 
@@ -69,6 +117,17 @@ pub(super) trait Driver: Sized {
     }
 }
 
+/// Carries the bytes of [`Driver::encode_publish`], which a case may send in parts.
+pub(super) trait Transport {
+    async fn open(stream: Stream) -> Self;
+
+    /// Queues bytes for sending. If the connection is closed, the next read reports that.
+    fn send(&mut self, bytes: &[u8]);
+
+    /// Waits until the broker has closed the connection.
+    async fn closed(&mut self);
+}
+
 /// A connection whose writes never block the test.
 pub(super) struct Wire {
     reader: ReadHalf,
@@ -76,8 +135,8 @@ pub(super) struct Wire {
     pub(super) buffer: BytesMut,
 }
 
-impl Wire {
-    pub(super) fn new(Stream { reader, mut writer, .. }: Stream) -> Self {
+impl Transport for Wire {
+    async fn open(Stream { reader, mut writer, .. }: Stream) -> Self {
         let (outgoing, mut queued) = mpsc::unbounded_channel::<Vec<u8>>();
         tokio::spawn(async move {
             while let Some(bytes) = queued.recv().await
@@ -87,14 +146,20 @@ impl Wire {
         Self { reader, outgoing, buffer: BytesMut::new() }
     }
 
-    /// Queues bytes for sending. If the connection is closed, the next read reports that.
-    pub(super) fn send(&self, bytes: &[u8]) {
+    fn send(&mut self, bytes: &[u8]) {
         let _ = self.outgoing.send(bytes.to_vec());
     }
 
+    async fn closed(&mut self) {
+        while self.fill().await.is_ok() {}
+    }
+}
+
+impl Wire {
     /// Reads at least one more byte into the buffer.
     pub(super) async fn fill(&mut self) -> Outcome {
-        self.buffer.reserve(64 << 10);
+        // The buffer starts small, because thousands of clients share the heap that some cases measure.
+        self.buffer.reserve(self.buffer.len().clamp(512, 64 << 10));
         match self.reader.read_buf(&mut self.buffer).await {
             Ok(0) | Err(_) => Err(Failure::Closed),
             Ok(_) => Ok(()),
@@ -107,10 +172,11 @@ impl Wire {
         }
         Ok(self.buffer.split_to(bytes).freeze())
     }
+}
 
-    pub(super) async fn closed(&mut self) {
-        while self.fill().await.is_ok() {}
-    }
+/// Splits a topic's name into its namespace and its local name.
+pub(super) fn split_topic(topic: &str) -> (&str, &str) {
+    topic.rsplit_once('/').expect("a topic's name")
 }
 
 pub(super) fn text(bytes: &[u8]) -> String {

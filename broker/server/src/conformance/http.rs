@@ -1,15 +1,16 @@
 //! Implements the conformance driver for HTTP. It publishes with the REST producer, and consumes by following
 //! a topic's messages.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
-use super::driver::{Driver, Failure, Outcome, Wire, text};
+use super::driver::{Driver, Failure, Login, Outcome, SECRET, Transport, USER, Wire, text};
 use crate::Broker;
 
 pub(super) struct Http {
     wire: Wire,
-    /// The bearer token that is sent with every request.
-    token: Option<String>,
+    /// The header line with the credentials, which is sent with every request.
+    login_header: String,
     /// The bytes of a streamed response that were received but not yet parsed.
     streamed: Vec<u8>,
 }
@@ -25,18 +26,14 @@ impl Http {
     pub(super) async fn upgrade(&mut self, path: &str) -> Outcome {
         let headers = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\n\
                        sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
-        let login = self.login_header();
+        let login = &self.login_header;
         self.wire.send(format!("GET {path} HTTP/1.1\r\nhost: broker\r\n{login}{headers}\r\n").as_bytes());
         self.response().await.map(drop)
     }
 
-    fn login_header(&self) -> String {
-        self.token.as_ref().map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default()
-    }
-
-    fn encode(&self, method: &str, path: &str, body: &Value) -> Vec<u8> {
+    pub(super) fn encode(&self, method: &str, path: &str, body: &Value) -> Vec<u8> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let headers = format!("host: broker\r\n{}content-length: {}", self.login_header(), body.len());
+        let headers = format!("host: broker\r\n{}content-length: {}", self.login_header, body.len());
         format!("{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n{body}").into()
     }
 
@@ -50,7 +47,7 @@ impl Http {
     }
 
     /// Reads a response's headers, and its body unless the body is streamed.
-    async fn response(&mut self) -> Outcome<Value> {
+    pub(super) async fn response(&mut self) -> Outcome<Value> {
         let status_line = self.line().await?;
         let mut body_bytes = 0;
         loop {
@@ -63,13 +60,14 @@ impl Http {
             }
         }
         let body = self.wire.read(body_bytes).await?;
-        match status_line.split(' ').nth(1).expect("a status") {
-            "101" | "200" | "204" => Ok(serde_json::from_slice(&body).unwrap_or_default()),
-            "401" => Err(Failure::Unauthenticated),
-            "403" => Err(Failure::Forbidden),
-            "503" => Err(Failure::Retriable),
-            status => Err(Failure::Other(format!("{status} {}", text(&body)))),
-        }
+        let failure = match status_line.split(' ').nth(1).expect("a status") {
+            "101" | "200" | "201" | "204" => return Ok(serde_json::from_slice(&body).unwrap_or_default()),
+            "401" => Failure::Unauthenticated,
+            "403" => Failure::Forbidden,
+            "503" => Failure::Retriable,
+            status => Failure::Other(format!("{status} {}", text(&body))),
+        };
+        Err(failure.unless_exhausted(&text(&body)))
     }
 
     async fn streamed_line(&mut self) -> Outcome<Value> {
@@ -89,20 +87,26 @@ impl Http {
 }
 
 impl Driver for Http {
+    type Wire = Wire;
+
     fn address(broker: &Broker) -> String {
         broker.http_addr().to_string()
     }
 
     fn new(wire: Wire) -> Self {
-        Self { wire, token: None, streamed: Vec::new() }
+        Self { wire, login_header: String::new(), streamed: Vec::new() }
     }
 
     fn wire(&mut self) -> &mut Wire {
         &mut self.wire
     }
 
-    async fn login(&mut self, token: &str) -> Outcome {
-        self.token = Some(token.to_owned());
+    async fn login(&mut self, login: Login<'_>) -> Outcome {
+        let credentials = match login {
+            Login::Token(token) => format!("Bearer {token}"),
+            Login::Secret => format!("Basic {}", BASE64_STANDARD.encode(format!("{USER}:{SECRET}"))),
+        };
+        self.login_header = format!("authorization: {credentials}\r\n");
         self.call("GET", "/admin/v2/clusters", Value::Null).await.map(drop)
     }
 

@@ -1,12 +1,12 @@
-//! Implements the conformance driver for the Kafka protocol. It uses the API versions without tagged fields.
+//! Implements the conformance driver for the Kafka protocol. It uses the oldest version of each API.
 
 use std::collections::VecDeque;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magnetar_proto_kafka::record::Record;
-use magnetar_proto_kafka::{Api, Code, batch};
+use magnetar_proto_kafka::{Api, Code, ProtocolError, batch};
 
-use super::driver::{Driver, Failure, Outcome, Wire, text};
+use super::driver::{Driver, Failure, Login, Outcome, SECRET, Transport, USER, Wire, split_topic, text};
 use super::site::ACME;
 use crate::Broker;
 
@@ -20,6 +20,25 @@ pub(super) struct Kafka {
     is_fetching: bool,
     fetched: VecDeque<String>,
 }
+
+/// Builds a generated message whose other fields have their default values.
+macro_rules! message {
+    ($type:ident { $($field:ident $(: $value:expr)?),* }) => {
+        $type { $($field $(: $value)?,)* ..Default::default() }
+    };
+}
+
+/// Calls [`Kafka::call`] with a generated message. These have no common trait.
+macro_rules! call {
+    ($client:expr, $api:expr, $request:expr) => {
+        async {
+            let request = $request;
+            $client.call($api, &|out, version| request.write(out, version)).await
+        }
+    };
+}
+
+pub(super) use {call, message};
 
 fn put_string(out: &mut Vec<u8>, string: &str) {
     out.put_u16(string.len() as u16);
@@ -47,14 +66,25 @@ fn check_partition(response: &mut Bytes) -> Outcome {
     check(response.get_i16())
 }
 
-fn check(code: i16) -> Outcome {
+pub(super) fn check(code: i16) -> Outcome {
     Err(match code {
         0 => return Ok(()),
         _ if code == Code::SaslAuthenticationFailed.code() => Failure::Unauthenticated,
         _ if code == Code::TopicAuthorizationFailed.code() => Failure::Forbidden,
+        _ if code == Code::GroupAuthorizationFailed.code() => Failure::Forbidden,
+        _ if code == Code::TransactionalIdAuthorizationFailed.code() => Failure::Forbidden,
         _ if code == Code::NotLeaderOrFollower.code() => Failure::Retriable,
         _ => Failure::Other(format!("error code {code}")),
     })
+}
+
+/// Returns whether the headers of the API's oldest supported version end with tagged fields.
+fn has_tagged_fields(api: Api) -> bool {
+    api == Api::WriteTxnMarkers || api as i16 >= Api::DescribeCluster as i16
+}
+
+pub(super) fn oldest_version(api: Api) -> i16 {
+    *Api::ALL.iter().find(|(known, _)| *known == api).expect("a supported API").1.start()
 }
 
 fn request(api: Api, version: i16, write_body: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
@@ -63,6 +93,9 @@ fn request(api: Api, version: i16, write_body: impl FnOnce(&mut Vec<u8>)) -> Vec
     request.put_i16(version);
     request.put_i32(1);
     put_string(&mut request, "conformance");
+    if has_tagged_fields(api) {
+        request.put_u8(0);
+    }
     write_body(&mut request);
     let mut frame = Vec::new();
     put_bytes(&mut frame, &request);
@@ -80,6 +113,19 @@ fn value(mut batch: Bytes) -> String {
 }
 
 impl Kafka {
+    /// Sends a request in its oldest version, and returns the body of the response.
+    pub(super) async fn call(
+        &mut self,
+        api: Api,
+        write: &dyn Fn(&mut BytesMut, i16) -> Result<(), ProtocolError>,
+    ) -> Outcome<Bytes> {
+        let version = oldest_version(api);
+        let mut body = BytesMut::new();
+        write(&mut body, version).expect("a valid request");
+        self.wire.send(&request(api, version, |out| out.put_slice(&body)));
+        Ok(self.response().await?.slice(usize::from(has_tagged_fields(api))..))
+    }
+
     /// Returns the next response without its header.
     async fn response(&mut self) -> Outcome<Bytes> {
         let bytes = self.wire.read(4).await?.get_u32();
@@ -105,6 +151,8 @@ impl Kafka {
 }
 
 impl Driver for Kafka {
+    type Wire = Wire;
+
     fn address(broker: &Broker) -> String {
         let [plain, _] = broker.kafka_addresses();
         plain.expect("a port for Kafka")
@@ -119,11 +167,14 @@ impl Driver for Kafka {
     }
 
     /// Logs in with SASL PLAIN. Every client names the same namespace, regardless of its permissions.
-    async fn login(&mut self, token: &str) -> Outcome {
+    async fn login(&mut self, login: Login<'_>) -> Outcome {
         self.wire.send(&request(Api::SaslHandshake, 1, |out| put_string(out, "PLAIN")));
         check(self.response().await?.get_i16())?;
-        let (namespace, _) = ACME.rsplit_once('/').expect("a topic's name");
-        let message = format!("\0{namespace}\0token:{token}");
+        let (namespace, _) = split_topic(ACME);
+        let message = match login {
+            Login::Token(token) => format!("\0{namespace}\0token:{token}"),
+            Login::Secret => format!("\0{namespace}\0{USER}:{SECRET}"),
+        };
         self.wire.send(&request(Api::SaslAuthenticate, 1, |out| put_bytes(out, message.as_bytes())));
         check(self.response().await?.get_i16())
     }
@@ -147,6 +198,12 @@ impl Driver for Kafka {
     async fn subscribe(&mut self, topic: &str) -> Outcome {
         self.topic = topic.to_owned();
         self.fetch().await
+    }
+
+    async fn request_backlog(&mut self, topic: &str) -> Outcome {
+        self.topic = topic.to_owned();
+        self.request_messages();
+        Ok(())
     }
 
     fn request_messages(&mut self) {

@@ -5,7 +5,7 @@ use std::pin::pin;
 use magnetar_common::net::ADMISSION_TIME;
 use serde_json::json;
 
-use super::driver::{Driver, Failure};
+use super::driver::{Driver, Failure, Transport};
 use super::site::{ACME, BETA, Key, TestBroker, settle, until};
 
 /// The broker's request memory in the memory tests. One tenant's share is a quarter of it.
@@ -16,7 +16,7 @@ const LARGE_BYTES: usize = 900 << 10;
 /// A number of large messages that together exceed the request memory.
 const CLIENT_COUNT: usize = 12;
 
-fn payload(bytes: usize) -> String {
+pub(super) fn payload(bytes: usize) -> String {
     "x".repeat(bytes)
 }
 
@@ -81,7 +81,7 @@ pub(super) async fn a_large_request_before_the_login_is_refused<D: Driver>() {
     let site = TestBroker::start().await;
     let mut client: D = site.connect().await;
     send_all_but_the_end(&mut client, ACME);
-    client.wire().closed().await;
+    client.refused().await;
     site.stop().await;
 }
 

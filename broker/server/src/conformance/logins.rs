@@ -1,17 +1,23 @@
 //! Tests authentication, the expiry of credentials, and permissions.
+//!
+//! Client certificates have no case here, because the broker supports no revocation lists.
 
 use std::time::Duration;
 
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-use super::driver::{Driver, Failure, Outcome};
+use super::driver::{Driver, Failure, Login, Outcome};
 use super::site::{ACME, BETA, Key, TestBroker};
 
 /// Returns a producer and a consumer on [`ACME`], after checking that one message passes between them.
 async fn working_pair<D: Driver>(site: &TestBroker, token: &str) -> (D, D) {
-    let mut producer: D = site.login(token).await.expect("a login");
-    let mut consumer: D = site.login(token).await.expect("a login");
+    working_pair_with(site, Login::Token(token)).await
+}
+
+async fn working_pair_with<D: Driver>(site: &TestBroker, login: Login<'_>) -> (D, D) {
+    let mut producer: D = site.login_with(login).await.expect("a login");
+    let mut consumer: D = site.login_with(login).await.expect("a login");
     assert_eq!(open_and_publish(&mut producer, ACME).await, Ok(()));
     assert_eq!(consumer.subscribe(ACME).await, Ok(()));
     assert_eq!(site.while_time_passes(consumer.receive()).await, Ok("first".into()));
@@ -51,7 +57,7 @@ pub(super) async fn a_wrong_login_is_rejected<D: Driver>() {
     site.remove_key();
     for token in [unknown_key.as_str(), &expired, "malformed"] {
         let mut client: D = site.connect().await;
-        assert_eq!(client.login(token).await, Err(Failure::Unauthenticated), "{token}");
+        assert_eq!(client.login(Login::Token(token)).await, Err(Failure::Unauthenticated), "{token}");
         // A protocol that authenticates each request refuses the next one too, and keeps the connection.
         let refusal = if D::LOGS_IN_ONCE { Failure::Closed } else { Failure::Unauthenticated };
         assert_eq!(open_and_publish(&mut client, ACME).await, Err(refusal), "{token}");
@@ -76,6 +82,18 @@ pub(super) async fn a_removed_key_ends_its_sessions_within_a_minute<D: Driver>()
     site.remove_key();
     site.pass_seconds(60).await;
     assert_ended(producer, consumer).await;
+    assert_eq!(bystander.publish(ACME, "second").await, Ok(()));
+    site.stop().await;
+}
+
+pub(super) async fn a_removed_password_or_access_key_ends_its_sessions_within_a_minute<D: Driver>() {
+    let site = TestBroker::start().await;
+    let (producer, consumer) = working_pair_with::<D>(&site, Login::Secret).await;
+    let mut bystander: D = site.producer("acme", ACME).await;
+    site.remove_secrets();
+    site.pass_seconds(60).await;
+    assert_ended(producer, consumer).await;
+    assert_eq!(site.login_with::<D>(Login::Secret).await.err(), Some(Failure::Unauthenticated));
     assert_eq!(bystander.publish(ACME, "second").await, Ok(()));
     site.stop().await;
 }

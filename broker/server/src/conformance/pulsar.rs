@@ -7,7 +7,7 @@ use magnetar_proto_pulsar::api::{self, ServerError, command_subscribe};
 use magnetar_proto_pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE};
 use magnetar_proto_pulsar::{Command, entry};
 
-use super::driver::{Driver, Failure, Outcome, Wire, text};
+use super::driver::{Driver, Failure, Login, Outcome, SECRET, Transport, USER, Wire, text};
 use crate::Broker;
 
 pub(super) struct Pulsar {
@@ -16,14 +16,14 @@ pub(super) struct Pulsar {
 }
 
 impl Pulsar {
-    fn send(&self, command: impl Into<Command>) {
+    pub(super) fn send(&mut self, command: impl Into<Command>) {
         let mut bytes = BytesMut::new();
         frame::encode(command.into(), &mut bytes);
         self.wire.send(&bytes);
     }
 
     /// Returns the next response or message.
-    async fn next(&mut self) -> Outcome<Frame> {
+    pub(super) async fn next(&mut self) -> Outcome<Frame> {
         loop {
             let Some(frame) = Decoder::new(MAX_FRAME_SIZE).decode(&mut self.wire.buffer).expect("a frame")
             else {
@@ -32,30 +32,36 @@ impl Pulsar {
             };
             match &frame.command {
                 Command::Ping(_) | Command::AuthChallenge(_) | Command::ActiveConsumerChange(_) => {}
-                Command::Error(error) => return Err(failure(error.error())),
-                Command::SendError(error) => return Err(failure(error.error())),
+                Command::Error(error) => return Err(failure(error.error(), &error.message)),
+                Command::SendError(error) => return Err(failure(error.error(), &error.message)),
+                Command::NewTxnResponse(response) if response.error.is_some() => {
+                    return Err(failure(response.error(), response.message()));
+                }
                 Command::CloseProducer(_) | Command::CloseConsumer(_) => return Err(Failure::Closed),
                 _ => return Ok(frame),
             }
         }
     }
 
-    async fn call(&mut self, command: impl Into<Command>) -> Outcome {
+    pub(super) async fn call(&mut self, command: impl Into<Command>) -> Outcome {
         self.send(command);
         self.next().await.map(drop)
     }
 }
 
-fn failure(error: ServerError) -> Failure {
-    match error {
+fn failure(error: ServerError, reason: &str) -> Failure {
+    let failure = match error {
         ServerError::AuthenticationError => Failure::Unauthenticated,
         ServerError::AuthorizationError => Failure::Forbidden,
         ServerError::ServiceNotReady | ServerError::MetadataError => Failure::Retriable,
-        other => Failure::Other(format!("{other:?}")),
-    }
+        other => Failure::Other(format!("{other:?}: {reason}")),
+    };
+    failure.unless_exhausted(reason)
 }
 
 impl Driver for Pulsar {
+    type Wire = Wire;
+
     fn address(broker: &Broker) -> String {
         broker.broker_addr().to_string()
     }
@@ -68,12 +74,16 @@ impl Driver for Pulsar {
         &mut self.wire
     }
 
-    async fn login(&mut self, token: &str) -> Outcome {
+    async fn login(&mut self, login: Login<'_>) -> Outcome {
+        let (method, data) = match login {
+            Login::Token(token) => ("token", token.to_owned()),
+            Login::Secret => ("basic", format!("{USER}:{SECRET}")),
+        };
         self.call(api::CommandConnect {
             client_version: "conformance".into(),
             protocol_version: Some(21),
-            auth_method_name: Some("token".into()),
-            auth_data: Some(token.to_owned().into()),
+            auth_method_name: Some(method.into()),
+            auth_data: Some(data.into()),
             ..Default::default()
         })
         .await

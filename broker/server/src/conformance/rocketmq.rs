@@ -1,33 +1,60 @@
 //! Implements the conformance driver for RocketMQ's remoting protocol. The access key names a topic's namespace.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::BytesMut;
+use hmac::{Hmac, KeyInit, Mac};
 use magnetar_proto_rocketmq::codes::{request, response};
 use magnetar_proto_rocketmq::frame::Command;
 use magnetar_proto_rocketmq::message::Message;
-use magnetar_proto_rocketmq::signature::{ACCESS_KEY, TOKEN};
+use magnetar_proto_rocketmq::signature::{ACCESS_KEY, SIGNATURE, TOKEN};
+use sha1::Sha1;
 
-use super::driver::{Driver, Failure, Outcome, Wire, text};
+use super::driver::{Driver, Failure, Login, Outcome, SECRET, Transport, USER, Wire, split_topic, text};
+use super::site::ACME;
 use crate::Broker;
 
 pub(super) struct RocketMq {
     wire: Wire,
-    token: String,
+    /// The token that is sent with every request, or `None` if requests are signed with the access key.
+    token: Option<String>,
     topic: String,
     next_offset: String,
     is_pulling: bool,
     pulled: VecDeque<String>,
 }
 
+/// Number of pulls or pops of one connection that a broker serves at a time.
+pub(super) const PARALLEL_PULLS: usize = 8;
+
+pub(super) fn sign<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut mac = Hmac::<Sha1>::new_from_slice(SECRET.as_bytes()).expect("a key of any length");
+    for part in parts {
+        mac.update(part);
+    }
+    mac.finalize().into_bytes().to_vec()
+}
+
 impl RocketMq {
-    fn encode(&self, command: Command, topic: &str) -> Vec<u8> {
-        let (namespace, name) = topic.rsplit_once('/').unwrap_or_default();
-        let command = command
-            .with(ACCESS_KEY, namespace)
-            .with(TOKEN, &self.token)
-            .with("topic", name)
-            .with("queueId", 0);
+    pub(super) async fn call(&mut self, command: Command, topic: &str) -> Outcome {
+        self.wire.send(&self.encode(command, topic));
+        self.receipt().await
+    }
+
+    pub(super) fn encode(&self, command: Command, topic: &str) -> Vec<u8> {
+        let (namespace, name) = split_topic(topic);
+        let command = command.with("topic", name).with("queueId", 0);
+        let command = if let Some(token) = &self.token {
+            command.with(ACCESS_KEY, namespace).with(TOKEN, token)
+        } else {
+            let command = command.with(ACCESS_KEY, USER);
+            let fields: BTreeMap<String, String> =
+                serde_json::from_value(serde_json::json!(command.fields)).expect("fields of text");
+            let values = fields.values().map(String::as_bytes);
+            let signature = sign(values.chain([&command.body[..]]));
+            command.with(SIGNATURE, BASE64_STANDARD.encode(signature))
+        };
         let mut out = BytesMut::new();
         command.put_head(&mut out);
         [&out[..], &command.body].concat()
@@ -36,18 +63,20 @@ impl RocketMq {
     async fn response(&mut self) -> Outcome<Command> {
         let command = loop {
             match Command::split(&mut self.wire.buffer).map_err(|_| Failure::Closed)? {
-                Some(command) => break command,
+                Some(command) if command.is_response() => break command,
+                Some(_) => {}
                 None => self.wire.fill().await?,
             }
         };
         let reason = command.remark.clone().unwrap_or_default();
-        match command.code {
-            response::SUCCESS | response::NOTHING_NEW => Ok(command),
-            response::NO_PERMISSION if reason.starts_with("authentication") => Err(Failure::Unauthenticated),
-            response::NO_PERMISSION => Err(Failure::Forbidden),
-            response::NOT_AVAILABLE => Err(Failure::Retriable),
-            _ => Err(Failure::Other(reason)),
-        }
+        let failure = match command.code {
+            response::SUCCESS | response::NOTHING_NEW => return Ok(command),
+            response::NO_PERMISSION if reason.starts_with("authentication") => Failure::Unauthenticated,
+            response::NO_PERMISSION => Failure::Forbidden,
+            response::NOT_AVAILABLE => Failure::Retriable,
+            _ => Failure::Other(reason.clone()),
+        };
+        Err(failure.unless_exhausted(&reason))
     }
 
     async fn pull(&mut self) -> Outcome {
@@ -70,6 +99,8 @@ impl RocketMq {
 impl Driver for RocketMq {
     const LOGS_IN_ONCE: bool = false;
 
+    type Wire = Wire;
+
     fn address(broker: &Broker) -> String {
         let [plain, _] = broker.rocketmq_addresses();
         plain.expect("a port for RocketMQ")
@@ -78,7 +109,7 @@ impl Driver for RocketMq {
     fn new(wire: Wire) -> Self {
         Self {
             wire,
-            token: String::new(),
+            token: Some(String::new()),
             topic: String::new(),
             next_offset: "0".into(),
             is_pulling: false,
@@ -91,9 +122,9 @@ impl Driver for RocketMq {
     }
 
     /// The protocol has no login, so this sends a request and expects only that it is authenticated.
-    async fn login(&mut self, token: &str) -> Outcome {
-        self.token = token.to_owned();
-        self.wire.send(&self.encode(Command::new(request::CLUSTER), ""));
+    async fn login(&mut self, login: Login<'_>) -> Outcome {
+        self.token = login.token();
+        self.wire.send(&self.encode(Command::new(request::CLUSTER), ACME));
         match self.response().await {
             Err(Failure::Forbidden) => Ok(()),
             response => response.map(drop),
@@ -111,6 +142,16 @@ impl Driver for RocketMq {
     async fn subscribe(&mut self, topic: &str) -> Outcome {
         self.topic = topic.to_owned();
         self.pull().await
+    }
+
+    async fn request_backlog(&mut self, topic: &str) -> Outcome {
+        self.topic = topic.to_owned();
+        for offset in 0..4 * PARALLEL_PULLS {
+            self.next_offset = offset.to_string();
+            self.is_pulling = false;
+            self.request_messages();
+        }
+        Ok(())
     }
 
     fn request_messages(&mut self) {

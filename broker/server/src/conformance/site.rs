@@ -1,25 +1,28 @@
-//! Provides a test broker with token authentication and two tenants. Its clock advances only when a case
+//! Provides a test broker with authentication and two tenants. Its clock advances only when a case
 //! moves it; its bookie runs in real time.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_common::Environment;
 use magnetar_common::clock::{Clock, ManualClock};
 use magnetar_common::identity::keys::{self, Algorithm};
 use magnetar_common::identity::{AuthConfig, Roles, TokenConfig};
-use magnetar_common::net::{Network, PrivateNetwork};
+use magnetar_common::metadata::Version;
+use magnetar_common::net::Network;
+use magnetar_common::{Environment, format_version};
 use magnetar_ledger::{Client, ClientConfig};
 use magnetar_test_bookies::Bookies;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::driver::{Driver, Outcome, Wire};
+use super::driver::{Driver, Login, Outcome, SECRET, Transport, USER};
 use super::http::Http;
+use super::network::MemoryNetwork;
 use super::unreliable_store::UnreliableStore;
-use crate::{AmqpPorts, Broker, Protocols, RocketMqSettings, Stores};
+use crate::{AccessKeys, AmqpPorts, Broker, Protocols, RocketMqSettings, Stores};
 use crate::{KafkaConfig, KafkaPort};
 use magnetar_broker_core::config::BrokerConfig;
 
@@ -27,6 +30,14 @@ use magnetar_broker_core::config::BrokerConfig;
 pub(super) const ACME: &str = "acme/shop/orders";
 /// The topic on which the role `beta` may produce and consume.
 pub(super) const BETA: &str = "beta/shop/orders";
+
+/// The role that administers the tenant `acme`.
+pub(super) const ACME_ADMIN: &str = "acme-admin";
+
+/// The bcrypt hash of [`SECRET`].
+const SECRET_HASH: &str = "$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW";
+const PASSWORD_FILE: &str = "passwords";
+const ACCESS_KEY_FILE: &str = "access-keys";
 
 /// Real-time timeout for one conformance case.
 const CASE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,7 +54,7 @@ pub(super) struct TestBroker {
     pub(super) broker: Broker,
     pub(super) store: Arc<UnreliableStore>,
     clock: Arc<ManualClock>,
-    network: Arc<PrivateNetwork>,
+    network: Arc<MemoryNetwork>,
     keys: TempDir,
     bookies: Bookies,
 }
@@ -69,6 +80,13 @@ fn key_path(folder: &TempDir, key: Key) -> PathBuf {
     folder.path().join(format!("{key:?}.key"))
 }
 
+/// Writes the files with the only password and the only access key.
+fn write_secrets(folder: &TempDir, user: &str) {
+    let write = |name, line: String| std::fs::write(folder.path().join(name), line).expect("a file");
+    write(PASSWORD_FILE, format!("{user}:{SECRET_HASH}"));
+    write(ACCESS_KEY_FILE, format!("{user} {SECRET} {user} acme/shop"));
+}
+
 impl TestBroker {
     pub(super) async fn start() -> Self {
         Self::start_with(|_| ()).await
@@ -80,15 +98,18 @@ impl TestBroker {
         for (path, byte) in secrets.iter().zip(*b"ab") {
             std::fs::write(path, [byte; 32]).expect("a key file");
         }
-        let mut config = config(secrets.into());
+        write_secrets(&keys, USER);
+        let access_keys = AccessKeys::load(&keys.path().join(ACCESS_KEY_FILE)).expect("access keys");
+        let mut config = config(secrets.into(), keys.path().join(PASSWORD_FILE));
         configure(&mut config);
         let bookies = Bookies::start(1).await;
+        format_version::finalize(&bookies.metadata).await.expect("the newest format");
         let ledgers =
             Client::new(Arc::clone(&bookies.metadata), Environment::system(), ClientConfig::default());
         let ledgers = ledgers.await.expect("a ledger client");
         let store = Arc::new(UnreliableStore::new(Arc::clone(&bookies.metadata)));
         let clock = ManualClock::new();
-        let network = Arc::new(PrivateNetwork::default());
+        let network = Arc::new(MemoryNetwork::default());
         let environment =
             Environment { clock: clock.clone(), network: network.clone(), ..Environment::system() };
         let protocols = Protocols {
@@ -99,7 +120,7 @@ impl TestBroker {
                 partitions: 1,
             }),
             amqp: AmqpPorts { plain: Some(0), tls: None },
-            rocketmq: RocketMqSettings { port: Some(0), ..Default::default() },
+            rocketmq: RocketMqSettings { port: Some(0), keys: access_keys, ..Default::default() },
         };
         let stores = Stores { metadata: store.clone(), ledgers, tier: None };
         let broker = Broker::start(config, protocols, stores, environment).await.expect("a broker");
@@ -118,7 +139,9 @@ impl TestBroker {
     async fn create_tenant(&self, tenant: &str) {
         let namespace = format!("namespaces/{tenant}/shop");
         let retention = json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 });
-        self.admin("PUT", &format!("tenants/{tenant}"), json!({ "allowedClusters": ["standalone"] })).await;
+        let settings =
+            json!({ "allowedClusters": ["standalone"], "adminRoles": [format!("{tenant}-admin")] });
+        self.admin("PUT", &format!("tenants/{tenant}"), settings).await;
         self.admin("PUT", &namespace, Value::Null).await;
         self.admin("POST", &format!("{namespace}/retention"), retention).await;
         self.admin("POST", &format!("{namespace}/permissions/{tenant}"), json!(["produce", "consume"])).await;
@@ -126,9 +149,9 @@ impl TestBroker {
     }
 
     /// Calls the admin API as the superuser.
-    pub(super) async fn admin(&self, method: &str, path: &str, body: Value) {
+    pub(super) async fn admin(&self, method: &str, path: &str, body: Value) -> Value {
         let mut root: Http = self.client("root").await;
-        root.call(method, &format!("/admin/v2/{path}"), body).await.expect(path);
+        root.call(method, &format!("/admin/v2/{path}"), body).await.expect(path)
     }
 
     pub(super) fn token(&self, role: &str, key: Key, lifetime: Duration) -> String {
@@ -145,14 +168,29 @@ impl TestBroker {
         std::fs::write(key_path(&self.keys, Key::Removable), [b'c'; 32]).expect("a key file");
     }
 
+    pub(super) fn remove_secrets(&self) {
+        write_secrets(&self.keys, "another");
+    }
+
+    /// Returns every key in the metadata store with its version.
+    pub(super) async fn metadata(&self) -> BTreeMap<String, Version> {
+        let records = self.bookies.metadata.scan("/", None, usize::MAX).await.expect("a scan");
+        records.into_iter().map(|(key, value)| (key, value.version)).collect()
+    }
+
     /// Opens a connection and sends nothing.
     pub(super) async fn connect<D: Driver>(&self) -> D {
-        D::new(Wire::new(self.network.connect(&D::address(&self.broker)).await.expect("an open port")))
+        let stream = self.network.connect(&D::address(&self.broker)).await.expect("an open port");
+        D::new(D::Wire::open(stream).await)
     }
 
     pub(super) async fn login<D: Driver>(&self, token: &str) -> Outcome<D> {
+        self.login_with(Login::Token(token)).await
+    }
+
+    pub(super) async fn login_with<D: Driver>(&self, login: Login<'_>) -> Outcome<D> {
         let mut client: D = self.connect().await;
-        client.login(token).await?;
+        client.login(login).await?;
         Ok(client)
     }
 
@@ -200,10 +238,11 @@ impl TestBroker {
     }
 }
 
-fn config(secrets: Vec<PathBuf>) -> BrokerConfig {
+fn config(secrets: Vec<PathBuf>, passwords: PathBuf) -> BrokerConfig {
     BrokerConfig {
         auth: Some(AuthConfig {
             tokens: Some(TokenConfig { secrets, ..TokenConfig::default() }),
+            passwords: Some(passwords),
             roles: Roles { superusers: vec!["root".into()], ..Roles::default() },
             ..AuthConfig::default()
         }),

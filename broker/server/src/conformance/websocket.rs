@@ -3,13 +3,15 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
-use super::driver::{Driver, Failure, Outcome, Wire, text};
+use super::driver::{Driver, Failure, Login, Outcome, Wire, text};
 use super::http::Http;
 use crate::Broker;
 
-/// The first byte of a complete frame of each kind.
-const TEXT: u8 = 0x81;
-const CLOSE: u8 = 0x88;
+/// The bit in a frame's first byte that marks the last frame of a message. The other bits are the frame's kind.
+const FINAL: u8 = 0x80;
+const CONTINUATION: u8 = 0;
+const TEXT: u8 = 1;
+const CLOSE: u8 = 8;
 
 pub(super) struct WebSocket {
     http: Http,
@@ -17,7 +19,7 @@ pub(super) struct WebSocket {
 }
 
 impl WebSocket {
-    async fn upgrade(&mut self, path: &str) -> Outcome {
+    pub(super) async fn upgrade(&mut self, path: &str) -> Outcome {
         self.http.upgrade(path).await?;
         self.is_upgraded = true;
         Ok(())
@@ -27,8 +29,9 @@ impl WebSocket {
         Ok(self.wire().read(bytes).await?.iter().fold(0, |number, byte| number << 8 | usize::from(*byte)))
     }
 
-    /// Returns the next text message, and skips pings.
+    /// Returns the next text message, which may have several frames, and skips pings.
     async fn message(&mut self) -> Outcome<Value> {
+        let mut message = Vec::new();
         loop {
             let head = self.wire().read(2).await?;
             let length = match head[1] {
@@ -37,16 +40,21 @@ impl WebSocket {
                 length => length.into(),
             };
             let body = self.wire().read(length).await?;
-            match head[0] {
-                TEXT => return Ok(serde_json::from_slice(&body).expect("a message of JSON")),
+            match head[0] & !FINAL {
+                TEXT | CONTINUATION => message.extend_from_slice(&body),
                 CLOSE => return Err(Failure::Closed),
-                _ => {}
+                _ => continue,
+            }
+            if head[0] & FINAL != 0 {
+                return Ok(serde_json::from_slice(&message).expect("a message of JSON"));
             }
         }
     }
 }
 
 impl Driver for WebSocket {
+    type Wire = Wire;
+
     fn address(broker: &Broker) -> String {
         Http::address(broker)
     }
@@ -59,8 +67,8 @@ impl Driver for WebSocket {
         self.http.wire()
     }
 
-    async fn login(&mut self, token: &str) -> Outcome {
-        self.http.login(token).await
+    async fn login(&mut self, login: Login<'_>) -> Outcome {
+        self.http.login(login).await
     }
 
     async fn open_producer(&mut self, topic: &str) -> Outcome {
@@ -74,8 +82,13 @@ impl Driver for WebSocket {
         let body = json!({ "payload": BASE64_STANDARD.encode(payload) }).to_string();
         // A client must mask its frames. A mask of zeros leaves the body as it is.
         let (masked_with_long_length, mask) = (0xff, [0; 4]);
-        [&[TEXT, masked_with_long_length][..], &(body.len() as u64).to_be_bytes(), &mask, body.as_bytes()]
-            .concat()
+        [
+            &[FINAL | TEXT, masked_with_long_length][..],
+            &(body.len() as u64).to_be_bytes(),
+            &mask,
+            body.as_bytes(),
+        ]
+        .concat()
     }
 
     async fn receipt(&mut self) -> Outcome {
