@@ -20,6 +20,11 @@ fn a_client_stays_within_its_permissions_and_its_namespaces_policies() -> Result
 }
 
 #[test]
+fn each_binding_has_its_own_record_once_the_format_version_allows_it() -> Result<()> {
+    run_suite("interop/amqp", "bindings", Ok(()))
+}
+
+#[test]
 fn no_confirmed_message_is_lost_when_queues_move_or_their_brokers_are_killed() -> Result<()> {
     run_suite("interop/amqp", "cluster", etcd::program().map(drop))
 }

@@ -68,6 +68,23 @@ class Isolation(Case):
             channel.basic_cancel(first.tag)
             Inbox(channel, queue)
 
+    def test_a_transient_queue_obeys_the_rates_of_its_namespace(self):
+        url = self.url_for("shop")
+        self.on.text("/admin/v2/namespaces/shop/eu/dispatchRate", {"dispatchThrottlingRateInMsg": 2, "ratePeriodInSecond": 3600})
+        channel = self.channel(url)
+        queue = self.queue(channel, durable=False)
+        self.send(channel, queue, range(5))
+        self.assertEqual(Inbox(channel, queue).bodies(2), ["0", "1"])
+        self.assertEqual(self.count(channel, queue), 3)
+
+        self.on.text("/admin/v2/namespaces/shop/eu/publishRate", {"publishThrottlingRateInByte": 1})
+        throttled = self.queue(channel, durable=False)
+        unconfirmed = self.connect(url).channel()
+        self.send(unconfirmed, throttled, ["x" * 1000] * 3)
+        # The broker has passed the messages to their queue when it answers a later method.
+        unconfirmed.basic_qos()
+        self.assertEqual(self.count(channel, throttled), 1)
+
     def test_no_record_is_stored_that_cannot_be_read_back(self):
         channel = self.channel(self.url_for("shop"))
         channel.queue_declare("jobs", durable=True)

@@ -1,0 +1,109 @@
+"""Each binding has its own record. MAGNETAR_TEST_FULL asks for 100,000 bindings on one queue."""
+
+import concurrent.futures
+import json
+import os
+import pathlib
+import signal
+import tarfile
+
+from site_of_amqp import STANDALONE, Case, Stage, url_of, wait_for
+from stage import metric
+
+FIRST_RELEASE = pathlib.Path(__file__).parents[2] / "limits/released/ec3e3f6.tar.xz"
+# An earlier release refused the 2,209th binding at the latest.
+MANY = 100_000 if os.environ.get("MAGNETAR_TEST_FULL") else 3_000
+CONNECTIONS = 10
+
+
+class Bindings(Case):
+    def setUp(self):
+        self.on = self.enterContext(Stage())
+        self.line = f"{STANDALONE} --data-dir data --memory 1GiB --object-store {self.enterContext(Stage()).folder}"
+
+    def start(self):
+        self.url = url_of(self.on.broker(self.line).process)
+        return self.channel()
+
+    def restart(self, how):
+        self.on.process.send_signal(how)
+        self.on.process.wait()
+        return self.start()
+
+    def records(self):
+        return metric(self.on.text("/metrics/"), 'magnetar_account_objects{tenant="public",kind="bindings"')
+
+    def routed(self, channel, queue, keys, exchange="amq.topic"):
+        for key in keys:
+            self.send(channel, key, [key], exchange)
+        return self.drain(channel, queue)
+
+    def test_a_queue_has_many_bindings_which_survive_a_crash_and_end_with_it(self):
+        self.start().queue_declare("chat", durable=True)
+
+        def bind(first):
+            channel = self.channel()
+            for user in range(first, MANY, CONNECTIONS):
+                channel.queue_bind("chat", "amq.topic", f"user.{user}.*")
+
+        with concurrent.futures.ThreadPoolExecutor(CONNECTIONS) as pool:
+            list(pool.map(bind, range(CONNECTIONS)))
+        channel = self.restart(signal.SIGKILL)
+        channel.queue_unbind("chat", "amq.topic", "user.1.*")
+        keys = [f"user.{user}.online" for user in (0, 1, MANY - 1, MANY)]
+        self.assertEqual(self.routed(channel, "chat", keys), [keys[0], keys[2]])
+        self.assertEqual(len(json.loads(self.on.text("/api/definitions"))["bindings"]), MANY - 1)
+        channel.queue_delete("chat")
+        channel.queue_declare("chat", durable=True)
+        self.assertEqual(self.routed(channel, "chat", keys), [])
+        wait_for(lambda: self.records() == 0)
+
+    def test_embedded_bindings_move_into_their_own_records_after_the_upgrade_is_finalised(self):
+        with tarfile.open(FIRST_RELEASE) as archive:
+            archive.extractall(self.on.folder, filter="data")
+        channel = self.start()
+        keys = [f"key.{number}" for number in range(250)]
+        channel.exchange_declare("shop", "topic", auto_delete=True)
+        channel.exchange_bind("amq.topic", "shop", "#")
+        for queue in ("changed", "untouched"):
+            channel.queue_declare(queue, durable=True)
+            for key in keys:
+                channel.queue_bind(queue, "amq.topic", key)
+        channel.queue_unbind("changed", "amq.topic", keys[0])
+        self.assertEqual(self.records(), 0, "the earlier release could not read a binding's own record")
+
+        self.on.run("admin upgrade finalize")
+        channel.queue_unbind("changed", "amq.topic", keys[1])
+        channel.queue_bind("changed", "amq.topic", "new")
+        self.assertEqual(self.records(), len(keys) - 1)
+        self.on.run("backup create")
+
+        def check(channel):
+            self.assertEqual(self.routed(channel, "changed", [*keys, "new"], "shop"), [*keys[2:], "new"])
+            self.assertEqual(self.drain(channel, "untouched"), keys)
+
+        check(channel)
+        check(self.restart(signal.SIGTERM))
+        self.on = self.enterContext(Stage())
+        channel = self.start()
+        self.on.run("backup restore latest")
+        wait_for(lambda: self.records() == len(keys) - 1)
+        check(channel)
+        channel.exchange_unbind("amq.topic", "shop", "#")
+        with self.refused(404, "no exchange"):
+            channel.exchange_declare("shop", passive=True)
+
+    def test_a_route_that_takes_several_turns_reaches_each_matching_queue_once(self):
+        channel = self.start()
+        channel.exchange_declare("first", "fanout")
+        for queue in ("matching", "other"):
+            channel.queue_declare(queue)
+        # The search visits more nodes than one turn allows.
+        for number in range(40):
+            channel.queue_bind("other", "amq.topic", f"*.{'#.' * number}{'a.#.' * 40}never")
+            channel.queue_bind("matching", "amq.topic", f"#.{'*.' * number}last")
+        channel.exchange_bind("amq.topic", "first")
+        channel.exchange_bind("first", "amq.topic", "#")
+        key = "a." * 100 + "last"
+        self.assertEqual(self.routed(channel, "matching", [key], "first"), [key])
+        self.assertEqual(self.count(channel, "other"), 0)
