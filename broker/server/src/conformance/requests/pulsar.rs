@@ -48,10 +48,6 @@ impl Requests for Pulsar {
         (0..i32::from(u16::MAX)).filter_map(|number| Type::try_from(number).ok()).collect()
     }
 
-    #[expect(
-        clippy::needless_update,
-        reason = "the macro does not know whether a command has further fields"
-    )]
     async fn send_without_permission(&mut self, kind: &Type, name: &str) {
         let namespace = split_topic(name).0.to_owned();
         let topic = format!("persistent://{name}");
