@@ -20,6 +20,7 @@ use magnetar_broker_core::session::{Payer, Permit, Renewal, Session};
 use magnetar_broker_core::transactions::is_state_topic;
 use magnetar_common::identity::Credentials;
 use magnetar_common::net::Link;
+use parking_lot::Mutex;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Subscription, Tenant, Topic};
@@ -98,6 +99,11 @@ async fn authorize_and_run(
     Ok(streaming::end_with_session(response, session, permit))
 }
 
+/// A request extension that lasts as long as the request's connection. It keeps the latest session, so that an idle
+/// connection counts against the limits of its role or tenant.
+#[derive(Clone, Default)]
+pub struct LatestSession(Arc<Mutex<Option<Session>>>);
+
 /// The session of a request, and its permit. The request to open a WebSocket has them in its extensions.
 #[derive(Clone)]
 pub(super) struct Admitted {
@@ -142,7 +148,10 @@ async fn admit(
     let token = route.starts_with(websocket::PREFIX).then(|| websocket::token(head)).flatten();
     let login =
         Login { credentials: token.unwrap_or_else(|| Credentials::of_headers(&head.headers)), original };
-    let session = Session::login(service, login, link).await?;
+    let connection = head.extensions.get::<LatestSession>().cloned().unwrap_or_default();
+    let earlier = connection.0.lock().clone();
+    let session = Session::login_after(earlier.as_ref(), service, login, link).await?;
+    *connection.0.lock() = Some(session.clone());
     let permission = match permission(requirement, route, head).await {
         Ok(permission) => permission,
         Err(error) if service.access.is_on() => return Err(error),

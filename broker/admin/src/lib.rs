@@ -89,6 +89,7 @@ use axum::{Extension, Router, middleware};
 use magnetar_broker_core::service::BrokerService;
 
 use error::AdminError;
+pub use guard::LatestSession;
 pub use kafka_groups::KafkaGroup;
 use routes::Requirement::{Login, Metrics, Public};
 use routes::{Routes, get};

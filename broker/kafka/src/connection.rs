@@ -31,7 +31,7 @@ use super::{KafkaHandler, REQUEST_ITEMS_MAX};
 const UNAUTHENTICATED_BYTES_MAX: usize = 24 << 10;
 /// Maximum size of a Produce request. Kafka has the same limit.
 const PRODUCE_BYTES_MAX: usize = 100 << 20;
-/// Maximum size of any other request. A decoded request takes up to forty times its encoded size.
+/// Maximum size of any other request. A decoded request takes up to about a hundred times its encoded size.
 const OTHER_BYTES_MAX: usize = 1 << 20;
 
 const READ_BYTES: usize = 32 << 10;

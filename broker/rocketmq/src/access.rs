@@ -231,9 +231,11 @@ impl Door {
         key: Option<Arc<Key>>,
     ) -> Outcome<Client> {
         let service = &self.rocket.service;
+        let latest = self.latest();
+        let earlier = latest.as_ref().map(|client| &client.session);
         let (session, namespace, proof) = match key {
             Some(key) => (
-                Session::with_secret(service, &key.role, &self.link, key.removed.clone())?,
+                Session::with_secret(earlier, service, &key.role, &self.link, key.removed.clone())?,
                 key.namespace.clone(),
                 Proof::Signature(key),
             ),
@@ -249,7 +251,8 @@ impl Door {
                     Credentials::of_method("token", token.as_bytes())
                 };
                 let session =
-                    Session::login(service, Login { credentials, original: None }, &self.link).await?;
+                    Session::login_after(earlier, service, Login { credentials, original: None }, &self.link)
+                        .await?;
                 (session, namespace, Proof::Login(token.to_owned()))
             }
         };

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
+use axum::{Extension, Router};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_admin::LatestSession;
 use magnetar_broker_core::config::BrokerConfig;
 use magnetar_broker_core::namespace::Owner;
 use magnetar_broker_core::protocol::{ConnectionHandler, Greeting, Port, Transport, port_of};
@@ -47,8 +48,12 @@ impl ConnectionHandler for HttpHandler {
         async move {
             let connection = tokio::io::join(stream.reader, stream.writer);
             let login_timeout = self.clock.sleep(login_deadline.saturating_sub(self.clock.now()));
+            // A layer on the router itself would be copied into each of its routes.
+            let router = Router::new()
+                .fallback_service(self.router.clone())
+                .layer(Extension(LatestSession::default()));
             tokio::select! {
-                () = http::serve_with_upgrades(connection, link.clone(), self.router.clone(), &self.stop) => {}
+                () = http::serve_with_upgrades(connection, link.clone(), router, &self.stop) => {}
                 () = link.overdue(login_timeout) => {}
             }
         }

@@ -1,5 +1,12 @@
 //! Writes the JSON of an answer whose length grows with a virtual host or a queue, in turns and within the memory for responses.
 
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::stream;
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use serde_json::Value;
 
@@ -7,6 +14,8 @@ use crate::exception::{Code, Exception};
 
 /// Number of items that are written before other tasks may run.
 const ITEMS_PER_TURN: usize = 256;
+/// Size from which an answer is streamed, and the size of its chunks.
+const CHUNK_BYTES: usize = 32 << 10;
 
 pub(super) struct Listing {
     json: Vec<u8>,
@@ -46,6 +55,10 @@ impl Listing {
         self.charge.is_scarce()
     }
 
+    fn chunk_at(&self, start: usize) -> Bytes {
+        Bytes::copy_from_slice(&self.json[start..self.json.len().min(start + CHUNK_BYTES)])
+    }
+
     /// Counts the work for an item that is left out.
     pub(super) async fn skip(&mut self) {
         self.steps += 1;
@@ -55,8 +68,19 @@ impl Listing {
     }
 }
 
-impl AsRef<[u8]> for Listing {
-    fn as_ref(&self) -> &[u8] {
-        &self.json
+impl IntoResponse for Listing {
+    /// Streams a long answer, because the broker ends a stream whose client holds its memory without reading.
+    fn into_response(self) -> Response {
+        let bytes = self.json.len();
+        let headers = [
+            (header::CONTENT_TYPE, "application/json".to_owned()),
+            (header::CONTENT_LENGTH, bytes.to_string()),
+        ];
+        if bytes <= CHUNK_BYTES {
+            return (headers, self.json).into_response();
+        }
+        let chunks =
+            (0..bytes).step_by(CHUNK_BYTES).map(move |start| Ok::<_, Infallible>(self.chunk_at(start)));
+        (headers, Body::from_stream(stream::iter(chunks))).into_response()
     }
 }

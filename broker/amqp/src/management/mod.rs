@@ -10,7 +10,7 @@ mod objects;
 mod views;
 
 use axum::Json;
-use axum::http::{Request, StatusCode, header};
+use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use magnetar_broker_core::access::{Caller, Permission};
@@ -98,9 +98,7 @@ pub(crate) async fn serve(amqp: Amqp, caller: Caller, request: Request<Bytes>) -
     let call = Call { amqp, caller, peer, query, body };
     match call.route(head.method.as_str(), &Vec::from_iter(parts.iter().map(String::as_str))).await {
         Ok(Answer::Json(value)) => Json(value).into_response(),
-        Ok(Answer::Listed(listing)) => {
-            ([(header::CONTENT_TYPE, "application/json")], Bytes::from_owner(listing)).into_response()
-        }
+        Ok(Answer::Listed(listing)) => listing.into_response(),
         Ok(Answer::Done { is_created: true }) => StatusCode::CREATED.into_response(),
         Ok(Answer::Done { is_created: false }) => StatusCode::NO_CONTENT.into_response(),
         Err(exception) => {

@@ -28,6 +28,7 @@ mod removal;
 mod routing;
 mod scalable_topics;
 mod schema_index;
+mod schema_usage;
 mod schemas;
 mod settings;
 mod store;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_broker_message::schemas;
 use magnetar_broker_message::schemas::Strategy;
+use magnetar_broker_topic::accounts::Accounts;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_common::topic_name::{TopicName, encode};
@@ -20,6 +21,7 @@ use prost::Message;
 
 use super::error::StoreError;
 use super::schema_index::{Anchor, Indexes, Summary, Versions};
+use super::schema_usage::SchemaUsage;
 use super::store::NamespaceStore;
 use super::topic_count::{is_missing, persistent_name};
 
@@ -70,17 +72,25 @@ pub struct SchemaRegistry {
     hasher: RandomState,
     /// The store whose topic limits apply to schemas that have no topic.
     limits: Option<NamespaceStore>,
+    usage: Option<Arc<SchemaUsage>>,
 }
 
 impl SchemaRegistry {
     pub fn new(metadata: SharedMetadata, clock: SharedClock) -> Self {
-        SchemaRegistry { metadata, clock, indexes: Arc::default(), hasher: RandomState::new(), limits: None }
+        SchemaRegistry {
+            metadata,
+            clock,
+            indexes: Arc::default(),
+            hasher: RandomState::new(),
+            limits: None,
+            usage: None,
+        }
     }
 
     /// Enables topic limits: schemas under a name that has no persistent topic then count as one topic of
-    /// their namespace.
-    pub(crate) fn with_limits(self, store: NamespaceStore) -> Self {
-        SchemaRegistry { limits: Some(store), ..self }
+    /// their namespace. The size of each tenant's schemas is limited too.
+    pub(crate) fn with_limits(self, store: NamespaceStore, accounts: Accounts) -> Self {
+        SchemaRegistry { limits: Some(store), usage: Some(Arc::new(SchemaUsage::new(accounts))), ..self }
     }
 
     /// Returns every schema version since the last deletion, oldest first.
@@ -142,6 +152,10 @@ impl SchemaRegistry {
             }
             let record =
                 SchemaRecord { schema: schema.clone(), timestamp_ms: self.clock.unix_ms(), deleted: false };
+            if let Some(usage) = &self.usage {
+                let bytes = key(topic, next).len() + record.encoded_len();
+                usage.add(&self.metadata, &self.clock, topic.namespace().tenant(), bytes).await?;
+            }
             if self.append(topic, next, record).await? {
                 return Ok(next);
             }

@@ -168,7 +168,8 @@ async fn the_content_of_a_record_is_never_missing_while_it_moves_into_parts() {
     *site.totals.lock() = vec![250];
     assert!(site.store.split(&namespace("a"), &stored, &parts, &List { numbers: Vec::new() }).await.unwrap());
     site.store.refresh(&parent).await.unwrap();
-    assert_eq!((site.totals.lock().iter().min(), site.total()), (Some(&250), 250));
+    let lowest = site.totals.lock().iter().copied().min();
+    assert_eq!((lowest, site.total()), (Some(250), 250));
     assert_eq!(site.store.parts::<Number>(&parent).len(), 250);
     assert!(!site.store.add_part(&namespace("a"), &stored, &parts[0].0, &parts[0].1).await.unwrap());
 }

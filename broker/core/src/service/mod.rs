@@ -183,7 +183,7 @@ impl BrokerService {
             tier: None,
             backup_copies: Default::default(),
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock))
-                .with_limits(store.clone()),
+                .with_limits(store.clone(), accounts.clone()),
             topics: TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership)),
             unloaded: Arc::default(),
             feeds: TopicFeeds::new(store.clone(), Arc::clone(&environment.clock)),

@@ -67,16 +67,28 @@ impl Session {
     ///
     /// [`Rejected::Unavailable`] is a temporary failure, which the handler must report in a way that makes
     /// the client retry.
-    #[magnetar_common::boxed]
     pub async fn login(service: &Arc<BrokerService>, login: Login, link: &Link) -> Result<Self, Rejected> {
+        Self::login_after(None, service, login, link).await
+    }
+
+    /// Works like [`Self::login`], on a connection that may have an earlier session. If both have the same role, the
+    /// connection counts once against the limits.
+    #[magnetar_common::boxed]
+    pub async fn login_after(
+        earlier: Option<&Session>,
+        service: &Arc<BrokerService>,
+        login: Login,
+        link: &Link,
+    ) -> Result<Self, Rejected> {
         let verified_at = service.clock.now();
         let (caller, expires_ms) = service.access.admit(&login, link).await?;
-        Self::new(service, link, caller, Credentials::new(login, expires_ms, verified_at), None)
+        Self::new(earlier, service, link, caller, Credentials::new(login, expires_ms, verified_at), None)
     }
 
     /// Opens the session of a role whose secret the protocol checks itself, as with signed requests. The session ends
     /// when `removed` is given. The protocol marks the link as admitted once it has checked a signature.
     pub fn with_secret(
+        earlier: Option<&Session>,
         service: &Arc<BrokerService>,
         role: &str,
         link: &Link,
@@ -85,23 +97,28 @@ impl Session {
         let caller = service.access.caller_with_role(role, link)?;
         let login = Login { credentials: identity::Credentials::None, original: None };
         let credentials = Credentials::new(login, None, service.clock.now());
-        Self::new(service, link, caller, credentials, Some(removed))
+        Self::new(earlier, service, link, caller, credentials, Some(removed))
     }
 
     fn new(
+        earlier: Option<&Session>,
         service: &Arc<BrokerService>,
         link: &Link,
         caller: Caller,
         credentials: Credentials,
         secret_removed: Option<Signal>,
     ) -> Result<Self, Rejected> {
-        let payers = Payers::new(&service.accounts, caller.principal(), service.access.is_superuser(&caller));
+        let payers = match earlier.filter(|earlier| earlier.0.caller == caller) {
+            Some(earlier) => Ok(Arc::clone(&earlier.0.payers)),
+            None => Payers::new(&service.accounts, caller.principal(), service.access.is_superuser(&caller))
+                .map(Arc::new),
+        };
         let payers = payers.map_err(|refused| {
             tracing::warn!(peer = link.peer, reason = %refused, "rejecting a login");
             Rejected::Unavailable("the role has too many connections to this broker")
         })?;
         Ok(Self(Arc::new(Shared {
-            payers: Arc::new(payers),
+            payers,
             service: Arc::clone(service),
             link: link.clone(),
             caller,

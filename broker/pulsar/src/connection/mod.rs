@@ -6,6 +6,7 @@
 
 pub(crate) mod commands;
 pub(crate) mod context;
+mod dense_commands;
 pub(crate) mod handshake;
 pub(crate) mod keepalive;
 mod large_frames;
@@ -207,7 +208,7 @@ impl Reader {
         }
         loop {
             while large_frames::incomplete(&buffer, frame_bytes_max).is_none()
-                && let Some(frame) = decoder.decode(&mut buffer)?
+                && let Some(frame) = decode(&mut decoder, &mut buffer)?
             {
                 let memory = intake.finish(&mut buffer);
                 self.on_frame(frame, memory).await?;
@@ -419,6 +420,16 @@ impl Reader {
             }
         }
     }
+}
+
+#[inline]
+fn decode(decoder: &mut Decoder, buffer: &mut BytesMut) -> Result<Option<Frame>, CloseReason> {
+    if dense_commands::is_too_dense(buffer) {
+        let reason =
+            format!("a command has more than {} ids, properties or other parts", dense_commands::PARTS_MAX);
+        return Err(CloseReason::Violation(reason));
+    }
+    Ok(decoder.decode(buffer)?)
 }
 
 fn before_connect() -> CloseReason {

@@ -17,8 +17,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, RwLock};
 
 pub use self::limits::{Limit, Limits};
-use self::pools::Pools;
 pub use self::pools::Purpose;
+use self::pools::{Level, Pools};
 
 /// The owner of an account.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -48,6 +48,7 @@ struct Node {
     root: Arc<Root>,
     owner: Owner,
     held: [AtomicUsize; Purpose::ALL.len()],
+    total: Level,
     counts: [AtomicU64; Limit::ALL.len()],
     /// The queue of the tasks that wait to continue costly work.
     turns: tokio::sync::Mutex<()>,
@@ -108,6 +109,7 @@ impl Accounts {
             root: Arc::clone(&self.0),
             owner: owner.clone(),
             held: Default::default(),
+            total: self.0.pools.new_total(),
             counts: Default::default(),
             turns: Default::default(),
         });
@@ -183,7 +185,7 @@ impl Account {
 
     /// Fails unless `bytes` more fit into the account's share and into the process.
     pub fn check_memory(&self, purpose: Purpose, bytes: usize) -> Result<(), Refused> {
-        if self.0.root.pools.is_exhausted(purpose, self.held(purpose).saturating_add(bytes)) {
+        if self.0.root.pools.is_exhausted(purpose, self.held(purpose).saturating_add(bytes), &self.0.total) {
             return Err(Refused::Memory { owner: self.owner().clone(), purpose });
         }
         Ok(())
@@ -192,12 +194,12 @@ impl Account {
     /// Returns whether half of the account's share, or most of the memory of all accounts, is in use. Buffers should then be
     /// small.
     pub fn is_scarce(&self, purpose: Purpose) -> bool {
-        self.0.root.pools.is_scarce(purpose, self.held(purpose))
+        self.0.root.pools.is_scarce(purpose, self.held(purpose), &self.0.total)
     }
 
     /// Returns whether the account must take no more memory for a purpose.
     pub fn is_exhausted(&self, purpose: Purpose) -> bool {
-        self.0.root.pools.is_exhausted(purpose, self.held(purpose))
+        self.0.root.pools.is_exhausted(purpose, self.held(purpose), &self.0.total)
     }
 
     /// Waits until the account is not exhausted. Cancel-safe.
@@ -265,7 +267,7 @@ impl Charge {
         self.bytes = bytes;
         let node = &self.account.0;
         let before = node.held[self.purpose as usize].fetch_add(change, Ordering::SeqCst);
-        node.root.pools.on_change(self.purpose, before, before.wrapping_add(change));
+        node.root.pools.on_change(self.purpose, before, before.wrapping_add(change), &node.total);
     }
 
     pub fn add(&mut self, bytes: usize) {

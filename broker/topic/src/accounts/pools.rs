@@ -1,7 +1,7 @@
 //! Divides the memory of the process among the purposes, and decides when an account has had enough.
 //!
-//! An account counts in a pool with one share at most, so a single account cannot fill a pool. While a pool or the
-//! process is full, each account still has a small guaranteed amount.
+//! An account counts in a pool with one share at most, and in the process with half of the memory at most, so a single
+//! account can fill neither. While one of these levels is full, each account still has a small guaranteed amount.
 
 use std::sync::atomic::{AtomicIsize, Ordering};
 
@@ -89,7 +89,7 @@ impl Purpose {
 }
 
 /// An amount of memory with its limit.
-struct Level {
+pub(super) struct Level {
     limit: usize,
     /// The amount is briefly negative if one thread's release overtakes another thread's charge.
     used: AtomicIsize,
@@ -108,11 +108,11 @@ impl Level {
         self.used() >= self.limit
     }
 
-    /// Returns whether the change has ended the state of being full.
-    fn add(&self, change: isize) -> bool {
+    /// Returns the part of the change that lies below the limit, and whether it has ended the state of being full.
+    fn add(&self, change: isize) -> (isize, bool) {
         let before = self.used.fetch_add(change, Ordering::SeqCst);
-        let limit = isize::try_from(self.limit).unwrap_or(isize::MAX);
-        before >= limit && before + change < limit
+        let (after, limit) = (before + change, isize::try_from(self.limit).unwrap_or(isize::MAX));
+        (after.min(limit) - before.min(limit), before >= limit && after < limit)
     }
 }
 
@@ -144,13 +144,25 @@ pub(super) struct Pools {
     pools: [Pool; Purpose::ALL.len()],
     /// The pools together may use three quarters of the memory. The rest is for caches and for the program.
     process: Level,
+    /// The memory that one account may hold for all purposes together.
+    account_bytes_max: usize,
     freed: Notify,
 }
 
 impl Pools {
     pub(super) fn new(memory: usize) -> Self {
         let pools = Purpose::ALL.map(|purpose| Pool::new(purpose, memory));
-        Pools { pools, process: Level::new(memory / 4 * 3), freed: Notify::new() }
+        Pools {
+            pools,
+            process: Level::new(memory / 4 * 3),
+            account_bytes_max: memory / 2,
+            freed: Notify::new(),
+        }
+    }
+
+    /// Returns an empty total for a new account.
+    pub(super) fn new_total(&self) -> Level {
+        Level::new(self.account_bytes_max)
     }
 
     pub(super) fn share(&self, purpose: Purpose) -> usize {
@@ -165,22 +177,24 @@ impl Pools {
         self.pools[purpose as usize].level.is_full() || self.process.is_full()
     }
 
-    /// Returns whether an account that holds `held` bytes must take no more.
-    pub(super) fn is_exhausted(&self, purpose: Purpose, held: usize) -> bool {
+    /// Returns whether an account that holds `held` bytes for a purpose, and `total` for all, must take no more.
+    pub(super) fn is_exhausted(&self, purpose: Purpose, held: usize, total: &Level) -> bool {
         let pool = &self.pools[purpose as usize];
-        held >= pool.share || (held >= pool.guaranteed && self.is_full(purpose))
+        held >= pool.share || (held >= pool.guaranteed && (self.is_full(purpose) || total.is_full()))
     }
 
-    pub(super) fn is_scarce(&self, purpose: Purpose, held: usize) -> bool {
+    pub(super) fn is_scarce(&self, purpose: Purpose, held: usize, total: &Level) -> bool {
         let pool = &self.pools[purpose as usize];
         if held >= pool.share / 2 {
             return true;
         }
-        held >= pool.guaranteed && (pool.level.used() >= pool.level.limit / 4 * 3 || self.process.is_full())
+        let is_crowded = || pool.level.used() >= pool.level.limit / 4 * 3 || self.process.is_full();
+        held >= pool.guaranteed && (total.is_full() || is_crowded())
     }
 
     pub(super) fn is_plentiful(&self, purpose: Purpose) -> bool {
-        !self.is_scarce(purpose, self.pools[purpose as usize].level.used())
+        let pool = &self.pools[purpose as usize];
+        pool.level.used() < pool.share / 2 && self.process.used() < self.account_bytes_max
     }
 
     /// Resolves when an exhausted account may have got room after this call.
@@ -189,16 +203,19 @@ impl Pools {
     }
 
     /// Records that an account holds `after` bytes instead of `before`.
-    pub(super) fn on_change(&self, purpose: Purpose, before: usize, after: usize) {
+    pub(super) fn on_change(&self, purpose: Purpose, before: usize, after: usize, total: &Level) {
         let pool = &self.pools[purpose as usize];
         let change = after.min(pool.share).wrapping_sub(before.min(pool.share)).cast_signed();
-        let has_pool_opened = pool.level.add(change);
-        let has_process_opened = purpose.counts_in_process() && self.process.add(change);
+        let (_, mut has_opened) = pool.level.add(change);
+        if purpose.counts_in_process() {
+            let (counted, has_account_opened) = total.add(change);
+            let (_, has_process_opened) = self.process.add(counted);
+            has_opened |= has_account_opened || has_process_opened;
+        }
         let has_fallen_below = |bytes: usize| before >= bytes && after < bytes;
-        if has_pool_opened
-            || has_process_opened
+        if has_opened
             || has_fallen_below(pool.share)
-            || (has_fallen_below(pool.guaranteed) && self.is_full(purpose))
+            || (has_fallen_below(pool.guaranteed) && (self.is_full(purpose) || total.is_full()))
         {
             self.freed.notify_waiters();
         }

@@ -17,7 +17,10 @@ fn one_account_cannot_exhaust_another_however_much_it_holds() {
     let _charges = Purpose::ALL.map(|purpose| greedy.charge(purpose, MEMORY));
     for purpose in Purpose::ALL {
         assert!(greedy.try_charge(purpose, 1).is_err(), "{purpose:?}");
-        assert!(accounts.of_tenant("b").try_charge(purpose, 1_000).is_ok(), "{purpose:?}");
+        assert!(
+            accounts.of_tenant("b").try_charge(purpose, accounts.share(purpose) / 2).is_ok(),
+            "{purpose:?}"
+        );
         assert!(accounts.of_role(Some("a")).try_charge(purpose, 1_000).is_ok(), "{purpose:?}");
     }
 }

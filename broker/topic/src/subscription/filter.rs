@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn a_costly_selector_is_left_to_a_worker_thread_and_has_the_same_result_there() {
-        let entry = message(None, &[("text", &"a".repeat(2_000))]);
+        let entry = message(None, &[("text", &"a".repeat(100))]);
         let needs_worker = |selector: &str| {
             let wanted = arguments([(SELECTOR, selector)]);
             assert!(rejects(&wanted, &entry));
@@ -242,7 +242,8 @@ mod tests {
             inline.needs_retry()
         };
         assert!(!needs_worker("text = 'b'"));
-        assert!(needs_worker(&format!("text LIKE '%{}b'", "a_".repeat(100))));
+        let costly = format!("text LIKE '%{}b'", "a_".repeat(25));
+        assert!(needs_worker(&vec![costly; 100].join(" OR ")));
     }
 
     #[test]

@@ -32,8 +32,11 @@ use crate::request::{
 };
 use crate::timestamp::iso8601;
 
-/// The memory that is charged for a subscription.
-const SUBSCRIPTION_BYTES: usize = 3 << 10;
+/// The memory that is charged for a subscription, and for each of its properties, besides their texts.
+const SUBSCRIPTION_BYTES: usize = 5 << 10;
+const PROPERTY_BYTES: usize = 256;
+/// Number of copies of a subscription's name and properties, including those in the keys and records of a standalone.
+const TEXT_COPIES: usize = 10;
 /// Number of subscriptions that a topic may have although its tenant's memory for topics is exhausted.
 const GUARANTEED_SUBSCRIPTIONS: usize = 4;
 
@@ -246,6 +249,9 @@ impl Subscriptions {
         for owner in cursor.pending().owners() {
             base.transactions().table.note_subscription(owner.into(), name);
         }
+        let texts =
+            properties.iter().map(|(name, value)| PROPERTY_BYTES + TEXT_COPIES * (name.len() + value.len()));
+        let bytes = SUBSCRIPTION_BYTES + TEXT_COPIES * name.len() + texts.sum::<usize>();
         let key_shared = KeySharedPolicy::default();
         let mut throttle = Throttle::default();
         throttle.set(base.policies.dispatch_rate_of(name));
@@ -263,7 +269,7 @@ impl Subscriptions {
             preparation: None,
             known_filters: KnownFilters::default(),
             selection: None,
-            _charge: base.charge.account().charge(Purpose::Topics, SUBSCRIPTION_BYTES),
+            _charge: base.charge.account().charge(Purpose::Topics, bytes),
             reads: Reads::new(name.clone(), self.next_serial, &base.env.read_budget),
             delayed: Delayed::default(),
             withheld: BTreeMap::new(),

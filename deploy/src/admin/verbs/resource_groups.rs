@@ -28,7 +28,7 @@ const LIMITS: [(&str, &str, &str); 16] = [
     ("max-queues", "maxQueuesPerTenant", "Maximum number of AMQP queues per tenant; 0 or -1 restores the default"),
     ("max-exchanges", "maxExchangesPerTenant", "Maximum number of AMQP exchanges per tenant; 0 or -1 restores the default"),
     ("max-bindings", "maxBindingsPerTenant", "Maximum number of AMQP bindings per tenant; 0 or -1 restores the default"),
-    ("max-metadata-bytes", "maxMetadataBytesPerTenant", "Maximum size of a tenant's stored exchanges, queues, bindings and group settings; 0 or -1 restores the default"),
+    ("max-metadata-bytes", "maxMetadataBytesPerTenant", "Maximum size of a tenant's stored schemas, exchanges, queues, bindings and group settings; 0 or -1 restores the default"),
 ];
 const ARGS: &[Arg] = &limits_of(GROUP);
 

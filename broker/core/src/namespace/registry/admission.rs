@@ -127,6 +127,12 @@ impl TopicRegistry {
                 return Err(StoreError::Exists(format!("topic {topic}")).into());
             }
         } else if is_counted {
+            // A partition is created by its first use.
+            if let Err(refusal) = self.check_memory_for(topic)
+                && !self.store.topic_exists(topic).await?
+            {
+                return Err(refusal.into());
+            }
             return Ok(Some(checks));
         } else if is_partitioned {
             return Err(LoadError::Partitioned(whole));

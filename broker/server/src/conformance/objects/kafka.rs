@@ -2,6 +2,8 @@
 
 use magnetar_proto_kafka::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequestData;
 use magnetar_proto_kafka::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponseData;
+use magnetar_proto_kafka::messages::create_topics_request::{CreatableTopic, CreateTopicsRequestData};
+use magnetar_proto_kafka::messages::create_topics_response::CreateTopicsResponseData;
 use magnetar_proto_kafka::messages::find_coordinator_request::FindCoordinatorRequestData;
 use magnetar_proto_kafka::messages::init_producer_id_request::InitProducerIdRequestData;
 use magnetar_proto_kafka::messages::init_producer_id_response::InitProducerIdResponseData;
@@ -10,7 +12,7 @@ use magnetar_proto_kafka::messages::offset_commit_response::OffsetCommitResponse
 use magnetar_proto_kafka::{Api, Text, text};
 
 use super::name;
-use crate::conformance::driver::{Outcome, split_topic};
+use crate::conformance::driver::{Driver, Outcome, split_topic};
 use crate::conformance::kafka::{Kafka, call, check, message, oldest_version};
 use crate::conformance::limits::payload;
 use crate::conformance::site::ACME;
@@ -82,4 +84,12 @@ pub(super) async fn member(client: &mut Kafka, number: usize) -> Outcome {
 
 pub(crate) async fn transactional_id(client: &mut Kafka, number: usize) -> Outcome {
     init_producer(client, &(name(number) + &payload(number.min(LONG_BYTES)))).await
+}
+
+pub(super) async fn topic(client: &mut Kafka, number: usize) -> Outcome {
+    let topic =
+        message!(CreatableTopic { name: text(name(number)), num_partitions: 1, replication_factor: 1 });
+    let response = ask!(client, CreateTopics, message!(CreateTopicsRequestData { topics: vec![topic] }) => CreateTopicsResponseData);
+    check_with_reason(response.topics[0].error_code, &response.topics[0].error_message)?;
+    client.subscribe(&super::topic_name(number)).await
 }

@@ -68,6 +68,8 @@ refused! {
     pulsar_costly_topic_watchers: Pulsar, pulsar::costly_topic_watcher, 100;
     pulsar_large_producers: Pulsar, pulsar::large_producer, ANY;
     pulsar_large_consumers: Pulsar, pulsar::large_consumer, ANY;
+    pulsar_large_subscriptions: Pulsar, pulsar::large_subscription, ANY;
+    pulsar_schemas: Pulsar, pulsar::schema, ANY;
     pulsar_scalable_lookups: Pulsar, pulsar::scalable_lookup, 10_000;
     pulsar_scalable_watchers: Pulsar, pulsar::scalable_watcher, 100;
     pulsar_transactions: Pulsar, pulsar::transaction, ANY;
@@ -75,6 +77,7 @@ refused! {
     kafka_groups: Kafka, kafka::group, ANY;
     kafka_members: Kafka, kafka::member, ANY;
     kafka_transactional_ids: Kafka, kafka::transactional_id, ANY;
+    kafka_topics: Kafka, kafka::topic, ANY;
     amqp_connections: Amqp, connection, 1;
     amqp_channels: Amqp, amqp::channel, 2_000;
     amqp_consumers: Amqp, amqp::consumer, 10_000;
@@ -89,9 +92,11 @@ refused! {
     rocketmq_consumer_groups: RocketMq, rocketmq::consumer_group, 1_000;
     rocketmq_group_settings: RocketMq, rocketmq::group_settings, ANY;
     rocketmq_offsets: RocketMq, rocketmq::offset, ANY, Purpose::Topics;
+    rocketmq_topics: RocketMq, topic_by_publishing, ANY;
     grpc_connections: Grpc, connection, 1;
     grpc_telemetry_streams: Grpc, rocketmq::telemetry_stream, 500;
     grpc_waiting_receives: Grpc, rocketmq::waiting_receive, 500;
+    http_connections: Http, connection, 1;
     http_topics: Http, http::topic, ANY, Purpose::Topics;
     http_subscriptions: Http, http::subscription, ANY, Purpose::Topics;
     websocket_producers: WebSocket, connection, 1;
@@ -122,6 +127,10 @@ async fn connection(client: &mut impl Driver, _: usize) -> Outcome {
 /// Uses a connection in the tenant, for protocols in which opening a producer sends nothing.
 async fn reading_connection(client: &mut impl Driver, _: usize) -> Outcome {
     client.subscribe(ACME).await
+}
+
+async fn topic_by_publishing(client: &mut impl Driver, number: usize) -> Outcome {
+    client.publish(&topic_name(number), "first").await
 }
 
 /// A program of acme's administrator, which creates objects of one kind and keeps them.

@@ -74,6 +74,36 @@ pub(super) async fn large_consumer(client: &mut Pulsar, number: usize) -> Outcom
     client.call(request).await
 }
 
+/// Creates a subscription with a name of nearly the greatest length.
+pub(super) async fn large_subscription(client: &mut Pulsar, number: usize) -> Outcome {
+    subscribe(client, number, &topic_name(number / SUBSCRIPTIONS_PER_TOPIC), format!("{number:01000}"))
+        .await?;
+    client.call(api::CommandCloseConsumer { consumer_id: id(number), ..Default::default() }).await
+}
+
+/// Adds a version of 20 KB to the schema of a topic.
+pub(super) async fn schema(client: &mut Pulsar, number: usize) -> Outcome {
+    let properties = vec![api::KeyValue { key: name(number), value: "x".repeat(20_000) }];
+    let definition = format!(
+        r#"{{"type":"record","name":"R","fields":[{{"name":"f{number}","type":"int","default":0}}]}}"#
+    );
+    let schema = api::Schema {
+        r#type: api::schema::Type::Avro.into(),
+        schema_data: definition.into(),
+        properties,
+        ..Default::default()
+    };
+    if number.is_multiple_of(20) {
+        topic(client, number / 20).await?;
+    }
+    let topic = format!("persistent://{}", topic_name(number / 20));
+    client.send(api::CommandGetOrCreateSchema { topic, schema, ..Default::default() });
+    match client.next().await?.command {
+        Command::GetOrCreateSchemaResponse(response) if response.error_code.is_none() => Ok(()),
+        other => Err(unexpected(&other)),
+    }
+}
+
 /// Classifies a response that has an error field of its own.
 fn unexpected(response: &Command) -> Failure {
     let printed = format!("{response:?}");
