@@ -21,6 +21,8 @@ pub(crate) const PSEUDO_QUEUE: &str = "amq.rabbitmq.reply-to";
 
 /// Maximum size of the replies that wait for one connection.
 const WAITING_BYTES_MAX: usize = 8 << 20;
+/// Size of the waiting replies from which further ones are dropped while the tenant's memory for responses is exhausted.
+const SCARCE_WAITING_BYTES_MAX: usize = 64 << 10;
 
 /// A reply for the requester on a channel.
 pub(crate) struct DirectReply {
@@ -108,9 +110,11 @@ impl Amqp {
         let requesters = self.state.replies.0.lock();
         if let Some((_, channel, mailbox)) =
             requesters.get(&message.routing_key).filter(|(own, ..)| own == namespace)
+            && (mailbox.budget.used() < SCARCE_WAITING_BYTES_MAX
+                || !mailbox.account.is_exhausted(Purpose::Responses))
             && let Some(ticket) = mailbox.budget.try_acquire(message.cost())
-            && let Ok(charge) = mailbox.account.try_charge(Purpose::Queues, message.cost())
         {
+            let charge = mailbox.account.charge(Purpose::Responses, message.cost());
             let _ = mailbox.sender.send(DirectReply {
                 channel: *channel,
                 message,

@@ -75,6 +75,7 @@ impl InProcess {
         self
     }
 
+    /// Says whether the receiver wants an entry now. Receiving one ends that.
     pub fn set_wanted(&self, is_wanted: bool) {
         self.client.is_wanted.store(is_wanted, Ordering::SeqCst);
         if is_wanted && self.queued_bytes() == 0 && self.client.is_awaited.swap(false, Ordering::SeqCst) {
@@ -112,10 +113,12 @@ impl InProcess {
 
     fn on_received(&self, event: &TopicEvent) {
         let TopicEvent::Delivered(delivery) = event else { return };
+        self.client.is_wanted.store(false, Ordering::SeqCst);
         let before = self.client.queued_bytes.fetch_sub(delivery.bytes.len(), Ordering::SeqCst);
         self.client.update_charge(before, before - delivery.bytes.len());
-        let has_capacity = before - delivery.bytes.len() < QUEUED_BYTES_MAX / 2;
-        if has_capacity && self.client.is_awaited.swap(false, Ordering::SeqCst) {
+        // The topic delivers one entry after each notification, before it asks whether there is room.
+        if self.client.has_room(QUEUED_BYTES_MAX / 2) && self.client.is_awaited.swap(false, Ordering::SeqCst)
+        {
             self.topic.writable(self.client.connection);
         }
     }

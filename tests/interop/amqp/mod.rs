@@ -25,6 +25,11 @@ fn each_binding_has_its_own_record_once_the_format_version_allows_it() -> Result
 }
 
 #[test]
+fn queues_keep_working_while_their_tenants_memory_is_scarce() -> Result<()> {
+    run_suite("interop/amqp", "memory", Ok(()))
+}
+
+#[test]
 fn no_confirmed_message_is_lost_when_queues_move_or_their_brokers_are_killed() -> Result<()> {
     run_suite("interop/amqp", "cluster", etcd::program().map(drop))
 }

@@ -6,6 +6,7 @@
 mod contract;
 mod dead_letters;
 mod log;
+mod memory;
 mod messages;
 mod rates;
 mod requests;

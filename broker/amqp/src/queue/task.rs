@@ -27,14 +27,6 @@ use crate::exception::{Code, Exception};
 use crate::message::{self, Message};
 use crate::topology::{Overflow, Queue};
 
-/// Number of ready messages that a queue keeps in memory without consumers, and with them.
-const IDLE_WINDOW: Amount = Amount { messages: 8, bytes: 64 << 10 };
-const BUSY_WINDOW: Amount = Amount { messages: 512, bytes: 2 << 20 };
-/// The window of a queue with priorities or a length limit. A topic lets one consumer hold 50,000 messages.
-const DEEP_WINDOW: Amount = Amount { messages: 40_000, bytes: 32 << 20 };
-/// The memory that a queue may hold although its tenant's is scarce, so that it goes on working.
-const UNCHARGED_BYTES: usize = 64 << 10;
-
 /// Maximum number of inputs of one kind that are handled before the other kinds get a turn.
 const BATCH_MAX: usize = 512;
 /// Time without clients after which an empty, durable queue is unloaded.
@@ -71,7 +63,7 @@ pub(super) struct Task {
     dead_letters: Option<Box<DeadLetters>>,
     /// The rate limits of a queue in memory.
     pub(super) rates: Box<Rates>,
-    charge: Charge,
+    pub(super) charge: Charge,
 }
 
 /// Runs a queue until it is deleted, moves or is idle, and then closes all links to it.
@@ -134,6 +126,9 @@ impl Task {
             }
             self.reader().into_iter().for_each(Reader::flush);
             self.charge.set(self.held_bytes());
+            if self.must_give_back() {
+                return Err(Closed::Retry("the queue was unloaded because others needed its memory".into()));
+            }
             // A timer that fires early costs less than setting it anew for each message.
             armed = armed.into_iter().chain(self.deadline()).min();
             timer.set(armed);
@@ -209,44 +204,12 @@ impl Task {
             + self.clients.values().map(|client| client.streams.len() as u64).sum::<u64>()
     }
 
-    fn held_bytes(&self) -> usize {
+    pub(super) fn held_bytes(&self) -> usize {
         self.messages.held_bytes() + self.dead_letters.as_ref().map_or(0, |letters| letters.held_bytes())
     }
 
-    fn is_out_of_memory(&self) -> bool {
-        match self.held_bytes() {
-            0 => false,
-            1..=UNCHARGED_BYTES => self.charge.is_exhausted(),
-            _ => self.charge.is_scarce(),
-        }
-    }
-
-    /// Works like [`Self::wanted`], but a queue that nobody waits for reads nothing ahead while memory is scarce.
-    fn readable(&self) -> u64 {
-        let is_needed = self.messages.consumers() > 0
-            || !self.requests.is_empty()
-            || self.queue.settings.needs_attention();
-        if is_needed || !self.charge.is_scarce() { self.wanted() } else { 0 }
-    }
-
-    /// Returns the number of further messages that the queue should read from its topic now.
-    pub(super) fn wanted(&self) -> u64 {
-        let settings = &self.queue.settings;
-        let window = if settings.priority_max > 0 || settings.has_length_limit() {
-            DEEP_WINDOW
-        } else if self.messages.consumers() > 0 || self.requests.iter().any(OpenRequest::is_purging) {
-            BUSY_WINDOW
-        } else {
-            IDLE_WINDOW
-        };
-        let ready = self.messages.ready();
-        let is_blocked =
-            self.is_out_of_memory() || self.dead_letters.as_ref().is_some_and(|letters| letters.is_full());
-        if is_blocked || ready.bytes >= window.bytes {
-            0
-        } else {
-            window.messages.saturating_sub(ready.messages)
-        }
+    pub(super) fn has_too_many_dead_letters(&self) -> bool {
+        self.dead_letters.as_ref().is_some_and(|letters| letters.is_full())
     }
 
     fn known_unread(&self) -> Amount {
@@ -406,7 +369,7 @@ impl Task {
                 Some(Outcome::Dropped)
             } else if queue.is_stored() {
                 None
-            } else if self.is_out_of_memory() || self.charge.is_exhausted() {
+            } else if !self.has_room_for(message.cost()) {
                 Some(Outcome::Failed(self.memory_exhausted()))
             } else {
                 self.messages.push(
@@ -503,10 +466,18 @@ impl Task {
         let of_polling = is_polling.then(|| clock.now() + RETRY_DELAY);
         let of_requests = self.requests.iter().filter_map(OpenRequest::deadline).min();
         let of_deletion = self.delete_at.or_else(|| self.expires_at());
-        [of_messages, of_polling, of_requests, of_deletion, self.idle_at(), self.throttled_until()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            of_messages,
+            of_polling,
+            of_requests,
+            of_deletion,
+            self.idle_at(),
+            self.throttled_until(),
+            self.memory_check_at(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Returns the time at which a rate limit lets a waiting publish or delivery pass.
@@ -519,7 +490,8 @@ impl Task {
         let now = self.amqp.service.clock.now();
         let of_publishes = has_publishes.then(|| self.rates.publishing.delay(now));
         let of_deliveries = has_deliveries.then(|| self.rates.delivery_delay(now));
-        Some(now + of_publishes.into_iter().chain(of_deliveries).min()?)
+        // The queue does not wait for a whole long period, because the limit may be removed.
+        Some(now + of_publishes.into_iter().chain(of_deliveries).min()?.min(RETRY_DELAY))
     }
 
     async fn on_timer(&mut self) -> Result<(), Closed> {
@@ -530,7 +502,8 @@ impl Task {
         if self.idle_at().is_some_and(|at| at <= now) {
             return Err(Closed::Retry("the queue was unloaded because it was idle".into()));
         }
-        if self.queue.settings.has_length_limit() || self.messages.ready().messages > 0 {
+        let is_active = self.messages.consumers() > 0 || self.queue.settings.needs_attention();
+        if self.queue.settings.has_length_limit() || (is_active && self.messages.ready().messages > 0) {
             self.unread().await?;
         }
         Ok(())

@@ -217,6 +217,11 @@ impl Consumer {
         }
     }
 
+    /// Returns the size of the entries that have arrived outside of [`Self::receive`], and wait for it.
+    pub fn buffered_bytes(&self) -> usize {
+        self.charge.bytes()
+    }
+
     /// Returns whether the topic is terminated and the subscription has acknowledged all its entries.
     pub fn has_reached_end(&self) -> bool {
         self.has_reached_end
@@ -340,9 +345,7 @@ impl Source {
     /// Works like [`Self::next`], and lets the topic deliver an entry even while memory is scarce.
     async fn next_wanted(&mut self) -> TopicEvent {
         self.set_wanted(true);
-        let event = self.next().await;
-        self.set_wanted(false);
-        event
+        self.next().await
     }
 
     fn set_wanted(&self, is_wanted: bool) {

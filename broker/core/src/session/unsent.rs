@@ -3,11 +3,12 @@
 //! A handler keeps its buffers small while that memory is scarce, and adds no message while it is exhausted. Only in the
 //! second case is a stalled client disconnected, because other clients are then waiting for its memory.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use magnetar_broker_topic::accounts::{Account, Accounts, Charge, Purpose};
+use magnetar_broker_topic::accounts::{Account, Accounts, Charge, Owner, Purpose};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::shutdown::Signal;
 use parking_lot::Mutex;
@@ -19,9 +20,15 @@ use super::payers::Payers;
 pub const UNSENT_STEP_BYTES: usize = 32 << 10;
 
 /// Interval between checks for stalled clients.
-const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of checks without progress after which a client counts as stalled.
-const STALLED_CHECKS: u8 = 3;
+const STALLED_CHECKS: u8 = 6;
+/// The same number for a payer that has just had stalled clients. Others of their kind often wait for the memory, and would
+/// each hold it for the full time.
+const STALLED_AGAIN_CHECKS: u8 = 2;
+
+/// The payers whose clients were disconnected lately, each with the number of checks for which that is remembered.
+type Recent = BTreeMap<Owner, u8>;
 
 /// The charge for some output of one connection. Dropping it releases the memory.
 pub struct Unsent(Arc<Part>);
@@ -146,16 +153,21 @@ impl StalledReaders {
 
     /// Disconnects stalled clients until `stop` is signalled.
     pub async fn run(self, clock: SharedClock, stop: Signal) {
+        let mut recent = Recent::new();
         loop {
             tokio::select! {
                 biased;
                 () = stop.given() => return,
-                () = clock.sleep(CHECK_INTERVAL) => self.check(),
+                () = clock.sleep(CHECK_INTERVAL) => self.check(&mut recent),
             }
         }
     }
 
-    fn check(&self) {
+    fn check(&self, recent: &mut Recent) {
+        recent.retain(|_, checks_left| {
+            *checks_left -= 1;
+            *checks_left > 0
+        });
         let watched = std::mem::take(&mut *self.0.lock());
         let mut stalled = Vec::new();
         for part in watched.iter().filter_map(Weak::upgrade) {
@@ -165,18 +177,21 @@ impl StalledReaders {
                 continue;
             };
             *checks = checks.saturating_add(1);
-            if *checks >= STALLED_CHECKS && charge.is_exhausted() {
+            let payer = charge.account().owner();
+            let checks_max = if recent.contains_key(payer) { STALLED_AGAIN_CHECKS } else { STALLED_CHECKS };
+            if *checks >= checks_max && charge.is_exhausted() {
                 tracing::warn!(
-                    payer = %charge.account().owner(),
+                    %payer,
                     bytes = charge.bytes(),
                     "a client does not read, and its payer's memory for responses is full; disconnecting the client"
                 );
-                stalled.push(Arc::clone(&part.connection));
+                stalled.push((payer.clone(), Arc::clone(&part.connection)));
             }
             drop(state);
             self.watch(&part);
         }
-        for connection in stalled {
+        for (payer, connection) in stalled {
+            recent.insert(payer, STALLED_CHECKS);
             (connection.disconnect)();
         }
     }
@@ -201,17 +216,22 @@ mod tests {
             (unsent, closed)
         };
         let clients = [client("full"), client("full"), client("other")];
-        let closed_after_a_while = || {
-            for _ in 0..STALLED_CHECKS {
+        let mut recent = Recent::new();
+        let mut closed_after = |checks| {
+            for _ in 0..checks {
                 let (reading, _) = &clients[1];
                 reading.set(BYTES - UNSENT_STEP_BYTES);
                 reading.set(BYTES);
-                stalls.check();
+                stalls.check(&mut recent);
             }
             clients.each_ref().map(|(_, closed)| closed.is_given())
         };
-        assert_eq!(closed_after_a_while(), [false, false, false]);
+        assert_eq!(closed_after(STALLED_CHECKS), [false, false, false]);
         let _rest = accounts.of_tenant("full").charge(Purpose::Responses, accounts.share(Purpose::Responses));
-        assert_eq!(closed_after_a_while(), [true, false, false]);
+        assert_eq!(closed_after(STALLED_CHECKS), [true, false, false]);
+
+        let (_next, closed) = client("full");
+        assert_eq!(closed_after(STALLED_AGAIN_CHECKS), [true, false, false]);
+        assert!(closed.is_given(), "the next stalled client gets less time");
     }
 }

@@ -242,7 +242,7 @@ mod tests {
             inline.needs_retry()
         };
         assert!(!needs_worker("text = 'b'"));
-        let costly = format!("text LIKE '%{}b'", "a_".repeat(25));
+        let costly = format!("text LIKE '%{}b%'", "a_".repeat(25));
         assert!(needs_worker(&vec![costly; 100].join(" OR ")));
     }
 

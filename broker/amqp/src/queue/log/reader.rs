@@ -93,6 +93,11 @@ impl Reader {
         self.consumer.receive().await
     }
 
+    /// Returns the size of the entries that have arrived although they were not wanted.
+    pub(in crate::queue) fn buffered_bytes(&self) -> usize {
+        self.consumer.buffered_bytes()
+    }
+
     /// Decodes an entry from [`Self::next`], and pushes its messages.
     pub(in crate::queue) async fn push(
         &mut self,
