@@ -304,7 +304,11 @@ async fn an_emptied_store_is_no_proof_of_anything() {
 async fn a_burst_of_deletions_too_long_for_the_watch_is_found_at_once_all_the_same() {
     let fixture = Fixture::with(1..3001).await;
     let delete = |ledger| Op::Delete { key: ledger_path(LedgerId(ledger)), expect: Expect::Any };
-    fixture.metadata.transact((1..=2990).map(delete).collect()).await.unwrap();
+    for first in (1..=2990).step_by(10) {
+        // Each transaction completes without a wait, so the bookie cannot read its watch in between.
+        let deleted = fixture.metadata.transact((first..first + 10).map(delete).collect());
+        futures::FutureExt::now_or_never(deleted).unwrap().unwrap();
+    }
     fixture.pass(GRACE + 2 * RETRY_DELAY).await;
     assert_eq!(fixture.ledgers(), (2991..=3000).collect::<Vec<_>>());
     fixture.background.end().await;

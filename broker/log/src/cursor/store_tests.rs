@@ -298,7 +298,7 @@ async fn a_state_larger_than_an_entry_survives_and_a_torn_write_is_skipped() {
         let batch = Position::new(LedgerId(1_000), EntryId(2 * number));
         cursor.ack_batch(batch, &[u64::MAX - 1, 1], 65, &list);
     }
-    let mut store = create(&cluster, &cursor).await;
+    let mut store = create(&cluster, &Cursor::new(cursor.mark_delete())).await;
     assert!(matches!(store.persist(cursor.snapshot()).await, Ok(Written::Ledger(bytes)) if bytes > 2 << 20));
     drop(store);
     let (mut store, recovered) = recover(&cluster, &list).await;
