@@ -358,7 +358,12 @@ impl Reader {
             })?;
         self.context.caller = Arc::new(session.caller().clone());
         let weak = outbound.downgrade();
-        outbound.charge_to(session.unsent(move || weak.upgrade().iter().for_each(|stalled| stalled.abort())));
+        let disconnect = move || {
+            if let Some(stalled) = weak.upgrade() {
+                stalled.abort();
+            }
+        };
+        outbound.charge_to(session.unsent(disconnect));
 
         self.context.send(response);
         if service.access.is_on() {
