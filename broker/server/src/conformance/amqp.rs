@@ -100,11 +100,16 @@ impl Driver for Amqp {
 
     async fn login(&mut self, login: Login<'_>) -> Outcome {
         let mut out = PROTOCOL_HEADER.to_vec();
-        let response = match login {
-            Login::Token(token) => format!("\0any\0token:{token}").into(),
-            Login::Secret => format!("\0{USER}\0{SECRET}").into(),
+        let (mechanism, response) = match login {
+            Login::Token(token) => ("PLAIN", format!("\0any\0token:{token}")),
+            Login::Secret => ("PLAIN", format!("\0{USER}\0{SECRET}")),
+            Login::Certificate => ("EXTERNAL", String::new()),
         };
-        let start = connection::StartOk { mechanism: "PLAIN".into(), response, ..Default::default() };
+        let start = connection::StartOk {
+            mechanism: mechanism.into(),
+            response: response.into(),
+            ..Default::default()
+        };
         put(&mut out, 0, &Method::Connection(connection::AMQPMethod::StartOk(start)));
         self.wire.send(&out);
         self.wait_for(connection::CLASS_ID, connection::Tune::METHOD_ID).await

@@ -48,11 +48,18 @@ pub(super) enum Login<'a> {
     Token(&'a str),
     /// [`USER`] and [`SECRET`]. They are an access key for RocketMQ, and a password for the other protocols.
     Secret,
+    /// The client certificate of [`USER`], on the protocol's TLS port.
+    Certificate,
 }
 
 impl Login<'_> {
+    /// Returns the token for RocketMQ's requests, or `None` if they are signed. An empty token selects the certificate.
     pub(super) fn token(self) -> Option<String> {
-        if let Login::Token(token) = self { Some(token.to_owned()) } else { None }
+        match self {
+            Login::Token(token) => Some(token.to_owned()),
+            Login::Certificate => Some(String::new()),
+            Login::Secret => None,
+        }
     }
 }
 
@@ -142,6 +149,7 @@ impl Transport for Wire {
         tokio::spawn(async move {
             while let Some(bytes) = queued.recv().await
                 && writer.write_all(&bytes).await.is_ok()
+                && writer.flush().await.is_ok()
             {}
         });
         Self { reader, outgoing, buffer: BytesMut::new() }

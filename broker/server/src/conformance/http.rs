@@ -102,11 +102,13 @@ impl Driver for Http {
     }
 
     async fn login(&mut self, login: Login<'_>) -> Outcome {
-        let credentials = match login {
-            Login::Token(token) => format!("Bearer {token}"),
-            Login::Secret => format!("Basic {}", BASE64_STANDARD.encode(format!("{USER}:{SECRET}"))),
+        self.login_header = match login {
+            Login::Token(token) => format!("authorization: Bearer {token}\r\n"),
+            Login::Secret => {
+                format!("authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{USER}:{SECRET}")))
+            }
+            Login::Certificate => String::new(),
         };
-        self.login_header = format!("authorization: {credentials}\r\n");
         self.call("GET", "/admin/v2/clusters", Value::Null).await.map(drop)
     }
 

@@ -174,6 +174,7 @@ impl Driver for Kafka {
         let message = match login {
             Login::Token(token) => format!("\0{namespace}\0token:{token}"),
             Login::Secret => format!("\0{namespace}\0{USER}:{SECRET}"),
+            Login::Certificate => format!("\0{namespace}\0certificate"),
         };
         self.wire.send(&request(Api::SaslAuthenticate, 1, |out| put_bytes(out, message.as_bytes())));
         check(self.response().await?.get_i16())

@@ -1,6 +1,4 @@
 //! Tests authentication, the expiry of credentials, and permissions.
-//!
-//! Client certificates have no case here, because the broker supports no revocation lists.
 
 use std::time::Duration;
 
@@ -104,6 +102,16 @@ pub(super) async fn a_session_ends_when_its_token_expires<D: Driver>() {
     let (producer, consumer) = working_pair::<D>(&site, &token).await;
     site.pass_seconds(25).await;
     assert_ended(producer, consumer).await;
+    site.stop().await;
+}
+
+/// The broker reads no revocation lists, so a certificate ends only with its expiry or with its role's permissions.
+pub(super) async fn a_session_ends_when_its_certificate_expires<D: Driver>() {
+    let site = TestBroker::start_with_certificate(Duration::from_secs(20)).await;
+    let (producer, consumer) = working_pair_with::<D>(&site, Login::Certificate).await;
+    site.pass_seconds(25).await;
+    assert_ended(producer, consumer).await;
+    assert_eq!(site.login_with::<D>(Login::Certificate).await.err(), Some(Failure::Unauthenticated));
     site.stop().await;
 }
 

@@ -5,6 +5,7 @@
 
 mod amqp;
 mod belongings;
+mod certificates;
 mod driver;
 mod grpc;
 mod heap;
@@ -46,6 +47,7 @@ macro_rules! suite {
                     logins::a_removed_key_ends_its_sessions_within_a_minute,
                     logins::a_removed_password_or_access_key_ends_its_sessions_within_a_minute,
                     logins::a_session_ends_when_its_token_expires,
+                    logins::a_session_ends_when_its_certificate_expires,
                     logins::a_revoked_grant_stops_open_producers_and_consumers,
                     logins::an_unreachable_key_provider_causes_a_retriable_error,
                     logins::an_unavailable_metadata_store_causes_a_retriable_error,

@@ -78,6 +78,7 @@ impl Driver for Pulsar {
         let (method, data) = match login {
             Login::Token(token) => ("token", token.to_owned()),
             Login::Secret => ("basic", format!("{USER}:{SECRET}")),
+            Login::Certificate => ("tls", String::new()),
         };
         self.call(api::CommandConnect {
             client_version: "conformance".into(),

@@ -12,19 +12,21 @@ use magnetar_common::identity::keys::{self, Algorithm};
 use magnetar_common::identity::{AuthConfig, Roles, TokenConfig};
 use magnetar_common::metadata::Version;
 use magnetar_common::net::Network;
+use magnetar_common::net::tls::TlsClient;
 use magnetar_common::{Environment, format_version};
 use magnetar_ledger::{Client, ClientConfig};
 use magnetar_test_bookies::Bookies;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::certificates;
 use super::driver::{Driver, Login, Outcome, SECRET, Transport, USER};
 use super::http::Http;
 use super::network::MemoryNetwork;
 use super::unreliable_store::UnreliableStore;
 use crate::{AccessKeys, AmqpPorts, Broker, Protocols, RocketMqSettings, Stores};
 use crate::{KafkaConfig, KafkaPort};
-use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::config::{BrokerConfig, TlsPorts};
 
 /// The topic on which the role `acme` may produce and consume.
 pub(super) const ACME: &str = "acme/shop/orders";
@@ -55,6 +57,8 @@ pub(super) struct TestBroker {
     pub(super) store: Arc<UnreliableStore>,
     clock: Arc<ManualClock>,
     network: Arc<MemoryNetwork>,
+    /// The client side of TLS, if the broker has TLS ports.
+    tls: Option<TlsClient>,
     keys: TempDir,
     bookies: Bookies,
 }
@@ -93,6 +97,18 @@ impl TestBroker {
     }
 
     pub(super) async fn start_with(configure: impl FnOnce(&mut BrokerConfig)) -> Self {
+        Self::build(configure, None).await
+    }
+
+    /// Starts a broker with TLS ports, on whose clock the client's certificate expires after `lifetime`.
+    pub(super) async fn start_with_certificate(lifetime: Duration) -> Self {
+        Self::build(|_| (), Some(lifetime)).await
+    }
+
+    async fn build(
+        configure: impl FnOnce(&mut BrokerConfig),
+        certificate_lifetime: Option<Duration>,
+    ) -> Self {
         let keys = tempfile::tempdir().expect("a directory");
         let secrets = [Key::Permanent, Key::Removable].map(|key| key_path(&keys, key));
         for (path, byte) in secrets.iter().zip(*b"ab") {
@@ -109,22 +125,32 @@ impl TestBroker {
         let ledgers = ledgers.await.expect("a ledger client");
         let store = Arc::new(UnreliableStore::new(Arc::clone(&bookies.metadata)));
         let clock = ManualClock::new();
+        let mut tls = None;
+        if let Some(lifetime) = certificate_lifetime {
+            clock.advance(certificates::EXPIRY - lifetime - Duration::from_millis(clock.unix_ms()));
+            let (files, client) = certificates::issue(keys.path());
+            config.tls =
+                Some(TlsPorts { files, broker_port: 0, https_port: 0, quic: false, required: false });
+            config.auth.as_mut().expect("authentication").certificates = true;
+            tls = Some(client);
+        }
+        let tls_port = tls.is_some().then_some(0);
         let network = Arc::new(MemoryNetwork::default());
         let environment =
             Environment { clock: clock.clone(), network: network.clone(), ..Environment::system() };
         let protocols = Protocols {
             kafka: Some(KafkaConfig {
                 port: Some(KafkaPort { number: 0, advertise: None }),
-                tls_port: None,
+                tls_port: tls_port.map(|number| KafkaPort { number, advertise: None }),
                 namespace: "public/default".parse().expect("a name"),
                 partitions: 1,
             }),
-            amqp: AmqpPorts { plain: Some(0), tls: None },
-            rocketmq: RocketMqSettings { port: Some(0), keys: access_keys, ..Default::default() },
+            amqp: AmqpPorts { plain: Some(0), tls: tls_port },
+            rocketmq: RocketMqSettings { port: Some(0), tls_port, keys: access_keys, ..Default::default() },
         };
         let stores = Stores { metadata: store.clone(), ledgers, tier: None };
         let broker = Broker::start(config, protocols, stores, environment).await.expect("a broker");
-        let site = Self { broker, store, clock, network, keys, bookies };
+        let site = Self { broker, store, clock, network, tls, keys, bookies };
         for tenant in ["acme", "beta"] {
             site.create_tenant(tenant).await;
         }
@@ -184,12 +210,36 @@ impl TestBroker {
         D::new(D::Wire::open(stream).await)
     }
 
+    /// Opens a connection to the protocol's TLS port, and presents the client's certificate.
+    async fn connect_with_certificate<D: Driver>(&self) -> D {
+        let broker = &self.broker;
+        let urls = &broker.service().advertised;
+        let address_of = |url: &Option<String>| Some(url.as_ref()?.split_once("://")?.1.to_owned());
+        let ports = [
+            [Some(broker.broker_addr().to_string()), address_of(&urls.broker_url_tls)],
+            [Some(broker.http_addr().to_string()), address_of(&urls.http_url_tls)],
+            broker.kafka_addresses(),
+            broker.amqp_addresses(),
+            broker.rocketmq_addresses(),
+        ];
+        let wanted = Some(D::address(broker));
+        let [_, address] = ports.into_iter().find(|[plain, _]| *plain == wanted).expect("a known port");
+        let address = address.expect("a TLS port");
+        let stream = self.network.connect(&address).await.expect("an open port");
+        let stream =
+            self.tls.as_ref().expect("a certificate").connect(stream, &address).await.expect("a handshake");
+        D::new(D::Wire::open(stream).await)
+    }
+
     pub(super) async fn login<D: Driver>(&self, token: &str) -> Outcome<D> {
         self.login_with(Login::Token(token)).await
     }
 
     pub(super) async fn login_with<D: Driver>(&self, login: Login<'_>) -> Outcome<D> {
-        let mut client: D = self.connect().await;
+        let mut client: D = match login {
+            Login::Certificate => self.connect_with_certificate().await,
+            Login::Token(_) | Login::Secret => self.connect().await,
+        };
         client.login(login).await?;
         Ok(client)
     }

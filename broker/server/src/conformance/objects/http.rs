@@ -7,6 +7,7 @@ use crate::conformance::driver::{Driver, Outcome};
 use crate::conformance::http::Http;
 use crate::conformance::management::{Management, virtual_host};
 use crate::conformance::site::ACME;
+use crate::conformance::websocket::WebSocket;
 
 /// Returns arguments that take far more memory than their JSON. The cases of AMQP create objects without any.
 fn large_arguments() -> Value {
@@ -21,6 +22,11 @@ pub(super) async fn subscription(client: &mut Http, number: usize) -> Outcome {
     let topic = topic_name(number / SUBSCRIPTIONS_PER_TOPIC);
     let path = format!("/admin/v2/persistent/{topic}/subscription/{}", name(number));
     client.call("PUT", &path, Value::Null).await.map(drop)
+}
+
+pub(super) async fn websocket_consumer(client: &mut WebSocket, number: usize) -> Outcome {
+    let topic = topic_name(number / SUBSCRIPTIONS_PER_TOPIC);
+    client.upgrade(&format!("/ws/v2/consumer/persistent/{topic}/{}", name(number))).await
 }
 
 pub(super) async fn queue(client: &mut Management, number: usize) -> Outcome {

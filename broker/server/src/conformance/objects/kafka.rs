@@ -1,5 +1,7 @@
 //! Creates the objects of the Kafka protocol.
 
+use magnetar_proto_kafka::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequestData;
+use magnetar_proto_kafka::messages::add_offsets_to_txn_response::AddOffsetsToTxnResponseData;
 use magnetar_proto_kafka::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequestData;
 use magnetar_proto_kafka::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponseData;
 use magnetar_proto_kafka::messages::create_topics_request::{CreatableTopic, CreateTopicsRequestData};
@@ -7,8 +9,12 @@ use magnetar_proto_kafka::messages::create_topics_response::CreateTopicsResponse
 use magnetar_proto_kafka::messages::find_coordinator_request::FindCoordinatorRequestData;
 use magnetar_proto_kafka::messages::init_producer_id_request::InitProducerIdRequestData;
 use magnetar_proto_kafka::messages::init_producer_id_response::InitProducerIdResponseData;
+use magnetar_proto_kafka::messages::join_group_request::{JoinGroupRequestData, JoinGroupRequestProtocol};
+use magnetar_proto_kafka::messages::join_group_response::JoinGroupResponseData;
 use magnetar_proto_kafka::messages::offset_commit_request::*;
 use magnetar_proto_kafka::messages::offset_commit_response::OffsetCommitResponseData;
+use magnetar_proto_kafka::messages::txn_offset_commit_request::*;
+use magnetar_proto_kafka::messages::txn_offset_commit_response::TxnOffsetCommitResponseData;
 use magnetar_proto_kafka::{Api, Text, text};
 
 use super::name;
@@ -64,12 +70,18 @@ pub(crate) async fn heartbeat(client: &mut Kafka, group: &str, topic: &str) -> O
     check_with_reason(response.error_code, &response.error_message)
 }
 
-pub(crate) async fn init_producer(client: &mut Kafka, id: &str) -> Outcome {
+async fn producer_of(client: &mut Kafka, id: &str) -> Outcome<InitProducerIdResponseData> {
     let request = message!(InitProducerIdRequestData {
         transactional_id: Some(text(id)),
         transaction_timeout_ms: 30_000
     });
-    check(ask!(client, InitProducerId, request => InitProducerIdResponseData).error_code)
+    let response = ask!(client, InitProducerId, request => InitProducerIdResponseData);
+    check(response.error_code)?;
+    Ok(response)
+}
+
+pub(crate) async fn init_producer(client: &mut Kafka, id: &str) -> Outcome {
+    producer_of(client, id).await.map(drop)
 }
 
 pub(crate) async fn group(client: &mut Kafka, number: usize) -> Outcome {
@@ -80,6 +92,52 @@ pub(crate) async fn group(client: &mut Kafka, number: usize) -> Outcome {
 pub(super) async fn member(client: &mut Kafka, number: usize) -> Outcome {
     find_coordinator(client, &name(number / 10)).await?;
     heartbeat(client, &name(number / 10), ACME).await
+}
+
+/// Joins a new group with many protocols. The response comes after the group's initial delay.
+pub(super) async fn classic_member(client: &mut Kafka, number: usize) -> Outcome {
+    find_coordinator(client, &name(number)).await?;
+    let protocol = |number| {
+        message!(JoinGroupRequestProtocol {
+            name: text(name(number)),
+            metadata: payload(LONG_BYTES * 4).into()
+        })
+    };
+    let request = message!(JoinGroupRequestData {
+        group_id: text(name(number)),
+        session_timeout_ms: 600_000,
+        rebalance_timeout_ms: 600_000,
+        protocol_type: text("consumer"),
+        protocols: (0..10).map(protocol).collect()
+    });
+    check(ask!(client, JoinGroup, request => JoinGroupResponseData).error_code)
+}
+
+/// Begins a transaction that commits an offset with long metadata, and leaves it open.
+pub(super) async fn open_transaction(client: &mut Kafka, number: usize) -> Outcome {
+    let id = name(number);
+    find_coordinator(client, &id).await?;
+    let InitProducerIdResponseData { producer_id, producer_epoch, .. } = producer_of(client, &id).await?;
+    let request = message!(AddOffsetsToTxnRequestData {
+        transactional_id: text(&id),
+        producer_id,
+        producer_epoch,
+        group_id: text(&id)
+    });
+    check(ask!(client, AddOffsetsToTxn, request => AddOffsetsToTxnResponseData).error_code)?;
+    let partitions = vec![message!(TxnOffsetCommitRequestPartition {
+        committed_offset: 1,
+        committed_metadata: Some(text(payload(LONG_BYTES * 4)))
+    })];
+    let request = message!(TxnOffsetCommitRequestData {
+        transactional_id: text(&id),
+        producer_id,
+        producer_epoch,
+        group_id: text(&id),
+        topics: vec![message!(TxnOffsetCommitRequestTopic { name: text(split_topic(ACME).1), partitions })]
+    });
+    let response = ask!(client, TxnOffsetCommit, request => TxnOffsetCommitResponseData);
+    check(response.topics[0].partitions[0].error_code)
 }
 
 pub(crate) async fn transactional_id(client: &mut Kafka, number: usize) -> Outcome {

@@ -41,6 +41,13 @@ const SUBSCRIPTIONS_PER_TOPIC: usize = 100;
 
 type Create<D> = fn(&mut D, usize) -> LocalBoxFuture<'_, Outcome>;
 
+/// Whether the broker's clock must advance before the creation of an object is answered.
+#[derive(Clone, Copy)]
+enum Time {
+    Stands,
+    Passes,
+}
+
 /// Generates a test for each row of the form `name: driver, function, objects for each connection`.
 ///
 /// A row that ends with a purpose starts with seven eighths of acme's share of it taken. This saves time for objects
@@ -51,7 +58,8 @@ macro_rules! refused {
             use super::*;
             $(#[tokio::test]
             async fn $name() {
-                let case = exhaust::<$driver>(|client, number| $create(client, number).boxed_local(), $per_connection, &[$($taken)?]);
+                let create: Create<$driver> = |client, number| $create(client, number).boxed_local();
+                let case = exhaust(create, $per_connection, &[$($taken)?], Time::Stands);
                 within_budget(concat!(module_path!(), "::", stringify!($name)), Box::pin(case)).await;
             })*
         }
@@ -72,11 +80,13 @@ refused! {
     pulsar_schemas: Pulsar, pulsar::schema, ANY;
     pulsar_scalable_lookups: Pulsar, pulsar::scalable_lookup, 10_000;
     pulsar_scalable_watchers: Pulsar, pulsar::scalable_watcher, 100;
+    pulsar_scalable_members: Pulsar, pulsar::scalable_member, 1_000;
     pulsar_transactions: Pulsar, pulsar::transaction, ANY;
     kafka_connections: Kafka, reading_connection, 1;
     kafka_groups: Kafka, kafka::group, ANY;
     kafka_members: Kafka, kafka::member, ANY;
     kafka_transactional_ids: Kafka, kafka::transactional_id, ANY;
+    kafka_open_transactions: Kafka, kafka::open_transaction, ANY;
     kafka_topics: Kafka, kafka::topic, ANY;
     amqp_connections: Amqp, connection, 1;
     amqp_channels: Amqp, amqp::channel, 2_000;
@@ -101,9 +111,17 @@ refused! {
     http_subscriptions: Http, http::subscription, ANY, Purpose::Topics;
     websocket_producers: WebSocket, connection, 1;
     websocket_readers: WebSocket, reading_connection, 1;
+    websocket_consumers: WebSocket, http::websocket_consumer, 1;
     management_queues: Management, http::queue, ANY, Purpose::Topics;
     management_exchanges: Management, http::exchange, ANY;
     management_bindings: Management, http::binding, ANY;
+}
+
+#[tokio::test]
+async fn classic_members_of_kafka_are_refused_within_the_memory() {
+    let path = concat!(module_path!(), "::classic_members_of_kafka_are_refused_within_the_memory");
+    let create: Create<Kafka> = |client, number| kafka::classic_member(client, number).boxed_local();
+    within_budget(path, Box::pin(exhaust(create, ANY, &[], Time::Passes))).await;
 }
 
 #[tokio::test]
@@ -171,7 +189,25 @@ fn is_acme_at_a_limit(site: &TestBroker) -> bool {
         || Limit::ALL.iter().any(|limit| acme.check_count(*limit, 1).is_err())
 }
 
-async fn exhaust<D: Driver>(create: Create<D>, per_connection: usize, taken: &[Purpose]) {
+/// Lets each creator create `count` objects, and returns the first refusal.
+async fn create_round<D: Driver>(
+    site: &TestBroker,
+    creators: &mut [Creator<D>],
+    count: usize,
+    time: Time,
+) -> Outcome {
+    for _ in 0..count {
+        let step = join_all(creators.iter_mut().map(|creator| creator.create(site, 1)));
+        let outcomes = match time {
+            Time::Stands => step.await,
+            Time::Passes => site.while_time_passes(step).await,
+        };
+        outcomes.into_iter().collect::<Outcome>()?;
+    }
+    Ok(())
+}
+
+async fn exhaust<D: Driver>(create: Create<D>, per_connection: usize, taken: &[Purpose], time: Time) {
     let site = TestBroker::start().await;
     let accounts = &site.broker.service().accounts;
     let take =
@@ -181,11 +217,10 @@ async fn exhaust<D: Driver>(create: Create<D>, per_connection: usize, taken: &[P
     let creator = |index| Creator { first_number: index * 1_000_000, ..Creator::new(create, per_connection) };
     let mut creators = Vec::from_iter((0..CREATORS).map(creator));
     // Concurrent requests would be asked to retry while the first one prepares a topic or a coordinator.
-    assert_eq!(creators[0].create(&site, 1).await, Ok(()));
+    assert_eq!(create_round(&site, &mut creators[..1], 1, time).await, Ok(()));
     let mut rounds: usize = 0;
     let refusal = loop {
-        let round = creators.iter_mut().map(|creator| creator.create(&site, OBJECTS_PER_ROUND));
-        if let Some(refusal) = join_all(round).await.into_iter().find_map(Result::err) {
+        if let Err(refusal) = create_round(&site, &mut creators, OBJECTS_PER_ROUND, time).await {
             break refusal;
         }
         assert_within_budget();

@@ -135,6 +135,27 @@ pub(super) async fn scalable_watcher(client: &mut Pulsar, number: usize) -> Outc
     }
 }
 
+/// Joins a consumer group of a scalable topic. Each group has two members, whose names have nearly the greatest length.
+pub(super) async fn scalable_member(client: &mut Pulsar, number: usize) -> Outcome {
+    if number.is_multiple_of(1_000) {
+        scalable_lookup(client, number).await?;
+    }
+    client.send(api::CommandScalableTopicSubscribe {
+        topic: "topic://acme/shop/scalable".into(),
+        subscription: format!("{:01000}", number / 2),
+        consumer_name: format!("{number:01000}"),
+        consumer_id: id(number),
+        ..Default::default()
+    });
+    loop {
+        match client.next().await?.command {
+            Command::ScalableTopicAssignmentUpdate(_) | Command::ScalableTopicUpdate(_) => {}
+            Command::ScalableTopicSubscribeResponse(response) if response.error.is_none() => return Ok(()),
+            other => return Err(unexpected(&other)),
+        }
+    }
+}
+
 pub(super) async fn topic_watcher(client: &mut Pulsar, number: usize) -> Outcome {
     watch(client, number, ".*").await
 }
