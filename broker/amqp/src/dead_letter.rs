@@ -2,36 +2,33 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use magnetar_broker_topic::{Exit, dead_letter_notes as notes};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_amqp::properties::Property;
 use magnetar_proto_amqp::{ShortString, Table, Value, table};
 
-use crate::message::Message;
+use crate::message::{Message, RECENT_DEATHS};
+use crate::names::SUBSCRIPTION;
 use crate::topology::DeadLetterTarget;
 
 const DEATHS: &str = "x-death";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
-    Rejected,
-    Expired,
-    MaxLength,
-    DeliveryLimit,
-}
-
-impl Reason {
-    fn name(self) -> &'static str {
-        match self {
-            Reason::Rejected => "rejected",
-            Reason::Expired => "expired",
-            Reason::MaxLength => "maxlen",
-            Reason::DeliveryLimit => "delivery_limit",
-        }
+fn name_of(exit: Exit) -> &'static str {
+    match exit {
+        Exit::Rejected => "rejected",
+        Exit::Expired => "expired",
+        Exit::Dropped => "maxlen",
+        Exit::Exhausted => "delivery_limit",
     }
 }
 
 pub(crate) struct DeadLetter {
     pub(crate) message: Message,
     pub(crate) headers: Table,
+    reason: &'static str,
+    /// Number of the first entries of `x-death` that brokers have written since a client last published the message.
+    recent_deaths: usize,
 }
 
 fn field<'a>(death: &'a Value, name: &str) -> Option<&'a Value> {
@@ -55,25 +52,30 @@ fn list<'a>(headers: &'a BTreeMap<ShortString, Value>, name: &str) -> &'a [Value
 impl DeadLetter {
     pub(crate) fn new(
         message: &Message,
+        recent_deaths: usize,
         queue: &str,
-        reason: Reason,
+        exit: Exit,
         target: &DeadLetterTarget,
         now_ms: u64,
     ) -> Self {
+        let reason = name_of(exit);
         let mut properties = message.decoded_properties();
         let mut headers = properties.headers().unwrap_or_default().inner().clone();
         let mut deaths = list(&headers, DEATHS).to_vec();
         let is_same = |death: &Value| {
-            [text_of(death, "queue"), text_of(death, "reason")] == [Some(queue), Some(reason.name())]
+            [text_of(death, "queue"), text_of(death, "reason")] == [Some(queue), Some(reason)]
         };
-        let earlier = deaths.iter().position(is_same).map(|at| deaths.remove(at));
+        let earlier_at = deaths.iter().position(is_same);
+        let recent_deaths =
+            recent_deaths.saturating_add(earlier_at.is_none_or(|at| at >= recent_deaths).into());
+        let earlier = earlier_at.map(|at| deaths.remove(at));
         let count = earlier.as_ref().and_then(|death| table::value_to_json(field(death, "count")?).as_i64());
         let mut death = match earlier {
             Some(Value::FieldTable(death)) => death,
             _ => {
                 let keys = [&[table::text(&message.routing_key)], list(&headers, "CC")].concat();
                 let mut death = Table::default();
-                death.insert("reason".into(), table::text(reason.name()));
+                death.insert("reason".into(), table::text(reason));
                 death.insert("queue".into(), table::text(queue));
                 death.insert("time".into(), Value::Timestamp(now_ms / 1_000));
                 death.insert("exchange".into(), table::text(&message.exchange));
@@ -87,7 +89,7 @@ impl DeadLetter {
         death.insert("count".into(), Value::LongLongInt(count.unwrap_or(0).saturating_add(1)));
         deaths.insert(0, Value::FieldTable(death));
         headers.insert(DEATHS.into(), Value::FieldArray(deaths.into()));
-        for (name, value) in [("reason", reason.name()), ("queue", queue), ("exchange", &message.exchange)] {
+        for (name, value) in [("reason", reason), ("queue", queue), ("exchange", &message.exchange)] {
             headers.entry(format!("x-first-death-{name}").into()).or_insert_with(|| table::text(value));
             headers.insert(format!("x-last-death-{name}").into(), table::text(value));
         }
@@ -105,15 +107,29 @@ impl DeadLetter {
             properties: properties.encode(),
             body: message.body.clone(),
         };
-        DeadLetter { message, headers }
+        DeadLetter { message, headers, reason, recent_deaths }
     }
 
-    /// Returns whether the message has left this queue before, and no consumer has rejected it since. It would then
-    /// circle forever.
+    /// Builds the entry. It names the topic of a durable queue, to which an operator can replay it.
+    pub(crate) fn to_entry(&self, source: Option<&TopicName>, now_ms: u64, delay_ms: u64) -> Bytes {
+        let recent_deaths = self.recent_deaths.to_string();
+        let mut own = vec![(RECENT_DEATHS, recent_deaths.as_str())];
+        if let Some(source) = source {
+            own.extend([
+                (notes::REAL_TOPIC, source.as_str()),
+                (notes::REAL_SUBSCRIPTION, SUBSCRIPTION),
+                (notes::REASON, self.reason),
+            ]);
+        }
+        self.message.to_entry_with(&own, &self.headers, now_ms, delay_ms)
+    }
+
+    /// Returns whether the message has left this queue before, and no client has rejected or published it since. It would
+    /// then circle forever.
     pub(crate) fn is_cycle_at(&self, queue: &str) -> bool {
-        let deaths = list(self.headers.inner(), DEATHS).iter();
+        let deaths = list(self.headers.inner(), DEATHS).iter().take(self.recent_deaths);
         let mut automatic =
-            deaths.take_while(|death| text_of(death, "reason") != Some(Reason::Rejected.name()));
+            deaths.take_while(|death| text_of(death, "reason") != Some(name_of(Exit::Rejected)));
         automatic.any(|death| text_of(death, "queue") == Some(queue))
     }
 }
@@ -122,17 +138,33 @@ impl DeadLetter {
 mod tests {
     use super::*;
 
-    fn after(deaths: &[(&str, Reason)]) -> DeadLetter {
-        let target = DeadLetterTarget { exchange: "x".into(), routing_key: None };
-        let first = DeadLetter { message: Message::default(), headers: Table::default() };
-        deaths
-            .iter()
-            .fold(first, |last, (queue, reason)| DeadLetter::new(&last.message, queue, *reason, &target, 0))
+    /// Publishes a message, and lets it leave these queues.
+    fn after_publishing(mut message: Message, deaths: &[(&str, Exit)]) -> DeadLetter {
+        let target = DeadLetterTarget { exchange: "x".into(), routing_key: None, is_at_least_once: false };
+        let mut last: Option<DeadLetter> = None;
+        for (queue, exit) in deaths {
+            let recent_deaths = last.map_or(0, |letter| letter.recent_deaths);
+            let letter = DeadLetter::new(&message, recent_deaths, queue, *exit, &target, 0);
+            message = letter.message.clone();
+            last = Some(letter);
+        }
+        last.unwrap()
+    }
+
+    fn after(deaths: &[(&str, Exit)]) -> DeadLetter {
+        after_publishing(Message::default(), deaths)
+    }
+
+    #[test]
+    fn the_deaths_before_a_publish_make_no_cycle() {
+        let first_round = after(&[("slow", Exit::Expired), ("fast", Exit::Expired)]);
+        let letter = after_publishing(first_round.message, &[("slow", Exit::Expired)]);
+        assert_eq!((letter.is_cycle_at("fast"), letter.is_cycle_at("slow")), (false, true));
     }
 
     #[test]
     fn a_retry_loop_counts_its_rounds_and_is_no_cycle() {
-        let letter = after(&[("work", Reason::Rejected), ("wait", Reason::Expired)].repeat(3));
+        let letter = after(&[("work", Exit::Rejected), ("wait", Exit::Expired)].repeat(3));
         let deaths = &table::to_json(&letter.headers)[DEATHS];
         assert_eq!(
             (deaths.as_array().unwrap().len(), &deaths[0]["queue"], &deaths[1]["count"]),
@@ -143,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_loop_without_a_rejection_is_a_cycle() {
-        let letter = after(&[("a", Reason::Expired), ("b", Reason::MaxLength)]);
+        let letter = after(&[("a", Exit::Expired), ("b", Exit::Dropped)]);
         assert_eq!((letter.is_cycle_at("a"), letter.is_cycle_at("c")), (true, false));
     }
 }

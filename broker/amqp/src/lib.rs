@@ -7,9 +7,9 @@
 //! ```
 //!
 //! Every broker has all exchanges and bindings in memory (`topology`), so the publisher's broker routes the message.
-//! Each queue is one task (`queue`) on the broker that owns its topic. That task is the topic's producer and consumer
-//! for all AMQP clients, which gives a queue one order, one length and one list of consumers. This crate must never
-//! store a message itself: durability, quotas, rates and transactions are the topic's.
+//! Each queue is one task (`queue`) on the broker that owns its topic, which may be in memory. That task is the topic's
+//! producer for all AMQP clients, and passes their consumers to the topic's engine. This crate must never store a message
+//! or choose its consumer: durability, order, limits, quotas, rates and transactions are the topic's.
 //!
 //! This crate is internal: its interface may change in any release.
 

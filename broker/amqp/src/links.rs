@@ -2,6 +2,9 @@
 //!
 //! A link keeps each publish until its outcome is known, and resends the open ones in order after a move. A planned move
 //! stores each message once. After a crash or a broken tunnel, a message can be stored twice.
+//!
+//! A link also knows the messages that its client holds, and claims them from the queue's next owner. It repeats the
+//! acknowledgements and rejections that the earlier owner may not have seen.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,7 +20,8 @@ use tokio::sync::mpsc;
 use crate::Amqp;
 use crate::exception::{Code, Exception};
 use crate::queue::{
-    Closed, Command, Delivery, Event, LinkId, LocalLink, Outcome, Publish, Reply, Request, Settlement, Sink,
+    Closed, Command, Delivery, Event, Lease, LinkId, LocalLink, Outcome, Publish, Reply, Request, Resumption,
+    Settlement, Sink,
 };
 use crate::topology::{Home, Queue};
 use crate::tunnel::RemoteLink;
@@ -67,9 +71,30 @@ struct Link<T> {
     request: Option<Request>,
     /// The settlements that have not been sent. They go out before the next command, or at a flush.
     unsent: Option<(Settlement, Vec<u64>)>,
+    /// The messages that the client holds, by their ids, and the highest id so far.
+    held: BTreeMap<u64, Lease>,
+    last_id: u64,
+    /// The settlements that the queue may not have seen, oldest first, and the number of all on this attachment.
+    unconfirmed: VecDeque<Settled>,
+    settled: u64,
     consumers: usize,
     outage: Option<Outage>,
     is_used: bool,
+}
+
+struct Settled {
+    /// The value of the link's `settled` after this settlement.
+    number: u64,
+    id: u64,
+    lease: Lease,
+    how: Settlement,
+}
+
+impl Settled {
+    /// Returns whether the message leaves its queue. The next owner requeues any other by itself.
+    fn is_final(&self) -> bool {
+        matches!(self.how, Settlement::Acknowledge | Settlement::Reject)
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -92,13 +117,46 @@ impl<T> Link<T> {
     }
 
     fn has_work(&self) -> bool {
-        !self.publishes.is_empty() || self.request.is_some() || self.consumers > 0
+        !self.publishes.is_empty() || self.request.is_some() || self.consumers > 0 || !self.held.is_empty()
+    }
+
+    fn note_delivery(&mut self, delivery: &Delivery) {
+        if let Some(lease) = delivery.lease {
+            self.held.insert(delivery.id, lease);
+            self.last_id = delivery.id;
+            while self.unconfirmed.pop_front_if(|settled| settled.number <= delivery.settled).is_some() {}
+        }
+    }
+
+    /// Adds a settlement to those that are sent next. Returns whether they now need a flush.
+    fn settle(&mut self, id: u64, lease: Option<Lease>, how: Settlement) -> bool {
+        self.settled += 1;
+        self.unconfirmed.extend(lease.map(|lease| Settled { number: self.settled, id, lease, how }));
+        match &mut self.unsent {
+            Some((same, messages)) if *same == how => {
+                messages.push(id);
+                false
+            }
+            _ => {
+                self.send(None);
+                self.unsent = Some((how, vec![id]));
+                true
+            }
+        }
+    }
+
+    fn resumption(&self, name: u64) -> Resumption {
+        let settled = self.unconfirmed.iter().map(|settled| (settled.id, settled.lease));
+        let held = self.held.iter().map(|(id, lease)| (*id, *lease)).chain(settled).collect();
+        Resumption { name, held, last_id: self.last_id, consumers: self.consumers }
     }
 }
 
 /// The links of one client. `T` is the client's own note about a publish.
 pub(crate) struct Links<T> {
     amqp: Amqp,
+    /// The name under which the client resumes its links.
+    name: u64,
     by_queue: BTreeMap<u64, Link<T>>,
     opening: FuturesUnordered<BoxFuture<'static, (LinkId, Result<Attachment, Closed>)>>,
     sender: mpsc::UnboundedSender<(LinkId, Event)>,
@@ -116,6 +174,7 @@ impl<T> Links<T> {
         let (sender, events) = mpsc::unbounded_channel();
         Links {
             amqp: amqp.clone(),
+            name: amqp.new_id(),
             by_queue: BTreeMap::new(),
             opening: FuturesUnordered::new(),
             sender,
@@ -130,12 +189,16 @@ impl<T> Links<T> {
     fn link(&mut self, queue: &Arc<Queue>) -> &mut Link<T> {
         if !self.by_queue.contains_key(&queue.id()) {
             let link = Link {
-                id: self.open(queue, Duration::ZERO),
+                id: self.open(queue, Duration::ZERO, Resumption { name: self.name, ..Resumption::default() }),
                 queue: Arc::clone(queue),
                 attachment: None,
                 publishes: BTreeMap::new(),
                 request: None,
                 unsent: None,
+                held: BTreeMap::new(),
+                last_id: 0,
+                unconfirmed: VecDeque::new(),
+                settled: 0,
                 consumers: 0,
                 outage: None,
                 is_used: true,
@@ -147,12 +210,12 @@ impl<T> Links<T> {
         link
     }
 
-    fn open(&mut self, queue: &Arc<Queue>, delay: Duration) -> LinkId {
+    fn open(&mut self, queue: &Arc<Queue>, delay: Duration, resumption: Resumption) -> LinkId {
         self.counter += 1;
         let link = LinkId { queue: queue.id(), serial: self.counter };
         let sink = Sink { link, events: self.sender.clone() };
         self.opening.push(
-            attach(self.amqp.clone(), Arc::clone(queue), sink, delay)
+            attach(self.amqp.clone(), Arc::clone(queue), sink, delay, resumption)
                 .map(move |result| (link, result))
                 .boxed(),
         );
@@ -198,22 +261,40 @@ impl<T> Links<T> {
         self.by_queue.contains_key(&queue)
     }
 
-    /// Settles a message. If its link has ended, the queue has taken the message back already.
-    pub(crate) fn settle(&mut self, id: LinkId, message: u64, how: Settlement) {
-        let Some(link) = self.by_queue.get_mut(&id.queue).filter(|link| link.id == id) else { return };
-        match &mut link.unsent {
-            Some((same, messages)) if *same == how => messages.push(message),
-            _ => {
-                link.send(None);
-                link.unsent = Some((how, vec![message]));
-                self.unflushed.push(id.queue);
-            }
+    /// Returns the queue of a message that was delivered over this link, unless the queue has taken the message back.
+    pub(crate) fn queue_holding(&self, id: LinkId, message: u64) -> Option<&Arc<Queue>> {
+        self.by_queue
+            .get(&id.queue)
+            .filter(|link| link.id == id || link.held.contains_key(&message))
+            .map(|link| &link.queue)
+    }
+
+    /// Settles a message, unless the queue has taken it back. `None` means that a transaction has acknowledged it.
+    pub(crate) fn settle(&mut self, id: LinkId, message: u64, how: impl Into<Option<Settlement>>) {
+        let Some(link) = self.by_queue.get_mut(&id.queue) else { return };
+        let lease = link.held.remove(&message);
+        link.is_used = true;
+        if let Some(how) = how.into().filter(|_| link.id == id || lease.is_some())
+            && link.settle(message, lease, how)
+        {
+            self.unflushed.push(id.queue);
         }
+    }
+
+    /// Returns the durable queues that may not have seen an acknowledgement or a rejection.
+    pub(crate) fn unconfirmed(&self) -> Vec<Arc<Queue>> {
+        let links = self
+            .by_queue
+            .values()
+            .filter(|link| link.queue.is_stored() && link.unconfirmed.iter().any(Settled::is_final));
+        links.map(|link| Arc::clone(&link.queue)).collect()
     }
 
     pub(crate) fn flush(&mut self) {
         for queue in self.unflushed.drain(..) {
-            self.by_queue.get_mut(&queue).into_iter().for_each(|link| link.send(None));
+            if let Some(link) = self.by_queue.get_mut(&queue) {
+                link.send(None);
+            }
         }
     }
 
@@ -248,6 +329,12 @@ impl<T> Links<T> {
     fn on_opened(&mut self, id: LinkId, attachment: Attachment) {
         let Some(link) = self.by_queue.get_mut(&id.queue).filter(|link| link.id == id) else { return };
         link.attachment = Some(attachment);
+        link.unsent = None;
+        link.settled = 0;
+        for Settled { id, lease, how, .. } in std::mem::take(&mut link.unconfirmed) {
+            link.settle(id, Some(lease), how);
+        }
+        link.send(None);
         let publishes =
             Vec::from_iter(link.publishes.values().map(|(publish, _)| Command::Publish(publish.clone())));
         for command in publishes.into_iter().chain(link.request.clone().map(Command::Request)) {
@@ -260,6 +347,11 @@ impl<T> Links<T> {
 
     fn on_event(&mut self, id: LinkId, event: Event) {
         let Some(link) = self.by_queue.get_mut(&id.queue).filter(|link| link.id == id) else { return };
+        if let Event::Delivered { delivery, .. }
+        | Event::Reply(Ok(Reply::Message { delivery: Some(delivery), .. })) = &event
+        {
+            link.note_delivery(delivery);
+        }
         let event = match event {
             Event::Closed(closed) => return self.on_closed(id.queue, closed),
             Event::Published { number, outcome } => {
@@ -277,7 +369,8 @@ impl<T> Links<T> {
 
     fn on_closed(&mut self, queue: u64, closed: Closed) {
         let mut link = self.by_queue.remove(&queue).expect("the caller has found the link");
-        (link.attachment, link.unsent) = (None, None);
+        link.attachment = None;
+        link.unconfirmed.retain(Settled::is_final);
         let now = self.amqp.service.clock.now();
         let outage = match link.outage.filter(|outage| now < outage.failed_at + RECOVERY_TIME) {
             Some(outage) => Outage { failed_at: now, delay: RETRY_DELAY_MAX.min(2 * outage.delay), ..outage },
@@ -314,8 +407,9 @@ impl<T> Links<T> {
         }
         if is_final {
             self.ready.push_back(LinkEvent::Ended(queue));
-        } else if link.has_work() {
-            (link.id, link.outage) = (self.open(&link.queue, outage.delay), Some(outage));
+        } else if link.has_work() || !link.unconfirmed.is_empty() {
+            link.id = self.open(&link.queue, outage.delay, link.resumption(self.name));
+            link.outage = Some(outage);
             self.by_queue.insert(queue, link);
         }
     }
@@ -351,7 +445,13 @@ pub(crate) async fn ask(amqp: &Amqp, queue: &Arc<Queue>, request: Request) -> Re
 }
 
 /// Makes one attempt to reach a queue.
-async fn attach(amqp: Amqp, queue: Arc<Queue>, sink: Sink, delay: Duration) -> Result<Attachment, Closed> {
+async fn attach(
+    amqp: Amqp,
+    queue: Arc<Queue>,
+    sink: Sink,
+    delay: Duration,
+    resumption: Resumption,
+) -> Result<Attachment, Closed> {
     if !delay.is_zero() {
         amqp.service.clock.sleep(delay).await;
     }
@@ -364,7 +464,7 @@ async fn attach(amqp: Amqp, queue: Arc<Queue>, sink: Sink, delay: Duration) -> R
         Home::Topic | Home::AdoptedTopic => amqp.service.relay_target(&queue.topic).await?,
     };
     Ok(match broker {
-        None => Attachment::Local(amqp.attach_here(&queue, sink)),
-        Some(broker) => Attachment::Remote(amqp.tunnel_to(&broker).attach(&queue, sink)),
+        None => Attachment::Local(amqp.attach_here(&queue, sink, resumption)),
+        Some(broker) => Attachment::Remote(amqp.tunnel_to(&broker).attach(&queue, sink, resumption)),
     })
 }

@@ -6,7 +6,8 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use magnetar_broker_message::{Expansion, contents};
+use magnetar_broker_message::{Entry, Expansion, contents};
+use magnetar_broker_topic::Traits;
 use magnetar_proto_amqp::properties::{Properties, Property};
 use magnetar_proto_amqp::{ShortString, Table, Value, table};
 use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
@@ -17,6 +18,12 @@ const PREFIX: &str = "amqp.";
 const EXCHANGE: &str = "amqp.exchange";
 const ROUTING_KEY: &str = "amqp.routing-key";
 const PROPERTIES: &str = "amqp.properties";
+pub(crate) const RECENT_DEATHS: &str = "amqp.recent-deaths";
+
+/// Number of bytes at the start of an entry within which its first property begins.
+const FIRST_PROPERTY_BYTES: usize = 512;
+/// The bits of `priority` and `expiration` in the first byte of encoded properties.
+const PRIORITY_OR_EXPIRATION: u8 = 0b0000_1001;
 
 /// The header with the key of another protocol's message.
 const KEY_HEADER: &str = "x-key";
@@ -50,12 +57,10 @@ pub(crate) struct Message {
 /// The messages of an entry.
 pub(crate) struct Decoded {
     pub(crate) messages: Vec<Message>,
-    /// Whether the messages are the parts of a batch, which are acknowledged by their index.
-    pub(crate) is_batch: bool,
-    /// The time at which the messages became due, in ms since 1970.
-    pub(crate) due_ms: u64,
-    /// Whether the publisher has postponed the messages.
-    pub(crate) is_delayed: bool,
+    /// The time until which the publisher has postponed the messages, in ms since 1970, or 0.
+    pub(crate) deliver_at_ms: u64,
+    /// Number of the entries of `x-death` that a dead letter got since it was published.
+    pub(crate) recent_deaths: usize,
 }
 
 impl Message {
@@ -71,6 +76,17 @@ impl Message {
 
     /// Builds the entry. `headers` are the message's own, and `delay_ms` postpones its delivery.
     pub(crate) fn to_entry(&self, headers: &Table, now_ms: u64, delay_ms: u64) -> Bytes {
+        self.to_entry_with(&[], headers, now_ms, delay_ms)
+    }
+
+    /// Works like [`Self::to_entry`], and adds properties that replace the headers of the same names.
+    pub(crate) fn to_entry_with(
+        &self,
+        own: &[(&str, &str)],
+        headers: &Table,
+        now_ms: u64,
+        delay_ms: u64,
+    ) -> Bytes {
         let property = |key: &str, value: String| KeyValue { key: key.to_owned(), value };
         let mut properties = vec![
             property(PROPERTIES, BASE64_STANDARD.encode(&self.properties)),
@@ -79,7 +95,9 @@ impl Message {
         if !self.exchange.is_empty() {
             properties.push(property(EXCHANGE, self.exchange.clone()));
         }
-        for (name, value) in headers.into_iter().filter(|(name, _)| !name.as_str().starts_with(PREFIX)) {
+        properties.extend(own.iter().map(|(key, value)| property(key, (*value).to_owned())));
+        let is_reserved = |name: &str| name.starts_with(PREFIX) || own.iter().any(|(key, _)| *key == name);
+        for (name, value) in headers.into_iter().filter(|(name, _)| !is_reserved(name.as_str())) {
             properties.extend(table::as_text(value).map(|text| property(name.as_str(), text.to_owned())));
         }
         let metadata = MessageMetadata {
@@ -108,25 +126,55 @@ pub(crate) fn expiration_ms(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|ms| *ms <= DURATION_MS_MAX)
 }
 
+/// Returns the priority and the time to live of an entry. The messages of other protocols have neither.
+pub(crate) fn traits(entry: &Entry) -> Traits {
+    if !may_have_traits(&entry.bytes) {
+        return Traits::default();
+    }
+    let read = || {
+        let (metadata, _) = contents::open(&entry.bytes).ok()?;
+        let encoded = &metadata.properties.iter().find(|property| property.key == PROPERTIES)?.value;
+        Properties::decode(BASE64_STANDARD.decode(encoded).ok()?.into()).ok()
+    };
+    let properties = read().unwrap_or_default();
+    Traits {
+        priority: properties.number(Property::Priority).unwrap_or(0) as u8,
+        ttl_ms: properties.string(Property::Expiration).and_then(expiration_ms),
+    }
+}
+
+/// Looks at the flags of the encoded properties, which are the entry's first property, without decoding the rest.
+fn may_have_traits(entry: &[u8]) -> bool {
+    let mut keys = entry.windows(PROPERTIES.len()).take(FIRST_PROPERTY_BYTES);
+    let Some(at) = keys.position(|key| key[0] == b'a' && key == PROPERTIES.as_bytes()) else { return false };
+    // The value follows its tag and its length.
+    let value = entry.get(at + PROPERTIES.len() + 1..).unwrap_or_default();
+    let mut flags = [0; 3];
+    let length_bytes = value.iter().take_while(|byte| **byte >= 0x80).count() + 1;
+    value
+        .get(length_bytes..length_bytes + 4)
+        .is_some_and(|text| BASE64_STANDARD.decode_slice(text, &mut flags).is_ok())
+        && flags[0] & PRIORITY_OR_EXPIRATION != 0
+}
+
 /// Decodes an entry of the topic of `queue`. An entry that cannot be decoded becomes one message with the stored bytes and
 /// a header that says so, because skipping it would lose it.
 pub(crate) fn decode(entry: &Bytes, queue: &str, expansion: &mut Expansion) -> Decoded {
     let undecoded = |single, body, reason| vec![foreign(single, body, queue, Some(reason))];
     let Ok((mut metadata, payload)) = contents::open_within(entry, expansion) else {
         let messages = undecoded(SingleMessageMetadata::default(), entry.clone(), "unreadable");
-        return Decoded { messages, is_batch: false, due_ms: u64::MAX, is_delayed: false };
+        return Decoded { messages, deliver_at_ms: 0, recent_deaths: 0 };
     };
-    let due_ms = metadata.publish_time.max(metadata.deliver_at_time.unwrap_or(0).max(0).cast_unsigned());
+    let deliver_at_ms = metadata.deliver_at_time.unwrap_or(0).max(0).cast_unsigned();
     let properties = std::mem::take(&mut metadata.properties);
+    let recent_deaths = properties.iter().find(|property| property.key == RECENT_DEATHS);
+    let recent_deaths = recent_deaths.and_then(|property| property.value.parse().ok()).unwrap_or(0);
     let single = SingleMessageMetadata { properties, ..contents::single_message_metadata(&metadata) };
     let reason = if metadata.encryption_keys.is_empty() { "unreadable" } else { "encrypted" };
-    let mut is_batch = false;
     let messages = if metadata.num_chunks_from_msg.is_some_and(|chunks| chunks > 1) {
         undecoded(single, payload, "chunk")
     } else if metadata.num_messages_in_batch.is_some() {
-        let parts = contents::messages_within(&metadata, &payload, expansion);
-        is_batch = parts.is_some();
-        match parts {
+        match contents::messages_within(&metadata, &payload, expansion) {
             Some(parts) => parts.into_iter().map(|(single, body)| message(single, body, queue)).collect(),
             None => undecoded(single, payload, reason),
         }
@@ -136,7 +184,7 @@ pub(crate) fn decode(entry: &Bytes, queue: &str, expansion: &mut Expansion) -> D
             None => undecoded(single, payload, reason),
         }
     };
-    Decoded { messages, is_batch, due_ms, is_delayed: metadata.deliver_at_time.is_some() }
+    Decoded { messages, deliver_at_ms, recent_deaths }
 }
 
 fn message(single: SingleMessageMetadata, body: Bytes, queue: &str) -> Message {
@@ -185,6 +233,8 @@ fn foreign(single: SingleMessageMetadata, body: Bytes, queue: &str, undecoded: O
 
 #[cfg(test)]
 mod tests {
+    use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+
     use super::*;
 
     fn only_message(entry: &Bytes) -> Message {
@@ -199,6 +249,23 @@ mod tests {
         let message =
             Message { exchange: "x".into(), routing_key: "k".into(), properties, body: "body".into() };
         assert_eq!(only_message(&message.to_entry(&Table::default(), 1, 0)), message);
+    }
+
+    #[test]
+    fn the_engine_finds_the_priority_and_the_expiration_of_an_entry() {
+        for (encoded, expected) in [
+            (&b"\x10\x00\x02"[..], (0, None)),
+            (b"\x08\x00\x07", (7, None)),
+            (b"\x01\x00\x0242", (0, Some(42))),
+        ] {
+            let message = Message { properties: Bytes::from_static(encoded), ..Message::default() };
+            let position = Position::new(LedgerId(1), EntryId(1));
+            let found = traits(&magnetar_broker_message::entry::parse(
+                position,
+                message.to_entry(&Table::default(), 1, 0),
+            ));
+            assert_eq!((found.priority, found.ttl_ms), expected);
+        }
     }
 
     #[test]

@@ -128,6 +128,11 @@ impl Topic {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.redeliver(key, &ids, epoch, &cx);
             }
+            Message::Queue(key, epoch, commands) => {
+                let (subscriptions, cx) = self.parts();
+                subscriptions.command_queue(key, epoch, commands, &cx);
+                self.base.due.release = true;
+            }
             Message::ConnectionClosed(connection) => {
                 self.publishing.on_connection_closed(connection);
                 let (subscriptions, cx) = self.parts();
@@ -228,6 +233,7 @@ impl Topic {
         match durability.on_stored(now).await {
             Ok(more) => {
                 self.base.due.trim |= more;
+                self.subscriptions.on_cursor_written(name);
                 if more && **name == *compaction::CURSOR {
                     self.on_compaction_stored();
                 }

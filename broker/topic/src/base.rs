@@ -153,7 +153,7 @@ impl Base {
         };
         let entries = || match &self.log {
             Log::Stored(ml) => Entries::Topic(ml.reader()),
-            Log::Nothing(_) => Entries::Nothing,
+            Log::Nothing(_) => self.log.in_memory().cloned().map_or(Entries::Nothing, Entries::Memory),
         };
         let compacted = compaction.and_then(Compaction::compacted);
         Context {

@@ -73,7 +73,8 @@ pub use gauges::Gauges;
 pub use handle::Handle;
 pub use in_process::{InProcess, TopicEvent, client_with_callback};
 pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Isolation, Read, SequenceError};
-pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if};
+pub use log::MemoryLog;
+pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if, open_in_memory};
 pub use publishing::{Copies, ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};
 pub use rates::{RateQuota, ResourceGroups};
 pub use request::{
@@ -85,9 +86,14 @@ pub use stats::{
     CompactionStats, ConsumerStats, CursorInternalStats, IndexStats, InternalStats, LedgerInternalStats,
     PublisherStats, SubscriptionStats, TopicStats,
 };
+pub use subscription::Depth;
 pub use subscription::{
-    AckWaiter, ConsumerUsage, DeadLetterError, DeadLetterWriter, Depth, Returned, check_subscription_name,
+    AckWaiter, ConsumerUsage, DeadLetterError, DeadLetterWriter, Returned, check_subscription_name,
     dead_letter_notes, returned, returned_within,
+};
+pub use subscription::{
+    DeadLetterTarget, Exit, LengthLimit, Pulled, QueueCommand, QueueOpened, QueueOptions, QueueStatus,
+    Settlement, Traits,
 };
 pub use timeline::Timeline;
 pub use timer::Timer;

@@ -16,7 +16,7 @@ use super::request::{
     Acks, AddProducer, CloseReason, ConsumerKey, Origin, ProducerKey, ProducerReady, Publish, Subscribe,
     Welcome,
 };
-use super::subscription::AckWaiter;
+use super::subscription::{AckWaiter, QueueCommand};
 use crate::policies::TopicPolicies;
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, TopicError>>;
@@ -43,6 +43,7 @@ pub(crate) enum Message {
     Flow(ConsumerKey, u32),
     Ack(ConsumerKey, Acks, Option<Box<AckWaiter>>),
     Redeliver(ConsumerKey, Vec<Position>, Option<u64>),
+    Queue(ConsumerKey, u64, Vec<QueueCommand>),
     ConnectionClosed(ConnectionId),
     Writable(ConnectionId),
     AddProducer(Box<AddProducer>, Origin, AdmissionReply<ProducerReady>),
@@ -265,7 +266,14 @@ impl LaneState {
 
 impl Message {
     fn is_from_consumer(&self) -> bool {
-        matches!(self, Message::Flow(..) | Message::Ack(..) | Message::Redeliver(..) | Message::Writable(_))
+        matches!(
+            self,
+            Message::Flow(..)
+                | Message::Ack(..)
+                | Message::Redeliver(..)
+                | Message::Queue(..)
+                | Message::Writable(_)
+        )
     }
 }
 

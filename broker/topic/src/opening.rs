@@ -23,7 +23,7 @@ use super::error::TopicError;
 use super::event::Events;
 use super::gauges::{GaugeWriter, SharedStatus};
 use super::handle::Handle;
-use super::log::Log;
+use super::log::{Log, MemoryLog};
 use super::mailbox::mailbox;
 use super::publishing::{DEDUPLICATION_CURSOR, ProducerNames, Publishing};
 use super::rates::ResourceGroups;
@@ -39,6 +39,8 @@ use crate::transactions::{self, Coordinators};
 
 /// The memory that is charged for a loaded topic.
 const TOPIC_BYTES: usize = 32 << 10;
+/// The size of the tail cache and of a read of a topic in memory. Both only save a wake-up there.
+const MEMORY_TOPIC_CACHE_BYTES: usize = 256 << 10;
 
 /// Dependencies and settings that all topics of a broker share. Cheap to clone.
 #[derive(Clone)]
@@ -128,7 +130,7 @@ pub async fn open_if(
         check_non_persistent(&env, conditions).await?;
         let policies = env.policies.of(&name).await;
         let policies = policies.map_err(|error| not_ready("read the topic's policies", &error))?;
-        (Log::nothing(), policies, Vec::new())
+        (Log::nothing(None), policies, Vec::new())
     } else {
         let ml_name = name.managed_ledger_name();
         // These reads precede the takeover and run concurrently. They also reserve the next ledger's id if
@@ -165,6 +167,41 @@ pub async fn open_if(
         }
         (Log::Stored(Box::new(ml)), policies, cursors?)
     };
+    start(env, name, purpose, log, policies, cursors).await
+}
+
+/// Starts a topic that keeps its entries in memory until its only subscription, a queue, has acknowledged them. No
+/// registry knows the topic, so the caller must pass on changes of its policies. It ends with its last handle.
+#[magnetar_common::boxed]
+pub async fn open_in_memory(mut env: TopicEnv, name: TopicName) -> Result<(Handle, MemoryLog), TopicError> {
+    let kept = MemoryLog::new(
+        env.accounts.of_tenant(name.namespace().tenant()).charge(accounts::Purpose::Queues, 0),
+    );
+    // A stored topic may have the same name, and must not be taken for this one.
+    env.unused = mpsc::unbounded_channel().0;
+    env.replicators = None;
+    env.limits.tail_cache_bytes = MEMORY_TOPIC_CACHE_BYTES;
+    env.limits.read_ahead_bytes = MEMORY_TOPIC_CACHE_BYTES;
+    let handle = start(
+        env,
+        name,
+        Purpose::Publish,
+        Log::nothing(Some(kept.clone())),
+        TopicPolicies::default(),
+        Vec::new(),
+    )
+    .await?;
+    Ok((handle, kept))
+}
+
+async fn start(
+    env: TopicEnv,
+    name: TopicName,
+    purpose: Purpose,
+    log: Log,
+    policies: TopicPolicies,
+    cursors: Vec<TakenOver>,
+) -> Result<Handle, TopicError> {
     let (sender, mailbox) = mailbox();
     let (events, reported) = Events::new();
     let is_sealing =

@@ -12,8 +12,13 @@ impl Topic {
     /// Applies new policies to all parts of the topic.
     pub(super) fn set_policies(&mut self, policies: TopicPolicies) {
         let base = &mut self.base;
-        let policies =
-            if base.log.is_stored() { with_timely_snapshots(policies) } else { for_non_persistent(policies) };
+        let policies = if base.log.is_stored() {
+            with_timely_snapshots(policies)
+        } else if base.log.keeps_entries() {
+            for_memory(policies)
+        } else {
+            for_non_persistent(policies)
+        };
         if let Log::Stored(ml) = &mut base.log {
             ml.set_offload_policy(policies.offload());
         }
@@ -54,7 +59,7 @@ impl Topic {
         // A non-persistent topic is exempt from the groups' dispatch rates, because it would lose throttled
         // messages.
         let delivering =
-            groups.into_iter().filter(|_| self.base.log.is_stored()).map(|group| group.delivering);
+            groups.into_iter().filter(|_| self.base.log.keeps_entries()).map(|group| group.delivering);
         self.subscriptions.set_rate(policies.dispatch_rate, delivering.collect());
     }
 }
@@ -96,5 +101,20 @@ fn for_non_persistent(policies: TopicPolicies) -> TopicPolicies {
         inactive: None,
         subscription_expiry: None,
         ..policies
+    }
+}
+
+/// Keeps the policies that apply to a queue in memory: its rates, its limits on consumers, and its dead letters.
+fn for_memory(policies: TopicPolicies) -> TopicPolicies {
+    TopicPolicies {
+        publish_rate: policies.publish_rate,
+        dispatch_rate: policies.dispatch_rate,
+        subscription_dispatch_rate: policies.subscription_dispatch_rate,
+        resource_groups: policies.resource_groups,
+        consumers_max: policies.consumers_max,
+        consumers_per_subscription_max: policies.consumers_per_subscription_max,
+        dead_letters: policies.dead_letters,
+        delayed_delivery: true,
+        ..for_non_persistent(TopicPolicies::default())
     }
 }

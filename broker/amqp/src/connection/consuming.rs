@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
 use magnetar_broker_core::session::Permit;
@@ -40,6 +41,8 @@ pub(super) struct Consumer {
     spec: ConsumerSpec,
     acknowledges: bool,
     prefetch: u64,
+    /// The time for which the consumer may hold a message.
+    timeout: Option<Duration>,
     unacknowledged: u64,
     /// Number of deliveries over the current link, and the total that the queue has been allowed.
     received: u64,
@@ -56,13 +59,17 @@ pub(super) struct Unacknowledged {
     /// The message's id at its queue. A stream needs no settlement.
     pub(super) message: Option<u64>,
     consumer: Option<u64>,
+    /// The time at which the channel is closed unless the message has been settled.
+    deadline: Option<Duration>,
     /// The permit of a `basic.get`. A consumer holds its own.
     _permit: Permit,
 }
 
 impl Unacknowledged {
-    pub(super) fn settle<T>(&self, links: &mut Links<T>, how: Settlement) {
-        self.message.into_iter().for_each(|message| links.settle(self.link, message, how));
+    pub(super) fn settle<T>(&self, links: &mut Links<T>, how: impl Into<Option<Settlement>>) {
+        if let Some(message) = self.message {
+            links.settle(self.link, message, how);
+        }
     }
 }
 
@@ -186,7 +193,13 @@ impl Connection {
         };
         let permit = self.session.permit(vec![permission]).await.map_err(Exception::from)?;
         self.counter += 1;
-        let mut spec = ConsumerSpec { id: self.counter, priority, is_exclusive: consume.exclusive, offset };
+        let mut spec = ConsumerSpec {
+            id: self.counter,
+            priority,
+            is_exclusive: consume.exclusive,
+            offset,
+            was_active: false,
+        };
         let link = loop {
             let (link, reply) = self.ask(&queue, Request::Consume(spec.clone())).await?;
             if let Reply::Consuming { offset: Some(first) } = reply {
@@ -198,6 +211,12 @@ impl Connection {
             }
         };
         let id = spec.id;
+        let own_timeout_ms = consume
+            .arguments
+            .inner()
+            .get("x-consumer-timeout")
+            .and_then(|value| table::value_to_json(value).as_u64());
+        let timeout = own_timeout_ms.or(queue.settings.consumer_timeout_ms).map(Duration::from_millis);
         let consumer = Consumer {
             channel: number,
             tag: tag.clone(),
@@ -205,6 +224,7 @@ impl Connection {
             spec,
             acknowledges: !consume.no_ack,
             prefetch: if prefetch == 0 { UNACKNOWLEDGED_MAX } else { prefetch },
+            timeout,
             unacknowledged: 0,
             received: 0,
             allowed: 0,
@@ -236,6 +256,10 @@ impl Connection {
             self.answer(number, false, Method::Basic(AMQPMethod::GetEmpty(Default::default())));
             return Ok(());
         };
+        let deadline = queue
+            .settings
+            .consumer_timeout_ms
+            .map(|ms| self.host.amqp.service.clock.now() + Duration::from_millis(ms));
         let channel = self.channel(number);
         if channel.is_closing {
             self.links.settle(link, delivery.id, Settlement::Release);
@@ -254,7 +278,13 @@ impl Connection {
         } else {
             channel.unacknowledged.insert(
                 got.delivery_tag,
-                Unacknowledged { link, message: Some(delivery.id), consumer: None, _permit: permit },
+                Unacknowledged {
+                    link,
+                    message: Some(delivery.id),
+                    consumer: None,
+                    deadline,
+                    _permit: permit,
+                },
             );
         }
         self.output.method(number, Method::Basic(AMQPMethod::GetOk(got)));
@@ -286,7 +316,7 @@ impl Connection {
 
     /// Frees a message's place in the prefetch limits, and tells its queue unless a transaction has done so.
     pub(super) fn finish_delivery(&mut self, number: u16, held: &Unacknowledged, how: Option<Settlement>) {
-        how.into_iter().for_each(|how| held.settle(&mut self.links, how));
+        held.settle(&mut self.links, how);
         let Some(id) = held.consumer else { return };
         if let Some(consumer) = self.consumers.get_mut(&id) {
             consumer.unacknowledged -= 1;
@@ -334,10 +364,11 @@ impl Connection {
 
     pub(super) fn on_delivered(&mut self, link: LinkId, id: u64, epoch: u32, delivery: Delivery) {
         let is_of_stream = delivery.is_of_stream;
-        let held = Unacknowledged {
+        let mut held = Unacknowledged {
             link,
             message: (!is_of_stream).then_some(delivery.id),
             consumer: Some(id),
+            deadline: None,
             _permit: Permit::default(),
         };
         let found = self
@@ -348,6 +379,7 @@ impl Connection {
             return held.settle(&mut self.links, Settlement::Release);
         };
         consumer.received += 1;
+        consumer.spec.was_active = true;
         self.due_consumers.insert(id);
         let is_full = consumer.acknowledges
             && channel.channel_prefetch > 0
@@ -372,6 +404,7 @@ impl Connection {
         if consumer.acknowledges {
             consumer.unacknowledged += 1;
             channel.prefetched += 1;
+            held.deadline = consumer.timeout.map(|timeout| self.host.amqp.service.clock.now() + timeout);
             channel.unacknowledged.insert(channel.last_delivery_tag, held);
         } else {
             held.settle(&mut self.links, Settlement::Acknowledge);
@@ -396,6 +429,19 @@ impl Connection {
             &deliver(tag, channel.last_delivery_tag, false, &reply.message),
         );
         self.output.content(reply.channel, &reply.message);
+    }
+
+    /// Closes each channel that has held a message for longer than `x-consumer-timeout` allows.
+    pub(super) fn close_overdue_channels(&mut self) {
+        let now = self.host.amqp.service.clock.now();
+        let is_overdue = |held: &Unacknowledged| held.deadline.is_some_and(|deadline| deadline <= now);
+        let overdue =
+            self.channels.iter().filter(|(_, channel)| channel.unacknowledged.values().any(is_overdue));
+        for number in Vec::from_iter(overdue.map(|(number, _)| *number)) {
+            let reason =
+                format!("delivery acknowledgement on channel {number} timed out; see x-consumer-timeout");
+            self.fail_channel_in(number, &Code::PreconditionFailed.because(reason), Default::default());
+        }
     }
 
     pub(super) fn consumers_of(&self, queue: u64) -> Vec<u64> {

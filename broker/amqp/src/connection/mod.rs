@@ -329,6 +329,7 @@ impl Connection {
     fn on_tick(&mut self, is_reading: bool) -> Handled {
         let heartbeat = self.opened.heartbeat;
         self.tick = self.host.amqp.service.clock.sleep(heartbeat.map_or(IDLE_TICK, |interval| interval / 2));
+        self.close_overdue_channels();
         let channels = &self.channels;
         let held = std::cell::LazyCell::new(|| {
             BTreeSet::from_iter(channels.values().flat_map(Channel::queues_with_deliveries))
@@ -370,7 +371,9 @@ impl Connection {
             while self.serve_until(DRAIN_TIMEOUT, |connection| connection.publishing.is_idle()).await.is_err()
             {
             }
-            let _ = self.await_auto_deletion(auto_deleted).await;
+            // The answer of a queue also shows that it has seen the client's acknowledgements, even if it has just moved.
+            let queues = [auto_deleted, self.links.unconfirmed()].concat();
+            let _ = self.await_auto_deletion(queues).await;
         };
         tokio::select! {
             biased;

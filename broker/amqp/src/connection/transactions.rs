@@ -129,7 +129,7 @@ impl Connection {
             // The message is delivered again, so the transaction's results would be published twice.
             let queue = self
                 .links
-                .queue_of(held.link)
+                .queue_holding(held.link, message)
                 .ok_or_else(|| failed("the queue of an acknowledged message has moved or was deleted"))?;
             if queue.is_stored() {
                 let new = || Acknowledgements { queue: Arc::clone(queue), messages: Vec::new() };
@@ -181,8 +181,9 @@ impl Connection {
         let mut written = self.publish_copies(publications, true, Some(&claim)).await;
         for (link, Acknowledgements { queue, messages }) in acknowledgements {
             written = match written {
-                // The ids of messages mean something else on a new link.
-                Ok(()) if self.links.queue_of(link).is_none() => {
+                Ok(())
+                    if messages.iter().any(|message| self.links.queue_holding(link, *message).is_none()) =>
+                {
                     Err(failed("the queue of an acknowledged message has moved").into())
                 }
                 Ok(()) => self

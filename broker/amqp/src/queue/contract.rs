@@ -34,6 +34,27 @@ impl Sink {
     }
 }
 
+/// The lowest id of a delivery. Brokers of release 6abd530 count from 1, and must not take a resumed id for one of theirs.
+pub(crate) const FIRST_DELIVERY_ID: u64 = 1 << 52;
+
+/// The place of a delivered message: the generation of its cursor, its ledger and entry, and its index and the size of
+/// its batch. The size is 0 for a whole entry.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Lease(pub(super) u64, pub(super) u64, pub(super) u64, pub(super) u32, pub(super) u32);
+
+/// The state that a client brings from its earlier link to the same queue.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Resumption {
+    /// A random number that stays the same across the client's links. It is 0 if the client cannot resume.
+    pub(crate) name: u64,
+    /// The messages that the client holds or has yet to settle again, by their ids.
+    pub(crate) held: Vec<(u64, Lease)>,
+    /// The highest id that the client has received.
+    pub(crate) last_id: u64,
+    /// Number of [`Command::Resume`] that follow.
+    pub(crate) consumers: usize,
+}
+
 /// A command from a client. The queue handles the commands of one link in order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
@@ -85,6 +106,9 @@ pub(crate) struct ConsumerSpec {
     pub(crate) is_exclusive: bool,
     /// The start of a consumer that reads the topic's log and removes nothing.
     pub(crate) offset: Option<StreamOffset>,
+    /// Whether the consumer has received a message. If the queue has a single active consumer, it is this one.
+    #[serde(default)]
+    pub(crate) was_active: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -128,7 +152,7 @@ pub(crate) enum Event {
         consumer: u64,
     },
     Reply(Result<Reply, Exception>),
-    /// The link has ended. Its unacknowledged messages are delivered again, and its open commands have no answer.
+    /// The link has ended, and its open commands have no answer. Its messages are requeued unless the client resumes.
     Closed(Closed),
 }
 
@@ -188,9 +212,14 @@ pub(crate) struct Delivery {
     pub(crate) id: u64,
     pub(crate) is_of_stream: bool,
     pub(crate) is_redelivered: bool,
+    #[serde(default)]
+    pub(crate) lease: Option<Lease>,
+    /// Number of the link's settled messages that the queue is known to have taken note of.
+    #[serde(default)]
+    pub(crate) settled: u64,
     #[serde(skip)]
     pub(crate) message: Arc<Message>,
-    /// The charge for a message of a stream, which no queue holds.
+    /// The charge for the message while it is on its way to the connection.
     #[serde(skip)]
     pub(crate) _charge: Option<Box<Charge>>,
 }

@@ -1,31 +1,45 @@
-//! Publishes a queue's dead letters. A message stays in its own queue's backlog until every copy is durable.
+//! Routes the dead letters of a queue through its dead-letter exchange. The engine keeps each message until all its copies
+//! are durable, and retries it after a failure.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_topic::Timer;
+use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
+use magnetar_broker_topic::dispatch::MessageId;
+use magnetar_broker_topic::{Converter, DeadLetterTarget, Exit, Handle, TopicError};
+use tokio::sync::{mpsc, oneshot};
 
-use super::Outcome;
-use super::messages::Place;
+use super::{Outcome, log};
 use crate::Amqp;
 use crate::dead_letter::DeadLetter;
 use crate::links::{LinkEvent, Links};
 use crate::topology::{Queue, Route};
 
-/// Maximum number of letters that wait for their receipts. The queue reads no more of its backlog while that many wait.
-const IN_FLIGHT_MAX: usize = 256;
-/// Delay before a letter that a target could not store is published again.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Maximum number of failed letters whose finished copies are remembered. The engine retries far fewer at a time.
+const FAILED_MAX: usize = 1_000;
+
+/// The handle to the task that publishes a queue's dead letters. The task ends with its last handle.
+#[derive(Clone)]
+pub(super) struct DeadLetters(mpsc::UnboundedSender<Letter>);
 
 struct Letter {
-    letter: DeadLetter,
-    place: Option<Place>,
+    /// The message in the queue, or `None` if the queue has refused it.
+    message: Option<MessageId>,
+    entry: Bytes,
+    exit: Exit,
+    reply: Option<oneshot::Sender<Result<(), String>>>,
+    _charge: Option<Charge>,
+}
+
+struct InFlight {
+    letter: Letter,
     /// The queues that have answered for their copy, by their ids. A retry skips them.
     done: Vec<u64>,
     copies_left: usize,
-    has_failed: bool,
+    failure: Option<String>,
 }
 
 /// Identifies one copy of a letter.
@@ -34,140 +48,156 @@ struct Copy {
     queue: u64,
 }
 
-pub(super) struct DeadLetters {
+struct Publisher {
     amqp: Amqp,
+    source: Arc<Queue>,
+    converter: Converter,
     links: Links<Copy>,
-    waiting: VecDeque<Letter>,
-    /// The search for the queues of the first waiting letter, once it has begun.
-    routing: Option<BoxFuture<'static, Route>>,
-    in_flight: BTreeMap<u64, Letter>,
+    in_flight: BTreeMap<u64, InFlight>,
     next_number: u64,
-    /// No letter is sent before this time, because one has failed.
-    paused_until: Option<Duration>,
-    timer: Timer,
-    held_bytes: usize,
+    failed: BTreeMap<MessageId, Vec<u64>>,
 }
 
 impl DeadLetters {
-    pub(super) fn new(amqp: &Amqp) -> Self {
-        DeadLetters {
+    /// Returns `None` if the queue has no dead-letter exchange.
+    pub(super) async fn start(
+        amqp: &Amqp,
+        source: &Arc<Queue>,
+        topic: &Handle,
+    ) -> Result<Option<DeadLetters>, TopicError> {
+        if source.settings.dead_letters.is_none() {
+            return Ok(None);
+        }
+        let (sender, letters) = mpsc::unbounded_channel();
+        let publisher = Publisher {
             amqp: amqp.clone(),
+            source: Arc::clone(source),
+            converter: topic.converter().await?,
             links: Links::new(amqp),
-            waiting: VecDeque::new(),
-            routing: None,
             in_flight: BTreeMap::new(),
             next_number: 0,
-            paused_until: None,
-            timer: Timer::new(amqp.service.clock.clone()),
-            held_bytes: 0,
+            failed: BTreeMap::new(),
+        };
+        amqp.spawn(publisher.run(letters));
+        Ok(Some(DeadLetters(sender)))
+    }
+
+    /// Makes one attempt for a message that the length limit has refused. Its publisher knows of the refusal.
+    pub(super) fn store_refused(&self, entry: Bytes, account: &Account) {
+        if let Ok(charge) = account.try_charge(Purpose::Queues, size_of::<InFlight>() + 3 * entry.len()) {
+            let _ = self.0.send(Letter {
+                message: None,
+                entry,
+                exit: Exit::Dropped,
+                reply: None,
+                _charge: Some(charge),
+            });
         }
     }
+}
 
-    pub(super) fn push(&mut self, letter: DeadLetter, place: Option<Place>) {
-        self.held_bytes += letter.message.cost();
-        self.waiting.push_back(Letter { letter, place, done: Vec::new(), copies_left: 0, has_failed: false });
+impl DeadLetterTarget for DeadLetters {
+    fn store(&self, message: MessageId, entry: Bytes, exit: Exit) -> BoxFuture<'static, Result<(), String>> {
+        let (reply, outcome) = oneshot::channel();
+        let _ =
+            self.0.send(Letter { message: Some(message), entry, exit, reply: Some(reply), _charge: None });
+        outcome.map(|outcome| outcome.unwrap_or_else(|_| Err("the broker is stopping".into()))).boxed()
     }
+}
 
-    pub(super) fn held_bytes(&self) -> usize {
-        self.held_bytes
-    }
-
-    pub(super) fn is_full(&self) -> bool {
-        self.waiting.len() + self.in_flight.len() >= IN_FLIGHT_MAX
-    }
-
-    /// Publishes the waiting letters of `source`, and returns the place of the next one that is finished. Cancel-safe.
-    pub(super) async fn next(&mut self, source: &Queue) -> Option<Place> {
+impl Publisher {
+    async fn run(mut self, mut letters: mpsc::UnboundedReceiver<Letter>) {
         loop {
-            while self.paused_until.is_none()
-                && self.in_flight.len() < IN_FLIGHT_MAX
-                && let Some(first) = self.waiting.front()
-            {
-                let route =
-                    self.routing.get_or_insert_with(|| route(&self.amqp, &first.letter, source)).await;
-                self.routing = None;
-                let mut letter = self.waiting.pop_front().expect("the letter was first in line");
-                self.publish(&mut letter, route);
-                if letter.copies_left == 0 {
-                    return self.finish(letter);
-                }
-                self.in_flight.insert(self.next_number, letter);
-                self.next_number += 1;
-            }
-            if self.in_flight.is_empty() {
-                self.links.close_unused(|_| false);
-            }
-            self.timer.set(self.paused_until);
             tokio::select! {
                 biased;
-                () = self.timer.expired() => self.paused_until = None,
-                event = self.links.next() => {
-                    if let LinkEvent::Published(copy, outcome) = event
-                        && let Some(letter) = self.on_outcome(copy, outcome, source)
-                    {
-                        return self.finish(letter);
-                    }
+                event = self.links.next() => if let LinkEvent::Published(copy, outcome) = event {
+                    self.on_outcome(copy, outcome);
+                },
+                letter = letters.recv() => {
+                    let Some(letter) = letter else { return };
+                    let done = letter.message.and_then(|message| self.failed.remove(&message)).unwrap_or_default();
+                    let mut flight = InFlight { letter, done, copies_left: 0, failure: None };
+                    flight.failure = self.publish(&mut flight).await.err();
+                    self.keep_or_finish(self.next_number, flight);
+                    self.next_number += 1;
                 }
             }
         }
     }
 
-    /// Sends a copy to each queue that the letter is routed to. As in RabbitMQ, a letter without one is dropped.
-    fn publish(&mut self, letter: &mut Letter, route: Route) {
-        let DeadLetter { message, headers } = &letter.letter;
-        let entry = message.to_entry(headers, self.amqp.service.clock.unix_ms(), route.delay_ms);
+    /// Sends a copy to each queue that the letter is routed to. As in RabbitMQ, a letter without one is dropped, unless
+    /// the queue's strategy is at-least-once.
+    async fn publish(&mut self, flight: &mut InFlight) -> Result<(), String> {
+        let Letter { message, entry, exit, .. } = &flight.letter;
+        let source = &self.source;
+        let target =
+            source.settings.dead_letters.as_ref().expect("the task runs only for a queue with a target");
+        let decoded = log::decode(&self.converter, entry, source).await.map_err(|error| error.to_string())?;
+        let index = message.and_then(|message| message.part).map_or(0, |part| part.index as usize);
+        let Some(original) = decoded.messages.get(index).or(decoded.messages.last()) else { return Ok(()) };
+        let now_ms = self.amqp.service.clock.unix_ms();
+        let letter = DeadLetter::new(original, decoded.recent_deaths, source.name(), *exit, target, now_ms);
+        let route = match self.amqp.state.topology.exchange(source.namespace(), &letter.message.exchange) {
+            Some(exchange) => {
+                self.amqp
+                    .route(source.namespace(), exchange, &letter.message.routing_key, &letter.headers)
+                    .await
+            }
+            None => Route::default(),
+        };
+        if route.queues.is_empty() && target.is_at_least_once {
+            return Err("the dead-letter exchange routes the message to no queue".into());
+        }
+        let entry = letter.to_entry(source.is_stored().then_some(&source.topic), now_ms, route.delay_ms);
         for queue in route.queues {
-            if !letter.letter.is_cycle_at(queue.name()) && !letter.done.contains(&queue.id()) {
+            if !letter.is_cycle_at(queue.name()) && !flight.done.contains(&queue.id()) {
                 self.links.publish(
                     &queue,
                     entry.clone(),
                     None,
                     Copy { letter: self.next_number, queue: queue.id() },
                 );
-                letter.copies_left += 1;
+                flight.copies_left += 1;
             }
         }
+        Ok(())
     }
 
-    /// Returns the letter if this was its last copy and none has failed.
-    fn on_outcome(&mut self, copy: Copy, outcome: Outcome, source: &Queue) -> Option<Letter> {
-        let letter = self.in_flight.get_mut(&copy.letter).expect("a letter stays until its last outcome");
-        letter.copies_left -= 1;
+    fn on_outcome(&mut self, copy: Copy, outcome: Outcome) {
+        let mut flight = self.in_flight.remove(&copy.letter).expect("a letter stays until its last outcome");
+        flight.copies_left -= 1;
         match outcome {
-            Outcome::Stored | Outcome::Dropped => letter.done.push(copy.queue),
-            Outcome::Failed(error) => {
-                letter.has_failed = true;
-                if self.paused_until.replace(self.amqp.service.clock.now() + RETRY_DELAY).is_none() {
-                    tracing::warn!(topic = %source.topic, error = error.reason, "could not store an AMQP dead letter; retrying");
-                }
+            Outcome::Dropped
+                if self
+                    .source
+                    .settings
+                    .dead_letters
+                    .as_ref()
+                    .is_some_and(|target| target.is_at_least_once) =>
+            {
+                flight.failure = Some("a queue has refused the message; check its length limit".into());
             }
+            Outcome::Stored | Outcome::Dropped => flight.done.push(copy.queue),
+            Outcome::Failed(error) => flight.failure = Some(error.reason),
         }
-        if letter.copies_left > 0 {
-            return None;
-        }
-        let mut letter = self.in_flight.remove(&copy.letter)?;
-        if !std::mem::take(&mut letter.has_failed) {
-            return Some(letter);
-        }
-        self.waiting.push_back(letter);
-        None
+        self.keep_or_finish(copy.letter, flight);
     }
 
-    fn finish(&mut self, letter: Letter) -> Option<Place> {
-        self.held_bytes -= letter.letter.message.cost();
-        letter.place
-    }
-}
-
-fn route(amqp: &Amqp, letter: &DeadLetter, source: &Queue) -> BoxFuture<'static, Route> {
-    let (amqp, namespace) = (amqp.clone(), source.namespace().clone());
-    let (routing_key, headers) = (letter.message.routing_key.clone(), letter.headers.clone());
-    let exchange = amqp.state.topology.exchange(&namespace, &letter.message.exchange);
-    async move {
-        match exchange {
-            Some(exchange) => amqp.route(&namespace, exchange, &routing_key, &headers).await,
-            None => Route::default(),
+    fn keep_or_finish(&mut self, number: u64, flight: InFlight) {
+        if flight.copies_left > 0 {
+            self.in_flight.insert(number, flight);
+            return;
         }
+        if let Some(message) = flight.letter.message.filter(|_| flight.failure.is_some()) {
+            if self.failed.len() >= FAILED_MAX {
+                self.failed.pop_first();
+            }
+            self.failed.insert(message, flight.done);
+        }
+        if let Some(reply) = flight.letter.reply {
+            // The source's topic may have closed.
+            let _ = reply.send(flight.failure.map_or(Ok(()), Err));
+        }
+        self.links.close_unused(|_| false);
     }
-    .boxed()
 }

@@ -1,14 +1,13 @@
 //! Runs each queue as one task: on the broker that owns its topic, or on the broker in whose memory it is.
 //!
-//! Clients reach a queue through `links`, with the values in `contract`. `messages` decides who gets which message,
-//! `log` connects that to the topic, and `task` drives both. This module must never depend on channels or frames.
+//! Clients reach a queue through `links`, with the values in `contract`. The topic's engine decides who gets which message.
+//! `task` translates between the two, and ends the queue. This module must never depend on channels or frames.
 
 mod contract;
 mod dead_letters;
+mod delivering;
 mod log;
-mod memory;
-mod messages;
-mod rates;
+mod publishing;
 mod requests;
 mod stream;
 mod task;
@@ -33,7 +32,7 @@ const WAKE_INTERVAL: Duration = Duration::from_secs(10);
 type ClientId = u64;
 
 enum Input {
-    Join(ClientId, Sink),
+    Join(ClientId, Sink, Resumption),
     Command(ClientId, Command),
     Leave(ClientId),
     /// The queue's record no longer exists.
@@ -95,7 +94,7 @@ impl Registry {
 
 impl Amqp {
     /// Attaches a client to a queue of this broker, and starts the queue if necessary. `sink` reports a failure to start.
-    pub(crate) fn attach_here(&self, queue: &Arc<Queue>, sink: Sink) -> LocalLink {
+    pub(crate) fn attach_here(&self, queue: &Arc<Queue>, sink: Sink, resumption: Resumption) -> LocalLink {
         let registry = &self.state.queues;
         let client = registry.next_client.fetch_add(1, Ordering::Relaxed);
         let mut inboxes = registry.inboxes.lock();
@@ -104,7 +103,7 @@ impl Amqp {
             self.spawn(task::run(self.clone(), Arc::clone(queue), inbox));
             sender
         });
-        let _ = inbox.send(Input::Join(client, sink));
+        let _ = inbox.send(Input::Join(client, sink, resumption));
         LocalLink { inbox: inbox.clone(), client }
     }
 
@@ -121,7 +120,8 @@ impl Amqp {
                     && matches!(self.service.store.topic_exists(&queue.topic).await, Ok(true))
                 {
                     let link = LinkId { queue: queue.id(), serial: 0 };
-                    self.attach_here(&queue, Sink { link, events: mpsc::unbounded_channel().0 });
+                    let sink = Sink { link, events: mpsc::unbounded_channel().0 };
+                    self.attach_here(&queue, sink, Resumption::default());
                 }
             }
         }

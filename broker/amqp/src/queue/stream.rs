@@ -162,8 +162,15 @@ impl Reading {
                     message.with_header("x-stream-offset", Value::LongLongInt(offset.cast_signed())),
                 );
                 let _charge = Some(Box::new(self.account.charge(Purpose::Responses, message.cost())));
-                let delivery =
-                    Delivery { id: offset, is_of_stream: true, is_redelivered: false, message, _charge };
+                let delivery = Delivery {
+                    id: offset,
+                    is_of_stream: true,
+                    is_redelivered: false,
+                    lease: None,
+                    settled: 0,
+                    message,
+                    _charge,
+                };
                 self.sink.send(Event::Delivered { consumer: self.consumer, epoch: 0, delivery });
                 self.delivered += 1;
             }

@@ -1,6 +1,6 @@
-//! Drives one queue: takes its clients' commands, writes to and reads from its topic, and keeps its timers.
+//! Drives one queue: takes its clients' commands and its topic's events, and deletes or unloads it when its time has come.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,66 +9,67 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_broker_core::client::ClientError;
-use magnetar_broker_message::Expansion;
-use magnetar_broker_topic::Timer;
-use magnetar_broker_topic::accounts::{Charge, Purpose};
+use magnetar_broker_topic::accounts::{self, Account};
+use magnetar_broker_topic::{QueueStatus, Timer, TopicEvent};
 use tokio::sync::mpsc;
 
 use super::dead_letters::DeadLetters;
-use super::log::{Log, Reader, Written};
-use super::messages::{Action, Amount, Messages, Place};
-use super::rates::Rates;
-use super::requests::{OpenRequest, PublishRate};
+use super::delivering::{Engine, Holder};
+use super::log::Log;
+use super::publishing::PublishRate;
+use super::requests::{Answer, Purpose};
 use super::stream::StreamConsumer;
-use super::{ClientId, Closed, Command, Event, Input, Outcome, Publish, Sink};
+use super::{ClientId, Closed, Command, Event, Input, Publish, Request, Sink};
 use crate::Amqp;
-use crate::dead_letter::{DeadLetter, Reason};
 use crate::exception::{Code, Exception};
-use crate::message::{self, Message};
-use crate::topology::{Overflow, Queue};
+use crate::topology::{Queue, QueueKind};
 
 /// Maximum number of inputs of one kind that are handled before the other kinds get a turn.
 const BATCH_MAX: usize = 512;
 /// Time without clients after which an empty, durable queue is unloaded.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Delay before a failed deletion is retried, and between checks whether the tenant has memory again.
+/// Delay before a failed or postponed deletion is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time for which an ending queue waits for the receipts of the entries that it has sent.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Client {
     pub(super) sink: Sink,
-    /// Number of the client's messages that the topic has not confirmed yet.
+    /// Number of the client's messages that have no outcome yet.
     pub(super) unconfirmed: usize,
+    pub(super) holder: Holder,
     pub(super) streams: BTreeMap<u64, StreamConsumer>,
 }
 
 pub(super) struct Task {
     pub(super) amqp: Amqp,
     pub(super) queue: Arc<Queue>,
-    pub(super) messages: Messages,
-    /// The topic, unless the queue is in memory.
-    pub(super) log: Option<Log>,
+    pub(super) account: Account,
+    pub(super) log: Log,
+    /// The attachment to the topic's subscription. A stream has none.
+    pub(super) engine: Option<Engine>,
+    pub(super) dead_letters: Option<DeadLetters>,
     pub(super) clients: BTreeMap<ClientId, Client>,
-    pub(super) requests: Vec<OpenRequest>,
-    /// The acknowledgements of transactions that are being written. Each sends its reply, and returns whether it succeeded.
-    pub(super) acknowledging: FuturesUnordered<BoxFuture<'static, bool>>,
+    /// The requests that have not begun, and the answers for which the others wait.
+    pub(super) requests: Vec<(ClientId, Request)>,
+    pub(super) answers: FuturesUnordered<BoxFuture<'static, Option<Answer>>>,
+    /// The messages that the length limit may refuse, and whether the queue has asked for its length.
+    pub(super) admitting: VecDeque<(ClientId, Publish)>,
+    pub(super) is_admitting: bool,
     pub(super) rate: PublishRate,
     /// The time of the last consumer, get or declaration.
     pub(super) used_at: Duration,
-    /// The time at which the queue deletes itself, because its last consumer has gone or a deletion has failed.
+    /// The time at which the queue deletes itself, because it is unused or a deletion has failed.
     pub(super) delete_at: Option<Duration>,
-    /// The time at which the last client left.
+    /// The time since which the queue has had no client, or at which it was last found to have messages.
     left_at: Duration,
-    dead_letters: Option<Box<DeadLetters>>,
-    /// The rate limits of a queue in memory.
-    pub(super) rates: Box<Rates>,
-    pub(super) charge: Charge,
+    /// The earliest time of the next review. It is `None` while one is in progress.
+    review_from: Option<Duration>,
 }
 
 /// Runs a queue until it is deleted, moves or is idle, and then closes all links to it.
 pub(super) async fn run(amqp: Amqp, queue: Arc<Queue>, mut inbox: mpsc::UnboundedReceiver<Input>) {
-    let (closed, mut sinks) = match Task::open(&amqp, &queue).await {
+    let (closed, mut sinks) = match Box::pin(Task::open(&amqp, &queue)).await {
         Ok(mut task) => {
             let Err(closed) = task.run(&mut inbox).await;
             amqp.within(DRAIN_TIMEOUT, task.report_last_receipts()).await;
@@ -78,83 +79,78 @@ pub(super) async fn run(amqp: Amqp, queue: Arc<Queue>, mut inbox: mpsc::Unbounde
     };
     amqp.state.queues.remove(&queue);
     while let Ok(input) = inbox.try_recv() {
-        if let Input::Join(_, sink) = input {
+        if let Input::Join(_, sink, _) = input {
             sinks.push(sink);
         }
     }
-    sinks.iter().for_each(|sink| sink.send(Event::Closed(closed.clone())));
+    for sink in sinks {
+        sink.send(Event::Closed(closed.clone()));
+    }
 }
 
 impl Task {
     async fn open(amqp: &Amqp, queue: &Arc<Queue>) -> Result<Task, Closed> {
         // The queue is in the registry already, so a later deletion reaches its inbox.
         amqp.state.topology.current(queue).ok_or(Closed::Missing)?;
-        let log = OptionFuture::from(queue.is_stored().then(|| Box::pin(Log::open(amqp, queue))))
-            .await
-            .transpose()?;
+        let log = Log::open(amqp, queue).await?;
+        let dead_letters = DeadLetters::start(amqp, queue, &log.topic).await?;
+        let mut engine = None;
+        if queue.settings.kind != QueueKind::Stream {
+            engine = Some(Engine::attach(amqp, queue, &log.topic, dead_letters.clone()).await?);
+        }
         let now = amqp.service.clock.now();
         Ok(Task {
             amqp: amqp.clone(),
             queue: Arc::clone(queue),
-            messages: Messages::new(queue.settings.clone()),
+            account: amqp.account_of(queue.namespace()),
             log,
+            engine,
+            dead_letters,
             clients: BTreeMap::new(),
             requests: Vec::new(),
-            acknowledging: FuturesUnordered::new(),
+            answers: FuturesUnordered::new(),
+            admitting: VecDeque::new(),
+            is_admitting: false,
             rate: PublishRate::new(now),
             used_at: now,
             delete_at: None,
             left_at: now,
-            dead_letters: queue.settings.dead_letters.is_some().then(|| Box::new(DeadLetters::new(amqp))),
-            rates: Box::default(),
-            charge: amqp.account_of(queue.namespace()).charge(Purpose::Queues, 0),
+            review_from: Some(now),
         })
     }
 
     async fn run(&mut self, inbox: &mut mpsc::UnboundedReceiver<Input>) -> Result<Infallible, Closed> {
         let mut timer = Timer::new(Arc::clone(&self.amqp.service.clock));
-        let mut armed: Option<Duration> = None;
-        let queue = Arc::clone(&self.queue);
+        // The future is polled only when it was woken, and not for each message.
+        let topic = self.log.topic.clone();
+        let mut closed = FuturesUnordered::from_iter([topic.closed()]);
         loop {
-            if self.log.is_none() && self.rates.is_outdated(&self.amqp) {
-                Box::pin(self.rates.update(&self.amqp, &queue)).await;
-            }
             self.take_what_has_arrived(inbox).await?;
             if !self.requests.is_empty() || self.delete_at.is_some() {
-                Box::pin(self.serve_requests()).await?;
-                self.advance();
+                Box::pin(self.delete_if_due()).await?;
+                Box::pin(self.begin_requests()).await?;
             }
-            self.reader().into_iter().for_each(Reader::flush);
-            self.charge.set(self.held_bytes());
-            if self.must_give_back() {
-                return Err(Closed::Retry("the queue was unloaded because others needed its memory".into()));
+            if !self.admitting.is_empty() && !self.is_admitting && self.log.writer.is_empty() {
+                self.is_admitting = true;
+                self.ask_status(Purpose::Admission);
             }
-            // A timer that fires early costs less than setting it anew for each message.
-            armed = armed.into_iter().chain(self.deadline()).min();
-            timer.set(armed);
-            let wanted = self.readable();
-            let (topic, writer, reader) = match &mut self.log {
-                Some(Log { topic, writer, reader }) => (Some(&*topic), Some(writer), reader.as_mut()),
-                None => (None, None, None),
-            };
-            // The reader of any other queue reports that its topic has closed.
-            let topic = topic.filter(|_| reader.is_none());
-            let dead_letters = self.dead_letters.as_mut();
+            timer.set(self.deadline());
+            let has_room = !self.account.is_exhausted(accounts::Purpose::Responses);
+            let mut events = None;
+            if let Some(engine) = &mut self.engine {
+                engine.flush();
+                engine.events.set_wanted(has_room);
+                events = has_room.then(|| engine.events.next());
+            }
             tokio::select! {
                 biased;
-                () = timer.expired() => {
-                    armed = None;
-                    Box::pin(self.on_timer()).await?;
-                }
-                Some(written) = OptionFuture::from(writer.map(|writer| writer.next())) => self.on_written(written),
+                () = timer.expired() => self.on_timer(),
+                written = self.log.writer.next() => self.on_written(written),
                 Some(input) = inbox.recv() => self.on_input(input).await?,
-                Some(read) = OptionFuture::from(reader.map(|reader| reader.next(wanted))) => self.on_read(read).await?,
-                Some(place) = OptionFuture::from(dead_letters.map(|letters| letters.next(&queue))) => self.acknowledge(place),
-                Some(is_done) = self.acknowledging.next() => if !is_done {
-                    // Only the topic knows now whether the messages are still in the backlog.
-                    return Err(Closed::Retry("an acknowledgement in a transaction has failed".into()));
-                },
-                Some(()) = OptionFuture::from(topic.map(|topic| topic.closed())) => return Err(ClientError::Detached.into()),
+                Some(event) = OptionFuture::from(events) => self.on_event(event).await?,
+                Some(answer) = self.answers.next() => Box::pin(self.on_answer_in_order(answer)).await?,
+                () = self.account.wait_for_room(accounts::Purpose::Responses), if !has_room => {}
+                _ = closed.next() => return Err(ClientError::Detached.into()),
             }
         }
     }
@@ -169,102 +165,47 @@ impl Task {
             self.on_input(input).await?;
         }
         for _ in 0..BATCH_MAX {
-            let Some(written) = self.log.as_mut().and_then(|log| log.writer.next().now_or_never()) else {
-                break;
-            };
+            let Some(written) = self.log.writer.next().now_or_never() else { break };
             self.on_written(written);
         }
-        for _ in 0..BATCH_MAX {
-            let Some(place) =
-                self.dead_letters.as_mut().and_then(|letters| letters.next(&self.queue).now_or_never())
-            else {
-                break;
-            };
-            self.acknowledge(place);
-        }
-        self.accept_throttled();
-        self.advance();
-        for _ in 0..BATCH_MAX {
-            let wanted = self.readable();
-            let Some(read) = self.reader().and_then(|reader| reader.next(wanted).now_or_never()) else {
-                break;
-            };
-            self.on_read(read).await?;
+        self.take_events().await?;
+        while !self.answers.is_empty()
+            && let Some(Some(answer)) = self.answers.next().now_or_never()
+        {
+            Box::pin(self.on_answer_in_order(answer)).await?;
         }
         tokio::task::consume_budget().await;
         Ok(())
     }
 
-    pub(super) fn reader(&mut self) -> Option<&mut Reader> {
-        self.log.as_mut()?.reader.as_mut()
+    async fn take_events(&mut self) -> Result<(), Closed> {
+        for _ in 0..BATCH_MAX {
+            if self.account.is_exhausted(accounts::Purpose::Responses) {
+                break;
+            }
+            let Some(event) = self.engine.as_mut().and_then(|engine| engine.events.try_next()) else { break };
+            self.on_event(event).await?;
+        }
+        Ok(())
+    }
+
+    /// Handles an answer after the deliveries that the engine made before it.
+    async fn on_answer_in_order(&mut self, answer: Option<Answer>) -> Result<(), Closed> {
+        self.take_events().await?;
+        self.on_answer(answer).await
+    }
+
+    async fn on_event(&mut self, event: TopicEvent) -> Result<(), Closed> {
+        match event {
+            TopicEvent::Delivered(delivery) => self.on_delivered(delivery).await,
+            TopicEvent::Detached { .. } => Err(ClientError::Detached.into()),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn consumers(&self) -> u64 {
-        self.messages.consumers()
-            + self.clients.values().map(|client| client.streams.len() as u64).sum::<u64>()
-    }
-
-    pub(super) fn held_bytes(&self) -> usize {
-        self.messages.held_bytes() + self.dead_letters.as_ref().map_or(0, |letters| letters.held_bytes())
-    }
-
-    pub(super) fn has_too_many_dead_letters(&self) -> bool {
-        self.dead_letters.as_ref().is_some_and(|letters| letters.is_full())
-    }
-
-    fn known_unread(&self) -> Amount {
-        self.log.as_ref().and_then(|log| log.reader.as_ref()).map(Reader::known_unread).unwrap_or_default()
-    }
-
-    /// Lets the messages expire, overflow and go to consumers.
-    pub(super) fn advance(&mut self) {
-        // The estimate of the unread messages may be too high, so none is dropped for it while the queue can read on.
-        let is_full = self.queue.settings.has_length_limit() && self.wanted() == 0;
-        let unread = if is_full { self.known_unread() } else { Amount::default() };
-        if !self.rates.limits_deliveries() {
-            self.messages.deliveries_left = u64::MAX;
-            return self.advance_by(unread);
-        }
-        loop {
-            let is_allowed = self.rates.delivery_delay(self.amqp.service.clock.now()).is_zero();
-            self.messages.deliveries_left = u64::from(is_allowed);
-            self.advance_by(unread);
-            if !is_allowed || self.messages.deliveries_left > 0 {
-                return;
-            }
-        }
-    }
-
-    fn advance_by(&mut self, unread: Amount) {
-        self.messages.advance(self.amqp.service.clock.unix_ms(), unread);
-        while let Some(action) = self.messages.poll_action() {
-            match action {
-                Action::Deliver { client, consumer, epoch, delivery } => {
-                    if self.rates.limits_deliveries() {
-                        self.rates.count_delivery(delivery.message.body.len(), self.amqp.service.clock.now());
-                    }
-                    self.send(client, Event::Delivered { consumer, epoch, delivery });
-                }
-                Action::Remove(item, None) => self.acknowledge(item.place),
-                Action::Remove(item, Some(reason)) => self.dead_letter(&item.message, item.place, reason),
-            }
-        }
-    }
-
-    fn dead_letter(&mut self, message: &Message, place: Option<Place>, reason: Reason) {
-        let Some((letters, target)) =
-            self.dead_letters.as_mut().zip(self.queue.settings.dead_letters.as_ref())
-        else {
-            return self.acknowledge(place);
-        };
-        let now_ms = self.amqp.service.clock.unix_ms();
-        letters.push(DeadLetter::new(message, self.queue.name(), reason, target, now_ms), place);
-    }
-
-    fn acknowledge(&mut self, place: Option<Place>) {
-        if let Some((reader, place)) = self.reader().zip(place) {
-            reader.acknowledge(place);
-        }
+        let streams = self.clients.values().map(|client| client.streams.len() as u64);
+        self.engine.as_ref().map_or(0, Engine::consumers) + streams.sum::<u64>()
     }
 
     pub(super) fn send(&self, client: ClientId, event: Event) {
@@ -274,21 +215,28 @@ impl Task {
     }
 
     async fn on_input(&mut self, input: Input) -> Result<(), Closed> {
+        if self.log.has_old_policies(&self.amqp) {
+            Box::pin(self.log.update_policies(&self.amqp, &self.queue)).await;
+        }
         match input {
-            Input::Join(id, sink) => {
-                _ = self.clients.insert(id, Client { sink, unconfirmed: 0, streams: BTreeMap::new() })
+            Input::Join(id, sink, resumption) => {
+                let mut holder = Holder::default();
+                if let Some(engine) = &mut self.engine {
+                    engine.resume(id, &mut holder, resumption);
+                }
+                self.clients.insert(id, Client { sink, unconfirmed: 0, holder, streams: BTreeMap::new() });
             }
             Input::Leave(id) => {
-                let had_streams = self.clients.remove(&id).is_some_and(|client| !client.streams.is_empty());
-                self.requests.retain(|request| request.client != id);
-                self.rates.throttled.retain(|(client, _)| *client != id);
+                let Some(client) = self.clients.remove(&id) else { return Ok(()) };
                 self.left_at = self.amqp.service.clock.now();
-                if self.messages.leave(id) || had_streams {
+                let had_consumers =
+                    self.engine.as_mut().is_some_and(|engine| engine.leave(id, client.holder));
+                if had_consumers || !client.streams.is_empty() {
                     self.on_consumer_left();
                 }
             }
             Input::RecordDeleted => return Err(Closed::Missing),
-            Input::Report(reply) => _ = reply.send(Box::pin(self.current_counts()).await?),
+            Input::Report(reply) => self.ask_status(Purpose::Report(reply)),
             Input::Command(id, command) => self.on_command(id, command).await?,
         }
         Ok(())
@@ -296,33 +244,36 @@ impl Task {
 
     async fn on_command(&mut self, id: ClientId, command: Command) -> Result<(), Closed> {
         let Some(client) = self.clients.get_mut(&id) else { return Ok(()) };
-        match command {
-            Command::Publish(publish)
-                if self.rates.publishing.is_limited() || !self.rates.throttled.is_empty() =>
-            {
-                client.unconfirmed += 1;
-                self.rates.throttled.push_back((id, publish));
-                self.accept_throttled();
+        match (command, &mut self.engine) {
+            (Command::Publish(publish), _) => self.on_publish(id, publish),
+            (Command::Request(request), _) => self.requests.push((id, request)),
+            (Command::Credit { consumer, total, epoch }, engine) => {
+                if let Some(stream) = client.streams.get(&consumer) {
+                    stream.set_credit(total);
+                } else if let Some(engine) = engine {
+                    engine.set_credit(&client.holder, consumer, total, epoch);
+                }
             }
-            Command::Publish(publish) => self.publish(id, publish),
-            Command::Credit { consumer, total, epoch } => match client.streams.get(&consumer) {
-                Some(stream) => stream.set_credit(total),
-                None => self.messages.set_credit(id, consumer, total, epoch),
-            },
-            Command::Settle { messages, how } => {
-                messages.into_iter().for_each(|message| self.messages.settle(id, message, how))
+            (Command::Settle { messages, how }, Some(engine)) => {
+                engine.settle(id, &mut client.holder, &messages, how)
             }
-            Command::Resume(spec) => {
+            (Command::Settle { .. }, None) => {}
+            (Command::Resume(spec), _) => {
                 if Box::pin(self.add_consumer(id, &spec)).await?.is_err() {
                     self.send(id, Event::Cancelled { consumer: spec.id });
                 }
+                if let Some((engine, client)) = self.engine.as_mut().zip(self.clients.get_mut(&id)) {
+                    engine.note_resumed_consumer(&mut client.holder);
+                }
             }
-            Command::Cancel { consumer } => {
-                if client.streams.remove(&consumer).is_some() || self.messages.cancel(id, consumer) {
+            (Command::Cancel { consumer }, engine) => {
+                let was_stream = client.streams.remove(&consumer).is_some();
+                if was_stream
+                    || engine.as_mut().is_some_and(|engine| engine.cancel(id, &mut client.holder, consumer))
+                {
                     self.on_consumer_left();
                 }
             }
-            Command::Request(request) => self.requests.push(OpenRequest::new(id, request)),
         }
         Ok(())
     }
@@ -334,110 +285,12 @@ impl Task {
         }
     }
 
-    /// Publishes the waiting messages that the publish rate allows.
-    fn accept_throttled(&mut self) {
-        while !self.rates.throttled.is_empty() {
-            let now = self.amqp.service.clock.now();
-            if !self.rates.publishing.delay(now).is_zero() {
-                return;
-            }
-            let Some((id, publish)) = self.rates.throttled.pop_front() else { return };
-            self.rates.publishing.charge(1, publish.entry.len() as u64, now);
-            if let Some(client) = self.clients.get_mut(&id) {
-                client.unconfirmed -= 1;
-            }
-            self.publish(id, publish);
-        }
-    }
-
-    fn publish(&mut self, client: ClientId, Publish { number, entry, claim }: Publish) {
-        self.rate.count(|| self.amqp.service.clock.now());
-        let queue = Arc::clone(&self.queue);
-        let mut amount = Amount::default();
-        if queue.settings.has_length_limit() || !queue.is_stored() {
-            let now_ms = self.amqp.service.clock.unix_ms();
-            let mut decoded = message::decode(&entry, queue.name(), &mut Expansion::largest());
-            let message = decoded.messages.pop().expect("an entry of an AMQP publisher has one message");
-            let is_delayed = decoded.is_delayed && decoded.due_ms > now_ms;
-            if !is_delayed {
-                amount = Amount { messages: 1, bytes: message.body.len() as u64 };
-            }
-            let outcome = if !is_delayed && self.is_refused(amount) {
-                if queue.settings.overflow == Overflow::RejectToDeadLetters && !self.is_out_of_memory() {
-                    self.dead_letter(&message, None, Reason::MaxLength);
-                }
-                Some(Outcome::Dropped)
-            } else if queue.is_stored() {
-                None
-            } else if !self.has_room_for(message.cost()) {
-                Some(Outcome::Failed(self.memory_exhausted()))
-            } else {
-                self.messages.push(
-                    message,
-                    None,
-                    if is_delayed { decoded.due_ms } else { now_ms },
-                    false,
-                    now_ms,
-                );
-                self.advance();
-                self.charge.set(self.held_bytes());
-                Some(Outcome::Stored)
-            };
-            if let Some(outcome) = outcome {
-                return self.send(client, Event::Published { number, outcome });
-            }
-        }
-        if let Some((log, sender)) = self.log.as_mut().zip(self.clients.get_mut(&client)) {
-            sender.unconfirmed += 1;
-            log.writer.push(client, number, entry, claim, amount);
-        }
-    }
-
-    fn is_refused(&mut self, amount: Amount) -> bool {
-        if self.queue.settings.overflow == Overflow::DropHead {
-            return false;
-        }
-        self.advance();
-        let writing = self.log.as_ref().map(|log| log.writer.amount()).unwrap_or_default();
-        self.messages.refuses(self.known_unread() + writing + amount)
-    }
-
-    fn memory_exhausted(&self) -> Exception {
-        let queue = self.queue.describe();
-        Code::PreconditionFailed.because(format_args!(
-            "{queue} is not durable, and its tenant's memory is full; consume, or use a durable queue"
-        ))
-    }
-
-    fn on_written(&mut self, Written { client, number, amount, result }: Written) {
-        if let (Some(reader), Ok(Some(position)), 1) = (self.reader(), &result, amount.messages) {
-            reader.note_written(*position, amount.bytes);
-        }
-        let Some(client) = self.clients.get_mut(&client) else { return };
-        client.unconfirmed -= 1;
-        let outcome = match result {
-            Ok(_) => Outcome::Stored,
-            Err(error) => Outcome::Failed(Code::PreconditionFailed.because(error)),
-        };
-        client.sink.send(Event::Published { number, outcome });
-    }
-
-    async fn on_read(
-        &mut self,
-        read: Result<magnetar_broker_topic::Delivery, ClientError>,
-    ) -> Result<(), Closed> {
-        let reader = self.log.as_mut().and_then(|log| log.reader.as_mut()).expect("only a reader reads");
-        reader.push(read?, &self.queue, &mut self.messages, self.amqp.service.clock.unix_ms()).await?;
-        self.advance();
-        Ok(())
-    }
-
     /// Reports the entries that a closing topic has still stored, so that their publishers do not resend them.
     async fn report_last_receipts(&mut self) {
-        self.reader().into_iter().for_each(Reader::flush);
-        while let Some(log) = &mut self.log
-            && let Some(written) = log.writer.drain().await
-        {
+        if let Some(engine) = &mut self.engine {
+            engine.flush();
+        }
+        while let Some(written) = self.log.writer.drain().await {
             self.on_written(written);
         }
     }
@@ -448,63 +301,36 @@ impl Task {
     }
 
     fn idle_at(&self) -> Option<Duration> {
-        let is_empty = self.held_bytes() == 0 && self.log.as_ref().is_some_and(|log| log.writer.is_empty());
-        let is_idle = is_empty && self.clients.is_empty() && !self.queue.settings.needs_attention();
-        (is_idle && self.delete_at.is_none()).then_some(self.left_at + IDLE_TIMEOUT)
+        let is_unused = self.clients.is_empty() && self.log.writer.is_empty() && self.admitting.is_empty();
+        (is_unused && self.queue.is_stored() && !self.queue.settings.needs_attention())
+            .then_some(self.left_at + IDLE_TIMEOUT)
     }
 
     fn deadline(&self) -> Option<Duration> {
-        let clock = &self.amqp.service.clock;
-        let of_messages = self
-            .messages
-            .deadline_ms()
-            .map(|at_ms| clock.now() + Duration::from_millis(at_ms.saturating_sub(clock.unix_ms())));
-        // A queue counts its backlog again now and then, because operators and policies can shorten it.
-        let is_polling = self.is_out_of_memory()
-            || (self.known_unread().messages > 0 && self.queue.settings.has_length_limit())
-            || (self.log.is_some() && self.messages.consumers() > 0 && self.messages.ready().messages > 0);
-        let of_polling = is_polling.then(|| clock.now() + RETRY_DELAY);
-        let of_requests = self.requests.iter().filter_map(OpenRequest::deadline).min();
-        let of_deletion = self.delete_at.or_else(|| self.expires_at());
-        [
-            of_messages,
-            of_polling,
-            of_requests,
-            of_deletion,
-            self.idle_at(),
-            self.throttled_until(),
-            self.memory_check_at(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        let review_at = self.expires_at().or_else(|| self.idle_at()).zip(self.review_from);
+        self.delete_at.or(review_at.map(|(at, from)| at.max(from)))
     }
 
-    /// Returns the time at which a rate limit lets a waiting publish or delivery pass.
-    fn throttled_until(&self) -> Option<Duration> {
-        let has_publishes = !self.rates.throttled.is_empty();
-        let has_deliveries = self.messages.deliveries_left == 0 && self.messages.ready().messages > 0;
-        if !has_publishes && !has_deliveries {
-            return None;
+    fn on_timer(&mut self) {
+        if self.delete_at.is_none() && self.review_from.take().is_some() {
+            self.ask_status(Purpose::Review);
         }
-        let now = self.amqp.service.clock.now();
-        let of_publishes = has_publishes.then(|| self.rates.publishing.delay(now));
-        let of_deliveries = has_deliveries.then(|| self.rates.delivery_delay(now));
-        // The queue does not wait for a whole long period, because the limit may be removed.
-        Some(now + of_publishes.into_iter().chain(of_deliveries).min()?.min(RETRY_DELAY))
     }
 
-    async fn on_timer(&mut self) -> Result<(), Closed> {
+    /// Has the queue deleted if it has expired, and unloads it if it is idle and empty.
+    pub(super) fn review(&mut self, status: QueueStatus) -> Result<(), Closed> {
         let now = self.amqp.service.clock.now();
-        if self.expires_at().is_some_and(|at| at <= now) {
+        self.review_from = Some(now);
+        if status.leaving > 0 {
+            // The dead letters would be lost with the queue.
+            self.review_from = Some(now + RETRY_DELAY);
+        } else if self.expires_at().is_some_and(|at| at <= now) {
             self.delete_at.get_or_insert(now);
-        }
-        if self.idle_at().is_some_and(|at| at <= now) {
-            return Err(Closed::Retry("the queue was unloaded because it was idle".into()));
-        }
-        let is_active = self.messages.consumers() > 0 || self.queue.settings.needs_attention();
-        if self.queue.settings.has_length_limit() || (is_active && self.messages.ready().messages > 0) {
-            self.unread().await?;
+        } else if self.idle_at().is_some_and(|at| at <= now) {
+            if status.ready.messages == 0 || self.engine.is_none() {
+                return Err(Closed::Retry("the queue was unloaded because it was idle".into()));
+            }
+            self.left_at = now;
         }
         Ok(())
     }
@@ -513,15 +339,13 @@ impl Task {
     pub(super) async fn delete(&mut self) -> Result<(), Exception> {
         // The deletion of a topic also deletes the records of its queue and of the queue's bindings.
         let bindings = self.amqp.bindings_to_queue(&self.queue);
-        if let Some(log) = &mut self.log {
-            log.delete(&self.amqp, &self.queue).await.map_err(|error| Code::InternalError.because(error))?;
-        }
+        self.log.delete(&self.amqp, &self.queue).await.map_err(|error| Code::InternalError.because(error))?;
         self.amqp.delete_queue_record(&self.queue).await?;
         self.amqp.delete_unused_sources(self.queue.namespace(), bindings).await
     }
 
     /// Deletes the queue if its own rules say so.
-    pub(super) async fn delete_if_due(&mut self) -> Result<(), Closed> {
+    async fn delete_if_due(&mut self) -> Result<(), Closed> {
         if self.delete_at.is_none_or(|at| at > self.amqp.service.clock.now()) {
             return Ok(());
         }

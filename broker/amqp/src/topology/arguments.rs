@@ -25,25 +25,6 @@ const EFFECTIVE: [&str; 12] = [
 /// The arguments that apply to a stream.
 const OF_STREAMS: [&str; 3] = ["x-queue-type", "x-max-age", "x-max-length-bytes"];
 
-/// The arguments that are accepted without an effect, because they tune RabbitMQ's storage or replication.
-const WITHOUT_EFFECT: [&str; 15] = [
-    "x-consumer-timeout",
-    "x-dead-letter-strategy",
-    "x-ha-policy",
-    "x-ha-policy-params",
-    "x-initial-cluster-size",
-    "x-max-in-memory-bytes",
-    "x-max-in-memory-length",
-    "x-queue-leader-locator",
-    "x-queue-master-locator",
-    "x-queue-mode",
-    "x-queue-version",
-    "x-quorum-initial-group-size",
-    "x-quorum-target-group-size",
-    "x-stream-filter-size-bytes",
-    "x-stream-max-segment-size-bytes",
-];
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum QueueKind {
     #[default]
@@ -74,6 +55,8 @@ pub(crate) enum Overflow {
 pub(crate) struct DeadLetterTarget {
     pub(crate) exchange: String,
     pub(crate) routing_key: Option<String>,
+    /// Whether a message stays in its queue while a target refuses it or it has none.
+    pub(crate) is_at_least_once: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -89,7 +72,9 @@ pub(crate) struct Settings {
     pub(crate) dead_letters: Option<DeadLetterTarget>,
     pub(crate) priority_max: u8,
     pub(crate) has_single_active_consumer: bool,
-    pub(crate) delivery_limit: Option<u64>,
+    pub(crate) delivery_limit: Option<u32>,
+    /// The time for which a consumer may hold a message, unless it has chosen its own.
+    pub(crate) consumer_timeout_ms: Option<u64>,
     /// The time for which a stream keeps its messages.
     pub(crate) age_seconds_max: Option<u64>,
 }
@@ -133,10 +118,11 @@ impl Settings {
             Some("stream") => QueueKind::Stream,
             Some(_) => return Err(invalid("x-queue-type", "it must be classic, quorum or stream")),
         };
-        for name in arguments.keys().map(String::as_str).filter(|name| name.starts_with("x-")) {
+        // As in RabbitMQ, an unknown argument is accepted and has no effect.
+        for name in arguments.keys().map(String::as_str).filter(|name| EFFECTIVE.contains(name)) {
             let applies =
                 if kind == QueueKind::Stream { OF_STREAMS.contains(&name) } else { name != "x-max-age" };
-            if !(WITHOUT_EFFECT.contains(&name) || (EFFECTIVE.contains(&name) && applies)) {
+            if !applies {
                 return Err(invalid(
                     name,
                     format!("Magnetar does not support it for a {} queue", kind.name()),
@@ -144,12 +130,21 @@ impl Settings {
             }
         }
         let routing_key = text(arguments, "x-dead-letter-routing-key")?.map(str::to_owned);
+        let is_at_least_once =
+            arguments.get("x-dead-letter-strategy").is_some_and(|strategy| strategy == "at-least-once")
+                && kind == QueueKind::Quorum
+                && text(arguments, "x-overflow")? == Some("reject-publish");
+        let delivery_limit = match arguments.get("x-delivery-limit").and_then(Value::as_i64) {
+            // A negative limit means none.
+            Some(..0) => Some(u64::MAX),
+            _ => number(arguments, "x-delivery-limit", 0, i64::MAX as u64)?,
+        };
         let dead_letters = match (text(arguments, "x-dead-letter-exchange")?, routing_key) {
             (None, Some(_)) => {
                 return Err(invalid("x-dead-letter-routing-key", "it needs x-dead-letter-exchange"));
             }
             (exchange, routing_key) => {
-                exchange.map(|name| DeadLetterTarget { exchange: name.into(), routing_key })
+                exchange.map(|name| DeadLetterTarget { exchange: name.into(), routing_key, is_at_least_once })
             }
         };
         let age = |age| {
@@ -180,7 +175,8 @@ impl Settings {
                     .as_bool()
                     .ok_or_else(|| invalid("x-single-active-consumer", "it must be a boolean"))?,
             },
-            delivery_limit: number(arguments, "x-delivery-limit", 0, i64::MAX as u64)?,
+            delivery_limit: delivery_limit.map(|limit| limit.try_into().unwrap_or(u32::MAX)),
+            consumer_timeout_ms: arguments.get("x-consumer-timeout").and_then(Value::as_u64),
             age_seconds_max: text(arguments, "x-max-age")?.map(age).transpose()?,
         })
     }
@@ -217,12 +213,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_argument_that_would_have_no_effect_is_refused_unless_it_is_documented() {
+    fn a_known_argument_is_refused_where_it_does_not_apply_and_an_unknown_one_is_accepted() {
         let refused =
             |arguments: Value| Settings::parse(arguments.as_object().unwrap()).err().map(|error| error.name);
-        assert_eq!(refused(json!({ "x-queue-mode": "lazy", "owner": "shop" })), None);
+        assert_eq!(
+            refused(json!({ "x-queue-mode": "lazy", "x-ha-mode": "all", "x-delivery-limit": -1 })),
+            None
+        );
         for (arguments, name) in [
-            (json!({ "x-message-deduplication": true }), "x-message-deduplication"),
             (json!({ "x-max-age": "1D" }), "x-max-age"),
             (json!({ "x-queue-type": "stream", "x-message-ttl": 1 }), "x-message-ttl"),
             (json!({ "x-message-ttl": "1" }), "x-message-ttl"),

@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 pub(crate) use self::server::serve;
 use self::wire::Packet;
 use crate::message::Message;
-use crate::queue::{Closed, Command, Event, Sink};
+use crate::queue::{Closed, Command, Event, Resumption, Sink};
 use crate::topology::Queue;
 use crate::{Amqp, AmqpProtocol};
 
@@ -82,13 +82,14 @@ impl Tunnel {
         }
     }
 
-    pub(crate) fn attach(&self, queue: &Queue, sink: Sink) -> RemoteLink {
+    pub(crate) fn attach(&self, queue: &Queue, sink: Sink, resumption: Resumption) -> RemoteLink {
         let link = self.counter.fetch_add(1, Ordering::Relaxed);
         let open = Packet::Open {
             link,
             namespace: queue.namespace().to_string(),
             name: queue.name().into(),
             id: queue.id(),
+            resumption,
         };
         self.send(open, Some(Expectation::Events(link, sink)));
         RemoteLink { tunnel: self.clone(), link }

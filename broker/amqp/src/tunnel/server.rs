@@ -59,7 +59,7 @@ impl Server {
 
     fn on_packet(&mut self, packet: Packet) -> io::Result<()> {
         match packet {
-            Packet::Open { link, namespace, name, id } => {
+            Packet::Open { link, namespace, name, id, resumption } => {
                 let namespace = namespace.parse().map_err(io::Error::other)?;
                 let is_here = |home: &Home| !matches!(home, Home::Memory(url) if *url != self.amqp.service.advertised.http_url);
                 match self
@@ -72,7 +72,7 @@ impl Server {
                     Some(queue) => {
                         let sink =
                             Sink { link: LinkId { queue: id, serial: link }, events: self.sender.clone() };
-                        self.links.insert(link, self.amqp.attach_here(&queue, sink));
+                        self.links.insert(link, self.amqp.attach_here(&queue, sink, resumption));
                     }
                     // One of the two brokers has an outdated copy of the record.
                     None => {

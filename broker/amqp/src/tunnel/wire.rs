@@ -8,7 +8,7 @@ use magnetar_broker_core::service::tunnels::Wire;
 use serde::{Deserialize, Serialize};
 
 use crate::message::Message;
-use crate::queue::{Command, Event, Reply};
+use crate::queue::{Command, Event, Reply, Resumption};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Packet {
@@ -18,6 +18,8 @@ pub(super) enum Packet {
         namespace: String,
         name: String,
         id: u64,
+        #[serde(default)]
+        resumption: Resumption,
     },
     Command {
         link: u64,

@@ -19,6 +19,11 @@ pub trait LoadTopic: Send + Sync + 'static {
         None
     }
 
+    /// Returns the dependencies of a topic, if the loader has real ones.
+    fn environment(&self) -> Option<&magnetar_broker_topic::TopicEnv> {
+        None
+    }
+
     /// Loads the topic only if the conditions hold when its ledgers are taken over, and fails with
     /// [`TopicError::NotFound`] otherwise. The registry always calls this method. The default implementation
     /// ignores the conditions, which suits loaders that store nothing.

@@ -24,6 +24,10 @@ impl LoadTopic for Loader {
         Some(&self.0.accounts)
     }
 
+    fn environment(&self) -> Option<&TopicEnv> {
+        Some(&self.0)
+    }
+
     fn load(&self, topic: TopicName, purpose: Purpose) -> BoxFuture<'static, Result<Handle, TopicError>> {
         self.load_if(topic, purpose, Conditions::NONE)
     }

@@ -19,6 +19,7 @@ use super::footprint::{ENTRY_BYTES, Slack, cost, detach_sparse};
 use super::tail_cache::TailBudget;
 use crate::compaction::Compacted;
 use crate::event::Events;
+use crate::log::MemoryLog;
 use crate::request::Name;
 
 /// Maximum number of entries per read, so that a subscription with tiny messages does not occupy the reader
@@ -60,6 +61,7 @@ enum ReadError {
 pub(crate) enum Entries {
     Topic(MlReader),
     Compacted(Compacted),
+    Memory(MemoryLog),
     /// The topic is non-persistent, so an entry that is not in memory cannot be read.
     Nothing,
 }
@@ -75,6 +77,7 @@ impl Entries {
         match self {
             Entries::Topic(reader) => Ok(reader.read(from, entries_max, bytes_max, up_to).await?),
             Entries::Compacted(compacted) => Ok(compacted.read(from, entries_max, bytes_max).await?),
+            Entries::Memory(log) => Ok(log.read(from, entries_max, bytes_max, up_to)),
             Entries::Nothing => Ok(Vec::new()),
         }
     }

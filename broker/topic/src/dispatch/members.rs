@@ -20,6 +20,8 @@ pub(crate) struct Member {
     pub blocked: bool,
     /// Whether the consumer's connection can accept more data.
     pub writable: bool,
+    /// The consumer's place in the line of a queue. It goes to the end when it is served, or when it gets permits again.
+    pub turn: u64,
 }
 
 impl Member {
@@ -45,6 +47,7 @@ impl Members {
                 unacked: 0,
                 blocked: false,
                 writable: true,
+                turn: 0,
             },
         );
     }
@@ -84,6 +87,12 @@ impl Members {
 
     pub(crate) fn available(&self, id: ConsumerId) -> bool {
         self.get(id).is_some_and(Member::available)
+    }
+
+    /// Returns the available consumer of the highest priority that has waited longest, among those that are eligible.
+    pub(crate) fn next_in_line(&self, is_eligible: impl Fn(ConsumerId) -> bool) -> Option<ConsumerId> {
+        let ready = self.0.iter().filter(|member| member.available() && is_eligible(member.id));
+        ready.min_by_key(|member| (member.priority, member.turn)).map(|member| member.id)
     }
 
     pub(crate) fn any_available(&self) -> bool {

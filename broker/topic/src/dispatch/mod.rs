@@ -5,12 +5,14 @@
 //! cursors or the clock. Time is a parameter and an entry is an [`EntryInfo`], so that a test runs every
 //! behaviour in microseconds.
 
+mod attempts;
 mod buckets;
 mod key_shared;
 mod limits;
 mod members;
 mod pending;
 mod pool;
+mod ranking;
 mod replay;
 mod ring;
 mod shared;
@@ -26,8 +28,13 @@ use std::time::Duration;
 use magnetar_proto_base::checksum::murmur3_32;
 use magnetar_proto_base::ids::Position;
 
+pub(crate) use attempts::Attempts;
+pub use attempts::{MessageId, Part};
 pub use key_shared::{KeyShared, Routing, STICKY_RANGE};
 pub use limits::Limits;
+pub(crate) use pool::Pool;
+pub use ranking::Amount;
+pub(crate) use ranking::Ranking;
 pub use shared::Shared;
 pub use single_active::{ActiveRule, SingleActive};
 pub use stall::{MemberState, WaitsFor};
@@ -267,18 +274,41 @@ impl Dispatcher {
 
     /// Returns how often redelivery of the entry was requested.
     pub fn redeliveries(&self, position: Position) -> u32 {
+        self.attempts().of(position.into())
+    }
+
+    pub(crate) fn attempts(&self) -> &Attempts {
         match self {
-            Dispatcher::SingleActive(d) => d.redeliveries(position),
-            Dispatcher::Shared(d) => d.pool.redeliveries(position),
-            Dispatcher::KeyShared(d) => d.pool.redeliveries(position),
+            Dispatcher::SingleActive(d) => &d.attempts,
+            Dispatcher::Shared(d) => &d.pool.attempts,
+            Dispatcher::KeyShared(d) => &d.pool.attempts,
         }
+    }
+
+    pub(crate) fn attempts_mut(&mut self) -> &mut Attempts {
+        match self {
+            Dispatcher::SingleActive(d) => &mut d.attempts,
+            Dispatcher::Shared(d) => &mut d.pool.attempts,
+            Dispatcher::KeyShared(d) => &mut d.pool.attempts,
+        }
+    }
+
+    /// Returns the consumers and leases of a queue's subscription.
+    pub(crate) fn pool(&self) -> &Pool {
+        let Dispatcher::Shared(shared) = self else { panic!("the subscription of a queue must be Shared") };
+        &shared.pool
+    }
+
+    pub(crate) fn pool_mut(&mut self) -> &mut Pool {
+        let Dispatcher::Shared(shared) = self else { panic!("the subscription of a queue must be Shared") };
+        &mut shared.pool
     }
 
     /// Drops the redelivery counts of the entries before `first`, which are all acknowledged. This affects
     /// only Exclusive and Failover subscriptions.
     pub fn acked_before(&mut self, first: Position) {
         if let Dispatcher::SingleActive(d) = self {
-            d.acked_before(first);
+            d.attempts.forget_before(first);
         }
     }
 

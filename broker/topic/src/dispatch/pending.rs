@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use magnetar_common::collections::HashMap;
 use magnetar_proto_base::ids::Position;
 
-use super::ConsumerId;
+use super::{ConsumerId, MessageId};
 
 /// An unacknowledged entry and the consumer that holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,6 +22,8 @@ pub(crate) struct PendingEntry {
 pub(crate) struct Pending {
     entries: BTreeMap<Position, PendingEntry>,
     of_consumer: HashMap<ConsumerId, BTreeSet<Position>>,
+    /// The messages of batches that a queue has handed out one by one. Their entries are not in `entries`.
+    pub(super) parts: BTreeMap<MessageId, ConsumerId>,
 }
 
 impl Pending {
@@ -53,6 +55,34 @@ impl Pending {
     /// Returns the positions that the consumer holds, in order.
     pub(crate) fn of(&self, consumer: ConsumerId) -> Vec<Position> {
         self.of_consumer.get(&consumer).map(|s| s.iter().copied().collect()).unwrap_or_default()
+    }
+
+    pub(crate) fn holder(&self, message: MessageId) -> Option<ConsumerId> {
+        match message.part {
+            None => self.get(message.position).map(|held| held.consumer),
+            Some(_) => self.parts.get(&message).copied(),
+        }
+    }
+
+    /// Returns the entries and the single messages that a consumer holds.
+    pub(crate) fn messages_of(&self, consumer: ConsumerId) -> Vec<MessageId> {
+        let parts = self.parts.iter().filter(|(_, holder)| **holder == consumer).map(|(message, _)| *message);
+        self.of(consumer).into_iter().map(MessageId::from).chain(parts).collect()
+    }
+
+    /// Returns the held messages of a batch.
+    pub(crate) fn parts_of(&self, position: Position) -> impl Iterator<Item = MessageId> + '_ {
+        self.parts.range(MessageId::all_of(position)).map(|(message, _)| *message)
+    }
+
+    /// Returns all held entries, and then all held single messages.
+    pub(crate) fn messages(&self) -> impl Iterator<Item = MessageId> + '_ {
+        self.entries.keys().map(|position| MessageId::from(*position)).chain(self.parts.keys().copied())
+    }
+
+    /// Returns the number of entries that are held as a whole.
+    pub(crate) fn whole_entries(&self) -> usize {
+        self.entries.len()
     }
 
     /// Returns the pending positions up to and including `last`, in order.

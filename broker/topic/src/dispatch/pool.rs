@@ -1,25 +1,25 @@
 //! Holds the state that the Shared and Key_Shared dispatchers have in common: members, pending entries, the
 //! replay set, redelivery counts and the limits on unacknowledged messages.
 
-use magnetar_common::collections::HashMap;
+use std::ops::RangeBounds;
+
 use magnetar_proto_base::ids::Position;
 
 use super::members::Members;
 use super::pending::{Pending, PendingEntry};
 use super::replay::Replay;
-use super::{ConsumerId, EntryInfo, Limits, Offer};
+use super::{Attempts, ConsumerId, EntryInfo, Limits, MessageId, Offer};
 
 /// The common state of a Shared or Key_Shared dispatcher.
 ///
-/// Invariants: an entry is never both pending and in the replay set, and `unacked` equals both the sum over
-/// the members and the sum over the pending entries.
+/// Invariants: an entry is never both pending as a whole and in the replay set, and `unacked` is the number of pending
+/// messages. The holder of a message need not be a member, because a queue's client keeps its messages without a consumer.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     pub members: Members,
     pub pending: Pending,
     pub replay: Replay,
-    /// Number of redelivery requests for each entry, kept until the entry is acknowledged.
-    redeliveries: HashMap<Position, u32>,
+    pub attempts: Attempts,
     pub unacked: u32,
     /// Whether the subscription has reached its limit of unacknowledged messages. It is unblocked below half
     /// of the limit.
@@ -53,22 +53,53 @@ impl Pool {
     pub(crate) fn assign(&mut self, consumer: ConsumerId, entry: &EntryInfo, tag: Option<u32>) -> Offer {
         self.replay.remove(entry.position);
         self.pending.insert(entry.position, PendingEntry { consumer, messages: entry.messages, tag });
-        self.unacked = self.unacked.saturating_add(entry.messages);
+        self.raise(consumer, entry.messages);
+        Offer::Send { consumer, redelivery_count: self.attempts.of(entry.position.into()) }
+    }
+
+    /// Works like [`Self::assign`] for an entry of `messages` messages, or for one message of a batch.
+    pub(crate) fn lend(&mut self, holder: ConsumerId, message: MessageId, messages: u32) {
+        if message.part.is_none() {
+            self.assign(
+                holder,
+                &EntryInfo { position: message.position, messages, tag: None, last_chunk: false },
+                None,
+            );
+        } else {
+            let before = self.pending.parts.insert(message, holder);
+            assert!(before.is_none(), "a message must not be sent while a consumer holds it");
+            self.raise(holder, 1);
+        }
+    }
+
+    /// Takes a message from its holder, without scheduling its redelivery. Returns whether it had one.
+    pub(crate) fn end_lease(&mut self, message: MessageId) -> bool {
+        if message.part.is_none() {
+            return self.release(message.position).is_some();
+        }
+        let Some(holder) = self.pending.parts.remove(&message) else { return false };
+        self.lower(holder, 1);
+        true
+    }
+
+    fn end_leases_of_parts(&mut self, range: impl RangeBounds<MessageId>) {
+        for message in Vec::from_iter(self.pending.parts.range(range).map(|(message, _)| *message)) {
+            self.end_lease(message);
+        }
+    }
+
+    fn raise(&mut self, consumer: ConsumerId, messages: u32) {
+        self.unacked = self.unacked.saturating_add(messages);
         if self.unacked >= self.limits.unacked_per_subscription {
             self.blocked = true;
         }
         if let Some(m) = self.members.get_mut(consumer) {
-            m.permits -= i64::from(entry.messages);
-            m.unacked = m.unacked.saturating_add(entry.messages);
+            m.permits -= i64::from(messages);
+            m.unacked = m.unacked.saturating_add(messages);
             if m.unacked >= self.limits.unacked_per_consumer {
                 m.blocked = true;
             }
         }
-        Offer::Send { consumer, redelivery_count: self.redeliveries(entry.position) }
-    }
-
-    pub(crate) fn redeliveries(&self, position: Position) -> u32 {
-        self.redeliveries.get(&position).copied().unwrap_or(0)
     }
 
     /// Holds the entry back in the replay set.
@@ -99,7 +130,10 @@ impl Pool {
 
     /// Forgets an acknowledged entry. Returns its pending state if a consumer held it.
     pub(crate) fn acked(&mut self, position: Position) -> Option<PendingEntry> {
-        self.redeliveries.remove(&position);
+        self.attempts.forget(position);
+        if !self.pending.parts.is_empty() {
+            self.end_leases_of_parts(MessageId::all_of(position));
+        }
         self.replay.remove(position);
         self.release(position)
     }
@@ -115,7 +149,9 @@ impl Pool {
     /// Forgets all entries up to `last`. Returns the pending state of each one that a consumer held.
     pub(crate) fn acked_up_to(&mut self, last: Position) -> Vec<PendingEntry> {
         self.replay.remove_up_to(last);
-        self.redeliveries.retain(|p, _| *p > last);
+        self.attempts.forget_before(last);
+        self.attempts.forget(last);
+        self.end_leases_of_parts(..=*MessageId::all_of(last).end());
         self.pending.up_to(last).into_iter().filter_map(|p| self.release(p)).collect()
     }
 
@@ -138,7 +174,7 @@ impl Pool {
             }
             if let Some(held) = self.release(position) {
                 if count {
-                    *self.redeliveries.entry(position).or_default() += 1;
+                    self.attempts.add_one(position.into());
                 }
                 self.replay.add(position, held.tag);
                 released.push(held);

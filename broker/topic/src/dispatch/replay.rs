@@ -64,6 +64,10 @@ impl Replay {
         self.entries.iter().map(|(p, t)| (*p, *t))
     }
 
+    pub(crate) fn first(&self, count_max: usize) -> Vec<Position> {
+        self.entries.keys().copied().take(count_max).collect()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }

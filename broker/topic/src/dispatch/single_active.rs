@@ -8,7 +8,7 @@ use magnetar_proto_base::ids::Position;
 
 use super::members::{Member, Members};
 use super::ring::choose_by_topic;
-use super::{Action, ConsumerId, ConsumerSpec, EntryInfo, JoinError, Offer, Want};
+use super::{Action, Attempts, ConsumerId, ConsumerSpec, EntryInfo, JoinError, Offer, Want};
 
 /// Delay before a newly active consumer gets its first message, if the previously active consumer is still
 /// connected. The delay lets that consumer's in-flight acknowledgements arrive
@@ -48,8 +48,7 @@ pub struct SingleActive {
     newcomers: BTreeMap<ConsumerId, Duration>,
     /// The time until which dispatch is paused after a change of the active consumer.
     resume_at: Option<Duration>,
-    /// Number of redelivery requests for each entry, kept until the entry is acknowledged.
-    redeliveries: BTreeMap<Position, u32>,
+    pub(super) attempts: Attempts,
 }
 
 impl SingleActive {
@@ -60,7 +59,7 @@ impl SingleActive {
             active: None,
             newcomers: BTreeMap::new(),
             resume_at: None,
-            redeliveries: BTreeMap::new(),
+            attempts: Attempts::default(),
         }
     }
 
@@ -161,25 +160,18 @@ impl SingleActive {
             return;
         }
         for position in positions {
-            if let Some(count) = self.redeliveries.get_mut(position) {
-                *count += 1;
-            } else if self.redeliveries.len() < COUNTED_MAX {
-                self.redeliveries.insert(*position, 1);
+            if self.redeliveries(*position) > 0 || self.attempts.len() < COUNTED_MAX {
+                self.attempts.add_one((*position).into());
             }
         }
     }
 
-    pub(super) fn redeliveries(&self, position: Position) -> u32 {
-        self.redeliveries.get(&position).copied().unwrap_or(0)
+    fn redeliveries(&self, position: Position) -> u32 {
+        self.attempts.of(position.into())
     }
 
     pub(super) fn acked(&mut self, position: Position) {
-        self.redeliveries.remove(&position);
-    }
-
-    /// Drops the redelivery counts of the entries before `first`, which are all acknowledged.
-    pub(super) fn acked_before(&mut self, first: Position) {
-        self.redeliveries = self.redeliveries.split_off(&first);
+        self.attempts.forget(position);
     }
 
     pub(super) fn resumes_at(&self) -> Option<Duration> {
@@ -212,7 +204,7 @@ impl SingleActive {
     pub(super) fn stream_from(&self, position: Position) -> Option<(ConsumerId, u64)> {
         let receiver = self.receiver()?;
         let permits = u64::try_from(self.members.get(receiver)?.permits).ok()?;
-        let untouched = self.redeliveries.last_key_value().is_none_or(|(last, _)| *last < position);
+        let untouched = self.attempts.last().is_none_or(|last| last < position);
         untouched.then_some((receiver, permits))
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::resource_groups::ResourceGroups;
-use super::throttle::{SharedThrottle, Throttle};
-use crate::policies::{Rate, ResourceGroup, TopicPolicies};
+use super::throttle::Throttle;
+use crate::policies::ResourceGroup;
 
 /// A handle to some rate limits. Those of resource groups are shared with the groups' topics. The default has no limit.
 /// Cheap to clone.
@@ -17,42 +17,14 @@ pub struct RateQuota(Option<Arc<Mutex<Throttle>>>);
 impl RateQuota {
     /// Returns the publish rate limits of some resource groups.
     pub fn new(all: &ResourceGroups, groups: &[ResourceGroup]) -> Self {
-        Self::with_publishing_of(all, groups, Rate::default())
-    }
-
-    /// Returns the limits on publishing to a topic with these policies.
-    pub fn for_publishing(all: &ResourceGroups, policies: &TopicPolicies) -> Self {
-        Self::with_publishing_of(all, &policies.resource_groups, policies.publish_rate)
-    }
-
-    /// Returns the limits on delivering from a topic with these policies.
-    pub fn for_delivering(all: &ResourceGroups, policies: &TopicPolicies) -> Self {
-        let limited = policies.resource_groups.iter().filter(|group| group.dispatch.is_limited());
-        Self::of(policies.dispatch_rate, limited.map(|group| all.join(group).delivering).collect())
-    }
-
-    /// Returns the limit on delivering to one subscription of a topic with these policies.
-    pub fn for_subscription(policies: &TopicPolicies) -> Self {
-        Self::of(policies.subscription_dispatch_rate, Vec::new())
-    }
-
-    fn with_publishing_of(all: &ResourceGroups, groups: &[ResourceGroup], own: Rate) -> Self {
         let limited = groups.iter().filter(|group| group.publish.is_limited());
-        Self::of(own, limited.map(|group| all.join(group).publishing).collect())
-    }
-
-    fn of(own: Rate, shared: Vec<SharedThrottle>) -> Self {
-        if !own.is_limited() && shared.is_empty() {
+        let shared = Vec::from_iter(limited.map(|group| all.join(group).publishing));
+        if shared.is_empty() {
             return RateQuota(None);
         }
         let mut throttle = Throttle::default();
-        throttle.set(own);
         throttle.share(shared);
         RateQuota(Some(Arc::new(Mutex::new(throttle))))
-    }
-
-    pub fn is_limited(&self) -> bool {
-        self.0.is_some()
     }
 
     /// Returns how long the next write must wait.
@@ -73,6 +45,7 @@ impl RateQuota {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::policies::Rate;
 
     #[test]
     fn a_charge_delays_the_topics_of_the_group_and_outlasts_other_groups_joining() {

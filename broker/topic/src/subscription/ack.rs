@@ -8,7 +8,7 @@ use super::durability::AckWaiter;
 use super::state::Subscription;
 use super::{Context, Subscriptions};
 use crate::client::AckError;
-use crate::dispatch::ConsumerId;
+use crate::dispatch::{ConsumerId, MessageId};
 use crate::request::{Acked, Acks, ConsumerKey};
 
 impl Subscriptions {
@@ -112,7 +112,7 @@ impl Subscription {
                 Some(newly)
             }
             AckOutcome::Entry => {
-                self.dispatcher.acked(position);
+                self.forget_entry(position, cx);
                 Some(1)
             }
             AckOutcome::Refused => None,
@@ -122,13 +122,33 @@ impl Subscription {
     /// Acknowledges a whole entry. Returns false if it was already acknowledged.
     pub(super) fn ack_entry(&mut self, position: Position, cx: &Context<'_>) -> bool {
         let newly = self.cursor.ack(position, cx.ledgers());
-        self.dispatcher.acked(position);
-        self.selection.iter_mut().for_each(|selection| _ = selection.forget(position));
-        if let Some(durability) = &mut self.durability
-            && newly
-        {
-            durability.changed(None, cx.now);
+        self.forget_entry(position, cx);
+        if newly {
+            self.note_change(cx);
         }
         newly
+    }
+
+    /// Acknowledges an entry, or one message of a batch of a queue.
+    pub(super) fn ack_message(&mut self, message: MessageId, cx: &Context<'_>) {
+        if message.part.is_none() {
+            self.ack_entry(message.position, cx);
+        } else if self.ack_one(message.acked(), cx).is_some() {
+            self.dispatcher.pool_mut().end_lease(message);
+            self.dispatcher.attempts_mut().set(message, 0);
+            self.note_change(cx);
+        }
+    }
+
+    /// Removes an acknowledged entry from all that dispatch keeps about it.
+    pub(super) fn forget_entry(&mut self, position: Position, cx: &Context<'_>) {
+        self.dispatcher.acked(position);
+        if let Some(selection) = &mut self.selection {
+            selection.forget(position);
+        }
+        if let Some(queue) = &mut self.queue {
+            queue.forget(position);
+            cx.topic.log.forget(position);
+        }
     }
 }

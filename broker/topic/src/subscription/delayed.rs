@@ -5,6 +5,8 @@
 //! that one, and moves to a lower bucket when its own is opened. Each entry therefore moves at most once per
 //! bit, and only the entries themselves use memory.
 
+use std::cmp::Reverse;
+
 use magnetar_common::collections::HashMap;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
@@ -148,6 +150,19 @@ impl Delayed {
         while let Some(item) = self.buckets[first].pop() {
             self.place(item);
         }
+        // Entries that are due together come out in the order of the log.
+        let mut due = Vec::from_iter(std::iter::from_fn(|| self.buckets[0].pop()));
+        due.sort_unstable_by_key(|item| Reverse((self.ledgers[item.ledger as usize], item.entry)));
+        for item in due {
+            self.buckets[0].push(item);
+        }
+    }
+
+    /// Returns whether an entry that is due must still wait for the end of its tick, so that it overtakes no earlier one.
+    pub(super) fn holds_back(&self, deliver_at_ms: i64, unix_ms: u64) -> bool {
+        let Some(base_ms) = self.base_ms else { return false };
+        let wait = u64::try_from(deliver_at_ms).unwrap_or(0).saturating_sub(base_ms);
+        base_ms + wait.next_multiple_of(TICK_MS) > unix_ms
     }
 
     /// Returns when the next entry becomes due, in ms since 1970.
@@ -199,6 +214,16 @@ mod tests {
             assert_eq!(delayed.pop_due(due), Some((at(wait), Some(7))));
         }
         assert_eq!((delayed.len(), delayed.next_due()), (0, None));
+    }
+
+    #[test]
+    fn entries_that_are_due_together_come_out_in_the_order_of_the_log() {
+        let mut delayed = Delayed::default();
+        for number in 0..10_000 {
+            delayed.push((NOW + 1_000 + number / 100) as i64, at(number), None, NOW);
+        }
+        let popped = std::iter::from_fn(|| delayed.pop_due(NOW + 2_000)).map(|(position, _)| position);
+        assert!(popped.eq((0..10_000).map(at)));
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub(super) const DELAYED_REPLAY_MAX: usize = 1_000;
 
 /// The result of trying to dispatch one entry.
 #[derive(PartialEq, Eq)]
-enum Outcome {
+pub(super) enum Outcome {
     /// The entry was sent, held back, delayed or acknowledged, so dispatch can move on.
     Handled,
     /// No consumer can receive the entry now, or it is still being converted or filtered.
@@ -89,7 +89,7 @@ impl Subscription {
     fn dispatch(&mut self, cx: &Context<'_>, runs: &mut Runs, shared: &mut Throttle) {
         (self.due, self.resumes_at) = (false, None);
         self.skip_cut_off(cx);
-        if self.consumers.is_empty() {
+        if !self.is_used() {
             self.preparation = None;
             self.is_blocked = true;
             return;
@@ -99,7 +99,10 @@ impl Subscription {
         }
         let sent_before = self.counters.rated();
         self.allowance = self.throttle.allows(cx.now).and(shared.allows(cx.now));
-        while !self.allowance.is_spent() {
+        if self.queue.is_some() {
+            self.dispatch_queue(cx, runs);
+        }
+        while self.queue.is_none() && !self.allowance.is_spent() {
             self.unpark(cx);
             self.pull_due(cx);
             let progress = match self.dispatcher.want() {
@@ -136,12 +139,17 @@ impl Subscription {
             let opens_at = self.throttle.opens_at().max(shared.opens_at());
             self.resumes_at = Some(opens_at).filter(|_| self.allowance.is_spent());
         }
-        if !cx.topic.log.is_stored() {
+        if !cx.topic.log.keeps_entries() {
             self.drop_rest(cx);
         }
         if cx.topic.terminated && self.backlog(cx.ledgers()) == 0 {
             self.consumers.values_mut().for_each(super::consumer::Consumer::send_end_of_topic);
         }
+    }
+
+    /// Returns whether a rate limit stops the dispatch. A queue goes on, because it also expires and ranks its messages.
+    fn is_throttled(&self) -> bool {
+        self.allowance.is_spent() && self.queue.is_none()
     }
 
     /// Drops the entries of a non-persistent topic that no consumer could receive.
@@ -162,7 +170,7 @@ impl Subscription {
 
     /// Moves due delayed entries to the replay set. It moves a limited number at a time, because millions may
     /// become due together.
-    fn pull_due(&mut self, cx: &Context<'_>) {
+    pub(super) fn pull_due(&mut self, cx: &Context<'_>) {
         while self.dispatcher.replay_len() < DELAYED_REPLAY_MAX
             && let Some((position, tag)) = self.delayed.pop_due(cx.now_ms)
         {
@@ -172,15 +180,15 @@ impl Subscription {
         }
     }
 
-    fn dispatch_replay(&mut self, positions: &[Position], cx: &Context<'_>) -> bool {
+    pub(super) fn dispatch_replay(&mut self, positions: &[Position], cx: &Context<'_>) -> bool {
         let Some(source) = &cx.source else { return false };
         let mut progress = false;
         for (n, &position) in positions.iter().enumerate() {
-            if self.allowance.is_spent() {
+            if self.is_throttled() {
                 return progress;
             }
             if self.cursor.is_acked(position) {
-                self.dispatcher.acked(position);
+                self.forget_entry(position, cx);
                 progress = true;
                 continue;
             }
@@ -196,6 +204,7 @@ impl Subscription {
                 return progress;
             }
             self.reads.forget(position);
+            self.on_replayed(position);
             progress = true;
         }
         progress
@@ -203,9 +212,9 @@ impl Subscription {
 
     /// Dispatches entries from the read position on. Returns true if it made progress, so that the dispatcher
     /// should be queried again.
-    fn dispatch_new(&mut self, cx: &Context<'_>, runs: &mut Runs) -> bool {
+    pub(super) fn dispatch_new(&mut self, cx: &Context<'_>, runs: &mut Runs) -> bool {
         let mut progress = false;
-        while !self.allowance.is_spent() {
+        while !self.is_throttled() {
             if let Some(compacted) = cx.compacted.as_ref().filter(|c| self.reads_from(c)) {
                 if self.dispatch_compacted(compacted, cx) {
                     progress = true
@@ -413,11 +422,12 @@ impl Subscription {
             Some(false) => self.counters.accepted += u64::from(entry.summary.num_messages),
             None => {}
         }
-        let tag = tag(self.kind, self.key_shared.routing, &entry.summary);
+        let tag = self.tag_of(entry);
         if self.dispatcher.tracks_entries()
             && cx.topic.policies.delayed_delivery
             && let Some(at) = entry.summary.deliver_at_time
-            && at > cx.now_ms as i64
+            && (at > cx.now_ms as i64
+                || (position >= self.read_position && self.delayed.holds_back(at, cx.now_ms)))
         {
             if self.delayed.is_full() {
                 return Outcome::Refused;
@@ -446,9 +456,10 @@ impl Subscription {
                 }
                 return Outcome::Handled;
             }
+            _ if self.queue.is_some() => return self.offer_to_queue(entry, cx),
             // The entry cannot become a dead letter now, because an abort would need its pending messages again.
             Some(left) => ack_set = left,
-            None => match self.check_dead_letter(entry, tag, &ack_set, cx) {
+            None => match self.check_dead_letter(entry, &ack_set, cx) {
                 Verdict::Deliver => {}
                 Verdict::DeadLettered => return Outcome::Handled,
                 Verdict::Waits => return Outcome::Refused,
@@ -477,6 +488,10 @@ impl Subscription {
         }
     }
 
+    pub(super) fn tag_of(&self, entry: &Entry) -> Option<u32> {
+        tag(self.kind, self.key_shared.routing, &entry.summary)
+    }
+
     /// Returns whether the entry's key hash is in the ranges that a reader or Exclusive consumer requested.
     /// No ranges means all keys.
     fn is_of_wanted_keys(&self, entry: &Entry) -> bool {
@@ -488,7 +503,7 @@ impl Subscription {
         ranges.is_empty() || hash().is_some_and(is_wanted)
     }
 
-    fn send(
+    pub(super) fn send(
         &mut self,
         id: ConsumerId,
         entry: &Entry,
@@ -497,35 +512,57 @@ impl Subscription {
         messages: u32,
         cx: &Context<'_>,
     ) {
+        let mut delivery = self.prepare_delivery(entry, redelivery_count, ack_set, messages, cx);
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        delivery.consumer_id = consumer.key.consumer_id;
+        delivery.epoch = match &self.queue {
+            Some(queue) if queue.is_own(consumer.key) => Some(queue.epoch()),
+            _ => consumer.epoch.filter(|_| self.kind.is_single()),
+        };
+        consumer.deliver(delivery, messages, cx.now_ms);
+        if !consumer.client.takes_more() {
+            self.dispatcher.set_writable(id, false);
+        }
+        if !cx.topic.log.keeps_entries() {
+            self.ack_entry(entry.position, cx);
+        }
+    }
+
+    /// Counts an entry as delivered, and returns its delivery without a recipient.
+    pub(super) fn prepare_delivery(
+        &mut self,
+        entry: &Entry,
+        redelivery_count: u32,
+        ack_set: Vec<u64>,
+        messages: u32,
+        cx: &Context<'_>,
+    ) -> Delivery {
         // A compacted ledger can outlive the log that it replaces, so its horizon bounds such reads instead.
         assert!(
             self.read_compacted || cx.topic.is_readable(entry.position),
             "an entry beyond the readable position must not be dispatched"
         );
         debug_assert!(!self.cursor.is_acked(entry.position), "an acknowledged entry must not be dispatched");
-        let delivery = Delivery {
-            consumer_id: consumer.key.consumer_id,
+        cx.topic.trace_delivery(entry, Some(&self.name));
+        // A queue sends a batch once for each of its messages, and only that message's share counts.
+        let mut bytes = entry.bytes.len();
+        if self.queue.is_some() && !ack_set.is_empty() {
+            bytes = bytes * messages as usize / entry.summary.num_messages.max(1) as usize;
+        }
+        self.counters.out.add(u64::from(messages), bytes);
+        self.allowance.spend(u64::from(messages), bytes as u64);
+        if redelivery_count > 0 {
+            self.counters.redelivered.add(u64::from(messages), bytes);
+        }
+        self.counters.last_consumed_ms = cx.now_ms;
+        Delivery {
+            consumer_id: 0,
             position: entry.position,
             bytes: entry.bytes.clone(),
             partition: cx.topic.partition,
             redelivery_count,
             ack_set,
-            epoch: consumer.epoch.filter(|_| self.kind.is_single()),
-        };
-        consumer.deliver(delivery, messages, cx.now_ms);
-        cx.topic.trace_delivery(entry, Some(&self.name));
-        if !consumer.client.takes_more() {
-            self.dispatcher.set_writable(id, false);
-        }
-        self.counters.out.add(u64::from(messages), entry.bytes.len());
-        self.allowance.spend(u64::from(messages), entry.bytes.len() as u64);
-        if redelivery_count > 0 {
-            self.counters.redelivered.add(u64::from(messages), entry.bytes.len());
-        }
-        self.counters.last_consumed_ms = cx.now_ms;
-        if !cx.topic.log.is_stored() {
-            self.ack_entry(entry.position, cx);
+            epoch: None,
         }
     }
 }

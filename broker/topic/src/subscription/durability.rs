@@ -228,9 +228,13 @@ impl Durability {
         write.into_iter().chain(overdue).min()
     }
 
+    pub(crate) fn is_write_due(&self, now: Duration) -> bool {
+        self.write.is_none() && self.due.is_some_and(|due| due.max(self.not_before) <= now)
+    }
+
     /// Starts a background write of the cursor if one is due.
     pub(crate) fn write_if_due(&mut self, cursor: &Cursor, name: &Name, events: &Events, now: Duration) {
-        if self.due.is_none_or(|due| due.max(self.not_before) > now) {
+        if !self.is_write_due(now) {
             return;
         }
         let Some(mut store) = self.store.take() else { return };

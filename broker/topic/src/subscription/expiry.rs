@@ -141,6 +141,9 @@ impl Subscription {
         let before = self.backlog(list);
         self.cursor.ack_cumulative(last, None, list);
         self.dispatcher.acked_up_to(last);
+        if let Some(queue) = &mut self.queue {
+            queue.forget_up_to(last);
+        }
         if self.read_position <= last {
             self.read_position = after(last);
         }

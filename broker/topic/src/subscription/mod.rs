@@ -5,6 +5,7 @@ mod admin;
 mod consumer;
 mod dead_letter;
 mod delayed;
+mod deliveries;
 mod dispatching;
 mod durability;
 mod end_of_topic;
@@ -13,6 +14,7 @@ mod filter;
 mod name;
 mod pending_acks;
 mod preparing;
+mod queue;
 mod seek;
 mod selecting;
 mod selection;
@@ -40,6 +42,10 @@ pub(super) use durability::{CursorWriteDone, Durability};
 pub(super) use filter::Filters;
 pub use name::check_subscription_name;
 pub(super) use pending_acks::AckReply;
+pub use queue::{
+    DeadLetterTarget, Exit, LengthLimit, Pulled, QueueCommand, QueueOpened, QueueOptions, QueueStatus,
+    Settlement, Traits,
+};
 use state::Subscription;
 pub(super) use stats::BacklogStart;
 pub use stats::Depth;
@@ -151,7 +157,7 @@ impl Subscriptions {
     }
 
     pub(super) fn has_consumers(&self, name: &str) -> bool {
-        self.by_name.get(name).is_some_and(|subscription| !subscription.consumers.is_empty())
+        self.by_name.get(name).is_some_and(Subscription::is_used)
     }
 
     /// Returns whether a subscription is missing, or has a backlog and no consumer.
@@ -268,7 +274,7 @@ impl Subscriptions {
 
     /// Removes a non-durable subscription if it has no consumers.
     fn remove_if_abandoned(&mut self, name: &Name) {
-        if self.by_name.get(name).is_some_and(|s| s.durability.is_none() && s.consumers.is_empty()) {
+        if self.by_name.get(name).is_some_and(|s| s.durability.is_none() && !s.is_used()) {
             self.by_name.remove(name);
         }
     }
@@ -286,8 +292,12 @@ impl Subscriptions {
     /// Removes all consumers of one subscription and returns them, without notifying them yet.
     fn take_consumers(&mut self, name: &str, cx: &Context<'_>) -> Vec<RemovedClient> {
         let Some(subscription) = self.by_name.get_mut(name) else { return Vec::new() };
-        let clients: Vec<RemovedClient> =
+        let mut clients: Vec<RemovedClient> =
             subscription.consumers.values().map(consumer::Consumer::removed_client).collect();
+        if let Some((id, client)) = subscription.queue.as_ref().map(|queue| queue.removed_client()) {
+            subscription.remove_consumer(id, cx);
+            clients.push(client);
+        }
         for id in subscription.consumers.keys().copied().collect::<Vec<_>>() {
             subscription.remove_consumer(id, cx);
         }
@@ -318,8 +328,11 @@ impl Subscriptions {
         self.by_name.slowest().mark_delete
     }
 
+    /// Returns the keys of a connection in the order in which they were added, so a queue comes before its consumers.
     fn keys_of(&self, connection: ConnectionId) -> Vec<ConsumerKey> {
-        self.consumers.keys().filter(|key| key.connection == connection).copied().collect()
+        let mut keys = Vec::from_iter(self.consumers.iter().filter(|(key, _)| key.connection == connection));
+        keys.sort_unstable_by_key(|(_, (_, id))| *id);
+        keys.into_iter().map(|(key, _)| *key).collect()
     }
 
     fn with_consumer(&mut self, key: ConsumerKey, f: impl FnOnce(&mut Subscription, ConsumerId)) {

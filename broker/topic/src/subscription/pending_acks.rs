@@ -152,6 +152,9 @@ impl Subscription {
         for ack in acks {
             // The message stays with its consumer, but does not count against the limits on unacknowledged messages.
             self.dispatcher.acked_partially(ack.position, ack.messages().unwrap_or(u32::MAX));
+            if self.queue.is_some() {
+                self.end_leases_of(&ack);
+            }
             self.cursor.pending_mut().add(owner, ack, is_cumulative);
         }
         self.counters.last_acked_ms = base.now_ms();
@@ -217,7 +220,7 @@ impl Subscription {
                 None => self.cursor.ack(ack.position, list),
             };
             if is_whole {
-                self.dispatcher.acked(ack.position);
+                self.forget_entry(ack.position, cx);
             }
             if self.cursor.is_acked(ack.position) {
                 self.withheld.remove(&ack.position);
@@ -237,7 +240,11 @@ impl Subscription {
     fn roll_back(&mut self, acks: &[PendingAck], cx: &Context<'_>) {
         let mut held = BTreeMap::<ConsumerId, Vec<Position>>::new();
         for position in acks.iter().map(|ack| ack.position) {
-            if let Some(tag) = self.withheld.remove(&position) {
+            if self.queue.is_some() && self.dispatcher.holder(position).is_none() {
+                self.withheld.remove(&position);
+                self.dispatcher.attempts_mut().add_one(position.into());
+                self.dispatcher.replay(position, None);
+            } else if let Some(tag) = self.withheld.remove(&position) {
                 self.dispatcher.replay(position, tag);
             } else if position < self.read_position
                 && !self.cursor.is_acked(position)

@@ -169,7 +169,7 @@ impl Subscription {
         };
         let Some(filters) = filters else { return Some(Prepared { entry, verdict: None }) };
         let verdict = known.and_then(|known| known.verdict(stored.position, filters)).or_else(|| {
-            let can_wait = cx.topic.log.is_stored();
+            let can_wait = cx.topic.log.keeps_entries();
             let mut expansion =
                 Expansion::new(if can_wait { Expansion::INLINE_BYTES } else { NON_PERSISTENT_BYTES });
             let verdict = filters.judge(&entry.bytes, (entry.position, cx.topic.partition), &mut expansion);

@@ -63,6 +63,7 @@ impl Subscriptions {
         subscription.cursor = cursor;
         subscription.dispatcher = dispatcher(subscription.kind, &subscription.key_shared, base);
         subscription.dead_letters.clear();
+        subscription.history = None;
         subscription.set_at_ms = base.now_ms();
         subscription.rewind(base.log.ledgers());
         if let Some(durability) = &mut subscription.durability {

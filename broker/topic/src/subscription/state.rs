@@ -13,9 +13,11 @@ use super::Context;
 use super::consumer::Consumer;
 use super::dead_letter::DeadLetterQueue;
 use super::delayed::Delayed;
+use super::deliveries::QueueHistory;
 use super::dispatching::DELAYED_REPLAY_MAX;
 use super::durability::Durability;
 use super::preparing::Preparation;
+use super::queue::Queue;
 use super::selecting::KnownFilters;
 use super::selection::Selection;
 use crate::accounts::Charge;
@@ -89,6 +91,9 @@ pub(super) struct Subscription {
     /// The consumers' selectors and the entries that they have skipped. `None` while no consumer has a selector.
     pub(super) selection: Option<Box<Selection>>,
     pub(super) delayed: Delayed,
+    /// The options and the state of a queue, while a protocol uses the subscription as one.
+    pub(super) queue: Option<Box<Queue>>,
+    pub(super) history: Option<Box<QueueHistory>>,
     /// The routing tags of the entries that were due for redelivery while open transactions had acknowledged all
     /// their messages. The limit on pending acknowledgements bounds the map.
     pub(super) withheld: BTreeMap<Position, Option<u32>>,
@@ -161,6 +166,27 @@ pub(super) fn dispatcher(kind: SubscriptionType, policy: &KeySharedPolicy, topic
 }
 
 impl Subscription {
+    pub(super) fn is_used(&self) -> bool {
+        !self.consumers.is_empty() || self.queue.is_some()
+    }
+
+    /// Replaces the dispatcher of a subscription without consumers. The counts of attempts stay.
+    pub(super) fn change_type(&mut self, kind: SubscriptionType, policy: KeySharedPolicy, base: &Base) {
+        let attempts = std::mem::take(self.dispatcher.attempts_mut());
+        self.kind = kind;
+        self.dispatcher = dispatcher(kind, &policy, base);
+        self.key_shared = policy;
+        *self.dispatcher.attempts_mut() = attempts;
+        self.rewind(base.log.ledgers());
+    }
+
+    /// Schedules a write of the cursor, if it is durable.
+    pub(super) fn note_change(&mut self, cx: &Context<'_>) {
+        if let Some(durability) = &mut self.durability {
+            durability.changed(None, cx.now);
+        }
+    }
+
     /// Moves the read position back to the first unacknowledged entry. If the dispatcher tracks entries, the
     /// caller must replace or empty it, unless nothing was read yet.
     pub(super) fn rewind(&mut self, ledgers: &LedgerList) {
@@ -200,8 +226,14 @@ impl Subscription {
 
     /// Removes a consumer. Its unacknowledged entries are redelivered to the other consumers.
     pub(super) fn remove_consumer(&mut self, id: ConsumerId, cx: &Context<'_>) {
+        if self.queue.as_ref().is_some_and(|queue| queue.is(id)) {
+            return self.detach_queue(cx);
+        }
         if self.consumers.remove(&id).is_none() {
             return;
+        }
+        if self.queue.is_some() {
+            self.requeue_all_of(id, cx);
         }
         self.remove_wish(id);
         self.note_active(cx.now_ms);
@@ -213,6 +245,7 @@ impl Subscription {
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
         consumer.last_flow_ms = cx.now_ms;
         self.counters.last_flow_ms = cx.now_ms;
+        self.open(cx);
         let actions = self.dispatcher.flow(id, permits);
         self.apply(actions, cx.ledgers());
     }
@@ -238,13 +271,14 @@ impl Subscription {
             (ids, _) => Some(ids),
         };
         let actions = self.dispatcher.redeliver(id, ids);
+        self.note_change(cx);
         self.apply(actions, cx.ledgers());
     }
 
     /// Returns the time since which the subscription has had no consumer, in ms since 1970. Returns `None` if
     /// it has a consumer, is not durable, or is a replicator's, which never expires.
     pub(super) fn unused_since_ms(&self) -> Option<u64> {
-        let is_unused = self.consumers.is_empty() && !crate::replication::is_replicator(&self.name);
+        let is_unused = !self.is_used() && !crate::replication::is_replicator(&self.name);
         self.durability.as_ref().filter(|_| is_unused).map(Durability::last_active_ms)
     }
 
@@ -265,9 +299,8 @@ impl Subscription {
     pub(super) fn deadline(&self, now: Duration, now_ms: u64) -> Option<Duration> {
         // Set a timer for delayed entries only if dispatch could move them. Otherwise a later event triggers
         // the dispatch.
-        let pulled = !self.consumers.is_empty()
-            && self.resumes_at.is_none()
-            && self.dispatcher.replay_len() < DELAYED_REPLAY_MAX;
+        let pulled =
+            self.is_used() && self.resumes_at.is_none() && self.dispatcher.replay_len() < DELAYED_REPLAY_MAX;
         let delayed = self.delayed.next_due().filter(|_| pulled).map(|at| {
             let wait = u64::try_from(at).unwrap_or(0).saturating_sub(now_ms);
             now + Duration::from_millis(wait)
@@ -276,8 +309,17 @@ impl Subscription {
         let dead_letters = self.dead_letters.deadline();
         let dispatcher = self.dispatcher.deadline();
         let reads = self.reads.deadline();
-        let all =
-            [delayed, durability, dispatcher, reads, dead_letters, self.reconnect_deadline, self.resumes_at];
+        let queue = self.queue.as_ref().and_then(|queue| queue.deadline());
+        let all = [
+            queue,
+            delayed,
+            durability,
+            dispatcher,
+            reads,
+            dead_letters,
+            self.reconnect_deadline,
+            self.resumes_at,
+        ];
         all.into_iter().flatten().min()
     }
 

@@ -31,6 +31,7 @@ impl Subscriptions {
         self.insert(name, cursor, Some(durability), properties, SubscriptionType::Exclusive, base)?;
         let restored = self.by_name.get_mut(name).expect("the subscription was just inserted");
         (restored.set_at_ms, restored.began_at) = (0, None);
+        restored.restore_deliveries(base.log.ledgers());
         Ok(())
     }
 
@@ -38,6 +39,9 @@ impl Subscriptions {
     pub(crate) fn persist_due(&mut self, base: &Base) {
         let now = base.now();
         for subscription in self.by_name.active_mut() {
+            if subscription.durability.as_ref().is_some_and(|durability| durability.is_write_due(now)) {
+                subscription.note_deliveries();
+            }
             if let Some(durability) = &mut subscription.durability {
                 durability.write_if_due(&subscription.cursor, &subscription.name, &base.events, now);
                 durability.refuse_overdue(now);
@@ -89,7 +93,8 @@ impl Subscriptions {
 
     /// Returns one future per durable subscription, which writes the final state of its cursor.
     pub(crate) fn close(self) -> Vec<BoxFuture<'static, (Name, Result<(), TopicError>)>> {
-        let closing = |subscription: Box<Subscription>| {
+        let closing = |mut subscription: Box<Subscription>| {
+            subscription.note_deliveries();
             let Subscription { name, durability, cursor, .. } = *subscription;
             let durability = durability?;
             Some(async move { (name, durability.close(&cursor).await) }.boxed())

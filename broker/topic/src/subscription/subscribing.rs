@@ -272,6 +272,8 @@ impl Subscriptions {
             _charge: base.charge.account().charge(Purpose::Topics, bytes),
             reads: Reads::new(name.clone(), self.next_serial, &base.env.read_budget),
             delayed: Delayed::default(),
+            queue: None,
+            history: None,
             withheld: BTreeMap::new(),
             dead_letters: DeadLetterQueue::new(self.next_serial),
             properties,
@@ -293,7 +295,9 @@ impl Subscriptions {
     fn join(&mut self, name: &Name, request: Subscribe, wish: Wish, base: &Base) -> Result<(), TopicError> {
         let (now, now_ms) = (base.now(), base.now_ms());
         let consumers = self.consumers.len() + self.outside.consumers;
-        if base.policies.consumers_max.is_some_and(|max| consumers >= max as usize) && !is_replicator(name) {
+        if base.policies.consumers_max.is_some_and(|max| consumers - self.queues() >= max as usize)
+            && !is_replicator(name)
+        {
             return Err(busy(
                 "the topic has as many consumers as its policies allow; raise maxConsumers",
                 None,
@@ -317,11 +321,9 @@ impl Subscriptions {
             request.read_compacted && (subscription.read_compacted || subscription.consumers.is_empty());
         let same_policy = subscription.key_shared.routing == request.key_shared.routing
             && subscription.key_shared.out_of_order == request.key_shared.out_of_order;
-        if subscription.consumers.is_empty() && (subscription.kind != request.kind || !same_policy) {
-            subscription.kind = request.kind;
-            subscription.key_shared = KeySharedPolicy { ranges: Vec::new(), ..request.key_shared.clone() };
-            subscription.dispatcher = dispatcher(request.kind, &subscription.key_shared, base);
-            subscription.rewind(list);
+        if !subscription.is_used() && (subscription.kind != request.kind || !same_policy) {
+            let policy = KeySharedPolicy { ranges: Vec::new(), ..request.key_shared.clone() };
+            subscription.change_type(request.kind, policy, base);
         }
         self.next_consumer += 1;
         let id = ConsumerId(self.next_consumer);
@@ -363,7 +365,10 @@ impl Subscriptions {
         let Some((name, id)) = self.consumers.get(&key).cloned() else {
             return Err(TopicError::ConsumerNotFound);
         };
-        let others = self.by_name.get(&name).is_some_and(|s| s.consumers.keys().any(|c| *c != id));
+        let others = self
+            .by_name
+            .get(&name)
+            .is_some_and(|s| s.queue.is_some() || s.consumers.keys().any(|c| *c != id));
         if others && !force {
             return Err(busy(
                 "other consumers are connected to the subscription; close them, or unsubscribe with force",
@@ -462,7 +467,7 @@ pub(super) fn cursor_at(base: &Base, start: &StartPosition, compacted: Option<&C
 
 /// Checks that a new consumer's subscription type and Key_Shared mode match those of the connected consumers.
 fn fit(subscription: &Subscription, request: &Subscribe) -> Result<(), TopicError> {
-    if subscription.consumers.is_empty() {
+    if !subscription.is_used() {
         return Ok(());
     }
     if subscription.kind != request.kind {

@@ -14,6 +14,7 @@ mod inactivity;
 mod lifecycle;
 mod policies;
 mod producing;
+mod queues;
 mod rates;
 mod shared;
 mod streaming;

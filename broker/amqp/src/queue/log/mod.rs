@@ -1,18 +1,17 @@
-//! Connects a durable queue to its topic, as one producer and as one consumer of the subscription `amqp`.
+//! Opens and deletes the topic of a queue, and decodes its entries.
 
-mod reader;
 mod writer;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_message::Expansion;
-use magnetar_broker_topic::{Converter, Handle, TopicError};
+use magnetar_broker_topic::{Converter, Handle, MemoryLog, TopicError};
 use magnetar_common::topic_name::TopicName;
 use serde_json::json;
 
-pub(super) use self::reader::Reader;
 pub(super) use self::writer::{Writer, Written};
 use super::Closed;
 use crate::Amqp;
@@ -23,11 +22,18 @@ use crate::topology::{Home, Queue, QueueKind};
 /// The expansion limit for decoding an entry in the queue's task. Larger entries are decoded on a worker thread.
 const INLINE_DECODING_BYTES: usize = 512 << 10;
 
+/// Maximum time that a queue in memory waits for its policies, and the time for which it keeps the old ones after that.
+const POLICIES_TIMEOUT: Duration = Duration::from_secs(1);
+const POLICIES_RETRY_DELAY: Duration = Duration::from_secs(10);
+
 pub(super) struct Log {
     pub(super) topic: Handle,
     pub(super) writer: Writer,
-    /// The consumer of the subscription. A stream has none.
-    pub(super) reader: Option<Reader>,
+    /// The entries of a queue that is not durable.
+    pub(super) memory: Option<MemoryLog>,
+    /// The count of policy changes when a queue in memory last read its policies, and the earliest time of the next read.
+    policy_changes: Option<u64>,
+    policies_retry_at: Duration,
 }
 
 impl From<ClientError> for Closed {
@@ -57,21 +63,47 @@ impl Log {
     /// Loads the queue's topic, and creates it if it does not exist.
     pub(super) async fn open(amqp: &Amqp, queue: &Arc<Queue>) -> Result<Log, Closed> {
         let service = &amqp.service;
-        let topic = match service.topics.get_or_load(&queue.topic, false).await {
-            Err(LoadError::NotFound(_)) => Box::pin(create_topic(amqp, queue)).await?,
-            loaded => loaded.map_err(ClientError::from)?,
+        let (topic, memory) = if queue.is_stored() {
+            let topic = match service.topics.get_or_load(&queue.topic, false).await {
+                Err(LoadError::NotFound(_)) => Box::pin(create_topic(amqp, queue)).await?,
+                loaded => loaded.map_err(ClientError::from)?,
+            };
+            (topic, None)
+        } else {
+            let (topic, memory) = service.topics.open_in_memory(&queue.topic).await?;
+            (topic, Some(memory))
         };
-        let reader = match queue.settings.kind {
-            QueueKind::Stream => topic.index().await.map(|_| None)?,
-            QueueKind::Classic | QueueKind::Quorum => {
-                Some(Reader::attach(service, queue, topic.clone()).await?)
-            }
-        };
-        Ok(Log { writer: Writer::new(service, &queue.topic, topic.clone()), topic, reader })
+        if queue.settings.kind == QueueKind::Stream {
+            topic.index().await?;
+        }
+        let writer = Writer::new(service, queue, topic.clone());
+        Ok(Log { topic, writer, memory, policy_changes: None, policies_retry_at: Duration::ZERO })
+    }
+
+    pub(super) fn has_old_policies(&self, amqp: &Amqp) -> bool {
+        self.memory.is_some()
+            && self.policy_changes != Some(amqp.service.policies.changes().count())
+            && amqp.service.clock.now() >= self.policies_retry_at
+    }
+
+    /// Passes the current policies to a topic in memory, which no registry knows.
+    pub(super) async fn update_policies(&mut self, amqp: &Amqp, queue: &Queue) {
+        let changes = amqp.service.policies.changes().count();
+        if let Some(Ok(policies)) =
+            amqp.within(POLICIES_TIMEOUT, amqp.service.policies.of(&queue.topic)).await
+        {
+            self.policy_changes = Some(changes);
+            self.topic.set_policies(policies);
+        } else {
+            self.policies_retry_at = amqp.service.clock.now() + POLICIES_RETRY_DELAY;
+        }
     }
 
     /// Deletes the queue's messages. The topic stays if it is older than the queue, or if others subscribe to it.
     pub(super) async fn delete(&mut self, amqp: &Amqp, queue: &Queue) -> Result<(), ClientError> {
+        if self.memory.is_some() {
+            return Ok(());
+        }
         let is_shared = self.topic.subscriptions().await?.iter().any(|name| name != SUBSCRIPTION);
         if queue.record.home == Home::Topic && !is_shared {
             return Ok(amqp.service.delete_topic(&queue.topic, true).await?);

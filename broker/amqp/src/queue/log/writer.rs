@@ -10,16 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_core::client::{ClientError, Producer, ProducerEvent, ProducerOptions};
+use magnetar_broker_core::client::{ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_broker_topic::{Handle, TopicError};
-use magnetar_common::topic_name::TopicName;
-use magnetar_proto_base::ids::Position;
 use tokio::sync::mpsc;
 
 use crate::queue::ClientId;
-use crate::queue::messages::Amount;
+use crate::topology::Queue;
 
 /// Delay before the writer attaches again after the topic has detached it or made it wait.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -31,16 +29,13 @@ struct Pending {
     number: u64,
     entry: Bytes,
     claim: Option<Box<Claim>>,
-    amount: Amount,
 }
 
 /// The outcome of one entry.
 pub(in crate::queue) struct Written {
     pub(in crate::queue) client: ClientId,
     pub(in crate::queue) number: u64,
-    /// The share of the entry in the queue's length.
-    pub(in crate::queue) amount: Amount,
-    pub(in crate::queue) result: Result<Option<Position>, ClientError>,
+    pub(in crate::queue) result: Result<(), ClientError>,
 }
 
 enum State {
@@ -53,26 +48,26 @@ enum State {
 
 pub(in crate::queue) struct Writer {
     service: Arc<BrokerService>,
-    name: TopicName,
+    queue: Arc<Queue>,
     topic: Handle,
     state: State,
     /// The entries without an outcome, oldest first. The publishers' windows bound them.
     pending: VecDeque<Pending>,
     /// Number of pending entries that the current producer has sent.
     sent: usize,
-    amount: Amount,
+    pending_bytes: usize,
 }
 
 impl Writer {
-    pub(super) fn new(service: &Arc<BrokerService>, name: &TopicName, topic: Handle) -> Writer {
+    pub(super) fn new(service: &Arc<BrokerService>, queue: &Arc<Queue>, topic: Handle) -> Writer {
         Writer {
             service: Arc::clone(service),
-            name: name.clone(),
+            queue: Arc::clone(queue),
             topic,
             state: State::Idle,
             pending: VecDeque::new(),
             sent: 0,
-            amount: Amount::default(),
+            pending_bytes: 0,
         }
     }
 
@@ -82,15 +77,13 @@ impl Writer {
         number: u64,
         entry: Bytes,
         claim: Option<Box<Claim>>,
-        amount: Amount,
     ) {
-        self.amount = self.amount + amount;
-        self.pending.push_back(Pending { client, number, entry, claim, amount });
+        self.pending_bytes += entry.len();
+        self.pending.push_back(Pending { client, number, entry, claim });
     }
 
-    /// Returns the share of the pending entries in the queue's length.
-    pub(in crate::queue) fn amount(&self) -> Amount {
-        self.amount
+    pub(in crate::queue) fn pending_bytes(&self) -> usize {
+        self.pending_bytes
     }
 
     pub(in crate::queue) fn is_empty(&self) -> bool {
@@ -145,7 +138,7 @@ impl Writer {
         match event {
             Some(ProducerEvent::Outcome { result, .. }) if !matches!(result, Err(ClientError::Detached)) => {
                 self.sent -= 1;
-                Some(self.finish(result.map(|stored| stored.position)))
+                Some(self.finish(result.map(drop)))
             }
             _ => {
                 // An entry of a transaction must not be stored twice, so the entries through the last of those fail.
@@ -163,24 +156,27 @@ impl Writer {
         }
     }
 
-    fn finish(&mut self, result: Result<Option<Position>, ClientError>) -> Written {
-        let Pending { client, number, amount, .. } =
+    fn finish(&mut self, result: Result<(), ClientError>) -> Written {
+        let Pending { client, number, entry, .. } =
             self.pending.pop_front().expect("an outcome belongs to a pending entry");
-        self.amount.messages -= amount.messages;
-        self.amount.bytes -= amount.bytes;
-        Written { client, number, amount, result }
+        self.pending_bytes -= entry.len();
+        Written { client, number, result }
     }
 
     fn attach(&mut self, delay: Duration) {
-        let (service, name, topic) = (Arc::clone(&self.service), self.name.clone(), self.topic.clone());
+        let service = Arc::clone(&self.service);
+        let queue = Arc::clone(&self.queue);
+        let topic = self.topic.clone();
         let attach = async move {
             if !delay.is_zero() {
                 service.clock.sleep(delay).await;
             }
+            // No other protocol reads a queue in memory, so it has no schema.
+            let schema = if queue.is_stored() { EntrySchema::Absent } else { EntrySchema::Accepted };
             let options =
-                ProducerOptions { client_version: "AMQP 0-9-1".into(), ..ProducerOptions::default() };
+                ProducerOptions { client_version: "AMQP 0-9-1".into(), schema, ..ProducerOptions::default() };
             let (sender, events) = mpsc::unbounded_channel();
-            Ok((Producer::attach(&service, &name, topic, &options, sender).await?, events))
+            Ok((Producer::attach(&service, &queue.topic, topic, &options, sender).await?, events))
         };
         self.state = State::Attaching(attach.boxed());
     }

@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, join_all};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_log::managed_ledger::Conditions;
-use magnetar_broker_topic::{CloseReason, Departed, Handle, TopicError};
+use magnetar_broker_topic::{CloseReason, Departed, Handle, MemoryLog, TopicError, accounts};
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
@@ -79,6 +79,15 @@ enum Slot {
 }
 
 impl TopicRegistry {
+    /// Starts a topic in memory without policies. The registry does not list it, and it ends with its last handle.
+    pub async fn open_in_memory(&self, topic: &TopicName) -> Result<(Handle, MemoryLog), TopicError> {
+        let env = self.loader.environment().ok_or_else(TopicError::closed)?;
+        let fits =
+            env.accounts.of_tenant(topic.namespace().tenant()).check_memory(accounts::Purpose::Topics, 0);
+        fits.map_err(|refused| TopicError::NotAllowed(refused.to_string()))?;
+        magnetar_broker_topic::open_in_memory(env.clone(), topic.clone()).await
+    }
+
     pub fn new(
         store: NamespaceStore,
         loader: Arc<dyn LoadTopic>,

@@ -1,10 +1,8 @@
-//! Moves a message that exceeded its redelivery limit to a dead-letter topic, and then acknowledges it.
+//! Moves a message to its dead-letter target, and then acknowledges it.
 //!
-//! The dispatcher counts the redelivery requests for each entry. Dispatch passes an entry over the limit to
-//! the state machine [`DeadLetterQueue`], and a background task stores it in the dead-letter topic. The entry is
-//! acknowledged only once it is durable there, so a crash in between leaves it in both topics, never in
-//! neither. As in Pulsar, the counts are kept only in memory and restart when the topic is reloaded. A
-//! consumer that disconnects does not raise the counts of the entries that it held.
+//! Dispatch passes the message to the state machine [`DeadLetterQueue`], and a background task stores it in the topic
+//! that the policy names, or through the protocol of a queue. The message is acknowledged only once it is durable there,
+//! so a crash in between leaves it in both places, never in neither.
 
 mod drafting;
 mod letter;
@@ -22,10 +20,11 @@ use magnetar_proto_base::ids::Position;
 pub(super) use drafting::Draft;
 pub use letter::{DeadLetterError, Returned, returned, returned_within};
 use queue::DeadLetter;
-pub(super) use queue::DeadLetterQueue;
+pub(super) use queue::{DeadLetterQueue, Target};
 
 use super::Context;
 use super::state::Subscription;
+use crate::dispatch::MessageId;
 use crate::replication::is_replicator;
 use crate::request::Name;
 
@@ -41,7 +40,7 @@ pub trait DeadLetterWriter: Send + Sync + 'static {
 pub(crate) struct DeadLetterDone {
     subscription: Name,
     token: u64,
-    position: Position,
+    message: MessageId,
     result: Result<(), String>,
 }
 
@@ -68,19 +67,13 @@ impl Subscription {
     pub(crate) fn redelivery_target(&mut self, cx: &Context<'_>) -> Vec<Position> {
         let first = self.first_position(cx.ledgers());
         self.dispatcher.acked_before(first);
-        let delivered = first < self.read_position && !self.dead_letters.holds(first);
+        let delivered = first < self.read_position && !self.dead_letters.holds(first.into());
         delivered.then_some(first).into_iter().collect()
     }
 
-    pub(crate) fn check_dead_letter(
-        &mut self,
-        entry: &Entry,
-        tag: Option<u32>,
-        ack_set: &[u64],
-        cx: &Context<'_>,
-    ) -> Verdict {
+    pub(crate) fn check_dead_letter(&mut self, entry: &Entry, ack_set: &[u64], cx: &Context<'_>) -> Verdict {
         let position = entry.position;
-        if self.dead_letters.holds(position) {
+        if self.dead_letters.holds(position.into()) {
             return Verdict::DeadLettered;
         }
         let redeliveries = self.dispatcher.redeliveries(position);
@@ -98,54 +91,81 @@ impl Subscription {
             return if self.dead_letters.is_failing() { Verdict::Deliver } else { Verdict::Waits };
         }
         let reason = format!("given back {redeliveries} times; the policy allows {max} redeliveries");
-        let Some(built) = self.draft_letter(entry, ack_set, &reason, cx) else { return Verdict::Waits };
-        let entry = match built {
-            Ok(entry) => entry,
-            Err(error) => {
-                // Deliver the original, because a consumer may still be able to process it. Acknowledging it
-                // without a dead letter would lose it.
-                tracing::warn!(topic = %cx.topic.name, %position, %error, "could not build the dead-letter message; the original is redelivered");
-                return Verdict::Deliver;
-            }
-        };
-        tracing::info!(topic = %cx.topic.name, subscription = %self.name, %position, %target, reason, "moving a message to the dead-letter topic");
+        let verdict =
+            self.begin_dead_letter(entry, position.into(), ack_set, Target::Topic(target), &reason, cx);
+        if verdict == Verdict::DeadLettered {
+            self.dispatcher.acked(position);
+        }
+        verdict
+    }
+
+    /// Builds the dead letter for the messages in `ack_set`, and begins to store it.
+    pub(crate) fn begin_dead_letter(
+        &mut self,
+        entry: &Entry,
+        message: MessageId,
+        ack_set: &[u64],
+        target: Target,
+        reason: &str,
+        cx: &Context<'_>,
+    ) -> Verdict {
+        let position = message.position;
+        let mut letter = DeadLetter { target, entry: entry.bytes.clone(), tag: self.tag_of(entry) };
+        if let Target::Topic(target) = &letter.target {
+            let Some(built) = self.draft_letter(entry, ack_set, reason, cx) else { return Verdict::Waits };
+            letter.entry = match built {
+                Ok(entry) => entry,
+                Err(error) => {
+                    // Deliver the original, because a consumer may still be able to process it. Acknowledging it
+                    // without a dead letter would lose it.
+                    tracing::warn!(topic = %cx.topic.name, %position, %error, "could not build the dead-letter message; the original is redelivered");
+                    return Verdict::Deliver;
+                }
+            };
+            tracing::info!(topic = %cx.topic.name, subscription = %self.name, %position, %target, reason, "moving a message to the dead-letter topic");
+        }
         self.counters.dead_letters += 1;
-        self.dispatcher.acked(position);
-        let letter = DeadLetter { topic: target, entry, tag };
-        self.dead_letters.begin(position, letter.clone());
-        self.store_dead_letter(position, letter, cx);
+        self.dead_letters.begin(message, letter.clone());
+        self.store_dead_letter(message, letter, cx);
         Verdict::DeadLettered
     }
 
-    fn store_dead_letter(&self, position: Position, letter: DeadLetter, cx: &Context<'_>) {
-        let store = cx.topic.env.dead_letters.store(letter.topic, letter.entry);
-        let (done, subscription, token) =
-            (cx.topic.events.clone(), self.name.clone(), self.dead_letters.token());
+    fn store_dead_letter(&self, message: MessageId, letter: DeadLetter, cx: &Context<'_>) {
+        let store = match letter.target {
+            Target::Topic(topic) => cx.topic.env.dead_letters.store(topic, letter.entry),
+            Target::Protocol(exit) => {
+                let target = self.queue.as_ref().and_then(|queue| queue.dead_letter_target());
+                target.expect("a queue's dead letters end with the queue").store(message, letter.entry, exit)
+            }
+        };
+        let done = cx.topic.events.clone();
+        let subscription = self.name.clone();
+        let token = self.dead_letters.token();
         tokio::spawn(async move {
             let result = store.await;
             if result.is_ok() {
                 crash_points::reached(CrashPoint::DeadLetterStored).await;
             }
             // If the topic has closed meanwhile, its next owner finds the entry unacknowledged.
-            done.send(DeadLetterDone { subscription, token, position, result });
+            done.send(DeadLetterDone { subscription, token, message, result });
         });
     }
 
     pub(crate) fn on_dead_letter_done(&mut self, done: DeadLetterDone, cx: &Context<'_>) {
-        let position = done.position;
+        let message = done.message;
         if done.token != self.dead_letters.token() {
             return;
         }
         match done.result {
             Ok(()) => {
-                self.dead_letters.stored(position);
-                self.ack_entry(position, cx);
+                self.dead_letters.stored(message, cx.now);
+                self.ack_message(message, cx);
             }
-            Err(error) => match self.dead_letters.abandon(position) {
-                Some(letter) => self.take_back(vec![(position, letter)], cx.ledgers()),
-                None if self.dead_letters.failed(position, &error, cx.now) => {
+            Err(error) => match self.dead_letters.abandon(message) {
+                Some(letter) => self.take_back(vec![(message, letter)], cx.ledgers()),
+                None if self.dead_letters.failed(message, &error, cx.now) => {
                     let topic = &cx.topic.name;
-                    tracing::warn!(%topic, subscription = %self.name, %position, error, "could not store a message in the dead-letter topic; retrying with backoff");
+                    tracing::warn!(%topic, subscription = %self.name, position = %message.position, error, "could not store a dead letter; retrying with backoff");
                 }
                 None => {}
             },
@@ -155,11 +175,11 @@ impl Subscription {
 
     /// Retries the failed dead-letter writes whose backoff has ended.
     pub(crate) fn retry_dead_letters(&mut self, cx: &Context<'_>) {
-        for (position, letter) in self.dead_letters.take_due(cx.now) {
-            if self.cursor.is_acked(position) {
-                self.dead_letters.stored(position);
+        for (message, letter) in self.dead_letters.take_due(cx.now) {
+            if self.cursor.is_acked(message.position) {
+                self.dead_letters.stored(message, cx.now);
             } else {
-                self.store_dead_letter(position, letter, cx);
+                self.store_dead_letter(message, letter, cx);
             }
         }
     }
@@ -171,12 +191,15 @@ impl Subscription {
         self.take_back(recalled, ledgers);
     }
 
-    fn take_back(&mut self, recalled: Vec<(Position, DeadLetter)>, ledgers: &LedgerList) {
+    fn take_back(&mut self, recalled: Vec<(MessageId, DeadLetter)>, ledgers: &LedgerList) {
         if recalled.is_empty() {
             return;
         }
         if self.dispatcher.tracks_entries() {
-            recalled.into_iter().for_each(|(position, letter)| self.dispatcher.replay(position, letter.tag));
+            for (message, letter) in recalled {
+                self.dispatcher.attempts_mut().set(message, 0);
+                self.dispatcher.replay(message.position, letter.tag);
+            }
         } else {
             self.rewind(ledgers);
         }

@@ -8,6 +8,9 @@ use bytes::Bytes;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 
+use crate::dispatch::MessageId;
+use crate::subscription::Exit;
+
 /// Maximum number of dead-letter writes in progress, enough to hide a ledger's write latency.
 const ENTRIES_MAX: usize = 100;
 
@@ -19,10 +22,17 @@ const BACKOFF_INITIAL: Duration = Duration::from_secs(1);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// A dead-letter entry and the topic in which it must be stored.
+/// The place to which a dead letter goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    Topic(TopicName),
+    /// The queue's protocol builds the dead letter from the original entry, and chooses where to store it.
+    Protocol(Exit),
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DeadLetter {
-    pub(super) topic: TopicName,
+    pub(super) target: Target,
     pub(super) entry: Bytes,
     /// The original entry's routing tag, needed if the entry is returned to the dispatcher.
     pub(super) tag: Option<u32>,
@@ -50,7 +60,7 @@ enum Phase {
 pub(crate) struct DeadLetterQueue {
     /// The generation of the writes. Results that carry another token are stale and ignored.
     token: u64,
-    entries: BTreeMap<Position, DeadLetterWrite>,
+    entries: BTreeMap<MessageId, DeadLetterWrite>,
     bytes: usize,
     last_error: Option<String>,
 }
@@ -85,39 +95,56 @@ impl DeadLetterQueue {
         self.last_error.as_deref()
     }
 
-    pub(super) fn holds(&self, position: Position) -> bool {
-        self.entries.contains_key(&position)
+    pub(crate) fn holds(&self, message: MessageId) -> bool {
+        self.entries.contains_key(&message)
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn messages(&self) -> impl Iterator<Item = MessageId> + '_ {
+        self.entries.keys().copied()
+    }
+
+    pub(crate) fn messages_of(&self, position: Position) -> impl Iterator<Item = MessageId> + '_ {
+        self.entries.range(MessageId::all_of(position)).map(|(message, _)| *message)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
         self.entries.len() >= ENTRIES_MAX || self.bytes >= BYTES_MAX
     }
 
     /// Returns whether the most recently finished write failed.
-    pub(super) fn is_failing(&self) -> bool {
+    pub(crate) fn is_failing(&self) -> bool {
         self.last_error.is_some()
     }
 
     /// Registers a dead letter that the caller is about to write.
-    pub(super) fn begin(&mut self, position: Position, letter: DeadLetter) {
-        assert!(!self.holds(position), "an entry must have at most one dead-letter write in progress");
+    pub(super) fn begin(&mut self, message: MessageId, letter: DeadLetter) {
+        assert!(!self.holds(message), "an entry must have at most one dead-letter write in progress");
         self.bytes += letter.entry.len();
         self.entries.insert(
-            position,
+            message,
             DeadLetterWrite { letter, phase: Phase::Storing { recalled: false }, backoff: BACKOFF_INITIAL },
         );
     }
 
     /// Removes an entry whose dead letter is durable or has become unnecessary.
-    pub(super) fn stored(&mut self, position: Position) {
-        self.last_error = None;
-        self.remove(position);
+    pub(super) fn stored(&mut self, message: MessageId, now: Duration) {
+        self.remove(message);
+        if self.last_error.take().is_none() {
+            return;
+        }
+        // The target works again, so the others need not wait for long.
+        for write in self.entries.values_mut() {
+            write.backoff = BACKOFF_INITIAL;
+            if let Phase::Failed { retry_at } = &mut write.phase {
+                *retry_at = (*retry_at).min(now + BACKOFF_INITIAL);
+            }
+        }
     }
 
     /// Records a failed write and schedules its retry. Returns true if this is the first failure since the
     /// last success.
-    pub(super) fn failed(&mut self, position: Position, error: &str, now: Duration) -> bool {
-        if let Some(write) = self.entries.get_mut(&position) {
+    pub(super) fn failed(&mut self, message: MessageId, error: &str, now: Duration) -> bool {
+        if let Some(write) = self.entries.get_mut(&message) {
             write.phase = Phase::Failed { retry_at: now + write.backoff };
             write.backoff = (write.backoff * 2).min(BACKOFF_MAX);
         }
@@ -135,12 +162,12 @@ impl DeadLetterQueue {
 
     /// Returns the dead letters whose retry is due, and marks them as in progress. The caller must write
     /// them.
-    pub(super) fn take_due(&mut self, now: Duration) -> Vec<(Position, DeadLetter)> {
+    pub(super) fn take_due(&mut self, now: Duration) -> Vec<(MessageId, DeadLetter)> {
         let mut due = Vec::new();
-        for (position, write) in &mut self.entries {
+        for (message, write) in &mut self.entries {
             if matches!(write.phase, Phase::Failed { retry_at } if retry_at <= now) {
                 write.phase = Phase::Storing { recalled: false };
-                due.push((*position, write.letter.clone()));
+                due.push((*message, write.letter.clone()));
             }
         }
         due
@@ -148,26 +175,27 @@ impl DeadLetterQueue {
 
     /// Removes and returns the entries that wait for a retry. Entries whose write is in progress are marked,
     /// so that they are abandoned if it fails.
-    pub(super) fn recall(&mut self) -> Vec<(Position, DeadLetter)> {
+    pub(super) fn recall(&mut self) -> Vec<(MessageId, DeadLetter)> {
         let mut recalled = Vec::new();
-        for (position, write) in &mut self.entries {
+        for (message, write) in &mut self.entries {
             match &mut write.phase {
-                Phase::Failed { .. } => recalled.push(*position),
+                _ if matches!(write.letter.target, Target::Protocol(_)) => {}
+                Phase::Failed { .. } => recalled.push(*message),
                 Phase::Storing { recalled } => *recalled = true,
             }
         }
-        let take = |position| self.remove(position).map(|letter| (position, letter));
+        let take = |message| self.remove(message).map(|letter| (message, letter));
         recalled.into_iter().filter_map(take).collect()
     }
 
     /// Removes and returns an entry whose write has failed, if [`Self::recall`] has marked it.
-    pub(super) fn abandon(&mut self, position: Position) -> Option<DeadLetter> {
-        let write = self.entries.get(&position)?;
-        matches!(write.phase, Phase::Storing { recalled: true }).then(|| self.remove(position)).flatten()
+    pub(super) fn abandon(&mut self, message: MessageId) -> Option<DeadLetter> {
+        let write = self.entries.get(&message)?;
+        matches!(write.phase, Phase::Storing { recalled: true }).then(|| self.remove(message)).flatten()
     }
 
-    fn remove(&mut self, position: Position) -> Option<DeadLetter> {
-        let write = self.entries.remove(&position)?;
+    fn remove(&mut self, message: MessageId) -> Option<DeadLetter> {
+        let write = self.entries.remove(&message)?;
         self.bytes -= write.letter.entry.len();
         Some(write.letter)
     }
@@ -179,13 +207,13 @@ mod tests {
 
     use super::*;
 
-    fn at(entry: u64) -> Position {
-        Position { ledger_id: LedgerId(1), entry_id: EntryId(entry) }
+    fn at(entry: u64) -> MessageId {
+        Position { ledger_id: LedgerId(1), entry_id: EntryId(entry) }.into()
     }
 
     fn letter(bytes: usize) -> DeadLetter {
         DeadLetter {
-            topic: "d".parse().expect("the topic name should be valid"),
+            target: Target::Topic("d".parse().expect("the topic name should be valid")),
             entry: vec![0; bytes].into(),
             tag: Some(7),
         }
@@ -206,7 +234,7 @@ mod tests {
         assert!(!dead_letters.failed(at(0), "no", s(101)), "only the first failure should be reported");
         assert_eq!(dead_letters.deadline(), Some(s(103)));
         assert!(dead_letters.holds(at(0)));
-        dead_letters.stored(at(0));
+        dead_letters.stored(at(0), s(0));
         assert_eq!(
             (dead_letters.holds(at(0)), dead_letters.bytes, dead_letters.deadline()),
             (false, 0, None)
@@ -220,7 +248,7 @@ mod tests {
         let mut dead_letters = DeadLetterQueue::new(1);
         dead_letters.begin(at(0), letter(BYTES_MAX));
         assert!(dead_letters.is_full());
-        dead_letters.stored(at(0));
+        dead_letters.stored(at(0), s(0));
         (0..ENTRIES_MAX as u64).for_each(|n| dead_letters.begin(at(n), letter(0)));
         assert!(dead_letters.is_full());
     }

@@ -1,0 +1,380 @@
+//! Passes the commands of a queue's consumers to the topic's engine, and turns its deliveries into AMQP's messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use magnetar_broker_topic::accounts::{Charge, Purpose};
+use magnetar_broker_topic::dispatch::{MessageId, Part};
+use magnetar_broker_topic::{
+    self as topic, ConsumerKey, Converter, Handle, InProcess, InitialPosition, LengthLimit, QueueCommand,
+    QueueOpened, QueueOptions, Subscribe, SubscriptionType, TopicError,
+};
+use magnetar_proto_amqp::Value;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_pulsar::message::summarize_entry;
+
+use super::dead_letters::DeadLetters;
+use super::task::Task;
+use super::{
+    ClientId, Closed, ConsumerSpec, Delivery, Event, FIRST_DELIVERY_ID, Lease, Resumption, Settlement, log,
+};
+use crate::Amqp;
+use crate::exception::{Code, Exception};
+use crate::message::{self, Message};
+use crate::names::SUBSCRIPTION;
+use crate::topology::{Overflow, Queue, QueueKind};
+
+/// Number of low bits in a consumer's key that count within its client. The other bits name the client.
+const CONSUMER_BITS: u32 = 24;
+/// Size from which a message is charged on its way to its connection. The consumers' credit bounds smaller ones.
+const CHARGED_BYTES_MIN: usize = 2 << 10;
+
+/// The queue's attachment to the subscription of its topic.
+pub(super) struct Engine {
+    pub(super) events: InProcess,
+    pub(super) key: ConsumerKey,
+    opened: QueueOpened,
+    converter: Converter,
+    /// The commands that [`Self::flush`] sends, and the epoch that they will have.
+    pub(super) commands: Vec<QueueCommand>,
+    epoch: u64,
+    /// The consumers by the ids in their keys.
+    consumers: BTreeMap<u64, Consumer>,
+    /// The messages of the batch that is being delivered.
+    batch: Option<(Position, Vec<Message>, Charge)>,
+}
+
+struct Consumer {
+    /// The consumer's id within its connection.
+    id: u64,
+    is_exclusive: bool,
+    allowed: u64,
+    /// The client's epoch, and the engine's epoch from which it applies.
+    epoch: u32,
+    epoch_since: u64,
+}
+
+/// The messages and consumers of one client.
+#[derive(Default)]
+pub(super) struct Holder {
+    name: u64,
+    has_joined: bool,
+    /// Number of consumers that have yet to be resumed.
+    resuming: usize,
+    pub(super) held: BTreeMap<u64, MessageId>,
+    last_id: u64,
+    /// The keys of the consumers by their ids within the connection.
+    consumers: BTreeMap<u64, u64>,
+    last_consumer: u64,
+    /// Number of messages that the client has settled, and how many of them the engine is known to have seen.
+    settled: u64,
+    confirmed: u64,
+    /// An epoch of the engine, and the value of `settled` that it confirms.
+    checkpoint: (u64, u64),
+}
+
+impl Engine {
+    pub(super) async fn attach(
+        amqp: &Amqp,
+        queue: &Queue,
+        topic: &Handle,
+        dead_letters: Option<DeadLetters>,
+    ) -> Result<Engine, TopicError> {
+        let settings = &queue.settings;
+        let options = QueueOptions {
+            priority_max: settings.priority_max,
+            message_ttl_ms: settings.message_ttl_ms,
+            limit: LengthLimit { messages: settings.length_max, bytes: settings.bytes_max },
+            drops_head: settings.overflow == Overflow::DropHead,
+            failed_attempts_max: settings.delivery_limit,
+            has_single_active_consumer: settings.has_single_active_consumer,
+            describe: message::traits,
+            dead_letters: dead_letters.map(|target| Arc::new(target) as _),
+        };
+        let key = ConsumerKey { connection: amqp.service.new_client_id(), consumer_id: 0 };
+        let events =
+            InProcess::new(topic.clone(), key.connection).charged_to(amqp.account_of(queue.namespace()));
+        let opened = topic.attach_queue(SUBSCRIPTION, key, events.client(), options).await?;
+        let converter = topic.converter().await?;
+        Ok(Engine {
+            events,
+            key,
+            opened,
+            converter,
+            commands: Vec::new(),
+            epoch: 1,
+            consumers: BTreeMap::new(),
+            batch: None,
+        })
+    }
+
+    pub(super) fn flush(&mut self) {
+        if !self.commands.is_empty() {
+            self.events.topic().command_queue(self.key, self.epoch, std::mem::take(&mut self.commands));
+            self.epoch += 1;
+        }
+    }
+
+    pub(super) fn consumers(&self) -> u64 {
+        self.consumers.len() as u64
+    }
+
+    /// Takes a new client over, with the messages that it still holds.
+    pub(super) fn resume(&mut self, client: ClientId, holder: &mut Holder, resumption: Resumption) {
+        holder.name = resumption.name;
+        holder.last_id = resumption.last_id;
+        holder.resuming = resumption.consumers;
+        for (id, Lease(generation, ledger, entry, index, size)) in resumption.held {
+            if generation == self.opened.generation {
+                let position = Position::new(LedgerId(ledger), EntryId(entry));
+                holder
+                    .held
+                    .insert(id, MessageId { position, part: (index < size).then_some(Part { index, size }) });
+            }
+        }
+        if !holder.held.is_empty() {
+            self.join(client, holder);
+        }
+        if holder.resuming == 0 && holder.name != 0 {
+            self.commands.push(QueueCommand::Resumed { name: holder.name });
+        }
+    }
+
+    pub(super) fn note_resumed_consumer(&mut self, holder: &mut Holder) {
+        if holder.resuming == 1 {
+            self.commands.push(QueueCommand::Resumed { name: holder.name });
+        }
+        holder.resuming = holder.resuming.saturating_sub(1);
+    }
+
+    /// Registers a client that may hold messages from now on. One that only publishes never joins.
+    pub(super) fn join(&mut self, client: ClientId, holder: &mut Holder) {
+        if !std::mem::replace(&mut holder.has_joined, true) {
+            let held = holder.held.values().copied().collect();
+            self.commands.push(QueueCommand::Join { holder: client, name: holder.name, held });
+        }
+    }
+
+    /// Returns whether the client had a consumer.
+    pub(super) fn leave(&mut self, client: ClientId, holder: Holder) -> bool {
+        for key in holder.consumers.values() {
+            self.consumers.remove(key);
+        }
+        if holder.has_joined {
+            self.commands.push(QueueCommand::Leave { holder: client });
+        }
+        !holder.consumers.is_empty()
+    }
+
+    /// Adds a consumer without credit, unless a limit or an exclusive consumer forbids that.
+    pub(super) async fn consume(
+        &mut self,
+        client: ClientId,
+        holder: &mut Holder,
+        spec: &ConsumerSpec,
+        queue: &Queue,
+    ) -> Result<Result<(), Exception>, Closed> {
+        if holder.consumers.contains_key(&spec.id) {
+            return Ok(Ok(()));
+        }
+        if self.consumers.first_key_value().is_some_and(|(_, other)| other.is_exclusive || spec.is_exclusive)
+        {
+            return Ok(Err(
+                Code::AccessRefused.because(format_args!("{} in exclusive use", queue.describe()))
+            ));
+        }
+        let consumer_id = loop {
+            holder.last_consumer = holder.last_consumer % ((1 << CONSUMER_BITS) - 1) + 1;
+            let key = client << CONSUMER_BITS | holder.last_consumer;
+            if !self.consumers.contains_key(&key) {
+                break key;
+            }
+        };
+        self.flush();
+        let request = Subscribe {
+            key: ConsumerKey { consumer_id, ..self.key },
+            subscription: SUBSCRIPTION.into(),
+            kind: SubscriptionType::Shared,
+            consumer_name: Some(format!("amqp-{client}-{}", spec.id)),
+            // The topic serves lower numbers first.
+            priority: -(spec.priority.clamp(-i64::from(i32::MAX), i32::MAX.into()) as i32),
+            durable: queue.is_stored(),
+            start: None,
+            rollback: None,
+            initial_position: InitialPosition::Latest,
+            read_compacted: false,
+            key_shared: Default::default(),
+            metadata: Default::default(),
+            properties: Default::default(),
+            consumer_epoch: None,
+            create_missing: false,
+            client: self.events.client(),
+            welcome: Default::default(),
+        };
+        match self.events.topic().subscribe(request).await {
+            Ok(()) => {}
+            Err(refusal @ (TopicError::ConsumerBusy { .. } | TopicError::NotAllowed(_))) => {
+                return Ok(Err(Code::AccessRefused.because(format_args!("{}: {refusal}", queue.describe()))));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        self.join(client, holder);
+        holder.consumers.insert(spec.id, consumer_id);
+        let consumer =
+            Consumer { id: spec.id, is_exclusive: spec.is_exclusive, allowed: 0, epoch: 0, epoch_since: 0 };
+        self.consumers.insert(consumer_id, consumer);
+        self.commands.push(QueueCommand::Consume {
+            holder: client,
+            consumer: consumer_id,
+            was_active: spec.was_active,
+        });
+        Ok(Ok(()))
+    }
+
+    /// Returns whether the consumer existed.
+    pub(super) fn cancel(&mut self, client: ClientId, holder: &mut Holder, id: u64) -> bool {
+        let Some(consumer) = holder.consumers.remove(&id) else { return false };
+        self.consumers.remove(&consumer);
+        self.commands.push(QueueCommand::Cancel { holder: client, consumer });
+        true
+    }
+
+    pub(super) fn set_credit(&mut self, holder: &Holder, id: u64, total: u64, epoch: u32) {
+        let Some(&key) = holder.consumers.get(&id) else { return };
+        let consumer = self.consumers.get_mut(&key).expect("a holder lists only consumers that exist");
+        let change = total.wrapping_sub(std::mem::replace(&mut consumer.allowed, total)).cast_signed();
+        if std::mem::replace(&mut consumer.epoch, epoch) != epoch {
+            consumer.epoch_since = self.epoch;
+        }
+        self.commands.push(QueueCommand::Credit { consumer: key, change });
+    }
+
+    /// Settles messages. One that the client does not hold is ignored.
+    pub(super) fn settle(&mut self, client: ClientId, holder: &mut Holder, ids: &[u64], how: Settlement) {
+        holder.settled += ids.len() as u64;
+        if holder.checkpoint.1 == holder.confirmed {
+            holder.checkpoint = (self.epoch, holder.settled);
+        }
+        let how = match how {
+            Settlement::Acknowledge => topic::Settlement::Acknowledge,
+            Settlement::Reject => topic::Settlement::Reject,
+            Settlement::Requeue => topic::Settlement::Requeue,
+            Settlement::Release => topic::Settlement::Release,
+        };
+        let messages = ids.iter().filter_map(|id| holder.held.remove(id)).collect();
+        self.commands.push(QueueCommand::Settle { holder: client, messages, how });
+    }
+
+    /// Decodes one message. Returns `None` for a batch without messages.
+    async fn decode(
+        &mut self,
+        stored: &topic::Delivery,
+        id: MessageId,
+        amqp: &Amqp,
+        queue: &Arc<Queue>,
+    ) -> Result<Option<Message>, TopicError> {
+        let Some(part) = id.part else {
+            return Ok(log::decode(&self.converter, &stored.bytes, queue).await?.messages.pop());
+        };
+        let batch = match self.batch.take().filter(|(position, ..)| *position == id.position) {
+            Some(known) => known,
+            None => {
+                let messages = log::decode(&self.converter, &stored.bytes, queue).await?.messages;
+                let charge = amqp
+                    .account_of(queue.namespace())
+                    .charge(Purpose::Queues, messages.iter().map(Message::cost).sum());
+                (id.position, messages, charge)
+            }
+        };
+        // A batch that cannot be decoded has one message, which stands for each of its parts.
+        let message = batch.1.get(part.index as usize).or(batch.1.last()).cloned();
+        if part.index + 1 < part.size && !batch.2.is_exhausted() {
+            self.batch = Some(batch);
+        }
+        Ok(message)
+    }
+}
+
+fn message_id(stored: &topic::Delivery) -> MessageId {
+    let set_word = (0..).zip(&stored.ack_set).find(|(_, word)| **word != 0);
+    let part = set_word.map(|(number, word): (u32, _)| {
+        let index = 64 * number + word.trailing_zeros();
+        Part { index, size: summarize_entry(&stored.bytes).map_or(index + 1, |summary| summary.num_messages) }
+    });
+    MessageId { position: stored.position, part }
+}
+
+impl Task {
+    pub(super) async fn on_delivered(&mut self, stored: topic::Delivery) -> Result<(), Closed> {
+        let client = stored.consumer_id >> CONSUMER_BITS;
+        let engine = self.engine.as_mut().expect("only an engine delivers");
+        let Some(consumer) = engine.consumers.get(&stored.consumer_id) else {
+            let messages = vec![message_id(&stored)];
+            engine.commands.push(QueueCommand::Settle {
+                holder: client,
+                messages,
+                how: topic::Settlement::Release,
+            });
+            return Ok(());
+        };
+        let is_outdated = stored.epoch.unwrap_or(0) < consumer.epoch_since;
+        let epoch = consumer.epoch.wrapping_sub(is_outdated.into());
+        let consumer = consumer.id;
+        if let Some(delivery) = self.translate(client, &stored).await? {
+            self.send(client, Event::Delivered { consumer, epoch, delivery });
+        } else if let Some(engine) = &mut self.engine {
+            engine.commands.push(QueueCommand::Credit { consumer: stored.consumer_id, change: 1 });
+        }
+        Ok(())
+    }
+
+    /// Returns the delivery for a client, or `None` if the client has left or the entry has no message.
+    pub(super) async fn translate(
+        &mut self,
+        client: ClientId,
+        stored: &topic::Delivery,
+    ) -> Result<Option<Delivery>, Closed> {
+        let (Some(engine), Some(found)) = (&mut self.engine, self.clients.get_mut(&client)) else {
+            return Ok(None);
+        };
+        let id = message_id(stored);
+        let Some(mut message) = engine.decode(stored, id, &self.amqp, &self.queue).await? else {
+            engine.commands.push(QueueCommand::Settle {
+                holder: client,
+                messages: vec![id],
+                how: topic::Settlement::Acknowledge,
+            });
+            return Ok(None);
+        };
+        if stored.redelivery_count > 0 && self.queue.settings.kind == QueueKind::Quorum {
+            message =
+                message.with_header("x-delivery-count", Value::LongLongInt(stored.redelivery_count.into()));
+        }
+        let holder = &mut found.holder;
+        holder.last_id = holder.last_id.max(FIRST_DELIVERY_ID) + 1;
+        holder.held.insert(holder.last_id, id);
+        if stored.epoch.is_some_and(|epoch| epoch >= holder.checkpoint.0) {
+            holder.confirmed = holder.checkpoint.1;
+            holder.checkpoint = (engine.epoch, holder.settled);
+        }
+        let Part { index, size } = id.part.unwrap_or(Part { index: 0, size: 0 });
+        let cost = message.cost();
+        Ok(Some(Delivery {
+            id: holder.last_id,
+            is_of_stream: false,
+            is_redelivered: stored.redelivery_count > 0
+                || Some(id.position) <= engine.opened.doubtful_through,
+            lease: Some(Lease(
+                engine.opened.generation,
+                id.position.ledger_id.0,
+                id.position.entry_id.0,
+                index,
+                size,
+            )),
+            settled: holder.confirmed,
+            message: Arc::new(message),
+            _charge: (cost >= CHARGED_BYTES_MIN)
+                .then(|| Box::new(self.account.charge(Purpose::Responses, cost))),
+        }))
+    }
+}

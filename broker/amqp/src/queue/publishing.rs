@@ -1,0 +1,141 @@
+//! Admits the messages of a queue's publishers, and reports their outcomes.
+
+use std::time::Duration;
+
+use magnetar_broker_message::Expansion;
+use magnetar_broker_topic::accounts::Purpose;
+use magnetar_broker_topic::dispatch::Amount;
+use magnetar_broker_topic::{LengthLimit, QueueStatus};
+
+use super::log::Written;
+use super::task::Task;
+use super::{ClientId, Event, Outcome, Publish};
+use crate::exception::Code;
+use crate::message;
+use crate::topology::Overflow;
+
+/// The memory that a queue in memory may hold although its tenant's is scarce, and although it is exhausted.
+const SCARCE_BYTES: usize = 64 << 10;
+const EXHAUSTED_BYTES: usize = 16 << 10;
+/// Minimum length of the period over which the publish rate is measured.
+const RATE_PERIOD: Duration = Duration::from_secs(5);
+
+/// Counts a queue's publishes, and measures their rate.
+pub(super) struct PublishRate {
+    pub(super) total: u64,
+    /// The times and totals at the start of the previous and of the current period.
+    starts: [(Duration, u64); 2],
+}
+
+impl PublishRate {
+    pub(super) fn new(now: Duration) -> Self {
+        PublishRate { total: 0, starts: [(now, 0); 2] }
+    }
+
+    pub(super) fn count(&mut self, now: impl FnOnce() -> Duration) {
+        // Reading the clock for each message would cost more than the rest.
+        if self.total.is_multiple_of(64) {
+            self.roll(now());
+        }
+        self.total += 1;
+    }
+
+    fn roll(&mut self, now: Duration) {
+        if now >= self.starts[1].0 + RATE_PERIOD {
+            self.starts = [self.starts[1], (now, self.total)];
+        }
+    }
+
+    pub(super) fn per_second(&mut self, now: Duration) -> f64 {
+        self.roll(now);
+        let (since, before) = self.starts[0];
+        (self.total - before) as f64 / now.saturating_sub(since).max(RATE_PERIOD).as_secs_f64()
+    }
+}
+
+impl Task {
+    pub(super) fn on_publish(&mut self, id: ClientId, publish: Publish) {
+        self.rate.count(|| self.amqp.service.clock.now());
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        client.unconfirmed += 1;
+        let settings = &self.queue.settings;
+        if settings.has_length_limit() && settings.overflow != Overflow::DropHead {
+            self.admitting.push_back((id, publish));
+        } else {
+            self.write(id, publish);
+        }
+    }
+
+    /// Writes the waiting messages that the length limit allows, and refuses the others. The status is exact, because
+    /// nothing was being written when the queue was asked for it.
+    pub(super) fn admit(&mut self, status: QueueStatus) {
+        let limit =
+            LengthLimit { messages: self.queue.settings.length_max, bytes: self.queue.settings.bytes_max };
+        let now_ms = self.amqp.service.clock.unix_ms();
+        let mut ready = status.ready;
+        let mut credit = status.credit;
+        while let Some((client, publish)) = self.admitting.pop_front() {
+            let decoded = message::decode(&publish.entry, self.queue.name(), &mut Expansion::largest());
+            let bytes = decoded.messages.iter().map(|message| message.body.len() as u64).sum();
+            let amount = Amount { messages: 1, bytes };
+            if decoded.deliver_at_ms > now_ms {
+                self.write(client, publish);
+            } else if credit > 0 && ready.messages == 0 {
+                // A message that a consumer is waiting for never stays in the queue.
+                credit -= 1;
+                self.write(client, publish);
+            } else if !limit.is_exceeded_by(ready + amount) {
+                ready = ready + amount;
+                self.write(client, publish);
+            } else {
+                if let Some(letters) = self
+                    .dead_letters
+                    .as_ref()
+                    .filter(|_| self.queue.settings.overflow == Overflow::RejectToDeadLetters)
+                {
+                    letters.store_refused(publish.entry, &self.account);
+                }
+                self.report(client, publish.number, Outcome::Dropped);
+            }
+        }
+    }
+
+    fn write(&mut self, client: ClientId, Publish { number, entry, claim }: Publish) {
+        if self.has_room_for(entry.len()) {
+            return self.log.writer.push(client, number, entry, claim);
+        }
+        let reason = format!(
+            "{} is not durable, and its tenant's memory is full; consume, or use a durable queue",
+            self.queue.describe()
+        );
+        self.report(client, number, Outcome::Failed(Code::PreconditionFailed.because(reason)));
+    }
+
+    /// Returns whether the queue may take an entry. Half of the tenant's share is for any queue in memory, and a further
+    /// quarter for those with consumers. Each may always hold a little, so that it goes on working.
+    fn has_room_for(&self, bytes: usize) -> bool {
+        let Some(memory) = &self.log.memory else { return true };
+        let held_bytes = memory.bytes() + self.log.writer.pending_bytes();
+        if held_bytes + bytes <= EXHAUSTED_BYTES || !self.account.is_scarce(Purpose::Queues) {
+            return true;
+        }
+        let reserve_end = self.amqp.service.accounts.share(Purpose::Queues) / 4 * 3;
+        let has_reserve = self.consumers() > 0 && self.account.held(Purpose::Queues) < reserve_end;
+        !self.account.is_exhausted(Purpose::Queues) && (held_bytes <= SCARCE_BYTES || has_reserve)
+    }
+
+    pub(super) fn on_written(&mut self, Written { client, number, result }: Written) {
+        let outcome = match result {
+            Ok(()) => Outcome::Stored,
+            Err(error) => Outcome::Failed(Code::PreconditionFailed.because(error)),
+        };
+        self.report(client, number, outcome);
+    }
+
+    fn report(&mut self, client: ClientId, number: u64, outcome: Outcome) {
+        if let Some(client) = self.clients.get_mut(&client) {
+            client.unconfirmed -= 1;
+            client.sink.send(Event::Published { number, outcome });
+        }
+    }
+}

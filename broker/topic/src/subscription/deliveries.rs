@@ -1,0 +1,150 @@
+//! Stores with a cursor which of its unacknowledged messages were delivered, and how often.
+//!
+//! The record is part of each write of the cursor, so it causes no write for a message. A message that a queue's client
+//! holds is stored as if the client had returned it. Releases up to 6abd530 and Apache Pulsar ignore the record.
+
+use std::borrow::Cow;
+
+use magnetar_broker_log::managed_ledger::LedgerList;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use prost::Message;
+
+use super::state::Subscription;
+use crate::dispatch::{MessageId, Part};
+
+/// Maximum number of stored runs and of stored holders. The record must fit in the metadata store, where the cursor goes
+/// while no bookie is writable. The oldest messages keep their counts.
+const RUNS_MAX: usize = 1_000;
+const HOLDERS_MAX: usize = 1_000;
+/// Maximum length of a run, which bounds the memory that a damaged record can take.
+const RUN_ENTRIES_MAX: u32 = 1_000;
+
+/// The part of the record that only the subscription of a queue has.
+#[derive(Clone, Debug, Default)]
+pub(super) struct QueueHistory {
+    /// A number that changes when the cursor is reset, after which the ids that clients hold are void.
+    pub(super) generation: u64,
+    /// The last entry that may have been delivered although it has no count.
+    pub(super) doubtful_through: Option<Position>,
+    /// The names of the clients that may come back for their messages or their role.
+    pub(super) holders: Vec<u64>,
+}
+
+#[derive(Message)]
+struct Stored {
+    #[prost(message, repeated, tag = "1")]
+    runs: Vec<Run>,
+    /// 0 unless the subscription is a queue's.
+    #[prost(uint64, tag = "2")]
+    generation: u64,
+    #[prost(uint64, optional, tag = "3")]
+    doubtful_ledger: Option<u64>,
+    #[prost(uint64, tag = "4")]
+    doubtful_entry: u64,
+    /// Whether messages may have been delivered that the runs do not name.
+    #[prost(bool, tag = "5")]
+    is_incomplete: bool,
+    #[prost(fixed64, repeated, tag = "6")]
+    holders: Vec<u64>,
+}
+
+/// Consecutive entries with the same count. If `batch_size` is not 0, they are consecutive messages of one entry instead.
+#[derive(Message)]
+struct Run {
+    #[prost(uint64, tag = "1")]
+    ledger: u64,
+    #[prost(uint64, tag = "2")]
+    entry: u64,
+    #[prost(uint32, tag = "3")]
+    length: u32,
+    #[prost(uint32, tag = "4")]
+    count: u32,
+    #[prost(uint32, tag = "5")]
+    batch_size: u32,
+    #[prost(uint32, tag = "6")]
+    batch_index: u32,
+}
+
+impl Run {
+    fn new(message: MessageId, count: u32) -> Run {
+        let Part { index, size } = message.part.unwrap_or(Part { index: 0, size: 0 });
+        let Position { ledger_id, entry_id } = message.position;
+        Run { ledger: ledger_id.0, entry: entry_id.0, length: 1, count, batch_size: size, batch_index: index }
+    }
+
+    fn message(&self, number: u32) -> MessageId {
+        let at = |entry| Position::new(LedgerId(self.ledger), EntryId(entry));
+        if self.batch_size == 0 {
+            return at(self.entry.saturating_add(number.into())).into();
+        }
+        let part = Part { index: self.batch_index.saturating_add(number), size: self.batch_size };
+        MessageId { position: at(self.entry), part: Some(part) }
+    }
+}
+
+impl Subscription {
+    /// Puts the record into the cursor, which is about to be written.
+    pub(super) fn note_deliveries(&mut self) {
+        let mut attempts = Cow::Borrowed(self.dispatcher.attempts());
+        let history = self.history.as_deref().cloned().unwrap_or_default();
+        let mut stored = Stored {
+            runs: Vec::new(),
+            generation: history.generation,
+            doubtful_ledger: history.doubtful_through.map(|last| last.ledger_id.0),
+            doubtful_entry: history.doubtful_through.map_or(0, |last| last.entry_id.0),
+            is_incomplete: false,
+            holders: history.holders,
+        };
+        if let Some(queue) = &self.queue {
+            stored.is_incomplete = queue.has_opened();
+            stored.holders = queue.holder_names();
+            for message in self.dispatcher.pool().pending.messages().take(RUNS_MAX * 10) {
+                attempts.to_mut().add_one(message);
+            }
+        }
+        if stored.holders.len() > HOLDERS_MAX {
+            // No client has the name 0, so the next owner waits as long as it may.
+            stored.holders = vec![0];
+        }
+        for (message, count) in attempts.iter().filter(|(message, _)| !self.cursor.is_acked(message.position))
+        {
+            let is_full = stored.runs.len() == RUNS_MAX;
+            match stored.runs.last_mut() {
+                Some(run)
+                    if run.count == count
+                        && run.length < RUN_ENTRIES_MAX
+                        && run.message(run.length) == message =>
+                {
+                    run.length += 1;
+                }
+                _ if is_full => {
+                    stored.is_incomplete = true;
+                    break;
+                }
+                _ => stored.runs.push(Run::new(message, count)),
+            }
+        }
+        self.cursor.set_attachment(stored.encode_to_vec().into());
+    }
+
+    /// Reads the record of a cursor that was just loaded. Without a readable one, the counts start again.
+    pub(super) fn restore_deliveries(&mut self, ledgers: &LedgerList) {
+        let Ok(stored) = Stored::decode(self.cursor.attachment().clone()) else { return };
+        for run in stored.runs.iter().take(RUNS_MAX) {
+            for number in 0..run.length.min(RUN_ENTRIES_MAX) {
+                self.dispatcher.attempts_mut().set(run.message(number), run.count);
+            }
+        }
+        if stored.generation != 0 {
+            let doubtful = stored
+                .doubtful_ledger
+                .map(|ledger| Position::new(LedgerId(ledger), EntryId(stored.doubtful_entry)));
+            let doubtful_through = if stored.is_incomplete { ledgers.last_confirmed() } else { doubtful };
+            self.history = Some(Box::new(QueueHistory {
+                generation: stored.generation,
+                doubtful_through,
+                holders: stored.holders,
+            }));
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Carries out the commands of a queue's protocol.
+
+use std::collections::BTreeSet;
+
+use magnetar_broker_log::cursor::PendingAck;
+use magnetar_proto_base::ids::Position;
+use tokio::sync::oneshot;
+
+use super::{
+    Exit, Holder, OPENING_TIMEOUT, Opening, QueueCommand, QueueStatus, Settlement, all_parts, has_part,
+    lease_holder,
+};
+use crate::delivery::after;
+use crate::dispatch::{ConsumerId, MessageId, Part, Ranking};
+use crate::request::{Acked, ConsumerKey};
+use crate::subscription::state::Subscription;
+use crate::subscription::{AckWaiter, Context, Subscriptions};
+
+impl Subscriptions {
+    pub(crate) fn command_queue(
+        &mut self,
+        key: ConsumerKey,
+        epoch: u64,
+        commands: Vec<QueueCommand>,
+        cx: &Context<'_>,
+    ) {
+        let Some(name) = self.of(key).cloned() else { return };
+        let Some(subscription) = self.by_name.get_mut(&name).filter(|found| found.queue.is_some()) else {
+            return;
+        };
+        subscription.queue_mut().epoch = epoch.max(subscription.queue().epoch);
+        subscription.due = true;
+        let key_of = |consumer_id| ConsumerKey { consumer_id, ..key };
+        for command in commands {
+            match command {
+                QueueCommand::Join { holder, name, held } => subscription.add_holder(holder, name, held, cx),
+                QueueCommand::Resumed { name } => _ = subscription.queue_mut().awaited.remove(&name),
+                QueueCommand::Leave { holder } => {
+                    for consumer in subscription.remove_holder(holder, cx) {
+                        self.consumers.remove(&key_of(consumer));
+                    }
+                }
+                QueueCommand::Consume { holder, consumer, was_active } => {
+                    if let Some((_, id)) = self.consumers.get(&key_of(consumer)) {
+                        subscription.add_to_holder(holder, consumer, *id, was_active, cx);
+                    }
+                }
+                QueueCommand::Cancel { holder, consumer } => {
+                    if let Some((_, id)) = self.consumers.remove(&key_of(consumer)) {
+                        subscription.cancel(holder, consumer, id, cx);
+                    }
+                }
+                QueueCommand::Credit { consumer, change } => {
+                    if let Some((_, id)) = self.consumers.get(&key_of(consumer)) {
+                        subscription.change_permits(*id, change);
+                    }
+                }
+                QueueCommand::Settle { holder, messages, how } => {
+                    for message in messages {
+                        subscription.settle(holder, message, how, cx);
+                    }
+                }
+                QueueCommand::Pull { holder, reply } => {
+                    subscription.open(cx);
+                    subscription.queue_mut().pulls.push_back((holder, reply));
+                }
+                QueueCommand::Status { waits: true, reply } => subscription.queue_mut().waiting.push(reply),
+                QueueCommand::Status { waits: false, reply } => _ = reply.send(subscription.status(cx)),
+                QueueCommand::Purge { reply } => subscription.purge(reply, cx),
+            }
+        }
+    }
+}
+
+impl Subscription {
+    /// Has the cursor record that deliveries begin, unless it does already.
+    pub(in crate::subscription) fn open(&mut self, cx: &Context<'_>) {
+        let Some(queue) = self.queue.as_deref_mut().filter(|queue| !queue.has_opened()) else { return };
+        queue.opening = match &mut self.durability {
+            Some(durability) => {
+                Opening::Writing { version: durability.changed_now(cx.now), until: cx.now + OPENING_TIMEOUT }
+            }
+            None => Opening::Done,
+        };
+    }
+
+    fn add_holder(&mut self, holder: u64, name: u64, held: Vec<MessageId>, cx: &Context<'_>) {
+        self.open(cx);
+        self.queue_mut().holders.insert(holder, Holder { name, ..Holder::default() });
+        self.note_change(cx);
+        for message in held {
+            if !self.is_ready(message, cx) {
+                continue;
+            }
+            let position = message.position;
+            let pool = self.dispatcher.pool_mut();
+            pool.lend(lease_holder(holder), message, 1);
+            // The earlier owner has counted the attempt as failed.
+            pool.attempts.set(message, pool.attempts.of(message).saturating_sub(1));
+            if let Some(ranking) = &mut self.queue_mut().ranking {
+                ranking.remove(position);
+            }
+            if let Some(part) = message.part {
+                self.queue_mut().split.insert(position, part.size);
+                self.dispatcher.replay(position, None);
+            }
+        }
+    }
+
+    /// Returns whether a message exists and waits for a consumer.
+    fn is_ready(&self, message: MessageId, cx: &Context<'_>) -> bool {
+        let position = message.position;
+        if !cx.topic.is_readable(position) || self.cursor.is_acked(position) || self.is_taken(position.into())
+        {
+            return false;
+        }
+        match message.part {
+            None => {
+                self.cursor.pending().at(position).next().is_none()
+                    && !self.queue().split.contains_key(&position)
+            }
+            Some(Part { index, size }) => has_part(&self.ready_parts(position, size), index),
+        }
+    }
+
+    /// Returns the ids in the keys of the holder's consumers, which have been removed too.
+    fn remove_holder(&mut self, holder: u64, cx: &Context<'_>) -> Vec<u64> {
+        let queue = self.queue_mut();
+        queue.pulls.retain(|(puller, _)| *puller != holder);
+        let Some(Holder { consumers, .. }) = queue.holders.remove(&holder) else { return Vec::new() };
+        for id in consumers.values() {
+            self.remove_consumer(*id, cx);
+        }
+        self.requeue_all_of(lease_holder(holder), cx);
+        self.note_change(cx);
+        consumers.into_keys().collect()
+    }
+
+    fn add_to_holder(
+        &mut self,
+        holder: u64,
+        consumer: u64,
+        id: ConsumerId,
+        was_active: bool,
+        cx: &Context<'_>,
+    ) {
+        self.open(cx);
+        let queue = self.queue_mut();
+        queue.holders.entry(holder).or_default().consumers.insert(consumer, id);
+        if was_active && queue.options.has_single_active_consumer && !queue.awaited.is_empty() {
+            queue.active = Some(id);
+        }
+    }
+
+    fn cancel(&mut self, holder: u64, consumer: u64, id: ConsumerId, cx: &Context<'_>) {
+        if let Some(holder) = self.queue_mut().holders.get_mut(&holder) {
+            holder.consumers.remove(&consumer);
+        }
+        let pool = self.dispatcher.pool_mut();
+        for message in pool.pending.messages_of(id) {
+            pool.end_lease(message);
+            pool.lend(lease_holder(holder), message, 1);
+        }
+        self.remove_consumer(id, cx);
+    }
+
+    /// Requeues the messages of a consumer or a holder that is leaving.
+    pub(in crate::subscription) fn requeue_all_of(&mut self, id: ConsumerId, cx: &Context<'_>) {
+        self.queue_mut().active.take_if(|active| *active == id);
+        for message in self.dispatcher.pool().pending.messages_of(id) {
+            self.dispatcher.pool_mut().end_lease(message);
+            self.requeue(message, cx);
+        }
+    }
+
+    fn change_permits(&mut self, id: ConsumerId, change: i64) {
+        let turn = self.next_turn();
+        if let Some(member) = self.dispatcher.pool_mut().members.get_mut(id) {
+            if member.permits <= 0 {
+                member.turn = turn;
+            }
+            member.permits = member.permits.saturating_add(change);
+        }
+    }
+
+    pub(super) fn next_turn(&mut self) -> u64 {
+        let queue = self.queue_mut();
+        queue.turns += 1;
+        queue.turns
+    }
+
+    fn settle(&mut self, holder: u64, message: MessageId, how: Settlement, cx: &Context<'_>) {
+        let holding = self.dispatcher.pool().pending.holder(message);
+        if how == Settlement::Acknowledge {
+            // The message has been processed, even if it went to another client while this one was cut off.
+            self.counters.acked.add(1, 0);
+            self.counters.last_acked_ms = cx.now_ms;
+            if let Some(consumer) = holding.and_then(|id| self.consumers.get_mut(&id)) {
+                consumer.acked.add(1, 0);
+                consumer.last_acked_ms = cx.now_ms;
+            }
+            return self.ack_message(message, cx);
+        }
+        let consumers =
+            self.queue().holders.get(&holder).into_iter().flat_map(|holder| holder.consumers.values());
+        if !consumers.copied().chain([lease_holder(holder)]).any(|id| Some(id) == holding) {
+            return;
+        }
+        self.dispatcher.pool_mut().end_lease(message);
+        match how {
+            Settlement::Requeue => self.requeue(message, cx),
+            Settlement::Release => self.dispatcher.replay(message.position, None),
+            _ => {
+                self.dispatcher.attempts_mut().add_one(message);
+                self.make_leave(message, Exit::Rejected, cx);
+            }
+        }
+    }
+
+    fn requeue(&mut self, message: MessageId, cx: &Context<'_>) {
+        self.dispatcher.attempts_mut().add_one(message);
+        self.note_change(cx);
+        if self.is_exhausted(message, cx) {
+            self.make_leave(message, Exit::Exhausted, cx);
+        } else {
+            self.dispatcher.replay(message.position, None);
+        }
+    }
+
+    pub(super) fn is_exhausted(&self, message: MessageId, cx: &Context<'_>) -> bool {
+        let failed = self.dispatcher.attempts().of(message);
+        let of_policy = || cx.topic.policies.dead_letters.of(&cx.topic.name, &self.name).map(|(max, _)| max);
+        failed > 0
+            && self.queue().options.failed_attempts_max.or_else(of_policy).is_some_and(|max| failed > max)
+    }
+
+    /// Removes a message at once if it gets no dead letter, and otherwise when its entry has been read.
+    fn make_leave(&mut self, message: MessageId, exit: Exit, cx: &Context<'_>) {
+        if self.target_of(exit, cx).is_some() {
+            self.queue_mut().leaving.insert(message, exit);
+        } else {
+            self.ack_message(message, cx);
+        }
+    }
+
+    /// Hands the messages of an acknowledgement from their holders to the transaction that has made it.
+    pub(in crate::subscription) fn end_leases_of(&mut self, ack: &PendingAck) {
+        let position = ack.position;
+        let pool = self.dispatcher.pool_mut();
+        let Some(remaining) = ack.remaining() else {
+            if pool.end_lease(position.into()) {
+                self.withheld.insert(position, None);
+            }
+            return;
+        };
+        for message in Vec::from_iter(pool.pending.parts_of(position)) {
+            if message.part.is_some_and(|part| !has_part(&remaining, part.index)) {
+                pool.end_lease(message);
+            }
+        }
+    }
+
+    fn purge(&mut self, reply: oneshot::Sender<QueueStatus>, cx: &Context<'_>) {
+        let before = self.status(cx);
+        if let Some(last) = cx.topic.readable_up_to() {
+            self.remove_ready(last, cx);
+        }
+        let waiter = AckWaiter::with_callback(move |written| {
+            if written.is_ok() {
+                let _ = reply.send(before);
+            }
+        });
+        match &mut self.durability {
+            Some(durability) => durability.changed(Some(waiter), cx.now),
+            None => waiter.answer(Ok(())),
+        }
+    }
+
+    fn remove_ready(&mut self, last: Position, cx: &Context<'_>) {
+        let taken = self.dispatcher.pool().pending.messages().chain(self.queue().leaving.keys().copied());
+        let mut kept =
+            BTreeSet::from_iter(taken.chain(self.dead_letters.messages()).map(|message| message.position));
+        kept.extend(self.cursor.pending().individual().map(|(_, ack)| ack.position));
+        for (position, size) in self.queue().split.clone() {
+            if kept.contains(&position) && !self.is_taken(position.into()) {
+                let ready = self.ready_parts(position, size).into_iter().chain(std::iter::repeat(0));
+                let remaining =
+                    all_parts(size).into_iter().zip(ready).map(|(all, ready)| all & !ready).collect();
+                self.ack_one(Acked { position, remaining, batch_size: Some(size) }, cx);
+            }
+        }
+        let mut from = self.first_position(cx.ledgers());
+        for &position in kept.range(from.min(last)..=last) {
+            self.cursor.pass_over(from, position, cx.ledgers());
+            from = after(position);
+        }
+        self.cursor.pass_over(from, after(last), cx.ledgers());
+        cx.topic.log.keep_only(|position| position > last || kept.contains(&position));
+        let pool = self.dispatcher.pool_mut();
+        pool.replay = Default::default();
+        for (message, _) in
+            pool.attempts.clone().iter().filter(|(message, _)| !kept.contains(&message.position))
+        {
+            pool.attempts.set(message, 0);
+        }
+        let queue = self.queue_mut();
+        queue.split.retain(|position, _| kept.contains(position));
+        if let Some(ranking) = &mut queue.ranking {
+            *ranking = Ranking::default();
+        }
+        self.delayed.clear();
+        self.read_position = self.read_position.max(after(last));
+    }
+}

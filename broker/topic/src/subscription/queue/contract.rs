@@ -1,0 +1,164 @@
+//! Defines what a protocol tells the engine about a queue, and what it gets back.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use magnetar_broker_message::Entry;
+use magnetar_proto_base::ids::Position;
+use tokio::sync::oneshot;
+
+use crate::client::Delivery;
+use crate::dispatch::{Amount, MessageId};
+
+/// The options that make a Shared subscription a queue.
+#[derive(Clone)]
+pub struct QueueOptions {
+    /// The highest priority. A message with a higher one counts as having this one.
+    pub priority_max: u8,
+    pub message_ttl_ms: Option<u64>,
+    pub limit: LengthLimit,
+    /// Whether the oldest messages leave while the limit is exceeded. Otherwise the protocol must refuse new ones.
+    pub drops_head: bool,
+    /// Number of failed attempts that a message survives. `None` leaves that to the dead-letter policy.
+    pub failed_attempts_max: Option<u32>,
+    pub has_single_active_consumer: bool,
+    /// Reads the priority and the time to live that a message has in the protocol's own terms.
+    pub describe: fn(&Entry) -> Traits,
+    /// The protocol's target for dead letters. Without one, rejected and exhausted messages follow the dead-letter policy.
+    pub dead_letters: Option<Arc<dyn DeadLetterTarget>>,
+}
+
+/// The limits on the messages that wait for a consumer.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LengthLimit {
+    pub messages: Option<u64>,
+    pub bytes: Option<u64>,
+}
+
+impl LengthLimit {
+    pub fn is_set(self) -> bool {
+        self.messages.is_some() || self.bytes.is_some()
+    }
+
+    pub fn is_exceeded_by(self, amount: Amount) -> bool {
+        self.messages.is_some_and(|max| amount.messages > max)
+            || self.bytes.is_some_and(|max| amount.bytes > max)
+    }
+}
+
+/// The properties that all messages of an entry share.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Traits {
+    pub priority: u8,
+    pub ttl_ms: Option<u64>,
+}
+
+/// The reason why a message leaves its queue without an acknowledgement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    Rejected,
+    Expired,
+    /// The queue was over its length limit.
+    Dropped,
+    /// The message had too many failed attempts.
+    Exhausted,
+}
+
+/// A protocol's way to store dead letters.
+pub trait DeadLetterTarget: Send + Sync + 'static {
+    /// Resolves when the dead letter of a message in `entry` is durable. The calls come in the order in which the messages
+    /// left. After an error, the engine keeps the message and calls again.
+    fn store(&self, message: MessageId, entry: Bytes, exit: Exit) -> BoxFuture<'static, Result<(), String>>;
+}
+
+/// The facts about earlier deliveries that a protocol needs.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueOpened {
+    /// The ids of messages stay valid across moves while this number stays the same. Resetting the cursor changes it.
+    pub generation: u64,
+    /// The last entry that may have been delivered before although its count is 0, because an owner has crashed.
+    pub doubtful_through: Option<Position>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Settlement {
+    Acknowledge,
+    Reject,
+    /// The message returns to its place, and the attempt counts as failed.
+    Requeue,
+    /// The message returns to its place as it was, because the application has never seen it.
+    Release,
+}
+
+/// A command to a queue. A holder is a client that holds messages, and a consumer is named by the id in its key.
+#[derive(Debug)]
+pub enum QueueCommand {
+    /// Adds a holder, with the messages that it got from an earlier owner. A `name` other than 0 is stored, and the next
+    /// owner delivers nothing until [`Self::Resumed`] has named it or a timeout has passed.
+    Join {
+        holder: u64,
+        name: u64,
+        held: Vec<MessageId>,
+    },
+    Resumed {
+        name: u64,
+    },
+    /// Removes a holder with its consumers, and requeues its messages.
+    Leave {
+        holder: u64,
+    },
+    /// Gives a holder a consumer that has just subscribed. `was_active` restores a single active consumer after a move.
+    Consume {
+        holder: u64,
+        consumer: u64,
+        was_active: bool,
+    },
+    /// Removes a consumer. Its holder keeps its messages.
+    Cancel {
+        holder: u64,
+        consumer: u64,
+    },
+    /// Raises or lowers a consumer's permits.
+    Credit {
+        consumer: u64,
+        change: i64,
+    },
+    Settle {
+        holder: u64,
+        messages: Vec<MessageId>,
+        how: Settlement,
+    },
+    /// Takes the first message without a consumer. The reply has no message only if none can be delivered.
+    Pull {
+        holder: u64,
+        reply: oneshot::Sender<Pulled>,
+    },
+    /// Asks for the status. If `waits` is true, the reply comes when the queue has done what its stored messages require.
+    Status {
+        waits: bool,
+        reply: oneshot::Sender<QueueStatus>,
+    },
+    /// Removes the messages that nobody holds. The reply has the status before, and comes when the removal is durable.
+    Purge {
+        reply: oneshot::Sender<QueueStatus>,
+    },
+}
+
+#[derive(Debug)]
+pub struct Pulled {
+    pub delivery: Option<Delivery>,
+    /// Number of messages that still wait.
+    pub left: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QueueStatus {
+    /// The messages that wait for a consumer. Their bytes are counted only under a limit in bytes.
+    pub ready: Amount,
+    pub unacknowledged: u64,
+    /// Number of messages that consumers could take at once.
+    pub credit: u64,
+    /// Number of messages whose dead letters are not stored yet.
+    pub leaving: u64,
+}

@@ -1,0 +1,432 @@
+//! Gives a Shared subscription the options of a queue: priorities, length limits, a time to live for each message, a
+//! single active consumer, pulls, and leases that outlive their consumer and a move of the topic.
+//!
+//! A protocol attaches the options, subscribes its consumers as usual, and sends [`QueueCommand`]s. The queue holds
+//! positions and never payloads. It must never know the protocol, which supplies a message's [`Traits`] and its dead letters.
+
+mod commands;
+mod contract;
+mod offering;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_proto_base::ids::Position;
+use tokio::sync::oneshot;
+
+pub use self::contract::*;
+use super::deliveries::QueueHistory;
+use super::state::Subscription;
+use super::{Context, Subscriptions};
+use crate::accounts::{Charge, Purpose};
+use crate::base::Base;
+use crate::client::{Attached, Client, Delivery};
+use crate::departed::RemovedClient;
+use crate::dispatch::{Amount, ConsumerId, MessageId, Ranking};
+use crate::error::TopicError;
+use crate::handle::Handle;
+use crate::mailbox::Message;
+use crate::request::{ConsumerKey, KeySharedPolicy, Name, StartPosition, SubscriptionType};
+
+/// Maximum time for which a queue waits for the clients of its previous owner. They retry twice a second.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum time for which the first delivery waits for the cursor to record that deliveries have begun.
+const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
+/// The memory that is charged for a lease, including what the protocol keeps about it.
+const LEASE_BYTES: usize = 384;
+
+/// The state of a subscription while a protocol uses it as a queue.
+pub(super) struct Queue {
+    options: QueueOptions,
+    /// The key under which the protocol is registered as a consumer that receives nothing.
+    key: ConsumerKey,
+    id: ConsumerId,
+    client: Arc<dyn Client>,
+    /// The number of the last batch of commands. Each delivery carries it as its epoch.
+    epoch: u64,
+    holders: BTreeMap<u64, Holder>,
+    /// The names of the earlier owner's holders that have not resumed yet, and the time until which they may.
+    awaited: BTreeSet<u64>,
+    awaited_until: Duration,
+    opening: Opening,
+    /// The only consumer that is served, if the queue has a single active consumer.
+    active: Option<ConsumerId>,
+    /// The source of the consumers' turns.
+    turns: u64,
+    /// All ready entries, if the queue has priorities or a length limit. Other queues deliver straight from the log.
+    ranking: Option<Ranking>,
+    /// The end of the log when the queue was attached. Nothing is delivered before the ranking includes it.
+    inherited: Option<Position>,
+    stage: Stage,
+    /// The messages that must leave, and whose entries have not been read for their dead letters yet.
+    leaving: BTreeMap<MessageId, Exit>,
+    /// The sizes of the batches whose messages are handed out one by one.
+    split: BTreeMap<Position, u32>,
+    /// The position before which the markers of transactions are acknowledged.
+    cleared_before: Option<Position>,
+    /// Whether the last dispatch has seen the first message and left it in the queue.
+    has_seen_head: bool,
+    /// The time at which that message expires, or at which memory may be free again.
+    wakes_at: Option<Duration>,
+    pulls: VecDeque<(u64, oneshot::Sender<Pulled>)>,
+    pulled: Vec<(oneshot::Sender<Pulled>, Delivery)>,
+    waiting: Vec<oneshot::Sender<QueueStatus>>,
+    charge: Charge,
+}
+
+#[derive(Default)]
+struct Holder {
+    name: u64,
+    /// The consumers by the ids in their keys.
+    consumers: BTreeMap<u64, ConsumerId>,
+}
+
+/// After a crash, the next owner must know that messages may have been delivered. The cursor therefore says so before the
+/// first delivery.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Opening {
+    Unneeded,
+    Writing { version: u64, until: Duration },
+    Done,
+}
+
+/// The purpose for which dispatch is reading entries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Leaving,
+    Ranking,
+    Delivering,
+}
+
+/// Returns the id under which a holder has the messages that none of its consumers has.
+fn lease_holder(holder: u64) -> ConsumerId {
+    ConsumerId(holder | 1 << 63)
+}
+
+impl Queue {
+    pub(super) fn has_opened(&self) -> bool {
+        self.opening != Opening::Unneeded
+    }
+
+    pub(super) fn holder_names(&self) -> Vec<u64> {
+        let present = self.holders.values().map(|holder| holder.name).filter(|name| *name != 0);
+        Vec::from_iter(BTreeSet::from_iter(present.chain(self.awaited.iter().copied())))
+    }
+
+    pub(super) fn is(&self, id: ConsumerId) -> bool {
+        self.id == id
+    }
+
+    /// Returns whether a consumer is one of the protocol's own.
+    pub(super) fn is_own(&self, key: ConsumerKey) -> bool {
+        key.connection == self.key.connection
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    pub(super) fn dead_letter_target(&self) -> Option<&Arc<dyn DeadLetterTarget>> {
+        self.options.dead_letters.as_ref()
+    }
+
+    pub(super) fn removed_client(&self) -> (ConsumerId, RemovedClient) {
+        (
+            self.id,
+            RemovedClient {
+                attached: Attached::Consumer(self.key.consumer_id),
+                client: Arc::clone(&self.client),
+            },
+        )
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        let awaited = (!self.awaited.is_empty()).then_some(self.awaited_until);
+        let opening = if let Opening::Writing { until, .. } = self.opening { Some(until) } else { None };
+        [awaited, opening, self.wakes_at].into_iter().flatten().min()
+    }
+
+    /// Forgets an entry that was acknowledged.
+    pub(super) fn forget(&mut self, position: Position) {
+        if let Some(ranking) = &mut self.ranking {
+            ranking.remove(position);
+        }
+        self.split.remove(&position);
+        while let Some((&message, _)) = self.leaving.range(MessageId::all_of(position)).next() {
+            self.leaving.remove(&message);
+        }
+    }
+
+    pub(super) fn forget_up_to(&mut self, last: Position) {
+        if let Some(ranking) = &mut self.ranking {
+            ranking.remove_up_to(last);
+        }
+        self.split.retain(|position, _| *position > last);
+        self.leaving.retain(|message, _| message.position > last);
+    }
+}
+
+impl Handle {
+    /// Makes a subscription a queue until the client's connection closes. A missing subscription is created, and starts
+    /// with the next message. The client is notified under `key` when the topic closes or the cursor is reset.
+    pub async fn attach_queue(
+        &self,
+        subscription: &str,
+        key: ConsumerKey,
+        client: Arc<dyn Client>,
+        options: QueueOptions,
+    ) -> Result<QueueOpened, TopicError> {
+        let name = Name::from(subscription);
+        self.run(move |topic| {
+            Box::pin(async move {
+                topic.upkeep.note_use();
+                topic.subscriptions.attach_queue(&name, key, client, options, &mut topic.base).await
+            })
+        })
+        .await
+    }
+
+    /// Sends commands to the queue that was attached with `key`. Later deliveries carry the highest `epoch`. If the queue has ended,
+    /// the channels of the replies are dropped.
+    pub fn command_queue(&self, key: ConsumerKey, epoch: u64, commands: Vec<QueueCommand>) {
+        self.send(Message::Queue(key, epoch, commands));
+    }
+}
+
+impl Subscriptions {
+    async fn attach_queue(
+        &mut self,
+        name: &Name,
+        key: ConsumerKey,
+        client: Arc<dyn Client>,
+        options: QueueOptions,
+        base: &mut Base,
+    ) -> Result<QueueOpened, TopicError> {
+        if !self.contains(name) {
+            if base.log.is_stored() {
+                self.create(name, &StartPosition::Latest, BTreeMap::new(), base).await?;
+            } else {
+                let cursor = super::subscribing::cursor_at(base, &StartPosition::Latest, None);
+                self.insert(name, cursor, None, BTreeMap::new(), SubscriptionType::Shared, base)?;
+            }
+        }
+        self.record_use(name).await?;
+        self.next_consumer += 1;
+        let id = ConsumerId(self.next_consumer);
+        let subscription = self.find_mut(name)?;
+        if subscription.queue.is_some() {
+            return Err(TopicError::NotReady(format!(
+                "subscription '{name}' is still in use as a queue; retry"
+            )));
+        }
+        if subscription.kind != SubscriptionType::Shared {
+            if !subscription.consumers.is_empty() {
+                let message =
+                    format!("subscription '{name}' has consumers of type {}", subscription.kind.name());
+                return Err(TopicError::ConsumerBusy { message, holder: None });
+            }
+            subscription.change_type(SubscriptionType::Shared, KeySharedPolicy::default(), base);
+        }
+        subscription.restart_dispatch(base);
+        subscription.note_active(base.now_ms());
+        let history = subscription.history.get_or_insert_with(|| {
+            let generation = base.env.environment.random.next_u64() | 1;
+            Box::new(QueueHistory {
+                generation,
+                doubtful_through: base.log.last_confirmed(),
+                holders: Vec::new(),
+            })
+        });
+        let opened =
+            QueueOpened { generation: history.generation, doubtful_through: history.doubtful_through };
+        subscription.queue = Some(Box::new(Queue {
+            key,
+            id,
+            client,
+            epoch: 0,
+            holders: BTreeMap::new(),
+            awaited: std::mem::take(&mut history.holders).into_iter().collect(),
+            awaited_until: base.now() + RESUME_TIMEOUT,
+            opening: Opening::Unneeded,
+            active: None,
+            turns: 0,
+            ranking: (options.priority_max > 0 || options.limit.is_set()).then(Ranking::default),
+            inherited: base.readable_up_to(),
+            stage: Stage::Delivering,
+            leaving: BTreeMap::new(),
+            split: BTreeMap::new(),
+            cleared_before: None,
+            has_seen_head: false,
+            wakes_at: None,
+            pulls: VecDeque::new(),
+            pulled: Vec::new(),
+            waiting: Vec::new(),
+            charge: base.charge.account().charge(Purpose::Queues, 0),
+            options,
+        }));
+        self.consumers.insert(key, (name.clone(), id));
+        Ok(opened)
+    }
+
+    /// Lets a queue deliver if it has waited for the write of its cursor.
+    pub(crate) fn on_cursor_written(&mut self, name: &str) {
+        if let Some(subscription) = self.by_name.get_mut(name) {
+            subscription.due |= subscription
+                .queue
+                .as_ref()
+                .is_some_and(|queue| matches!(queue.opening, Opening::Writing { .. }));
+        }
+    }
+
+    /// Returns the number of registered consumers that only stand for a queue.
+    pub(super) fn queues(&self) -> usize {
+        self.by_name.values().filter(|subscription| subscription.queue.is_some()).count()
+    }
+}
+
+impl Subscription {
+    fn queue(&self) -> &Queue {
+        self.queue.as_deref().expect("the caller has checked that the subscription is a queue")
+    }
+
+    fn queue_mut(&mut self) -> &mut Queue {
+        self.queue.as_deref_mut().expect("the caller has checked that the subscription is a queue")
+    }
+
+    /// Takes all messages from their holders, and reads the backlog again from its start.
+    fn restart_dispatch(&mut self, base: &Base) {
+        let pool = self.dispatcher.pool_mut();
+        for message in Vec::from_iter(pool.pending.messages()) {
+            pool.end_lease(message);
+            pool.attempts.add_one(message);
+        }
+        pool.replay = Default::default();
+        self.dead_letters.clear();
+        self.rewind(base.log.ledgers());
+    }
+
+    /// Turns the queue back into a plain subscription, whose cursor keeps what the next queue must know.
+    pub(super) fn detach_queue(&mut self, cx: &Context<'_>) {
+        let Some(queue) = self.queue.take() else { return };
+        let is_expected = self.dispatcher.pool().unacked > 0 || queue.options.has_single_active_consumer;
+        if let Some(history) = &mut self.history {
+            history.holders = if is_expected {
+                queue.holder_names()
+            } else {
+                Vec::from_iter(queue.awaited.iter().copied())
+            };
+        }
+        self.restart_dispatch(cx.topic);
+        self.note_active(cx.now_ms);
+        if queue.has_opened() {
+            self.note_change(cx);
+        }
+    }
+
+    /// Returns the messages of a batch that wait for a consumer, as a bit set.
+    fn ready_parts(&self, position: Position, size: u32) -> Vec<u64> {
+        let unacked = self.cursor.ack_set_of(position).unwrap_or_else(|| all_parts(size));
+        let mut ready = self.cursor.pending().deliverable(position, &unacked, size).unwrap_or(unacked);
+        let leaving = self.queue().leaving.range(MessageId::all_of(position)).map(|(message, _)| *message);
+        let held = self.dispatcher.pool().pending.parts_of(position);
+        for part in held
+            .chain(leaving)
+            .chain(self.dead_letters.messages_of(position))
+            .filter_map(|message| message.part)
+        {
+            if let Some(word) = ready.get_mut(part.index as usize / 64) {
+                *word &= !(1 << (part.index % 64));
+            }
+        }
+        ready
+    }
+
+    /// Returns whether a message is held, or is on its way out of the queue.
+    fn is_taken(&self, message: MessageId) -> bool {
+        self.dispatcher.pool().pending.holder(message).is_some()
+            || self.queue().leaving.contains_key(&message)
+            || self.dead_letters.holds(message)
+    }
+
+    /// Counts the messages that wait for a consumer. A batch that has not been opened counts as one.
+    fn ready(&self, cx: &Context<'_>) -> Amount {
+        let queue = self.queue();
+        let ranked = queue.ranking.as_ref().map(Ranking::amount);
+        if let Some(ranked) = ranked.filter(|_| self.has_read_all(cx)) {
+            return ranked;
+        }
+        let list = cx.ledgers();
+        let unreadable = cx.topic.readable_up_to().map_or(u64::MAX, |last| list.count_after(last.into()));
+        let leaving = queue.leaving.keys().copied().chain(self.dead_letters.messages());
+        let taken = self.dispatcher.pool().pending.whole_entries()
+            + leaving.filter(|message| message.part.is_none()).count()
+            + self.delayed.len()
+            + self.withheld.len();
+        let mut messages = self.backlog(list).saturating_sub(unreadable).saturating_sub(taken as u64);
+        for (&position, &size) in &queue.split {
+            if !self.cursor.is_acked(position)
+                && !self.withheld.contains_key(&position)
+                && !self.is_taken(position.into())
+            {
+                messages =
+                    messages.saturating_sub(1) + u64::from(count_parts(&self.ready_parts(position, size)));
+            }
+        }
+        Amount { messages, ..ranked.unwrap_or_default() }
+    }
+
+    /// Returns whether dispatch has seen every readable entry since it was last returned.
+    fn has_read_all(&self, cx: &Context<'_>) -> bool {
+        self.dispatcher.replay_len() == 0
+            && cx.source.as_ref().is_none_or(|source| self.read_position > source.up_to)
+    }
+
+    fn status(&self, cx: &Context<'_>) -> QueueStatus {
+        let queue = self.queue();
+        let pool = self.dispatcher.pool();
+        let served = pool
+            .members
+            .as_slice()
+            .iter()
+            .filter(|member| queue.active.is_none_or(|active| active == member.id));
+        QueueStatus {
+            ready: self.ready(cx),
+            unacknowledged: pool.unacked.into(),
+            credit: served.map(|member| member.permits.max(0).unsigned_abs()).fold(0, u64::saturating_add),
+            leaving: (queue.leaving.len() + self.dead_letters.len()) as u64,
+        }
+    }
+}
+
+/// Returns the bit set of all messages of a batch.
+fn all_parts(size: u32) -> Vec<u64> {
+    (0..size).step_by(64).map(|first| u64::MAX >> (64 - (size - first).min(64))).collect()
+}
+
+fn has_part(parts: &[u64], index: u32) -> bool {
+    parts.get(index as usize / 64).is_some_and(|word| word >> (index % 64) & 1 == 1)
+}
+
+fn count_parts(parts: &[u64]) -> u32 {
+    parts.iter().map(|word| word.count_ones()).sum()
+}
+
+impl MessageId {
+    /// Returns the bit set in which only this message of its batch is set. That of a whole entry is empty.
+    pub(super) fn ack_set(self) -> Vec<u64> {
+        let Some(part) = self.part else { return Vec::new() };
+        let mut set = vec![0; part.size.div_ceil(64) as usize];
+        set[part.index as usize / 64] = 1 << (part.index % 64);
+        set
+    }
+
+    /// Returns the acknowledgement of this message alone.
+    pub fn acked(self) -> crate::Acked {
+        let Some(part) = self.part else {
+            return crate::Acked { position: self.position, remaining: Vec::new(), batch_size: None };
+        };
+        let others = all_parts(part.size).into_iter().zip(self.ack_set()).map(|(all, own)| all & !own);
+        crate::Acked { position: self.position, remaining: others.collect(), batch_size: Some(part.size) }
+    }
+}

@@ -1,0 +1,383 @@
+//! Decides what becomes of the first message of a queue: it is delivered, expires, is dropped or stays.
+
+use std::time::Duration;
+
+use magnetar_broker_message::Entry;
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::entry;
+
+use super::{Exit, LEASE_BYTES, Opening, Pulled, Stage, Traits, count_parts, has_part, lease_holder};
+use crate::delivery::{Runs, after};
+use crate::dispatch::{ConsumerId, MessageId, Part, Ranking};
+use crate::subscription::Context;
+use crate::subscription::dead_letter::{Target, Verdict};
+use crate::subscription::dispatching::Outcome;
+use crate::subscription::state::Subscription;
+
+/// Time for which a message whose time to live is 0 may take to reach a consumer that is waiting already.
+const IMMEDIATE_MS: u64 = 250;
+/// Number of messages that a queue's clients may hold although its tenant's memory for queues is exhausted.
+const GUARANTEED_LEASES: u32 = 64;
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+enum Taker {
+    Pull,
+    Consumer(ConsumerId),
+}
+
+impl Subscription {
+    pub(in crate::subscription) fn dispatch_queue(&mut self, cx: &Context<'_>, runs: &mut Runs) {
+        self.skip_markers(cx);
+        let is_paused = self.is_paused(cx);
+        self.choose_active();
+        let queue = self.queue_mut();
+        queue.has_seen_head = false;
+        queue.wakes_at = None;
+        loop {
+            self.pull_due(cx);
+            let has_left = self.move_leaving(cx);
+            let has_moved = self.rank(cx, runs) && !is_paused && self.deliver_first(cx, runs);
+            if !has_left && !has_moved {
+                break;
+            }
+        }
+        let leases = self.dispatcher.pool().unacked as usize + self.dispatcher.attempts().len();
+        let queue = self.queue_mut();
+        queue.charge.set(LEASE_BYTES * leases + queue.ranking.as_ref().map_or(0, Ranking::memory_bytes));
+        self.answer(is_paused, cx);
+    }
+
+    /// Acknowledges the new markers and aborted entries of transactions, which would otherwise count as messages.
+    fn skip_markers(&mut self, cx: &Context<'_>) {
+        let Some(first) = cx.topic.cache.first_position().filter(|_| cx.topic.transactions.is_some()) else {
+            return;
+        };
+        let mut next = self.queue().cleared_before.map_or(first, |cleared| cleared.max(first));
+        while let Some(entry) =
+            cx.topic.cache.at_or_after(next).filter(|entry| cx.topic.is_readable(entry.position))
+        {
+            if entry.summary.marker_type.is_some() || cx.topic.is_aborted(entry.position) {
+                self.ack_entry(entry.position, cx);
+            }
+            next = after(entry.position);
+        }
+        self.queue_mut().cleared_before = Some(next);
+    }
+
+    /// Returns whether the queue still waits for the clients of its previous owner, or for the write of its cursor.
+    fn is_paused(&mut self, cx: &Context<'_>) -> bool {
+        let durable = self.durability.as_ref().map_or(0, |durability| durability.durable_version());
+        let queue = self.queue_mut();
+        if cx.now >= queue.awaited_until {
+            queue.awaited.clear();
+        }
+        if let Opening::Writing { version, until } = queue.opening {
+            if durable < version && cx.now < until {
+                return true;
+            }
+            queue.opening = Opening::Done;
+        }
+        !queue.awaited.is_empty()
+    }
+
+    /// Makes the consumer that came first the active one, if the queue needs one.
+    fn choose_active(&mut self) {
+        if self.queue().options.has_single_active_consumer && self.queue().active.is_none() {
+            self.queue_mut().active = self.consumers.keys().min().copied();
+        }
+    }
+
+    fn move_leaving(&mut self, cx: &Context<'_>) -> bool {
+        if self.queue().leaving.is_empty() || self.dead_letters.is_full() {
+            return false;
+        }
+        let count_max = self.dispatcher.pool().limits.replay_batch;
+        let mut positions =
+            Vec::from_iter(self.queue().leaving.keys().take(count_max).map(|message| message.position));
+        positions.dedup();
+        self.queue_mut().stage = Stage::Leaving;
+        self.dispatch_replay(&positions, cx)
+    }
+
+    /// Ranks the returned and the new entries, if the queue has a ranking. Returns false while a delivery must wait for that.
+    fn rank(&mut self, cx: &Context<'_>, runs: &mut Runs) -> bool {
+        if self.queue().ranking.is_none() {
+            return true;
+        }
+        self.queue_mut().stage = Stage::Ranking;
+        while self.dispatcher.replay_len() > 0 {
+            let pool = self.dispatcher.pool();
+            if !self.dispatch_replay(&pool.replay.first(pool.limits.replay_batch), cx) {
+                return false;
+            }
+            self.pull_due(cx);
+        }
+        self.dispatch_new(cx, runs);
+        let queue = self.queue();
+        queue.options.priority_max == 0 || self.has_read_all(cx) || Some(self.read_position) > queue.inherited
+    }
+
+    fn deliver_first(&mut self, cx: &Context<'_>, runs: &mut Runs) -> bool {
+        self.queue_mut().stage = Stage::Delivering;
+        if self.queue().has_seen_head {
+            return false;
+        }
+        let pool = self.dispatcher.pool();
+        let first = match &self.queue().ranking {
+            Some(ranking) => ranking.first(pool.limits.replay_batch),
+            None => pool.replay.first(pool.limits.replay_batch),
+        };
+        if !first.is_empty() {
+            return self.dispatch_replay(&first, cx);
+        }
+        self.queue().ranking.is_none() && self.dispatch_new(cx, runs)
+    }
+
+    /// Takes an entry that dispatch has dealt with out of the set from which it was read.
+    pub(in crate::subscription) fn on_replayed(&mut self, position: Position) {
+        let Some(queue) = self.queue.as_deref_mut() else { return };
+        match (queue.stage, &mut queue.ranking) {
+            (Stage::Leaving, _) => {
+                while let Some((&message, _)) = queue.leaving.range(MessageId::all_of(position)).next() {
+                    queue.leaving.remove(&message);
+                }
+            }
+            (Stage::Delivering, Some(ranking)) => ranking.remove(position),
+            _ => _ = self.dispatcher.withdraw(position),
+        }
+    }
+
+    /// Handles an entry that is due, unacknowledged and in Pulsar's format.
+    pub(in crate::subscription) fn offer_to_queue(&mut self, entry: &Entry, cx: &Context<'_>) -> Outcome {
+        let position = entry.position;
+        if self.queue().stage == Stage::Leaving {
+            while let Some((&message, &exit)) = self.queue().leaving.range(MessageId::all_of(position)).next()
+            {
+                if !self.leave(entry, message, exit, cx) {
+                    return Outcome::Refused;
+                }
+                self.queue_mut().leaving.remove(&message);
+            }
+            return Outcome::Handled;
+        }
+        if self.is_taken(position.into()) {
+            return Outcome::Handled;
+        }
+        let traits = (self.queue().options.describe)(entry);
+        let size = entry.summary.num_messages;
+        let is_batch = entry.summary.is_batch && size > 1 && !entry.summary.is_encrypted;
+        let parts = if is_batch { self.ready_parts(position, size) } else { Vec::new() };
+        let mut left = if is_batch { count_parts(&parts) } else { 1 };
+        if self.queue().stage == Stage::Ranking {
+            self.set_rank(entry, traits, left);
+            return Outcome::Handled;
+        }
+        if !is_batch {
+            return self.offer_message(entry, position.into(), traits, cx);
+        }
+        self.queue_mut().split.insert(position, size);
+        for index in (0..size).filter(|index| has_part(&parts, *index)) {
+            let message = MessageId { position, part: Some(Part { index, size }) };
+            if self.offer_message(entry, message, traits, cx) == Outcome::Refused {
+                return Outcome::Refused;
+            }
+            if self.is_taken(position.into()) {
+                break;
+            }
+            left -= 1;
+            self.set_rank(entry, traits, left);
+        }
+        Outcome::Handled
+    }
+
+    /// Records how many messages of an entry are ready, if the queue has a ranking.
+    fn set_rank(&mut self, entry: &Entry, traits: Traits, ready: u32) {
+        let queue = self.queue_mut();
+        let Some(ranking) = &mut queue.ranking else { return };
+        let mut bytes = 0;
+        if queue.options.limit.bytes.is_some() {
+            let payload_bytes = entry::split(&entry.bytes).map_or(0, |parts| parts.payload.len() as u64);
+            let all = payload_bytes.max(entry.summary.uncompressed_size.into());
+            bytes = all * u64::from(ready) / u64::from(entry.summary.num_messages.max(1));
+        }
+        ranking.insert(entry.position, traits.priority.min(queue.options.priority_max), ready, bytes as u32);
+    }
+
+    fn offer_message(
+        &mut self,
+        entry: &Entry,
+        message: MessageId,
+        traits: Traits,
+        cx: &Context<'_>,
+    ) -> Outcome {
+        let taker = self.next_taker(message, cx);
+        let queue = self.queue();
+        let due_ms = entry.time_ms().max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
+        let expires_ms = match traits.ttl_ms.into_iter().chain(queue.options.message_ttl_ms).min() {
+            Some(0) if taker.is_some() && self.dispatcher.attempts().of(message) == 0 => {
+                Some(due_ms + IMMEDIATE_MS)
+            }
+            ttl_ms => ttl_ms.map(|ttl_ms| due_ms.saturating_add(ttl_ms)),
+        };
+        let overflows = queue.options.drops_head
+            && queue
+                .ranking
+                .as_ref()
+                .is_some_and(|ranking| queue.options.limit.is_exceeded_by(ranking.amount()));
+        let exit = if expires_ms.is_some_and(|at_ms| at_ms <= cx.now_ms) {
+            Exit::Expired
+        } else if self.is_exhausted(message, cx) {
+            Exit::Exhausted
+        } else if overflows && !matches!(taker, Some(Taker::Consumer(_))) {
+            Exit::Dropped
+        } else if let Some(taker) = taker {
+            self.hand_out(entry, message, taker, cx);
+            return Outcome::Handled;
+        } else {
+            let expires_at = expires_ms.map(|at_ms| cx.now + Duration::from_millis(at_ms - cx.now_ms));
+            let queue = self.queue_mut();
+            queue.has_seen_head = true;
+            queue.wakes_at = queue.wakes_at.into_iter().chain(expires_at).min();
+            return Outcome::Refused;
+        };
+        if self.leave(entry, message, exit, cx) {
+            return Outcome::Handled;
+        }
+        if exit == Exit::Exhausted && !self.is_exhausted(message, cx) {
+            return self.offer_message(entry, message, traits, cx);
+        }
+        self.queue_mut().has_seen_head = self.dead_letters.is_full() && self.dead_letters.is_failing();
+        Outcome::Refused
+    }
+
+    fn next_taker(&mut self, message: MessageId, cx: &Context<'_>) -> Option<Taker> {
+        let pool = self.dispatcher.pool();
+        if pool.blocked || self.allowance.is_spent() {
+            return None;
+        }
+        let queue = self.queue();
+        if pool.unacked >= GUARANTEED_LEASES && queue.charge.is_exhausted() {
+            self.queue_mut().wakes_at = Some(cx.now + MEMORY_CHECK_INTERVAL);
+            return None;
+        }
+        if !queue.pulls.is_empty() {
+            return Some(Taker::Pull);
+        }
+        let is_eligible = |id| {
+            queue.active.is_none_or(|active| active == id)
+                && (message.part.is_none() || self.takes_parts(id) || !self.has_taken_parts(message.position))
+        };
+        pool.members.next_in_line(is_eligible).map(Taker::Consumer)
+    }
+
+    /// Returns whether a consumer is the protocol's own. Any other may acknowledge a whole batch for one of its messages.
+    fn takes_parts(&self, id: ConsumerId) -> bool {
+        self.consumers.get(&id).is_some_and(|consumer| self.queue().is_own(consumer.key))
+    }
+
+    fn has_taken_parts(&self, position: Position) -> bool {
+        self.dispatcher.pool().pending.parts_of(position).next().is_some()
+            || self.queue().leaving.range(MessageId::all_of(position)).next().is_some()
+            || self.dead_letters.messages_of(position).next().is_some()
+    }
+
+    fn hand_out(&mut self, entry: &Entry, mut message: MessageId, taker: Taker, cx: &Context<'_>) {
+        let mut ack_set = message.ack_set();
+        let mut messages = 1;
+        match taker {
+            Taker::Pull => {
+                let (holder, reply) = self.queue_mut().pulls.pop_front().expect("a pull was chosen");
+                self.dispatcher.pool_mut().lend(lease_holder(holder), message, 1);
+                let delivery =
+                    self.prepare_delivery(entry, self.dispatcher.attempts().of(message), ack_set, 1, cx);
+                self.queue_mut().pulled.push((reply, delivery));
+            }
+            Taker::Consumer(id) => {
+                if let Some(part) = message.part.take_if(|_| !self.takes_parts(id)) {
+                    ack_set = self.ready_parts(entry.position, part.size);
+                    messages = count_parts(&ack_set);
+                }
+                let turn = self.next_turn();
+                let pool = self.dispatcher.pool_mut();
+                pool.lend(id, message, messages);
+                pool.members.get_mut(id).expect("the consumer was chosen among the members").turn = turn;
+                self.send(id, entry, self.dispatcher.attempts().of(message), ack_set, messages, cx);
+            }
+        }
+    }
+
+    /// Returns where a message goes that leaves for this reason, or `None` if it is discarded.
+    pub(super) fn target_of(&self, exit: Exit, cx: &Context<'_>) -> Option<Target> {
+        if self.queue().options.dead_letters.is_some() {
+            return Some(Target::Protocol(exit));
+        }
+        if matches!(exit, Exit::Expired | Exit::Dropped) {
+            return None;
+        }
+        cx.topic.policies.dead_letters.of(&cx.topic.name, &self.name).map(|(_, topic)| Target::Topic(topic))
+    }
+
+    /// Discards a message, or begins to store its dead letter. Returns false if that must wait.
+    fn leave(&mut self, entry: &Entry, message: MessageId, exit: Exit, cx: &Context<'_>) -> bool {
+        if let Some(target) = self.target_of(exit, cx) {
+            let reason = match exit {
+                Exit::Rejected => "rejected by a consumer".to_owned(),
+                _ => format!("given back {} times", self.dispatcher.attempts().of(message)),
+            };
+            if self.dead_letters.is_full() {
+                return false;
+            }
+            match self.begin_dead_letter(entry, message, &message.ack_set(), target, &reason, cx) {
+                Verdict::DeadLettered => {}
+                Verdict::Waits => return false,
+                Verdict::Deliver => {
+                    // No dead letter can be built, so the message gets new attempts.
+                    self.dispatcher.attempts_mut().set(message, 0);
+                    self.queue_mut().leaving.remove(&message);
+                    self.dispatcher.replay(message.position, None);
+                    return self.queue().stage == Stage::Leaving;
+                }
+            }
+        } else {
+            self.ack_message(message, cx);
+        }
+        if exit == Exit::Expired {
+            self.counters.expired.add(1, entry.bytes.len());
+            self.counters.last_expire_ms = cx.now_ms;
+        }
+        true
+    }
+
+    /// Replies to the pulls that have a message, and to the other requests if the queue has nothing left to do.
+    fn answer(&mut self, is_paused: bool, cx: &Context<'_>) {
+        let queue = self.queue();
+        if queue.pulled.is_empty() && queue.pulls.is_empty() && queue.waiting.is_empty() {
+            return;
+        }
+        let is_ranked = queue.ranking.is_none() || self.has_read_all(cx);
+        let is_empty = self.has_read_all(cx)
+            && queue.ranking.as_ref().is_none_or(|ranking| ranking.amount().messages == 0);
+        let is_settled = !is_paused && is_ranked && (is_empty || queue.has_seen_head);
+        let is_throttled = !is_empty && self.allowance.is_spent();
+        let status = self.status(cx);
+        let left = status.ready.messages;
+        let queue = self.queue_mut();
+        // A client that has stopped waiting keeps its message until it leaves.
+        for (reply, delivery) in queue.pulled.drain(..) {
+            let _ = reply.send(Pulled { delivery: Some(delivery), left });
+        }
+        queue.waiting.retain(|reply| !reply.is_closed());
+        if !is_settled {
+            return;
+        }
+        for reply in queue.waiting.drain(..) {
+            let _ = reply.send(status);
+        }
+        if !is_throttled {
+            for (_, reply) in queue.pulls.drain(..) {
+                let _ = reply.send(Pulled { delivery: None, left });
+            }
+        }
+    }
+}

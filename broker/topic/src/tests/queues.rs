@@ -1,0 +1,321 @@
+//! Tests the options of a queue, and what its cursor remembers about deliveries.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use magnetar_broker_message::Entry;
+use magnetar_proto_pulsar::entry;
+use tokio::sync::oneshot;
+
+use crate::dispatch::{MessageId, Part};
+use crate::testing::*;
+use crate::*;
+
+/// The id in the key under which a test attaches its queue.
+const QUEUE: u64 = 99;
+
+fn text_of(entry: &Bytes) -> String {
+    String::from_utf8_lossy(&entry::split(entry).unwrap().payload).into_owned()
+}
+
+/// Gives a message one level of priority for each exclamation mark.
+fn describe(entry: &Entry) -> Traits {
+    Traits { priority: text_of(&entry.bytes).matches('!').count() as u8, ttl_ms: None }
+}
+
+fn plain() -> QueueOptions {
+    QueueOptions {
+        priority_max: 0,
+        message_ttl_ms: None,
+        limit: LengthLimit::default(),
+        drops_head: true,
+        failed_attempts_max: None,
+        has_single_active_consumer: false,
+        describe,
+        dead_letters: None,
+    }
+}
+
+/// Records dead letters, and refuses them while `is_full` is set.
+#[derive(Default)]
+struct Letters {
+    stored: Mutex<Vec<(String, Exit)>>,
+    is_full: Mutex<bool>,
+}
+
+impl DeadLetterTarget for Letters {
+    fn store(&self, _: MessageId, entry: Bytes, exit: Exit) -> BoxFuture<'static, Result<(), String>> {
+        if *self.is_full.lock().unwrap() {
+            return std::future::ready(Err("full".into())).boxed();
+        }
+        self.stored.lock().unwrap().push((text_of(&entry), exit));
+        std::future::ready(Ok(())).boxed()
+    }
+}
+
+/// A protocol with the holders 1 and 2, whose names are 11 and 12.
+struct Protocol {
+    peer: Peer,
+    opened: QueueOpened,
+}
+
+impl Protocol {
+    async fn attach(topic: &Handle, options: QueueOptions) -> Protocol {
+        let peer = Peer::new(topic);
+        let client = peer.subscribe(QUEUE, "s", SubscriptionType::Shared).client;
+        let opened = topic.attach_queue("s", peer.consumer(QUEUE), client, options).await.unwrap();
+        Protocol { peer, opened }
+    }
+
+    fn command(&self, command: QueueCommand) {
+        self.peer.topic.command_queue(self.peer.consumer(QUEUE), 0, vec![command]);
+    }
+
+    fn join(&self, holder: u64, held: &[MessageId]) {
+        self.command(QueueCommand::Join { holder, name: holder + 10, held: held.to_vec() });
+        self.command(QueueCommand::Resumed { name: holder + 10 });
+    }
+
+    /// Adds a consumer with the holder's number.
+    async fn consume(&self, holder: u64, credit: i64, was_active: bool) {
+        self.peer.join(holder, "s", SubscriptionType::Shared, 0).await;
+        self.command(QueueCommand::Consume { holder, consumer: holder, was_active });
+        self.command(QueueCommand::Credit { consumer: holder, change: credit });
+    }
+
+    fn settle(&self, holder: u64, message: MessageId, how: Settlement) {
+        self.command(QueueCommand::Settle { holder, messages: vec![message], how });
+    }
+
+    async fn status(&self, waits: bool) -> QueueStatus {
+        let (reply, status) = oneshot::channel();
+        self.command(QueueCommand::Status { waits, reply });
+        status.await.unwrap()
+    }
+
+    async fn pull(&self, holder: u64) -> Option<Delivery> {
+        let (reply, pulled) = oneshot::channel();
+        self.command(QueueCommand::Pull { holder, reply });
+        pulled.await.unwrap().delivery
+    }
+
+    /// Pulls all messages for holder 1, and returns each with its count of failed attempts.
+    async fn pull_all(&self) -> Vec<(String, u32)> {
+        let mut pulled = Vec::new();
+        while let Some(delivery) = self.pull(1).await {
+            pulled.push((text_of(&delivery.bytes), delivery.redelivery_count));
+        }
+        pulled
+    }
+
+    async fn pull_texts(&self) -> Vec<String> {
+        self.pull_all().await.into_iter().map(|(text, _)| text).collect()
+    }
+}
+
+async fn publish(topic: &Handle, texts: &[&str]) -> Vec<MessageId> {
+    Peer::producing(topic).await.send_all(texts).await.into_iter().map(MessageId::from).collect()
+}
+
+/// Returns a stored topic and one in memory.
+async fn both_kinds(world: &World) -> [Handle; 2] {
+    let (in_memory, _) = open_in_memory(world.env.clone(), "memory".parse().unwrap()).await.unwrap();
+    [world.topic().await, in_memory]
+}
+
+#[tokio::test]
+async fn an_urgent_message_comes_first_after_a_reload_and_after_a_requeue() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let options = QueueOptions { priority_max: 2, ..plain() };
+    let _before = Protocol::attach(&topic, options.clone()).await;
+    Peer::producing(&topic).await.send_all(numbers(0..3_000)).await;
+    publish(&topic, &["soon!", "now!!", "also now!!!"]).await;
+    let topic = world.reload(&topic).await;
+    let queue = Protocol::attach(&topic, options).await;
+    queue.join(1, &[]);
+    let first = queue.pull(1).await.unwrap();
+    queue.settle(1, first.position.into(), Settlement::Requeue);
+    assert_eq!(queue.pull_texts().await[..5], ["now!!", "also now!!!", "soon!", "0", "1"]);
+}
+
+#[tokio::test]
+async fn messages_leave_in_order_by_expiry_overflow_rejection_and_exhaustion() {
+    let world = World::start().await;
+    for topic in both_kinds(&world).await {
+        let letters = Arc::new(Letters::default());
+        let options = QueueOptions {
+            limit: LengthLimit { messages: None, bytes: Some(3) },
+            failed_attempts_max: Some(1),
+            message_ttl_ms: Some(1_000),
+            dead_letters: Some(letters.clone()),
+            ..plain()
+        };
+        let queue = Protocol::attach(&topic, options).await;
+        queue.join(1, &[]);
+        publish(&topic, &["a", "b", "c", "d"]).await;
+        for how in [Settlement::Reject, Settlement::Requeue, Settlement::Release, Settlement::Requeue] {
+            let delivery = queue.pull(1).await.unwrap();
+            queue.settle(1, delivery.position.into(), how);
+        }
+        assert_eq!(queue.status(true).await.ready.messages, 1);
+        world.clock.advance(Duration::from_secs(1));
+        until("all are stored", || async { letters.stored.lock().unwrap().len() == 4 }).await;
+        let expected =
+            [("a", Exit::Dropped), ("b", Exit::Rejected), ("c", Exit::Exhausted), ("d", Exit::Expired)];
+        assert_eq!(*letters.stored.lock().unwrap(), expected.map(|(text, exit)| (text.to_owned(), exit)));
+        assert_eq!(queue.pull_texts().await, [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn a_message_stays_until_its_dead_letter_is_stored() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let letters = Arc::new(Letters { is_full: Mutex::new(true), ..Letters::default() });
+    let options = QueueOptions { message_ttl_ms: Some(0), dead_letters: Some(letters.clone()), ..plain() };
+    let queue = Protocol::attach(&topic, options.clone()).await;
+    publish(&topic, &["a"]).await;
+    assert_eq!(queue.status(true).await.leaving, 1);
+    let topic = world.reload(&topic).await;
+    *letters.is_full.lock().unwrap() = false;
+    let queue = Protocol::attach(&topic, options).await;
+    until("it has left", || async { queue.status(true).await.leaving == 0 }).await;
+    assert_eq!(*letters.stored.lock().unwrap(), [("a".to_owned(), Exit::Expired)]);
+}
+
+#[tokio::test]
+async fn a_move_keeps_the_leases_of_the_holders_that_resume_and_counts_the_others() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let queue = Protocol::attach(&topic, plain()).await;
+    let ids = publish(&topic, &["kept", "abandoned", "waiting"]).await;
+    for holder in [1, 2] {
+        queue.join(holder, &[]);
+        queue.pull(holder).await.unwrap();
+    }
+    let moved = Protocol::attach(&world.reload(&topic).await, plain()).await;
+    assert_eq!((moved.opened.generation, moved.opened.doubtful_through), (queue.opened.generation, None));
+    moved.join(1, &ids[..1]);
+    moved.status(false).await;
+    let mut pulling = std::pin::pin!(moved.pull_all());
+    assert_eq!(pulling.as_mut().now_or_never(), None);
+    assert_eq!(
+        moved.status(false).await.unacknowledged,
+        1,
+        "nothing is delivered while holder 2 may come back"
+    );
+    world.clock.advance(Duration::from_secs(2));
+    assert_eq!(pulling.await, [("abandoned".into(), 1), ("waiting".into(), 0)]);
+    moved.settle(1, ids[0], Settlement::Release);
+    assert_eq!(moved.pull_all().await, [("kept".into(), 0)]);
+}
+
+#[tokio::test]
+async fn after_a_crash_the_backlog_is_doubtful_only_if_deliveries_had_begun() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let _first = Protocol::attach(&topic, plain()).await;
+    let ids = publish(&topic, &["a", "b"]).await;
+    let _second = Protocol::attach(&world.reload(&topic).await, plain()).await;
+    // Opening the topic again without closing it fences the earlier owner.
+    let third = Protocol::attach(&world.topic().await, plain()).await;
+    assert_eq!(third.opened.doubtful_through, None);
+    third.join(1, &[]);
+    third.pull(1).await.unwrap();
+    let fourth = Protocol::attach(&world.topic().await, plain()).await;
+    assert_eq!(fourth.opened.doubtful_through, Some(ids[1].position));
+}
+
+#[tokio::test]
+async fn the_single_active_consumer_keeps_its_role_across_a_move() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let options = QueueOptions { has_single_active_consumer: true, ..plain() };
+    let queue = Protocol::attach(&topic, options.clone()).await;
+    queue.join(1, &[]);
+    queue.join(2, &[]);
+    queue.status(true).await;
+    let topic = world.reload(&topic).await;
+    let mut moved = Protocol::attach(&topic, options).await;
+    publish(&topic, &["a", "b"]).await;
+    for (holder, was_active) in [(2, false), (1, true)] {
+        moved.command(QueueCommand::Join { holder, name: holder + 10, held: Vec::new() });
+        moved.consume(holder, 1, was_active).await;
+        moved.command(QueueCommand::Resumed { name: holder + 10 });
+    }
+    assert_eq!(moved.peer.message().await.consumer, 1);
+    assert_eq!(moved.status(true).await.ready.messages, 1, "the standby gets nothing although it has credit");
+    moved.command(QueueCommand::Cancel { holder: 1, consumer: 1 });
+    let next = moved.peer.message().await;
+    assert_eq!((next.consumer, &*next.text), (2, "b"));
+}
+
+#[tokio::test]
+async fn the_messages_of_a_batch_have_their_own_leases_and_counts() {
+    let world = World::start().await;
+    for (name, priority_max) in [("plain", 0), ("ranked", 1)] {
+        let topic = world.named(name).await;
+        let queue = Protocol::attach(&topic, QueueOptions { priority_max, ..plain() }).await;
+        queue.join(1, &[]);
+        let mut producer = Peer::producing(&topic).await;
+        producer.send_with("three", batch_of(3));
+        let position = producer.receipts(1).await[0];
+        let part = |index| MessageId { position, part: Some(Part { index, size: 3 }) };
+        let pull =
+            || async { queue.pull(1).await.map(|delivery| (delivery.ack_set[0], delivery.redelivery_count)) };
+        assert_eq!([pull().await, pull().await], [Some((0b001, 0)), Some((0b010, 0))]);
+        queue.settle(1, part(0), Settlement::Requeue);
+        assert_eq!(queue.status(true).await.ready.messages, 2);
+        assert_eq!([pull().await, pull().await, pull().await], [Some((0b001, 1)), Some((0b100, 0)), None]);
+        for index in 0..3 {
+            queue.settle(1, part(index), Settlement::Acknowledge);
+        }
+        assert_eq!(queue.status(true).await.unacknowledged, 0);
+        assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_purge_leaves_the_held_messages_and_frees_the_memory_of_the_others() {
+    let world = World::start().await;
+    let (topic, memory) = open_in_memory(world.env.clone(), "memory".parse().unwrap()).await.unwrap();
+    let queue = Protocol::attach(&topic, plain()).await;
+    queue.join(1, &[]);
+    publish(&topic, &["a", "b", "c", "d"]).await;
+    let first = queue.pull(1).await.unwrap();
+    let second = queue.pull(1).await.unwrap();
+    queue.settle(1, first.position.into(), Settlement::Requeue);
+    let (reply, before) = oneshot::channel();
+    queue.command(QueueCommand::Purge { reply });
+    assert_eq!(before.await.unwrap().ready.messages, 3);
+    queue.command(QueueCommand::Leave { holder: 1 });
+    assert_eq!(queue.pull_all().await, [("b".into(), 1)]);
+    queue.settle(1, second.position.into(), Settlement::Acknowledge);
+    queue.status(true).await;
+    assert_eq!(memory.bytes(), 0);
+}
+
+#[tokio::test]
+async fn the_redelivery_count_of_every_subscription_type_survives_a_reload() {
+    let world = World::start().await;
+    for kind in [
+        SubscriptionType::Exclusive,
+        SubscriptionType::Failover,
+        SubscriptionType::Shared,
+        SubscriptionType::KeyShared,
+    ] {
+        let topic = world.named(kind.name()).await;
+        let mut consumer = Peer::consuming(&topic, kind).await;
+        let position = publish(&topic, &["a"]).await[0].position;
+        consumer.message().await;
+        topic.redeliver(consumer.consumer(0), vec![position], None);
+        assert_eq!(consumer.message().await.redeliveries, 1);
+        world.reload(&topic).await;
+        let topic = world.named(kind.name()).await;
+        assert_eq!(Peer::consuming(&topic, kind).await.message().await.redeliveries, 1, "{kind:?}");
+    }
+}
