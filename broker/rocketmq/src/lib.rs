@@ -31,6 +31,7 @@ mod receiving;
 mod registration;
 mod remoting;
 mod sending;
+mod timing;
 mod tunnel;
 
 use std::net::SocketAddrV4;
@@ -44,6 +45,7 @@ pub use self::access::{AccessKeys, KeysError};
 pub use self::grpc::GRPC_METHODS;
 pub use self::registration::{RocketMqProtocol, RocketMqSettings};
 pub use self::remoting::REQUEST_CODES;
+pub use self::timing::Timing;
 
 /// A broker together with its RocketMQ state. Clones share both.
 #[derive(Clone)]
@@ -101,6 +103,10 @@ impl Rocket {
 
     fn now(&self) -> Duration {
         self.service.clock.now()
+    }
+
+    fn timing(&self) -> &Timing {
+        &self.state.settings.timing
     }
 
     fn addresses(&self) -> &Addresses {

@@ -23,6 +23,7 @@ use magnetar_common::shutdown::Signal;
 use tokio::io::AsyncReadExt;
 
 use crate::access::Door;
+use crate::timing::Timing;
 use crate::{AccessKeys, Addresses, Rocket, State, groups, grpc, remoting, tunnel};
 
 /// Time for which the partitions go on after the broker has begun to shut down, so that they report their last receipts.
@@ -40,6 +41,7 @@ pub struct RocketMqSettings {
     pub advertise: Option<HostPort>,
     pub tls_advertise: Option<HostPort>,
     pub keys: AccessKeys,
+    pub timing: Timing,
 }
 
 /// The RocketMQ implementation of one broker.

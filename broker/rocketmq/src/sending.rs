@@ -11,32 +11,15 @@ use magnetar_proto_rocketmq::properties::{
     PRODUCER_GROUP,
 };
 
-use crate::Rocket;
 use crate::access::Client;
 use crate::calls::{Answer, Held, Work};
 use crate::entries::{self, Codec};
 use crate::failure::{Kind, Outcome};
 use crate::holding::Log;
 use crate::names::{self, Physical, Source};
+use crate::{Rocket, Timing};
 
-/// The delays of the levels 1 to 18, in seconds.
-const LEVELS: [u64; 18] =
-    [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200];
-/// The level of a message's first retry. Each further retry has the next one.
-const FIRST_RETRY_LEVEL: u32 = 3;
 const DELAY_MS_MAX: u64 = 366 * 86_400_000;
-/// Time for which a producer can decide a half message before it is asked.
-const FIRST_CHECK_MS: u64 = 6_000;
-
-/// Returns the delay of a level, which counts from 1.
-pub(crate) fn level_delay(level: u32) -> Duration {
-    Duration::from_secs(LEVELS[(level.max(1) as usize).min(LEVELS.len()) - 1])
-}
-
-/// Returns the delay before a retry, which counts from 0.
-pub(crate) fn retry_delay(retry: u32) -> Duration {
-    level_delay(FIRST_RETRY_LEVEL.saturating_add(retry))
-}
 
 /// The receipt of a send. A held message has no offset yet, so both numbers then name its place in the holding log.
 pub(crate) struct Receipt {
@@ -110,7 +93,7 @@ impl Client {
             None => None,
         };
         let now_ms = rocket.service.clock.unix_ms();
-        let due_ms = take_due_ms(&mut message, now_ms)?;
+        let due_ms = take_due_ms(&mut message, rocket.timing(), now_ms)?;
         message.properties.remove(IS_HALF);
         let (log, source, due_ms) = match (half_of, due_ms) {
             (None, None) => {
@@ -122,12 +105,9 @@ impl Client {
                 message.properties.set(PRODUCER_GROUP, group);
                 let own =
                     message.properties.get(FIRST_CHECK_SECONDS).and_then(|text| text.parse::<u32>().ok());
-                (
-                    Log::Half,
-                    Source::Half,
-                    now_ms
-                        + own.map_or(FIRST_CHECK_MS, |seconds| DELAY_MS_MAX.min(1_000 * u64::from(seconds))),
-                )
+                let delay =
+                    own.map_or(rocket.timing().check_interval, |seconds| Duration::from_secs(seconds.into()));
+                (Log::Half, Source::Half, now_ms + DELAY_MS_MAX.min(delay.as_millis() as u64))
             }
             (Some(_), Some(_)) => {
                 return Err(Kind::IllegalMessage.because("a half message cannot be delayed"));
@@ -161,7 +141,7 @@ impl Client {
         let (now_ms, mut first_id) = (self.rocket.service.clock.unix_ms(), None);
         for message in &mut messages {
             first_id.get_or_insert(self.admit(message)?);
-            if take_due_ms(message, now_ms)?.is_some() {
+            if take_due_ms(message, self.rocket.timing(), now_ms)?.is_some() {
                 return Err(Kind::IllegalMessage.because("a message of a batch cannot be delayed"));
             }
         }
@@ -262,7 +242,7 @@ async fn append(rocket: &Rocket, partition: &TopicName, entry: bytes::Bytes, id:
 
 /// Returns the time at which a message is due, if that is later than now. A relative timer is removed, so that a copy of
 /// the message is not delayed again. Consumers expect the delay level to stay.
-fn take_due_ms(message: &mut Message, now_ms: u64) -> Outcome<Option<u64>> {
+fn take_due_ms(message: &mut Message, timing: &Timing, now_ms: u64) -> Outcome<Option<u64>> {
     let properties = &mut message.properties;
     let number = |name: &str, text: Option<String>| {
         let parsed =
@@ -274,7 +254,7 @@ fn take_due_ms(message: &mut Message, now_ms: u64) -> Outcome<Option<u64>> {
     let level =
         number(DELAY_LEVEL, properties.get(DELAY_LEVEL).map(str::to_owned))?.filter(|level| *level > 0);
     let delays = [
-        level.map(|level| level_delay(level.min(LEVELS.len() as u64) as u32).as_millis() as u64),
+        level.map(|level| timing.level_delay(level.try_into().unwrap_or(u32::MAX)).as_millis() as u64),
         number(DELAY_SECONDS, properties.remove(DELAY_SECONDS))?.map(|seconds| seconds.saturating_mul(1_000)),
         number(DELAY_MS, properties.remove(DELAY_MS))?,
         number(DUE_AT_MS, properties.get(DUE_AT_MS).map(str::to_owned))?
@@ -297,7 +277,7 @@ mod tests {
         let due_ms = |name: &str, value: &str| {
             let mut message = Message::default();
             message.properties.set(name, value);
-            take_due_ms(&mut message, 1_000).map_err(|failure| failure.kind)
+            take_due_ms(&mut message, &Timing::default(), 1_000).map_err(|failure| failure.kind)
         };
         for (name, value, expected) in [
             (DELAY_LEVEL, "2", Some(6_000)),

@@ -1,9 +1,10 @@
 //! Declares the RocketMQ listener flags that `broker` and `standalone` share.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use magnetar_broker_server::{AccessKeys, RocketMqSettings};
+use magnetar_broker_server::{AccessKeys, RocketMqSettings, RocketMqTiming};
 use magnetar_common::address::HostPort;
 
 #[derive(Debug, clap::Args)]
@@ -25,6 +26,12 @@ pub(super) struct Args {
     /// File of access keys for signed requests, with lines of `KEY SECRET ROLE [TENANT/NAMESPACE]`; requires authentication
     #[arg(long, value_name = "FILE")]
     rocketmq_keys: Option<PathBuf>,
+    /// Time before the first check-back of an undecided half message, and between two of them, in seconds
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=86_400), value_name = "SECONDS")]
+    rocketmq_check_interval: u64,
+    /// Delays of RocketMQ's delay levels, in seconds; retries begin at the third [default: RocketMQ's 18 levels from 1 s to 2 h]
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..=31_536_000), value_name = "SECONDS")]
+    rocketmq_delay_levels: Vec<u64>,
 }
 
 impl Args {
@@ -37,7 +44,15 @@ impl Args {
             has_authentication || self.rocketmq_keys.is_none(),
             "--rocketmq-keys needs authentication, because without it a client needs no key"
         );
+        let mut timing = RocketMqTiming {
+            check_interval: Duration::from_secs(self.rocketmq_check_interval),
+            ..Default::default()
+        };
+        if !self.rocketmq_delay_levels.is_empty() {
+            timing.delay_levels = self.rocketmq_delay_levels.into_iter().map(Duration::from_secs).collect();
+        }
         Ok(RocketMqSettings {
+            timing,
             port: self.rocketmq_port,
             tls_port: self.rocketmq_tls_port,
             advertise: self.rocketmq_advertise,

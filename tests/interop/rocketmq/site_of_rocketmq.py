@@ -18,7 +18,7 @@ from stage import SOON, Stage, receive, wait_for
 
 __all__ = ["HERE", "SOON", "STANDALONE", "Client", "Programs", "Refused", "Stage", "receive", "wait_for"]
 
-STANDALONE = "standalone --rocketmq-port 0"
+STANDALONE = "standalone --rocketmq-port 0 --rocketmq-check-interval 4"
 NO_PERMISSION, NO_TOPIC = 16, 17
 NUMBERS = itertools.count(1)
 

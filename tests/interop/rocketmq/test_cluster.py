@@ -24,7 +24,7 @@ class Cluster(unittest.TestCase):
         etcd = on.etcd()
         on.bookie(etcd, "b0")
         quorums = "--ensemble 1 --write-quorum 1 --ack-quorum 1"
-        self.line = f"broker {etcd} --bind 127.0.0.1 --broker-port 0 --http-port 0 --rocketmq-port 0 --lease 3 {quorums}"
+        self.line = f"broker {etcd} --bind 127.0.0.1 --broker-port 0 --http-port 0 --rocketmq-port 0 --rocketmq-check-interval 4 --lease 3 {quorums}"
         self.brokers = [on.serve(self.line) for _ in range(3)]
         on.connect(self.brokers[0])
         self.clients = [self.enterContext(Client(broker)) for broker in self.brokers]

@@ -18,7 +18,6 @@ use crate::clients::{Contact, Member, Notice, Role};
 use crate::failure::Outcome;
 use crate::groups::RETRIES_DEFAULT;
 use crate::names::check_group;
-use crate::sending::retry_delay;
 
 const SEND_ATTEMPTS: i32 = 3;
 const BATCH_SIZE: i32 = 32;
@@ -130,7 +129,7 @@ async fn complete(call: &Call, contact: &Contact, mut settings: api::Settings) -
         subscription.polling_timeout = subscription.polling_timeout.or(to_duration(POLLING_TIMEOUT));
         let mut delays = Vec::from_iter(group.retry_delays_ms.iter().copied().map(Duration::from_millis));
         if delays.is_empty() {
-            delays.extend((0..RETRIES_DEFAULT).map(retry_delay));
+            delays.extend((0..RETRIES_DEFAULT).map(|retry| rocket.timing().retry_delay(retry)));
         }
         let listed = api::ListedBackoff { delays: delays.into_iter().filter_map(to_duration).collect() };
         settings.retry_policy = Some(api::RetryPolicy {

@@ -7,7 +7,7 @@
 
 mod releasing;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,6 +45,8 @@ const WAKE_INTERVAL: Duration = Duration::from_secs(3);
 const PAGE_RECORDS: usize = 1_000;
 /// Maximum number of a log's messages that are due and wait for their queue or for a producer's decision.
 const DUE_MAX: u32 = 50_000;
+/// Maximum number of half messages whose outcome is remembered after a check-back.
+const CHECKED_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Log {
@@ -73,9 +75,30 @@ impl Log {
 #[derive(Default)]
 pub(crate) struct Known(Mutex<(u64, BTreeSet<TopicName>)>);
 
-/// Serializes the decisions about each held message.
+/// Serializes the decisions about each held message, and remembers the newest ones that followed a check-back.
 #[derive(Default)]
-pub(crate) struct Deciding(KeyedLocks<Position, ()>);
+pub(crate) struct Deciding(KeyedLocks<Position, ()>, Mutex<BTreeMap<Position, Option<bool>>>);
+
+impl Deciding {
+    fn note_check_back(&self, position: Position) {
+        let mut checked = self.1.lock();
+        checked.entry(position).or_default();
+        if checked.len() > CHECKED_MAX {
+            checked.pop_first();
+        }
+    }
+
+    /// Returns whether the message was checked back, and then decided the other way.
+    fn is_contradicted(&self, position: Position, releases: bool) -> bool {
+        self.1.lock().get(&position) == Some(&Some(!releases))
+    }
+
+    fn note_outcome(&self, position: Position, releases: bool) {
+        if let Some(outcome) = self.1.lock().get_mut(&position) {
+            *outcome = Some(releases);
+        }
+    }
+}
 
 /// Returns the policies of a holding log. They keep the namespace's policies from delivering or removing its entries
 /// early, and from throttling or rejecting its only consumer.
@@ -225,6 +248,8 @@ struct HeldMessage {
     metadata: MessageMetadata,
     payload: Bytes,
     target: TopicName,
+    /// The size of the stored entry.
+    bytes: usize,
 }
 
 impl HeldMessage {
@@ -235,7 +260,7 @@ impl HeldMessage {
             TopicName::new(Domain::Persistent, log.namespace().clone(), find(&metadata.properties, TARGET)?)
                 .ok()?;
         names::topic(log.namespace(), target.without_partition().local()).ok()?;
-        Some(HeldMessage { position, metadata, payload, target })
+        Some(HeldMessage { position, metadata, payload, target, bytes: stored.len() })
     }
 
     /// Returns `None` if the message was decided already, or has never existed.
@@ -269,21 +294,26 @@ impl HeldMessage {
 
     /// Appends the message to its queue, unless that was deleted since the message was sent.
     async fn release(&self, rocket: &Rocket) -> Outcome {
-        let (topic, incarnation) =
-            (self.target.without_partition(), self.property(INCARNATION).and_then(|text| text.parse().ok()));
+        if self.has_target(rocket).await? {
+            rocket.call(&self.target, Work::Append, self.released(rocket.service.clock.unix_ms())).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns false if the message's queue was deleted since the message was sent.
+    async fn has_target(&self, rocket: &Rocket) -> Outcome<bool> {
+        let topic = self.target.without_partition();
+        let incarnation = self.property(INCARNATION).and_then(|text| text.parse().ok());
         let mut described = rocket.describe(&topic).await;
         if !described.as_ref().is_ok_and(|described| described.incarnation == incarnation) {
             described = rocket.describe_within(&topic, Duration::ZERO).await;
         }
         match described {
-            Ok(described) if described.incarnation == incarnation => rocket
-                .call(&self.target, Work::Append, self.released(rocket.service.clock.unix_ms()))
-                .await
-                .map(drop),
+            Ok(described) if described.incarnation == incarnation => Ok(true),
             Err(failure) if failure.kind != Kind::NoTopic => Err(failure),
             _ => {
                 tracing::debug!(topic = %self.target, "dropping a held message, because its topic was deleted");
-                Ok(())
+                Ok(false)
             }
         }
     }
@@ -293,8 +323,11 @@ fn position_of((ledger, entry): Held) -> Position {
     Position::new(LedgerId(ledger), EntryId(entry))
 }
 
-async fn acknowledge(log: &Partition, position: Position) -> Outcome {
-    let entries = vec![Acked { position, remaining: Vec::new(), batch_size: None }];
+async fn acknowledge(log: &Partition, positions: &[Position]) -> Outcome {
+    let entries = positions
+        .iter()
+        .map(|&position| Acked { position, remaining: Vec::new(), batch_size: None })
+        .collect();
     Ok(log.topic.acknowledge_for(SUBSCRIPTION, Acks { cumulative: false, entries }).await?)
 }
 
@@ -320,7 +353,15 @@ pub(crate) async fn decide(
     let decision = async move {
         let position = position_of(held);
         let _turn = log.deciding.0.lock(&position).await;
-        let Some(found) = HeldMessage::read(&log, position).await? else { return Ok(false) };
+        let Some(found) = HeldMessage::read(&log, position).await? else {
+            if log.deciding.is_contradicted(position, releases) {
+                let first = if releases { "rolled back" } else { "committed" };
+                tracing::warn!(namespace = %log.name.namespace(), ?id, first, "a producer has contradicted the outcome of a half message; the first \
+                     outcome stands; raise --rocketmq-check-interval above the time of a local transaction");
+                task.service.meters.count_error("rocketmq", format_args!("ContradictingOutcome"));
+            }
+            return Ok(false);
+        };
         if found.property(ID) != Some(&id) {
             return Err(Kind::Invalid.because("the held message has another id"));
         }
@@ -328,7 +369,8 @@ pub(crate) async fn decide(
         if releases && found.release(&task).await.is_err() {
             Box::pin(found.release_later(&task)).await?;
         }
-        acknowledge(&log, position).await.map(|()| true)
+        log.deciding.note_outcome(position, releases);
+        acknowledge(&log, &[position]).await.map(|()| true)
     };
     // A caller that is cancelled between the two steps of a release would leave a duplicate.
     rocket.spawn(async move { drop(sender.send(decision.await)) });

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{FuturesUnordered, StreamExt};
-use magnetar_broker_core::client::{Consumer, ConsumerOptions};
+use magnetar_broker_core::client::{BatchWriter, Consumer, ConsumerOptions, ProducerOptions};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::{InitialPosition, SubscriptionType, Timer};
 use magnetar_common::crash_points::{self, CrashPoint};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::api::KeyValue;
 use magnetar_proto_rocketmq::message::Place;
@@ -30,9 +31,6 @@ const WORKING_BYTES_MAX: usize = 8 << 20;
 /// Delay before a failed step is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The delay after the first check-back. It doubles with each one, up to RocketMQ's interval.
-const CHECK_DELAY_MIN: Duration = Duration::from_secs(3);
-const CHECK_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Number of check-backs after which a half message is given up. Only those that reach a producer count.
 const CHECKS_MAX: u32 = 15;
 /// Age at which a half message is given up although no producer of its group could be asked.
@@ -68,6 +66,10 @@ async fn consume(rocket: &Rocket, partition: &Partition, log: Log) -> Outcome<In
     let mut later = BTreeMap::<(Duration, Position), u32>::new();
     let (mut working, mut working_bytes, mut timer) =
         (FuturesUnordered::new(), 0, Timer::new(rocket.service.clock.clone()));
+    // The due messages of each queue that wait for the release of its earlier ones.
+    let mut lanes = BTreeMap::<TopicName, Vec<HeldMessage>>::new();
+    let mut releasing = FuturesUnordered::new();
+    let mut in_lanes = 0;
     let begin = |position, stored: Option<Bytes>, checks| async move {
         // A message that must be read again may be of any size.
         let bytes = stored.as_ref().map_or(WORKING_BYTES_MAX / 16, Bytes::len);
@@ -79,7 +81,7 @@ async fn consume(rocket: &Rocket, partition: &Partition, log: Log) -> Outcome<In
         (position, bytes, outcome.unwrap_or_else(failed))
     };
     loop {
-        let has_room = working.len() < WORKING_MAX && working_bytes < WORKING_BYTES_MAX;
+        let has_room = working.len() + in_lanes < WORKING_MAX && working_bytes < WORKING_BYTES_MAX;
         timer.set(later.keys().next().map(|(at, _)| *at).filter(|_| has_room));
         tokio::select! {
             biased;
@@ -87,11 +89,32 @@ async fn consume(rocket: &Rocket, partition: &Partition, log: Log) -> Outcome<In
                 working_bytes -= bytes;
                 later.extend(Later::map(again, |(delay, checks)| ((rocket.now() + delay, position), checks)));
             }
+            Some(Released { target, messages, bytes, failed }) = releasing.next() => {
+                in_lanes -= messages;
+                working_bytes -= bytes;
+                later.extend(failed.into_iter().map(|position| ((rocket.now() + RETRY_DELAY, position), 0)));
+                if let Some(next) = lanes.remove(&target).filter(|next| !next.is_empty()) {
+                    lanes.insert(target, Vec::new());
+                    releasing.push(release_in_order(rocket, partition, next));
+                }
+            }
             delivery = consumer.receive(), if has_room => {
                 let delivery = delivery?;
                 consumer.grant(1);
-                working_bytes += delivery.bytes.len();
-                working.push(begin(delivery.position, Some(delivery.bytes), 0));
+                let parsed = HeldMessage::parse(&partition.name, delivery.position, &delivery.bytes);
+                let Some(found) = parsed.filter(|_| log == Log::Delayed) else {
+                    working_bytes += delivery.bytes.len();
+                    working.push(begin(delivery.position, Some(delivery.bytes), 0));
+                    continue;
+                };
+                in_lanes += 1;
+                working_bytes += found.bytes;
+                if let Some(lane) = lanes.get_mut(&found.target) {
+                    lane.push(found);
+                } else {
+                    lanes.insert(found.target.clone(), Vec::new());
+                    releasing.push(release_in_order(rocket, partition, vec![found]));
+                }
             }
             () = timer.expired() => {
                 if let Some(((_, position), checks)) = later.pop_first() {
@@ -101,6 +124,72 @@ async fn consume(rocket: &Rocket, partition: &Partition, log: Log) -> Outcome<In
             }
         }
     }
+}
+
+/// The outcome of [`release_in_order`].
+struct Released {
+    target: TopicName,
+    messages: usize,
+    bytes: usize,
+    failed: Vec<Position>,
+}
+
+/// Releases due messages of one queue in their order.
+async fn release_in_order(rocket: &Rocket, partition: &Partition, due: Vec<HeldMessage>) -> Released {
+    let mut released = Released {
+        target: due[0].target.clone(),
+        messages: due.len(),
+        bytes: due.iter().map(|found| found.bytes).sum(),
+        failed: due.iter().map(|found| found.position).collect(),
+    };
+    let mut turns = Vec::new();
+    for found in &due {
+        turns.push(partition.deciding.0.lock(&found.position).await);
+    }
+    let mut done = Vec::new();
+    let appended = append_in_order(rocket, partition, &due, &mut done).await;
+    if !done.is_empty() {
+        crash_points::reached(CrashPoint::HeldMessageReleased).await;
+    }
+    let acknowledged = acknowledge(partition, &done).await;
+    if acknowledged.is_ok() {
+        released.failed.retain(|position| !done.contains(position));
+    }
+    if let Err(error) = appended.and(acknowledged) {
+        RELEASE_FAILURES.failed(rocket.now(), partition.name.as_str(), &error);
+    }
+    released
+}
+
+/// Appends messages to their queue, and adds to `done` each that needs no retry.
+async fn append_in_order(
+    rocket: &Rocket,
+    partition: &Partition,
+    due: &[HeldMessage],
+    done: &mut Vec<Position>,
+) -> Outcome {
+    let positions = due.iter().map(|found| found.position).collect();
+    let mut wanted = Vec::new();
+    for (found, left) in due.iter().zip(partition.topic.unacknowledged(SUBSCRIPTION, positions).await?) {
+        if left.is_some() && found.has_target(rocket).await? {
+            wanted.push(found);
+        } else {
+            done.push(found.position);
+        }
+    }
+    // The first append creates and indexes the queue if necessary, and fails quickly if it is unavailable.
+    let Some((first, rest)) = wanted.split_first() else { return Ok(()) };
+    first.release(rocket).await?;
+    done.push(first.position);
+    let now_ms = rocket.service.clock.unix_ms();
+    let mut writer = BatchWriter::new(&rocket.service, ProducerOptions::default());
+    let outcomes =
+        writer.write(rest.iter().map(|found| (found.target.clone(), found.released(now_ms))).collect()).await;
+    writer.close().await;
+    done.extend(
+        rest.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok()).map(|(found, _)| found.position),
+    );
+    outcomes.into_iter().try_for_each(|outcome| outcome.map(drop)).map_err(Into::into)
 }
 
 async fn handle(
@@ -142,15 +231,13 @@ async fn handle(
             give_up(rocket, found).await?
         }
         Some(found) => {
+            partition.deciding.note_check_back(position);
             drop(turn);
             let checks = checks + u32::from(check_back(rocket, partition, &found, stored).await?);
-            return Ok(Some((
-                CHECK_DELAY_MAX.min(CHECK_DELAY_MIN * 2_u32.pow(checks.saturating_sub(1))),
-                checks,
-            )));
+            return Ok(Some((rocket.timing().check_interval, checks)));
         }
     }
-    acknowledge(partition, position).await.map(|()| None)
+    acknowledge(partition, &[position]).await.map(|()| None)
 }
 
 /// Asks a producer of the message's group for its outcome. Returns false if none is connected.

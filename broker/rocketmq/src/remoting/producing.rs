@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 use magnetar_proto_rocketmq::codes::request as code;
 use magnetar_proto_rocketmq::frame::Command;
 use magnetar_proto_rocketmq::message::{self, Message, NO_HOST, system_flag};
-use magnetar_proto_rocketmq::properties::{ID, IS_HALF, PRODUCER_GROUP, Properties, REQUESTER};
+use magnetar_proto_rocketmq::properties::{DELAY_LEVEL, ID, IS_HALF, PRODUCER_GROUP, Properties, REQUESTER};
 
 use super::request::{Request, success};
 use crate::calls::Work;
@@ -15,7 +15,8 @@ use crate::failure::{Kind, Outcome};
 use crate::groups::RETRIES_DEFAULT;
 use crate::holding::Log;
 use crate::names::{self, Physical, Source};
-use crate::sending::{level_delay, retry_delay, store_dead_letter};
+use crate::sending::store_dead_letter;
+use crate::timing::FIRST_RETRY_LEVEL;
 
 const BATCH_MESSAGES_MAX: usize = 10_000;
 
@@ -38,6 +39,15 @@ fn codec(flags: u32) -> Option<Codec> {
         system_flag::ZSTD => Codec::Zstd,
         _ => Codec::Zlib,
     })
+}
+
+/// Returns whether a message that a consumer sends to its retry topic is a dead letter.
+fn has_no_retry_left(message: &Message, retries_max: u32) -> bool {
+    // An orderly consumer of version 4 sends the count of the attempt that has failed, and all others send the next one.
+    // Both derive the delay level from the attempt that has failed.
+    let level = message.properties.get(DELAY_LEVEL).and_then(|level| level.parse::<u32>().ok());
+    let has_old_count = level == Some(FIRST_RETRY_LEVEL + message.retries);
+    message.retries + u32::from(has_old_count) > retries_max
 }
 
 impl Request<'_> {
@@ -86,7 +96,7 @@ impl Request<'_> {
             return Ok(sent.with("msgId", ids.join(",")).with("queueOffset", receipt.offset));
         }
         if let Some(group) = names::group_of_retries(&topic)
-            && message.retries > self.count(RETRIES_MAX)?.unwrap_or(RETRIES_DEFAULT)
+            && has_no_retry_left(&message, self.count(RETRIES_MAX)?.unwrap_or(RETRIES_DEFAULT))
         {
             let mut letter = message;
             if let Some(codec) = codec(flags) {
@@ -176,9 +186,9 @@ impl Request<'_> {
         let level = self.unsigned("delayLevel")?.filter(|_| u64::from(message.retries) < retries_max);
         let delay = level.map(|level| {
             if level == 0 {
-                retry_delay(message.retries)
+                self.rocket.timing().retry_delay(message.retries)
             } else {
-                level_delay(level.try_into().unwrap_or(u32::MAX))
+                self.rocket.timing().level_delay(level.try_into().unwrap_or(u32::MAX))
             }
         });
         client.retry(group, &place, message, delay).await?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use magnetar_bookie::simulated::ThreadlessBookie;
 use magnetar_broker_core::config::{BrokerConfig, Membership};
 use magnetar_broker_log::offload::MemoryObjects;
-use magnetar_broker_server::{AmqpPorts, Broker, Protocols, RocketMqSettings, Stores};
+use magnetar_broker_server::{AmqpPorts, Broker, Protocols, RocketMqSettings, RocketMqTiming, Stores};
 use magnetar_broker_server::{KafkaConfig, KafkaPort};
 use magnetar_common::Environment;
 use magnetar_common::metadata::SharedMetadata;
@@ -40,8 +40,11 @@ pub(super) async fn run(
             plain: plan.topics.iter().any(|topic| topic.is_queue).then_some(AMQP_PORT),
             tls: None,
         };
-        let rocketmq =
-            RocketMqSettings { port: plan.has_rocketmq().then_some(ROCKETMQ_PORT), ..Default::default() };
+        let rocketmq = RocketMqSettings {
+            port: plan.has_rocketmq().then_some(ROCKETMQ_PORT),
+            timing: RocketMqTiming { check_interval: Duration::from_secs(6), ..Default::default() },
+            ..Default::default()
+        };
         let kafka = Some(KafkaConfig {
             port: Some(KafkaPort { number: KAFKA_PORT, advertise: None }),
             tls_port: None,
