@@ -60,7 +60,7 @@ class Cluster(Case):
             self.brokers = [publisher, consumer, self.on.serve(self.line)]
             self.on.connect(publisher)
 
-    def test_a_planned_move_stores_each_message_once(self):
+    def test_a_planned_move_stores_and_delivers_each_message_once(self):
         queue = self.queue(self.channel(url_of(self.brokers[0])))
         self.on.admin(f"topics create-subscription {queue} -s audit")
         owner, publisher, consumer = self.owner_first(queue)
@@ -72,7 +72,27 @@ class Cluster(Case):
             owner.wait()
 
         confirmed, received = self.flow(queue, publisher, consumer, move)
-        self.assertEqual((list(dict.fromkeys(received)), self.on.backlog(queue, "audit")), (confirmed, len(confirmed)))
+        self.assertEqual((received, self.on.backlog(queue, "audit")), (confirmed, len(confirmed)))
+
+    def test_a_consumer_on_another_broker_keeps_its_messages_and_its_role_when_the_owner_stops(self):
+        for stop in ("terminate", "kill"):
+            queue = self.queue(self.channel(url_of(self.brokers[0])), single_active_consumer=True)
+            owner, first, second = self.owner_first(queue)
+            self.on.connect(first)
+            active, standby = (Inbox(self.channel(url_of(broker)), queue) for broker in (first, second))
+            self.send(active.channel, queue, range(5))
+            active.bodies(5)
+            # A purge returns when the cursor is durable, which then names both consumers.
+            active.channel.queue_purge(queue)
+            getattr(owner, stop)()
+            owner.wait()
+            self.send(standby.channel, queue, [5])
+            self.assertEqual(active.bodies(6), list("012345"), stop)
+            active.channel.basic_ack(0, multiple=True)
+            active.channel.connection.close()
+            self.send(standby.channel, queue, [6])
+            self.assertEqual(standby.bodies(1), ["6"], stop)
+            self.brokers = [first, second, self.on.serve(self.line)]
 
     def test_bindings_replies_and_transactions_work_through_any_broker(self):
         first, second, third = (self.channel(url_of(broker)) for broker in self.brokers)

@@ -179,4 +179,9 @@ pub(crate) struct QueuePlan {
     pub(crate) hesitation_percent: u64,
     /// Whether consumers acknowledge in transactions.
     pub(crate) uses_transactions: bool,
+    /// The queue's arguments that take a number. Each message that they remove must arrive as a dead letter.
+    pub(crate) arguments: Vec<(&'static str, i64)>,
+    pub(crate) has_single_active_consumer: bool,
+    /// Whether a dead letter waits in a queue with a time to live before it reaches the last one.
+    pub(crate) chains_dead_letters: bool,
 }

@@ -114,7 +114,12 @@ impl Context {
     /// Returns the backlog of an AMQP queue and of the queue of its dead letters, in entries.
     pub(crate) async fn queue_backlog(&self, topic: TopicId) -> u32 {
         let mut backlog = 0;
-        for queue in [amqp::QUEUE, amqp::DEAD_LETTERS] {
+        let is_chained = self.plan.queues().any(|(_, plan)| plan.topic == topic && plan.chains_dead_letters);
+        for queue in
+            [Some(amqp::QUEUE), is_chained.then_some(amqp::WAITING_LETTERS), Some(amqp::DEAD_LETTERS)]
+                .into_iter()
+                .flatten()
+        {
             let path = format!("persistent/{}/{queue}/stats", self.plan.topics[topic].namespace);
             let stats = self.admin("GET", &path, NO_BODY).await.body;
             // A backlog that cannot be read does not count as empty.

@@ -1,14 +1,14 @@
 //! A connection of an AMQP client, and the exchanges and queues that the clients declare.
 //!
 //! A topic's namespace is the virtual host. Messages reach the queue through the default exchange, or through a topic
-//! exchange that is bound to a fanout exchange. Rejected messages go to a second queue.
+//! exchange that is bound to a fanout exchange. Dead letters go to a second queue, directly or through a third.
 
 pub(crate) mod consumer;
 pub(crate) mod publisher;
 
 use bytes::BufMut;
 use magnetar_proto_amqp::frame::{self, Frame, PROTOCOL_HEADER};
-use magnetar_proto_amqp::{Method, Table, channel, connection, exchange, queue, table};
+use magnetar_proto_amqp::{Method, Table, Value, channel, connection, exchange, queue, table};
 
 use super::{Context, Retry, Socket, in_time};
 use crate::cluster::AMQP_PORT;
@@ -16,6 +16,7 @@ use crate::plan::TopicId;
 
 pub(crate) const QUEUE: &str = "orders";
 pub(crate) const DEAD_LETTERS: &str = "rejected";
+pub(crate) const WAITING_LETTERS: &str = "waiting";
 const FIRST_EXCHANGE: &str = "events";
 const SECOND_EXCHANGE: &str = "all-orders";
 /// The only channel of a connection.
@@ -35,9 +36,9 @@ impl Connection {
         in_time(connection.next_frame()).await?;
         // Without this capability, the broker would not tell a consumer that its queue was deleted.
         let mut capabilities = Table::default();
-        capabilities.insert("consumer_cancel_notify".into(), magnetar_proto_amqp::Value::Boolean(true));
+        capabilities.insert("consumer_cancel_notify".into(), Value::Boolean(true));
         let mut client_properties = Table::default();
-        client_properties.insert("capabilities".into(), magnetar_proto_amqp::Value::FieldTable(capabilities));
+        client_properties.insert("capabilities".into(), Value::FieldTable(capabilities));
         let login = connection::StartOk {
             client_properties,
             mechanism: "PLAIN".into(),
@@ -102,9 +103,23 @@ pub(super) async fn declare(context: &Context, topic: TopicId) -> Result<(), Ret
             ..Default::default()
         }))
     };
-    let mut arguments = Table::default();
-    arguments.insert("x-dead-letter-exchange".into(), table::text(""));
-    arguments.insert("x-dead-letter-routing-key".into(), table::text(DEAD_LETTERS));
+    let dying_into = |target: &str| {
+        let mut arguments = Table::default();
+        arguments.insert("x-dead-letter-exchange".into(), table::text(""));
+        arguments.insert("x-dead-letter-routing-key".into(), table::text(target));
+        arguments
+    };
+    let plan = context.plan.queues().map(|(_, plan)| plan).find(|plan| plan.topic == topic);
+    let is_chained = plan.is_some_and(|plan| plan.chains_dead_letters);
+    let mut arguments = dying_into(if is_chained { WAITING_LETTERS } else { DEAD_LETTERS });
+    if let Some(plan) = plan {
+        for (name, number) in &plan.arguments {
+            arguments.insert((*name).into(), Value::LongLongInt(*number));
+        }
+        arguments.insert("x-single-active-consumer".into(), Value::Boolean(plan.has_single_active_consumer));
+    }
+    let mut of_waiting = dying_into(DEAD_LETTERS);
+    of_waiting.insert("x-message-ttl".into(), Value::LongLongInt(500));
     let to_queue =
         queue::Bind { queue: QUEUE.into(), exchange: SECOND_EXCHANGE.into(), ..Default::default() };
     let to_exchange = exchange::Bind {
@@ -114,8 +129,11 @@ pub(super) async fn declare(context: &Context, topic: TopicId) -> Result<(), Ret
         ..Default::default()
     };
     let mut connection = Connection::open(context, topic).await?;
+    connection.call(declare_queue(DEAD_LETTERS, Table::default())).await?;
+    if is_chained {
+        connection.call(declare_queue(WAITING_LETTERS, of_waiting)).await?;
+    }
     for method in [
-        declare_queue(DEAD_LETTERS, Table::default()),
         declare_queue(QUEUE, arguments),
         declare_exchange(FIRST_EXCHANGE, "topic"),
         declare_exchange(SECOND_EXCHANGE, "fanout"),

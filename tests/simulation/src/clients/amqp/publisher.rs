@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::BufMut;
 use magnetar_proto_amqp::frame::{self, Frame};
-use magnetar_proto_amqp::properties::Properties;
+use magnetar_proto_amqp::properties::{Properties, Property};
 use magnetar_proto_amqp::{Method, Table, basic, confirm, table, tx};
 use magnetar_test_history::{Event, Transaction};
 
@@ -28,6 +28,7 @@ impl Connection {
         let mut headers = Table::default();
         headers.insert(LABEL.into(), table::text(&content.label()));
         let mut properties = Properties::default();
+        properties.set_number(Property::Priority, content.label().bytes().map(u64::from).sum::<u64>() % 4);
         properties.set_headers(&headers).expect("the label is a valid header");
         let (body, output) = (content.value(), &mut self.socket.output);
         frame::put_header(output, CHANNEL, body.len(), &properties.encode());

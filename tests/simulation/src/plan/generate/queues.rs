@@ -7,6 +7,18 @@ use crate::plan::{
 };
 
 impl Generator {
+    fn queue_arguments(&self) -> Vec<(&'static str, i64)> {
+        let choices = [
+            ("x-max-priority", [1, 3]),
+            ("x-message-ttl", [0, 2_000]),
+            ("x-max-length", [1, 20]),
+            ("x-max-length-bytes", [500, 50_000]),
+            ("x-delivery-limit", [0, 2]),
+        ];
+        let chosen = choices.into_iter().filter(|_| self.dice.percent(25));
+        chosen.map(|(name, values)| (name, self.dice.pick(&values))).collect()
+    }
+
     pub(super) fn add_queues(&mut self) {
         for topic in 0..self.plan.topics.len() {
             if !self.can_be_queue(topic) || !self.dice.percent(75) {
@@ -19,6 +31,9 @@ impl Generator {
                 prefetch: self.dice.pick(&[0, 1, 10]),
                 hesitation_percent: self.dice.pick(&[0, 5, 30]),
                 uses_transactions: self.chance(20, Focus::Transactions, 60),
+                arguments: self.queue_arguments(),
+                has_single_active_consumer: self.dice.percent(20),
+                chains_dead_letters: self.dice.percent(30),
             };
             self.add_reader(Action::Consume(queue));
             if self.has_exclusive_producer(topic) {
