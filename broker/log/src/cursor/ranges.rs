@@ -164,6 +164,10 @@ impl AckedSet {
         }
     }
 
+    pub(super) fn remove_ledger(&mut self, id: LedgerId) {
+        self.len -= self.ledgers.remove(&id).map_or(0, |acks| acks.bitmap.len());
+    }
+
     /// Iterates over the acknowledged ranges in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = AckedRange> {
         self.ledgers.iter().flat_map(|(id, acks)| acks.runs_in(0, u32::MAX).map(move |run| range(*id, &run)))

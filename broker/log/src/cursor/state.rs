@@ -1,7 +1,7 @@
 //! Tracks in memory which entries a subscription has acknowledged. See [`Cursor`].
 
 use bytes::Bytes;
-use magnetar_proto_base::ids::{EntryId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::batches::{BatchAck, Batches};
 use super::extension::Extension;
@@ -101,6 +101,36 @@ impl Cursor {
     /// Returns the number of individually acknowledged entries after the mark-delete position.
     pub fn individually_acked(&self) -> u64 {
         self.acked.len()
+    }
+
+    /// Returns the number of unacknowledged entries in these ledgers.
+    #[doc(hidden)]
+    pub fn backlog(&self, ledgers: &LedgerList) -> u64 {
+        let in_deleted: u64 = self
+            .acked
+            .ledgers()
+            .filter(|(id, ..)| is_deleted(*id, ledgers))
+            .map(|(_, entries, _)| entries.len())
+            .sum();
+        ledgers.count_after(self.mark).saturating_sub(self.acked.len() - in_deleted)
+    }
+
+    /// Returns each ledger after the mark-delete position whose acknowledged entries are one run from its start, with
+    /// their number. A ledger with that many entries is consumed.
+    #[doc(hidden)]
+    pub fn leading_runs(&self) -> Vec<(LedgerId, u64)> {
+        let leading = self.acked.ledgers().filter(|(_, entries, runs)| *runs == 1 && entries.contains(0));
+        leading.map(|(id, entries, _)| (id, entries.len())).collect()
+    }
+
+    /// Forgets the acknowledgements in ledgers that were deleted from the middle of the log. Their deletion must be durable.
+    #[doc(hidden)]
+    pub fn forget_deleted(&mut self, ledgers: &LedgerList) {
+        for id in
+            Vec::from_iter(self.acked.ledgers().map(|(id, ..)| id).filter(|id| is_deleted(*id, ledgers)))
+        {
+            self.acked.remove_ledger(id);
+        }
     }
 
     /// Returns the first `most` acknowledged ranges after the mark-delete position, and the total number of
@@ -239,6 +269,7 @@ impl Cursor {
     /// Adjusts the cursor after ledgers were deleted or closed, by moving the mark-delete position past
     /// positions that hold no entry.
     pub fn fit(&mut self, ledgers: &LedgerList) {
+        self.forget_deleted(ledgers);
         let mark = ledgers.clamp(self.mark);
         self.advance(mark, ledgers);
     }
@@ -305,6 +336,10 @@ impl Cursor {
             ledgers.last_confirmed(),
         );
     }
+}
+
+fn is_deleted(id: LedgerId, ledgers: &LedgerList) -> bool {
+    ledgers.get(id).is_none() && !ledgers.is_before_all(id)
 }
 
 /// Returns whether `position` holds a confirmed entry, or lies before the first ledger and so may exist in a

@@ -138,10 +138,9 @@ impl LedgerList {
     }
 
     /// Sets the last confirmed position to the last entry of the deleted ledgers, unless a listed ledger has
-    /// a confirmed entry.
+    /// a later one.
     pub(super) fn after(mut self, last_deleted: Position) -> Self {
-        let is_gone = self.ledgers.keys().next().is_none_or(|first| last_deleted.ledger_id < *first);
-        if is_gone && self.last_confirmed.is_none() {
+        if self.get(last_deleted.ledger_id).is_none() && self.last_confirmed < Some(last_deleted) {
             self.last_confirmed = Some(last_deleted);
         }
         self
@@ -314,8 +313,10 @@ impl LedgerList {
 
     /// Removes a ledger from the list.
     pub fn remove(&mut self, id: LedgerId) {
+        let is_first = self.ledgers.keys().next() == Some(&id);
         if let Some(LedgerState::Closed { closed_at_ms, .. }) =
             self.ledgers.remove(&id).map(|info| info.state)
+            && is_first
         {
             self.begin(closed_at_ms);
         }
@@ -429,7 +430,10 @@ impl LedgerList {
             return mark;
         }
         let latest = self.latest();
-        if mark >= latest {
+        // The last confirmed entry may be in a deleted ledger, behind older ones that are still listed.
+        let is_at_end = self.last_deleted().is_some_and(|last| self.next_after(mark) > last)
+            && !self.is_before_all(mark.ledger_id);
+        if mark >= latest || is_at_end {
             return latest;
         }
         match self.get(mark.ledger_id) {

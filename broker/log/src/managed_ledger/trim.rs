@@ -65,6 +65,23 @@ pub(super) fn trimmable(
     gone
 }
 
+/// Returns the ledgers among `consumed` that may be deleted although an older one is still needed. Only retention by time
+/// releases them, because a limit in bytes keeps the newest entries.
+pub(super) fn trimmable_behind_others(
+    list: &LedgerList,
+    consumed: &[LedgerId],
+    retention: Retention,
+    now_ms: u64,
+) -> Vec<LedgerId> {
+    let is_old = |id: &LedgerId| match list.get(*id).map(|info| info.state) {
+        Some(LedgerState::Closed { closed_at_ms, .. }) => {
+            is_released(Retention { size_bytes: None, ..retention }, now_ms.saturating_sub(closed_at_ms), 0)
+        }
+        _ => false,
+    };
+    consumed.iter().copied().filter(is_old).collect()
+}
+
 /// Returns the time at which the retention of the first ledger ends, in ms since the Unix epoch. Returns
 /// `None` if the passage of time alone does not release that ledger.
 pub(super) fn next_release(

@@ -12,6 +12,7 @@ use std::time::Duration;
 use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore, Written};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::{MarkDelete, Unused};
+use magnetar_proto_base::ids::LedgerId;
 use tokio::task::JoinHandle;
 
 use crate::client::{AckError, Client};
@@ -100,6 +101,9 @@ pub(crate) struct Durability {
     durable: u64,
     writing_mark: MarkDelete,
     durable_mark: MarkDelete,
+    /// The cursor's [leading runs](Cursor::leading_runs) in the write that is in progress, and in the last durable one.
+    writing_runs: Vec<(LedgerId, u64)>,
+    durable_runs: Vec<(LedgerId, u64)>,
     /// Time at which the next write is due, or `None` if there is nothing to write.
     due: Option<Duration>,
     /// Earliest time at which the next write may start.
@@ -143,6 +147,8 @@ impl Durability {
             durable: 0,
             writing_mark: mark,
             durable_mark: mark,
+            writing_runs: Vec::new(),
+            durable_runs: Vec::new(),
             due: None,
             not_before: Duration::ZERO,
             waiters: VecDeque::new(),
@@ -188,6 +194,15 @@ impl Durability {
     /// ledgers before it.
     pub(crate) fn durable_mark_delete(&self) -> MarkDelete {
         self.durable_mark
+    }
+
+    /// Notes the acknowledgements of a cursor that was just loaded, which are durable.
+    pub(crate) fn note_loaded(&mut self, cursor: &Cursor) {
+        self.durable_runs = cursor.leading_runs();
+    }
+
+    pub(crate) fn durable_runs(&self) -> &[(LedgerId, u64)] {
+        &self.durable_runs
     }
 
     /// Records a change of the cursor and schedules a write. `waiter` gets its response when the change is
@@ -252,6 +267,7 @@ impl Durability {
     fn begin(&mut self, cursor: &Cursor) {
         self.writing = self.version;
         self.writing_mark = cursor.mark_delete();
+        self.writing_runs = cursor.leading_runs();
     }
 
     /// Waits for the write in progress and handles its result. Returns whether a write succeeded. A transient
@@ -304,6 +320,7 @@ impl Durability {
         WRITE_FAILURES.succeeded();
         self.last_error = None;
         (self.durable, self.durable_mark) = (self.writing, self.writing_mark);
+        self.durable_runs = std::mem::take(&mut self.writing_runs);
         self.answer(&Ok(()));
     }
 

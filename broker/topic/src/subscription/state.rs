@@ -291,8 +291,7 @@ impl Subscription {
 
     /// Returns the number of unacknowledged entries.
     pub(super) fn backlog(&self, ledgers: &LedgerList) -> u64 {
-        let after = ledgers.count_after(self.cursor.mark_delete());
-        after.saturating_sub(self.cursor.individually_acked())
+        self.cursor.backlog(ledgers)
     }
 
     /// Returns the earliest time at which the subscription has timed work to do.

@@ -6,7 +6,8 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::cursor::{Cursor, CursorStore, StoredCursor, TakenOver};
 use magnetar_broker_log::managed_ledger::Capture;
-use magnetar_broker_log::managed_ledger::{Conditions, MlConfig, MlEnv};
+use magnetar_broker_log::managed_ledger::{Conditions, LedgerList, MlConfig, MlEnv};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::Subscriptions;
 use super::durability::Durability;
@@ -27,7 +28,8 @@ impl Subscriptions {
         (store, cursor, properties): (CursorStore, Cursor, BTreeMap<String, String>),
         base: &mut Base,
     ) -> Result<(), TopicError> {
-        let durability = Durability::new(store, cursor.mark_delete());
+        let mut durability = Durability::new(store, cursor.mark_delete());
+        durability.note_loaded(&cursor);
         self.insert(name, cursor, Some(durability), properties, SubscriptionType::Exclusive, base)?;
         let restored = self.by_name.get_mut(name).expect("the subscription was just inserted");
         (restored.set_at_ms, restored.began_at) = (0, None);
@@ -58,6 +60,39 @@ impl Subscriptions {
                 BTreeMap::clone(&subscription.properties),
                 None,
             );
+        }
+    }
+
+    /// Returns the closed ledgers that every durable subscription has consumed, although one holds an older entry.
+    pub(crate) fn consumed_ledgers(&self, list: &LedgerList) -> Vec<LedgerId> {
+        let durable =
+            || self.by_name.values().filter_map(|found| Some((found.durability.as_ref()?, &found.cursor)));
+        let Some((slowest, _)) = durable().min_by_key(|(durability, _)| durability.durable_mark_delete())
+        else {
+            return Vec::new();
+        };
+        let mut consumed = Vec::new();
+        for &(id, entries) in slowest.durable_runs() {
+            let last = Position::new(id, EntryId(entries - 1));
+            // A cursor may have been moved back in memory since its last write.
+            let has_consumed = |(durability, cursor): (&Durability, &Cursor)| {
+                (durability.durable_mark_delete().covers(last)
+                    || durability.durable_runs().binary_search(&(id, entries)).is_ok())
+                    && cursor.is_acked(Position::new(id, EntryId::ZERO))
+                    && cursor.is_acked(last)
+            };
+            if list.get(id).is_some_and(|info| info.entries() == Some(entries)) && durable().all(has_consumed)
+            {
+                consumed.push(id);
+            }
+        }
+        consumed
+    }
+
+    /// Shrinks the cursors after ledgers were durably deleted from the middle of the log.
+    pub(crate) fn forget_deleted_ledgers(&mut self, list: &LedgerList) {
+        for subscription in self.by_name.values_mut() {
+            subscription.cursor.forget_deleted(list);
         }
     }
 

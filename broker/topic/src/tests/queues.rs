@@ -319,3 +319,29 @@ async fn the_redelivery_count_of_every_subscription_type_survives_a_reload() {
         assert_eq!(Peer::consuming(&topic, kind).await.message().await.redeliveries, 1, "{kind:?}");
     }
 }
+
+#[tokio::test]
+async fn a_held_message_keeps_only_its_own_ledger() {
+    let mut world = World::start().await;
+    world.env.config.max_entries_per_ledger = 10;
+    let topic = world.topic().await;
+    let mut consumer = Peer::consuming(&topic, SubscriptionType::Shared).await;
+    let mut producer = Peer::producing(&topic).await;
+    let mut positions = Vec::new();
+    for round in 0..10 {
+        positions.extend(producer.send_all(numbers(10 * round..10 * round + 10)).await);
+    }
+    consumer.messages(100).await;
+    let held = [positions.remove(50), positions.remove(0)];
+    consumer.ack(0, &positions).await;
+    let stored = |topic: Handle| async move { topic.internal_stats().await.unwrap().number_of_entries };
+    until("the other ledgers are deleted", || async { stored(topic.clone()).await <= 40 }).await;
+    assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, 2);
+    let topic = world.reload(&topic).await;
+    let mut consumer = Peer::consuming(&topic, SubscriptionType::Shared).await;
+    assert_eq!(consumer.texts(2).await, ["0", "50"]);
+    consumer.ack(0, &held).await;
+    publish(&topic, &["next"]).await;
+    assert_eq!(consumer.texts(1).await, ["next"]);
+    assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, 1);
+}
