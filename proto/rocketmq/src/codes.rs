@@ -25,6 +25,8 @@ pub mod request {
     pub const LOCK: i32 = 41;
     pub const UNLOCK: i32 = 42;
     pub const CHECK_FILTER: i32 = 46;
+    pub const PUT_NAME_SERVER_SETTING: i32 = 100;
+    pub const GET_NAME_SERVER_SETTING: i32 = 101;
     pub const DELETE_NAME_SERVER_SETTING: i32 = 102;
     pub const ROUTE: i32 = 105;
     pub const CLUSTER: i32 = 106;

@@ -30,6 +30,7 @@ public class MqAdmin {
         String group = "group-" + topic;
         String broker = once("clusterList", "DefaultCluster +(\\S+) +0 +\\S+:\\d+ +\\w+").group(1);
         once("updateTopic -c DefaultCluster -t " + topic + " -r 2 -w 2", "create topic to \\S+ success");
+        once("updateTopic -c DefaultCluster -t " + topic + "-fifo -o true -a +message.type=FIFO", "set cluster orderConf");
         eventually("topicList", "(?m)^" + topic + "$");
         once("topicRoute -t " + topic, "\"readQueueNums\": ?2");
         once("updateSubGroup -c DefaultCluster -g " + group + " -r 3", "create subscription group to \\S+ success");
@@ -56,6 +57,7 @@ public class MqAdmin {
         consumer.start();
         eventually("consumerConnection -g " + group, "(?s)@member +\\S+ +JAVA +V5_.*" + topic + " +tag.*CONSUME_PASSIVELY.*CLUSTERING");
         String progress = "consumerProgress -g " + group;
+        eventually("consumerProgress", "(?m)^" + group + " ");
         eventually(progress, topic + " +" + broker + " +1 +2 +2 +0 ");
         once("consumerStatus -g " + group + " -i " + consumer.buildMQClientId(), "(?s)#Consumer Properties#.*#Consumer Offset#.*" + topic);
         once("queryMsgById -t " + topic + " -i " + serverId, "consumerGroup=" + group + ", trackType=CONSUMED,");

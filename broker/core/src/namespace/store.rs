@@ -311,6 +311,13 @@ impl NamespaceStore {
         self.records.exists(&layout::managed_ledger(&topic.managed_ledger_name())).await
     }
 
+    /// Returns the names of a topic's cursors, including the broker's own. It does not load the topic.
+    #[magnetar_common::boxed]
+    pub async fn cursors(&self, topic: &TopicName) -> Result<Vec<String>, StoreError> {
+        let names = self.records.names(&layout::managed_ledger(&topic.managed_ledger_name())).await?;
+        Ok(names.iter().filter_map(|name| decode(name)).collect())
+    }
+
     /// Returns whether the topic has a durable subscription of this name. It does not load the topic.
     #[magnetar_common::boxed]
     pub async fn has_subscription(&self, topic: &TopicName, name: &str) -> Result<bool, StoreError> {

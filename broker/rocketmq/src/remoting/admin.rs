@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_broker_core::service::partitions::{self, TOPICS_AT_A_TIME};
+use magnetar_broker_topic::is_internal_cursor;
 use magnetar_common::topic_name::{Domain, Form, TopicName};
 use magnetar_proto_rocketmq::frame::Command;
 use serde::Deserialize;
@@ -19,7 +20,7 @@ use crate::groups::Settings;
 use crate::names;
 
 /// Maximum number of topics among which those of a group without members are searched.
-const SEARCHED_TOPICS_MAX: usize = 1_000;
+pub(super) const SEARCHED_TOPICS_MAX: usize = 1_000;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -66,6 +67,27 @@ impl Request<'_> {
         }
         partitions::grow(&rocket.service, &topic, queues).await?;
         rocket.describe_within(&topic, Duration::ZERO).await.map(|_| success())
+    }
+
+    /// Serves the name server's only setting, which marks a topic as ordered. It needs no storage, because every queue is.
+    pub(super) async fn order_setting(&self) -> Outcome<Command> {
+        self.client.check_administrator().await?;
+        if self.text("namespace")? != "ORDER_TOPIC_CONFIG" {
+            return Err(Kind::Unsupported.because("the name server stores no settings"));
+        }
+        Ok(success().with("value", ""))
+    }
+
+    /// Returns the retry topics of the groups that have an offset in one of these topics. Tools find groups by them.
+    pub(super) async fn retry_topics(&self, topics: &BTreeSet<TopicName>) -> Outcome<BTreeSet<TopicName>> {
+        let (store, namespace) = (&self.rocket.service.store, &self.client.namespace);
+        let mut stored = store.topics(namespace).await?;
+        stored.retain(|partition| topics.contains(&partition.without_partition()));
+        let cursors = |partition: TopicName| async move { store.cursors(&partition).await };
+        let names: Vec<Vec<String>> =
+            stream::iter(stored).map(cursors).buffered(TOPICS_AT_A_TIME).try_collect().await?;
+        let groups = names.iter().flatten().filter(|name| !is_internal_cursor(name));
+        Ok(groups.filter_map(|group| names::retries_of(namespace, group).ok()).collect())
     }
 
     /// Deletes a topic although clients use it. A tool also deletes topics that may not exist.

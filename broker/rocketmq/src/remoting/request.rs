@@ -70,6 +70,8 @@ pub const REQUEST_CODES: &[i32] = &[
     code::SET_CONSUME_MODE,
     code::RESET_OFFSETS,
     code::DELETE_ROUTE,
+    code::PUT_NAME_SERVER_SETTING,
+    code::GET_NAME_SERVER_SETTING,
     code::DELETE_NAME_SERVER_SETTING,
 ];
 
@@ -229,6 +231,7 @@ impl Request<'_> {
             code::DELETE_GROUP => self.audited("deleteSubGroup", self.delete_group()).await,
             code::SET_CONSUME_MODE => self.audited("setConsumeMode", self.set_consume_mode()).await,
             code::RESET_OFFSETS => self.audited("resetOffset", self.reset_offsets()).await,
+            code::PUT_NAME_SERVER_SETTING | code::GET_NAME_SERVER_SETTING => self.order_setting().await,
             // The name server has no state of its own.
             code::DELETE_ROUTE | code::DELETE_NAME_SERVER_SETTING => Ok(success()),
             unknown => Err(unsupported(unknown)),

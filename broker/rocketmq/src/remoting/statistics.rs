@@ -68,9 +68,12 @@ impl Request<'_> {
 
     pub(super) async fn list_topics(&self) -> Outcome<Command> {
         self.client.check_namespace().await?;
-        Ok(with_json(
-            &json!({ "topicList": Vec::from_iter(self.all_topics().await?.iter().map(TopicName::local)) }),
-        ))
+        let mut topics = self.all_topics().await?;
+        if topics.len() <= super::admin::SEARCHED_TOPICS_MAX {
+            let retry_topics = self.retry_topics(&topics).await?;
+            topics.extend(retry_topics);
+        }
+        Ok(with_json(&json!({ "topicList": Vec::from_iter(topics.iter().map(TopicName::local)) })))
     }
 
     /// Returns the partitions of the request's topic, after a check that the client may look at it.

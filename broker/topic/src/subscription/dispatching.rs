@@ -422,6 +422,9 @@ impl Subscription {
             Some(false) => self.counters.accepted += u64::from(entry.summary.num_messages),
             None => {}
         }
+        if self.remove_expired_of_jms(entry, cx) {
+            return Outcome::Handled;
+        }
         let tag = self.tag_of(entry);
         if self.dispatcher.tracks_entries()
             && cx.topic.policies.delayed_delivery

@@ -32,7 +32,7 @@ const OF_KEY: &str = "filter.key";
 const SELECTOR: &str = "filter.selector";
 
 /// The properties that the `pulsar-jms` client sets.
-const JMS_FILTERING: &str = "jms.filtering";
+pub(super) const JMS_FILTERING: &str = "jms.filtering";
 const JMS_SELECTOR: &str = "jms.selector";
 const JMS_ACTION: &str = "jms.selector.reject.action";
 const JMS_FORCE_DROP: &str = "jms.force.drop.rejected";

@@ -11,6 +11,7 @@ mod durability;
 mod end_of_topic;
 mod expiry;
 mod filter;
+mod jms_expiry;
 mod name;
 mod pending_acks;
 mod preparing;

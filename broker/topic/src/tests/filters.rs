@@ -135,3 +135,26 @@ async fn a_consumer_is_refused_if_its_selector_is_invalid_or_would_strand_keys()
     assert_eq!((refusal(0, "red").await, refusal(1, "red").await), (None, None));
     assert!(refusal(2, "blue").await.unwrap().contains("the same selector"));
 }
+
+#[tokio::test]
+async fn an_expired_message_that_a_jms_consumer_returns_is_removed() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut peer = Peer::new(&topic);
+    let metadata = BTreeMap::from([("jms.filtering".to_owned(), "true".to_owned())]);
+    topic
+        .subscribe(Subscribe { metadata, ..peer.subscribe(0, "s", SubscriptionType::Shared) })
+        .await
+        .unwrap();
+    topic.flow(peer.consumer(0), 10);
+    let mut producer = Peer::producing(&topic).await;
+    for expiration in ["1", "0", "99999999999999"] {
+        let properties = vec![KeyValue { key: "JMSExpiration".into(), value: expiration.into() }];
+        producer.send_with(expiration, MessageMetadata { properties, ..Default::default() });
+    }
+    let sent = producer.receipts(3).await;
+    peer.messages(3).await;
+    topic.redeliver(peer.consumer(0), sent, None);
+    assert_eq!(peer.texts(2).await, ["0", "99999999999999"]);
+    assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, 2);
+}

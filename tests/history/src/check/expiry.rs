@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::model::Delivery;
 use super::{Model, Verdict};
-use crate::{Change, Compaction, Message, Position, Retention, Rule, Source, Violation};
+use crate::{Change, Compaction, Message, Retention, Rule, Source, Violation};
 
 /// The time that a healthy cluster may take to apply retention or compaction once it is due.
 const CLEANUP_DELAY_MAX: Duration = Duration::from_secs(60);
@@ -15,8 +15,6 @@ pub(super) fn expired_messages_are_gone(model: &Model<'_>) -> Verdict {
     for delivery in model.deliveries() {
         let Delivery { at, session, reader, message, .. } = delivery;
         let gone = match (reader.source, healed) {
-            // An AMQP queue does not apply its topic's TTL to the messages that it has read ahead.
-            (Source::Subscription, _) if delivery.position == Position::Unknown => None,
             (Source::Subscription, _) => end_of_ttl(model, &delivery),
             (Source::Offsets, Some(healed)) if session.opened > healed + CLEANUP_DELAY_MAX => {
                 cleanup_due(model, message).map(|due| due + CLEANUP_DELAY_MAX)
