@@ -164,6 +164,15 @@ impl Clients {
             .cloned()
     }
 
+    /// Returns the namespace's consumer groups that have a member on this broker.
+    pub(crate) fn consumer_groups(&self, namespace: &NamespaceName) -> Vec<String> {
+        let first = (Role::Consumer, group_name(namespace, ""));
+        let tables = self.tables.lock();
+        let keys = tables.by_group.range(&first..).map(|(key, _)| key);
+        let own = keys.take_while(|(role, (of, _))| *role == Role::Consumer && *of == first.1.0);
+        own.map(|(_, (_, group))| group.clone()).collect()
+    }
+
     fn each<T>(&self, role: Role, group: &GroupName, read: impl Fn(&Entry) -> T) -> Vec<T> {
         self.tables
             .lock()

@@ -78,7 +78,8 @@ impl Request<'_> {
         Ok(success().with("value", ""))
     }
 
-    /// Returns the retry topics of the groups that have an offset in one of these topics. Tools find groups by them.
+    /// Returns the retry topics of the groups that are connected here, or have an offset in one of these topics. Tools
+    /// find groups by them.
     pub(super) async fn retry_topics(&self, topics: &BTreeSet<TopicName>) -> Outcome<BTreeSet<TopicName>> {
         let (store, namespace) = (&self.rocket.service.store, &self.client.namespace);
         let mut stored = store.topics(namespace).await?;
@@ -86,7 +87,8 @@ impl Request<'_> {
         let cursors = |partition: TopicName| async move { store.cursors(&partition).await };
         let names: Vec<Vec<String>> =
             stream::iter(stored).map(cursors).buffered(TOPICS_AT_A_TIME).try_collect().await?;
-        let groups = names.iter().flatten().filter(|name| !is_internal_cursor(name));
+        let connected = self.rocket.state.clients.consumer_groups(namespace);
+        let groups = names.iter().flatten().filter(|name| !is_internal_cursor(name)).chain(&connected);
         Ok(groups.filter_map(|group| names::retries_of(namespace, group).ok()).collect())
     }
 
