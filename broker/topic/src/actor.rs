@@ -173,6 +173,7 @@ impl Topic {
                 subscriptions.on_read(*done, &cx);
             }
             Event::Prepared(name) => self.subscriptions.on_prepared(&name),
+            Event::HolesAllowed => self.upkeep.allow_holes(&mut self.base),
             Event::CursorWriteDone(CursorWriteDone(name)) => self.on_stored(&name).await,
             Event::AgeCheckDone(age_check) => {
                 let (upkeep, mut parts) = self.upkeep_parts();

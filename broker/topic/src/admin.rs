@@ -520,6 +520,10 @@ impl Topic {
         let mut at =
             self.base.readable_up_to().filter(|last| list.first_position().is_some_and(|p| p <= *last));
         while let Some(position) = at.filter(|position| Some(*position) > horizon) {
+            if list.get(position.ledger_id).is_none() {
+                at = list.previous(position);
+                continue;
+            }
             if let Some(first) = self.base.aborted().and_then(|aborted| aborted.run_start(position)) {
                 at = list.previous(first);
                 continue;

@@ -25,6 +25,8 @@ pub(super) enum Event {
     DeadLetterDone(Box<DeadLetterDone>),
     /// The job that prepares entries for this subscription has finished.
     Prepared(Name),
+    /// The cluster's format version allows ledgers to be deleted from the middle of a log.
+    HolesAllowed,
     Transaction(Box<transactions::Event>),
 }
 

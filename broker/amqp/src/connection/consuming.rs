@@ -170,6 +170,7 @@ impl Connection {
             return Ok(());
         }
         let prefetch = u64::from(channel.consumer_prefetch);
+        let is_unlimited = consume.no_ack || (prefetch == 0 && channel.channel_prefetch == 0);
         let queue = self.named_queue(number, consume.queue.as_str()).await?;
         let mut offset = stream_offset(&consume.arguments, host.amqp.service.clock.unix_ms())?;
         if queue.settings.kind == QueueKind::Stream {
@@ -199,6 +200,7 @@ impl Connection {
             is_exclusive: consume.exclusive,
             offset,
             was_active: false,
+            is_unlimited,
         };
         let link = loop {
             let (link, reply) = self.ask(&queue, Request::Consume(spec.clone())).await?;

@@ -109,6 +109,9 @@ pub(crate) struct ConsumerSpec {
     /// Whether the consumer has received a message. If the queue has a single active consumer, it is this one.
     #[serde(default)]
     pub(crate) was_active: bool,
+    /// Whether the consumer has no prefetch limit.
+    #[serde(default)]
+    pub(crate) is_unlimited: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

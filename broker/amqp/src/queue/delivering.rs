@@ -227,6 +227,7 @@ impl Engine {
             holder: client,
             consumer: consumer_id,
             was_active: spec.was_active,
+            is_unlimited: spec.is_unlimited,
         });
         Ok(Ok(()))
     }

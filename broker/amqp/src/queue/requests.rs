@@ -15,6 +15,7 @@ use super::stream::StreamConsumer;
 use super::task::Task;
 use super::{ClientId, Closed, ConsumerSpec, Counts, Event, Reply, Request};
 use crate::exception::{Code, Exception};
+use crate::topology::Overflow;
 
 /// Time after which a count no longer waits for the engine to expire, drop and deliver what it must.
 const COUNT_TIMEOUT: Duration = Duration::from_millis(50);
@@ -184,8 +185,11 @@ impl Task {
     }
 
     fn counts(&mut self, status: QueueStatus) -> Counts {
+        // The engine may still be dropping the messages above the limit.
+        let settings = &self.queue.settings;
+        let length_max = settings.length_max.filter(|_| settings.overflow == Overflow::DropHead);
         Counts {
-            ready: status.ready.messages,
+            ready: status.ready.messages.min(length_max.unwrap_or(u64::MAX)),
             unacknowledged: status.unacknowledged,
             consumers: self.consumers(),
             published: self.rate.total,

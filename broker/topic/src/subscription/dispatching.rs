@@ -197,7 +197,11 @@ impl Subscription {
                 // Stop and read the missing entry first. A later entry could have the same key and must not
                 // overtake it.
                 let missing = |p: &&Position| cx.topic.cache.get(**p).is_none();
-                self.reads.read_replay(positions[n..].iter().filter(missing).copied().collect(), source);
+                let mut wanted = Vec::from_iter(
+                    positions[n..].iter().filter(missing).copied().filter(|later| *later >= position),
+                );
+                wanted.sort_unstable();
+                self.reads.read_replay(wanted, source);
                 return progress;
             };
             if self.dispatch_entry(&entry, cx) == Outcome::Refused {
@@ -230,6 +234,11 @@ impl Subscription {
             let Some(source) = cx.source.as_ref().filter(|source| self.read_position <= source.up_to) else {
                 return progress;
             };
+            // The cursor forgets its acknowledgements in a deleted ledger, whose entries may still be in a buffer.
+            if cx.is_in_hole(self.read_position) {
+                self.read_position = cx.ledgers().valid_from(self.read_position);
+                continue;
+            }
             if self.cursor.is_acked(self.read_position) {
                 // The mark-delete position can be in a later ledger, which stepping entry by entry never reaches.
                 self.read_position = after(self.read_position).max(self.cursor.mark_delete().next_position());
@@ -259,6 +268,10 @@ impl Subscription {
                     }
                 },
             };
+            if cx.is_in_hole(entry.position) {
+                self.read_position = entry.position;
+                continue;
+            }
             if entry.position > source.up_to || self.dispatch_entry(&entry, cx) == Outcome::Refused {
                 return progress;
             }

@@ -78,6 +78,11 @@ impl Context<'_> {
     fn ledgers(&self) -> &LedgerList {
         self.topic.log.ledgers()
     }
+
+    /// Returns whether a position is in a ledger that was deleted from the middle of the log.
+    fn is_in_hole(&self, position: Position) -> bool {
+        self.ledgers().get(position.ledger_id).is_none() && !self.ledgers().is_before_all(position.ledger_id)
+    }
 }
 
 pub(super) struct Subscriptions {

@@ -82,7 +82,7 @@ impl Protocol {
     /// Adds a consumer with the holder's number.
     async fn consume(&self, holder: u64, credit: i64, was_active: bool) {
         self.peer.join(holder, "s", SubscriptionType::Shared, 0).await;
-        self.command(QueueCommand::Consume { holder, consumer: holder, was_active });
+        self.command(QueueCommand::Consume { holder, consumer: holder, was_active, is_unlimited: false });
         self.command(QueueCommand::Credit { consumer: holder, change: credit });
     }
 
@@ -321,27 +321,86 @@ async fn the_redelivery_count_of_every_subscription_type_survives_a_reload() {
 }
 
 #[tokio::test]
-async fn a_held_message_keeps_only_its_own_ledger() {
-    let mut world = World::start().await;
-    world.env.config.max_entries_per_ledger = 10;
+async fn dead_letters_are_in_the_order_of_their_rejection() {
+    let world = World::start().await;
+    let letters = Arc::new(Letters::default());
     let topic = world.topic().await;
-    let mut consumer = Peer::consuming(&topic, SubscriptionType::Shared).await;
+    let options = QueueOptions { dead_letters: Some(letters.clone()), ..plain() };
+    let _before = Protocol::attach(&topic, options.clone()).await;
+    let mut messages = publish(&topic, &["a", "b", "c"]).await;
+    let queue = Protocol::attach(&world.reload(&topic).await, options).await;
+    queue.join(1, &[]);
+    queue.pull_all().await;
+    messages.reverse();
+    queue.command(QueueCommand::Settle { holder: 1, messages, how: Settlement::Reject });
+    until("all are stored", || async { letters.stored.lock().unwrap().len() == 3 }).await;
+    assert_eq!(
+        Vec::from_iter(letters.stored.lock().unwrap().iter().map(|(text, _)| text.clone())),
+        ["c", "b", "a"]
+    );
+}
+
+#[tokio::test]
+async fn a_burst_waits_briefly_for_a_consumer_without_a_limit() {
+    let world = World::start().await;
+    let limit = LengthLimit { messages: Some(0), bytes: None };
+    for (name, options) in [
+        ("ttl", QueueOptions { message_ttl_ms: Some(0), ..plain() }),
+        ("limit", QueueOptions { limit, ..plain() }),
+    ] {
+        let topic = world.named(name).await;
+        let mut queue = Protocol::attach(&topic, options).await;
+        queue.peer.join(1, "s", SubscriptionType::Shared, 0).await;
+        queue.command(QueueCommand::Consume {
+            holder: 1,
+            consumer: 1,
+            was_active: false,
+            is_unlimited: true,
+        });
+        queue.status(true).await;
+        publish(&topic, &["taken", "late"]).await;
+        queue.command(QueueCommand::Credit { consumer: 1, change: 1 });
+        assert_eq!(queue.peer.texts(1).await, ["taken"]);
+        world.clock.advance(Duration::from_secs(1));
+        assert_eq!(queue.status(true).await.ready.messages, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_held_message_keeps_only_its_own_ledger_and_no_acknowledged_one_comes_back() {
+    let mut world = World::start().await;
+    magnetar_common::format_version::finalize(&world.env.managed_ledgers.metadata).await.unwrap();
+    world.env.config.max_entries_per_ledger = 10;
+    let mut topic = world.topic().await;
+    let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
     let mut producer = Peer::producing(&topic).await;
     let mut positions = Vec::new();
     for round in 0..10 {
         positions.extend(producer.send_all(numbers(10 * round..10 * round + 10)).await);
     }
     consumer.messages(100).await;
-    let held = [positions.remove(50), positions.remove(0)];
+    positions.remove(50);
+    positions.remove(0);
     consumer.ack(0, &positions).await;
-    let stored = |topic: Handle| async move { topic.internal_stats().await.unwrap().number_of_entries };
-    until("the other ledgers are deleted", || async { stored(topic.clone()).await <= 40 }).await;
-    assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, 2);
-    let topic = world.reload(&topic).await;
-    let mut consumer = Peer::consuming(&topic, SubscriptionType::Shared).await;
-    assert_eq!(consumer.texts(2).await, ["0", "50"]);
-    consumer.ack(0, &held).await;
-    publish(&topic, &["next"]).await;
-    assert_eq!(consumer.texts(1).await, ["next"]);
-    assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, 1);
+    let stats = |topic: Handle| async move { topic.internal_stats().await.unwrap() };
+    until("the other ledgers are deleted", || async { stats(topic.clone()).await.number_of_entries <= 40 })
+        .await;
+    // The cursor forgets the deleted ledgers after one of its next writes.
+    let has_forgotten =
+        |stats: InternalStats| stats.cursors["s"].total_non_contiguous_deleted_messages_range <= 4;
+    while !has_forgotten(stats(topic.clone()).await) {
+        world.clock.advance(Duration::from_millis(1));
+        consumer.ack(0, &positions[..1]).await;
+    }
+    topic.redeliver(consumer.consumer(0), Vec::new(), None);
+    for is_reloaded in [false, true] {
+        if is_reloaded {
+            topic = world.reload(&topic).await;
+            consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
+        }
+        assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, 2);
+        let next = publish(&topic, &["next"]).await[0].position;
+        assert_eq!(consumer.texts(3).await, ["0", "50", "next"]);
+        consumer.ack(0, &[next]).await;
+    }
 }

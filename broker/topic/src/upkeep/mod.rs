@@ -7,6 +7,7 @@ mod age;
 mod age_search;
 mod cleaning;
 mod expiry;
+mod holes;
 mod inactivity;
 mod measure;
 mod quota;
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MarkDelete;
-use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use magnetar_proto_base::ids::{LedgerId, Position};
 
 pub(super) use age::{StorageTimes, millis};
 use cleaning::Cleaning;
@@ -125,8 +126,7 @@ pub(super) struct Upkeep {
     cleaning: Cleaning,
     /// Earliest time of the next trim, set after the idempotent producers could not be saved.
     trim_not_before: Option<Duration>,
-    /// Whether the cursors may still have acknowledgements in ledgers that were deleted from the middle of the log.
-    has_made_holes: bool,
+    holes: holes::Holes,
 }
 
 impl Upkeep {
@@ -309,28 +309,11 @@ impl Upkeep {
             && parts.subscriptions.durable_cursors_cover_all(parts.base.log.ledgers())
     }
 
-    /// Returns the ledgers that nobody needs, behind an entry that a subscription still holds. Without this, one message
-    /// that is held or due next year would keep all later traffic on disk.
-    fn consumed_ledgers(&self, parts: &TopicParts<'_>) -> Vec<LedgerId> {
-        let list = parts.base.log.ledgers();
-        let mut consumed = parts.subscriptions.consumed_ledgers(list);
-        if consumed.is_empty() || self.waits_for_readers(parts.base) {
-            return Vec::new();
-        }
-        let internal = parts.slowest_internal();
-        let newest = list.last_confirmed().map(|last| last.ledger_id).filter(|_| !self.is_read_by_all(parts));
-        let is_passed = |id: LedgerId, mark: MarkDelete| {
-            list.next_after(mark) > Position::new(id, EntryId(list.confirmed_count(id) - 1))
-        };
-        consumed.retain(|id| Some(*id) != newest && internal.is_none_or(|mark| is_passed(*id, mark)));
-        consumed
-    }
-
     /// Saves the idempotent producers before their ledgers are trimmed. Returns whether the trim may proceed.
     async fn prepare_trim(&mut self, parts: &mut TopicParts<'_>) -> bool {
         let Some(ml) = parts.base.index.as_ref().and(parts.base.log.stored().ok()) else { return true };
         let truncated = self.truncate.map(|last| last.ledger_id);
-        let consumed = ml.releasable(&self.consumed_ledgers(parts)).pop();
+        let consumed = self.consumed_ledgers(parts).pop();
         let Some(leaving) = ml.last_trimmable(parts.slowest_durable()).max(truncated).max(consumed) else {
             return true;
         };
@@ -351,12 +334,7 @@ impl Upkeep {
     fn trim(&mut self, parts: &mut TopicParts<'_>) {
         let (slowest, is_read_by_all) = (parts.slowest_durable(), self.is_read_by_all(parts));
         let waits = self.waits_for_readers(parts.base) && parts.base.log.ledgers().expired().is_none();
-        let consumed = self.consumed_ledgers(parts);
         let Ok(ml) = parts.base.log.stored_mut() else { return };
-        if self.has_made_holes && ml.is_at_rest() {
-            self.has_made_holes = false;
-            parts.subscriptions.forget_deleted_ledgers(ml.ledgers());
-        }
         match self.truncate {
             Some(up_to) => {
                 ml.trim_up_to(slowest, up_to);
@@ -372,9 +350,9 @@ impl Upkeep {
                     Some(slowest) => ml.trim_all(slowest),
                     None => ml.trim(slowest),
                 };
-                self.has_made_holes |= !consumed.is_empty() && ml.trim_consumed(&consumed) > 0;
             }
         }
+        self.make_holes(parts);
         self.plan_due = true;
     }
 }

@@ -40,9 +40,10 @@ impl Subscriptions {
                         self.consumers.remove(&key_of(consumer));
                     }
                 }
-                QueueCommand::Consume { holder, consumer, was_active } => {
+                QueueCommand::Consume { holder, consumer, was_active, is_unlimited } => {
                     if let Some((_, id)) = self.consumers.get(&key_of(consumer)) {
                         subscription.add_to_holder(holder, consumer, *id, was_active, cx);
+                        subscription.queue_mut().unlimited.extend(is_unlimited.then_some(*id));
                     }
                 }
                 QueueCommand::Cancel { holder, consumer } => {
@@ -167,6 +168,7 @@ impl Subscription {
     /// Requeues the messages of a consumer or a holder that is leaving.
     pub(in crate::subscription) fn requeue_all_of(&mut self, id: ConsumerId, cx: &Context<'_>) {
         self.queue_mut().active.take_if(|active| *active == id);
+        self.queue_mut().unlimited.remove(&id);
         for message in self.dispatcher.pool().pending.messages_of(id) {
             self.dispatcher.pool_mut().end_lease(message);
             self.requeue(message, cx);
@@ -238,6 +240,7 @@ impl Subscription {
     fn make_leave(&mut self, message: MessageId, exit: Exit, cx: &Context<'_>) {
         if self.target_of(exit, cx).is_some() {
             self.queue_mut().leaving.insert(message, exit);
+            self.queue_mut().leaving_order.push_back(message.position);
         } else {
             self.ack_message(message, cx);
         }

@@ -52,6 +52,8 @@ pub(super) struct Queue {
     opening: Opening,
     /// The only consumer that is served, if the queue has a single active consumer.
     active: Option<ConsumerId>,
+    /// The consumers that get more permits as fast as they take their messages.
+    unlimited: BTreeSet<ConsumerId>,
     /// The source of the consumers' turns.
     turns: u64,
     /// All ready entries, if the queue has priorities or a length limit. Other queues deliver straight from the log.
@@ -61,6 +63,8 @@ pub(super) struct Queue {
     stage: Stage,
     /// The messages that must leave, and whose entries have not been read for their dead letters yet.
     leaving: BTreeMap<MessageId, Exit>,
+    /// The entries of those messages in the order in which they left, mixed with some that are gone.
+    leaving_order: VecDeque<Position>,
     /// The sizes of the batches whose messages are handed out one by one.
     split: BTreeMap<Position, u32>,
     /// The position before which the markers of transactions are acknowledged.
@@ -250,11 +254,13 @@ impl Subscriptions {
             awaited_until: base.now() + RESUME_TIMEOUT,
             opening: Opening::Unneeded,
             active: None,
+            unlimited: BTreeSet::new(),
             turns: 0,
             ranking: (options.priority_max > 0 || options.limit.is_set()).then(Ranking::default),
             inherited: base.readable_up_to(),
             stage: Stage::Delivering,
             leaving: BTreeMap::new(),
+            leaving_order: VecDeque::new(),
             split: BTreeMap::new(),
             cleared_before: None,
             has_seen_head: false,

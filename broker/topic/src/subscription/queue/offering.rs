@@ -14,7 +14,8 @@ use crate::subscription::dead_letter::{Target, Verdict};
 use crate::subscription::dispatching::Outcome;
 use crate::subscription::state::Subscription;
 
-/// Time for which a message whose time to live is 0 may take to reach a consumer that is waiting already.
+/// Time for which a new message may take to reach a consumer that is waiting already, although its time to live is 0 or the
+/// queue is over its limit.
 const IMMEDIATE_MS: u64 = 250;
 /// Number of messages that a queue's clients may hold although its tenant's memory for queues is exhausted.
 const GUARANTEED_LEASES: u32 = 64;
@@ -89,14 +90,21 @@ impl Subscription {
     }
 
     fn move_leaving(&mut self, cx: &Context<'_>) -> bool {
-        if self.queue().leaving.is_empty() || self.dead_letters.is_full() {
+        if self.queue().leaving_order.is_empty() || self.dead_letters.is_full() {
             return false;
         }
         let count_max = self.dispatcher.pool().limits.replay_batch;
-        let mut positions =
-            Vec::from_iter(self.queue().leaving.keys().take(count_max).map(|message| message.position));
-        positions.dedup();
-        self.queue_mut().stage = Stage::Leaving;
+        let queue = self.queue_mut();
+        let is_leaving =
+            |position: Position| queue.leaving.range(MessageId::all_of(position)).next().is_some();
+        while queue.leaving_order.pop_front_if(|first| !is_leaving(*first)).is_some() {}
+        let mut positions = Vec::new();
+        for &position in queue.leaving_order.iter().take(count_max) {
+            if is_leaving(position) && !positions.contains(&position) {
+                positions.push(position);
+            }
+        }
+        queue.stage = Stage::Leaving;
         self.dispatch_replay(&positions, cx)
     }
 
@@ -214,28 +222,36 @@ impl Subscription {
         let taker = self.next_taker(message, cx);
         let queue = self.queue();
         let due_ms = entry.time_ms().max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
-        let expires_ms = match traits.ttl_ms.into_iter().chain(queue.options.message_ttl_ms).min() {
-            Some(0) if taker.is_some() && self.dispatcher.attempts().of(message) == 0 => {
-                Some(due_ms + IMMEDIATE_MS)
-            }
-            ttl_ms => ttl_ms.map(|ttl_ms| due_ms.saturating_add(ttl_ms)),
-        };
+        let has_unlimited =
+            queue.active.map_or(!queue.unlimited.is_empty(), |active| queue.unlimited.contains(&active));
+        let is_awaited = (taker.is_some() || has_unlimited) && self.dispatcher.attempts().of(message) == 0;
+        let awaited_until_ms = if is_awaited { due_ms.min(cx.now_ms) + IMMEDIATE_MS } else { 0 };
+        let ttl_ms = traits.ttl_ms.into_iter().chain(queue.options.message_ttl_ms).min();
+        let expires_ms = ttl_ms
+            .map(|ttl_ms| due_ms.saturating_add(ttl_ms).max(if ttl_ms == 0 { awaited_until_ms } else { 0 }));
         let overflows = queue.options.drops_head
+            && !matches!(taker, Some(Taker::Consumer(_)))
             && queue
                 .ranking
                 .as_ref()
                 .is_some_and(|ranking| queue.options.limit.is_exceeded_by(ranking.amount()));
+        let dropped_ms =
+            overflows.then_some(if has_unlimited && due_ms <= cx.now_ms { awaited_until_ms } else { 0 });
         let exit = if expires_ms.is_some_and(|at_ms| at_ms <= cx.now_ms) {
             Exit::Expired
         } else if self.is_exhausted(message, cx) {
             Exit::Exhausted
-        } else if overflows && !matches!(taker, Some(Taker::Consumer(_))) {
+        } else if dropped_ms.is_some_and(|at_ms| at_ms <= cx.now_ms) {
             Exit::Dropped
         } else if let Some(taker) = taker {
             self.hand_out(entry, message, taker, cx);
             return Outcome::Handled;
         } else {
-            let expires_at = expires_ms.map(|at_ms| cx.now + Duration::from_millis(at_ms - cx.now_ms));
+            let expires_at = expires_ms
+                .into_iter()
+                .chain(dropped_ms)
+                .min()
+                .map(|at_ms| cx.now + Duration::from_millis(at_ms - cx.now_ms));
             let queue = self.queue_mut();
             queue.has_seen_head = true;
             queue.wakes_at = queue.wakes_at.into_iter().chain(expires_at).min();
