@@ -86,14 +86,10 @@ pub use stats::{
     CompactionStats, ConsumerStats, CursorInternalStats, IndexStats, InternalStats, LedgerInternalStats,
     PublisherStats, SubscriptionStats, TopicStats,
 };
-pub use subscription::Depth;
 pub use subscription::{
-    AckWaiter, ConsumerUsage, DeadLetterError, DeadLetterWriter, Returned, check_subscription_name,
-    dead_letter_notes, returned, returned_within,
-};
-pub use subscription::{
-    DeadLetterTarget, Exit, LengthLimit, Pulled, QueueCommand, QueueOpened, QueueOptions, QueueStatus,
-    Settlement, Traits,
+    AckWaiter, ConsumerUsage, DeadLetterError, DeadLetterTarget, DeadLetterWriter, Depth, Exit, LengthLimit,
+    Pulled, QueueCommand, QueueOpened, QueueOptions, QueueStatus, Returned, Settlement, Traits,
+    check_subscription_name, dead_letter_notes, returned, returned_within,
 };
 pub use timeline::Timeline;
 pub use timer::Timer;

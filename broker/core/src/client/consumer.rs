@@ -7,7 +7,6 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_topic::accounts::{Charge, Purpose};
-use magnetar_broker_topic::transactions::{Claim, TransactionError};
 use magnetar_broker_topic::{
     AckError, AckWaiter, Acks, ConsumerKey, Delivery, Handle, InProcess, InitialPosition, KeySharedPolicy,
     StartPosition, Subscribe, SubscriptionType, TopicError, TopicEvent, Welcome,
@@ -191,20 +190,6 @@ impl Consumer {
         }
     }
 
-    /// Acknowledges entries as part of a transaction. The request is queued at once, and the future resolves when the
-    /// pending acknowledgement is durable. The consumer must come from [`Self::attach`].
-    pub fn acknowledge_in(
-        &self,
-        acks: Acks,
-        claim: Claim,
-    ) -> BoxFuture<'static, Result<(), TransactionError>> {
-        match &self.state {
-            State::Subscribed(Source::Local(client, key)) => client.topic().ack_in(*key, acks, claim).boxed(),
-            _ => std::future::ready(Err(TransactionError::Unavailable(ClientError::Detached.to_string())))
-                .boxed(),
-        }
-    }
-
     /// Asks for an entry again. An Exclusive or Failover subscription redelivers all unacknowledged entries.
     pub fn redeliver(&self, position: Position) {
         match &self.state {
@@ -215,11 +200,6 @@ impl Consumer {
             // A consumer that subscribes again receives every unacknowledged entry.
             State::Subscribing(_) | State::Failed(_) => {}
         }
-    }
-
-    /// Returns the size of the entries that have arrived outside of [`Self::receive`], and wait for it.
-    pub fn buffered_bytes(&self) -> usize {
-        self.charge.bytes()
     }
 
     /// Returns whether the topic is terminated and the subscription has acknowledged all its entries.

@@ -27,7 +27,7 @@ pub use pending::{AckOwner, OwnedAcks, PendingAck, PendingAcks};
 pub use ranges::AckedRange;
 pub use recovery::TakenOver;
 pub use snapshot::Snapshot;
-pub use state::{AckOutcome, Cursor};
+pub use state::{AckOutcome, Cursor, CursorHoles};
 pub use store::{CursorStore, StoredCursor, Written};
 
 pub use crate::managed_ledger::MarkDelete;

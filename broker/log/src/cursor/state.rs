@@ -103,36 +103,6 @@ impl Cursor {
         self.acked.len()
     }
 
-    /// Returns the number of unacknowledged entries in these ledgers.
-    #[doc(hidden)]
-    pub fn backlog(&self, ledgers: &LedgerList) -> u64 {
-        let in_deleted: u64 = self
-            .acked
-            .ledgers()
-            .filter(|(id, ..)| is_deleted(*id, ledgers))
-            .map(|(_, entries, _)| entries.len())
-            .sum();
-        ledgers.count_after(self.mark).saturating_sub(self.acked.len() - in_deleted)
-    }
-
-    /// Returns each ledger after the mark-delete position whose acknowledged entries are one run from its start, with
-    /// their number. A ledger with that many entries is consumed.
-    #[doc(hidden)]
-    pub fn leading_runs(&self) -> Vec<(LedgerId, u64)> {
-        let leading = self.acked.ledgers().filter(|(_, entries, runs)| *runs == 1 && entries.contains(0));
-        leading.map(|(id, entries, _)| (id, entries.len())).collect()
-    }
-
-    /// Forgets the acknowledgements in ledgers that were deleted from the middle of the log. Their deletion must be durable.
-    #[doc(hidden)]
-    pub fn forget_deleted(&mut self, ledgers: &LedgerList) {
-        for id in
-            Vec::from_iter(self.acked.ledgers().map(|(id, ..)| id).filter(|id| is_deleted(*id, ledgers)))
-        {
-            self.acked.remove_ledger(id);
-        }
-    }
-
     /// Returns the first `most` acknowledged ranges after the mark-delete position, and the total number of
     /// ranges.
     pub fn ranges(&self, most: usize) -> (Vec<AckedRange>, u64) {
@@ -335,6 +305,44 @@ impl Cursor {
             self.mark,
             ledgers.last_confirmed(),
         );
+    }
+}
+
+/// The operations of a cursor on a log from whose middle ledgers are deleted.
+pub trait CursorHoles {
+    /// Returns the number of unacknowledged entries in these ledgers.
+    fn backlog(&self, ledgers: &LedgerList) -> u64;
+
+    /// Returns each ledger after the mark-delete position whose acknowledged entries are one run from its start, with
+    /// their number. A ledger with that many entries is consumed.
+    fn leading_runs(&self) -> Vec<(LedgerId, u64)>;
+
+    /// Forgets the acknowledgements in ledgers that were deleted from the middle of the log. Their deletion must be durable.
+    fn forget_deleted(&mut self, ledgers: &LedgerList);
+}
+
+impl CursorHoles for Cursor {
+    fn backlog(&self, ledgers: &LedgerList) -> u64 {
+        let in_deleted: u64 = self
+            .acked
+            .ledgers()
+            .filter(|(id, ..)| is_deleted(*id, ledgers))
+            .map(|(_, entries, _)| entries.len())
+            .sum();
+        ledgers.count_after(self.mark).saturating_sub(self.acked.len() - in_deleted)
+    }
+
+    fn leading_runs(&self) -> Vec<(LedgerId, u64)> {
+        let leading = self.acked.ledgers().filter(|(_, entries, runs)| *runs == 1 && entries.contains(0));
+        leading.map(|(id, entries, _)| (id, entries.len())).collect()
+    }
+
+    fn forget_deleted(&mut self, ledgers: &LedgerList) {
+        for id in
+            Vec::from_iter(self.acked.ledgers().map(|(id, ..)| id).filter(|id| is_deleted(*id, ledgers)))
+        {
+            self.acked.remove_ledger(id);
+        }
     }
 }
 

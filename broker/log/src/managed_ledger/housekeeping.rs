@@ -110,24 +110,6 @@ impl ManagedLedger {
         self.start_deleting(ledgers_to_delete)
     }
 
-    /// Returns the ledgers among `consumed` that retention does not keep.
-    #[doc(hidden)]
-    pub fn releasable(&self, consumed: &[LedgerId]) -> Vec<LedgerId> {
-        trim::trimmable_behind_others(
-            self.ledgers(),
-            consumed,
-            self.config.retention,
-            self.env.clock.unix_ms(),
-        )
-    }
-
-    /// Deletes the ledgers among `consumed` that retention does not keep, from anywhere in the list. Every durable cursor
-    /// must have acknowledged all their entries durably.
-    #[doc(hidden)]
-    pub fn trim_consumed(&mut self, consumed: &[LedgerId]) -> usize {
-        self.start_deleting(self.releasable(consumed))
-    }
-
     fn delete_trimmable(&mut self, slowest: Option<MarkDelete>, last: LastLedger) -> usize {
         let now_ms = self.env.clock.unix_ms();
         let ledgers_to_delete = trim::trimmable(self.ledgers(), slowest, self.config.retention, last, now_ms);
@@ -309,5 +291,30 @@ impl ManagedLedger {
             self.on_step(step);
         }
         Ok(())
+    }
+}
+
+/// Deletes ledgers from the middle of a log.
+pub trait LogHoles {
+    /// Returns the ledgers among `consumed` that retention does not keep.
+    fn releasable(&self, consumed: &[LedgerId]) -> Vec<LedgerId>;
+
+    /// Deletes the ledgers among `consumed` that retention does not keep, from anywhere in the list. Every durable cursor
+    /// must have acknowledged all their entries durably.
+    fn trim_consumed(&mut self, consumed: &[LedgerId]) -> usize;
+}
+
+impl LogHoles for ManagedLedger {
+    fn releasable(&self, consumed: &[LedgerId]) -> Vec<LedgerId> {
+        trim::trimmable_behind_others(
+            self.ledgers(),
+            consumed,
+            self.config.retention,
+            self.env.clock.unix_ms(),
+        )
+    }
+
+    fn trim_consumed(&mut self, consumed: &[LedgerId]) -> usize {
+        self.start_deleting(self.releasable(consumed))
     }
 }

@@ -49,7 +49,7 @@ pub(crate) use checked_put::CheckedPut;
 pub use config::{MlConfig, MlEnv, Quorums, Retention};
 pub(crate) use deleting::transact_deleting;
 pub use error::{AppendErrorKind, AppendRefused, MlError};
-pub use housekeeping::MlStats;
+pub use housekeeping::{LogHoles, MlStats};
 pub use image::{BACKUP_LEDGERS, ImageError, TopicImage};
 pub use indexing::Indexes;
 pub use info::{Unused, parse_position};

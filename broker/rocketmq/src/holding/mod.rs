@@ -77,11 +77,15 @@ pub(crate) struct Known(Mutex<(u64, BTreeSet<TopicName>)>);
 
 /// Serializes the decisions about each held message, and remembers the newest ones that followed a check-back.
 #[derive(Default)]
-pub(crate) struct Deciding(KeyedLocks<Position, ()>, Mutex<BTreeMap<Position, Option<bool>>>);
+pub(crate) struct Deciding {
+    turns: KeyedLocks<Position, ()>,
+    /// The messages that were checked back, each with whether it was released once it is decided.
+    checked: Mutex<BTreeMap<Position, Option<bool>>>,
+}
 
 impl Deciding {
     fn note_check_back(&self, position: Position) {
-        let mut checked = self.1.lock();
+        let mut checked = self.checked.lock();
         checked.entry(position).or_default();
         if checked.len() > CHECKED_MAX {
             checked.pop_first();
@@ -90,11 +94,11 @@ impl Deciding {
 
     /// Returns whether the message was checked back, and then decided the other way.
     fn is_contradicted(&self, position: Position, releases: bool) -> bool {
-        self.1.lock().get(&position) == Some(&Some(!releases))
+        self.checked.lock().get(&position) == Some(&Some(!releases))
     }
 
     fn note_outcome(&self, position: Position, releases: bool) {
-        if let Some(outcome) = self.1.lock().get_mut(&position) {
+        if let Some(outcome) = self.checked.lock().get_mut(&position) {
             *outcome = Some(releases);
         }
     }
@@ -352,7 +356,7 @@ pub(crate) async fn decide(
         (rocket.clone(), Arc::clone(log), id.to_owned(), oneshot::channel());
     let decision = async move {
         let position = position_of(held);
-        let _turn = log.deciding.0.lock(&position).await;
+        let _turn = log.deciding.turns.lock(&position).await;
         let Some(found) = HeldMessage::read(&log, position).await? else {
             if log.deciding.is_contradicted(position, releases) {
                 let first = if releases { "rolled back" } else { "committed" };

@@ -144,7 +144,7 @@ async fn release_in_order(rocket: &Rocket, partition: &Partition, due: Vec<HeldM
     };
     let mut turns = Vec::new();
     for found in &due {
-        turns.push(partition.deciding.0.lock(&found.position).await);
+        turns.push(partition.deciding.turns.lock(&found.position).await);
     }
     let mut done = Vec::new();
     let appended = append_in_order(rocket, partition, &due, &mut done).await;
@@ -200,7 +200,7 @@ async fn handle(
     stored: Option<Bytes>,
     checks: u32,
 ) -> Outcome<Later> {
-    let turn = partition.deciding.0.lock(&position).await;
+    let turn = partition.deciding.turns.lock(&position).await;
     if partition.topic.unacknowledged(SUBSCRIPTION, vec![position]).await?.pop().flatten().is_none() {
         return Ok(None);
     }

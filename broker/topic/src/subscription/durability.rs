@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore, Written};
+use magnetar_broker_log::cursor::{Cursor, CursorError, CursorHoles, CursorStore, Written};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::{MarkDelete, Unused};
 use magnetar_proto_base::ids::LedgerId;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magnetar_broker_log::cursor::Cursor;
+use magnetar_broker_log::cursor::{Cursor, CursorHoles};
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_common::collections::HashMap;
 use magnetar_proto_base::ids::Position;

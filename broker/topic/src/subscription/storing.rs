@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use magnetar_broker_log::cursor::{Cursor, CursorStore, StoredCursor, TakenOver};
+use magnetar_broker_log::cursor::{Cursor, CursorHoles, CursorStore, StoredCursor, TakenOver};
 use magnetar_broker_log::managed_ledger::Capture;
 use magnetar_broker_log::managed_ledger::{Conditions, LedgerList, MlConfig, MlEnv};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_log::managed_ledger::LogHoles;
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
