@@ -85,7 +85,8 @@ impl Task {
     }
 
     pub(super) fn ask_status(&mut self, purpose: Purpose) {
-        let status = self.status(matches!(purpose, Purpose::Admission));
+        // A review must not delete a queue whose expired messages the engine has not read yet.
+        let status = self.status(matches!(purpose, Purpose::Admission | Purpose::Review));
         self.answers.push(status.map(|status| Some(Answer::Status(purpose, status?))).boxed());
     }
 
