@@ -6,6 +6,8 @@
 #![warn(missing_docs)]
 
 pub mod address;
+#[doc(hidden)]
+pub mod backoff;
 pub mod bookies;
 pub mod budget;
 pub mod bundles;

@@ -55,7 +55,7 @@ spec:
         prometheus.io/port: "8080"
     spec:
       # This is longer than the 20 s that handing over all bundles may take.
-      terminationGracePeriodSeconds: 30
+      terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:

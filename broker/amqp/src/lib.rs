@@ -13,6 +13,7 @@
 //!
 //! This crate is internal: its interface may change in any release.
 
+mod calls;
 mod connection;
 mod dead_letter;
 mod exception;
@@ -26,13 +27,13 @@ mod publication;
 mod queue;
 mod registration;
 mod replies;
-
 mod topology;
-mod tunnel;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use magnetar_broker_core::calls::Tunnels;
+use magnetar_broker_core::jobs;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_common::shutdown::{Gate, Signal};
@@ -57,7 +58,7 @@ struct Amqp {
 struct State {
     topology: topology::Topology,
     queues: queue::Registry,
-    tunnels: tunnel::Tunnels,
+    tunnels: Tunnels<calls::Calls>,
     replies: replies::Replies,
     lease: host::MemoryLease,
     /// Number of published messages that were routed to no queue.
@@ -71,15 +72,7 @@ struct State {
 impl Amqp {
     /// Runs `work` in a task of its own, until it ends or the broker shuts down.
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let stopped = self.state.stopped.clone();
-        let work = Box::pin(work);
-        tokio::spawn(async move {
-            tokio::select! {
-                biased;
-                () = work => {}
-                () = stopped.given() => {}
-            }
-        });
+        jobs::spawn_until(&self.state.stopped, work);
     }
 
     fn account_of(&self, namespace: &NamespaceName) -> Account {
@@ -93,10 +86,6 @@ impl Amqp {
 
     /// Returns the result of `work`, or `None` if it takes longer than `timeout`.
     async fn within<T>(&self, timeout: std::time::Duration, work: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            done = work => Some(done),
-            () = self.service.clock.sleep(timeout) => None,
-        }
+        jobs::within(&self.service.clock, timeout, work).await
     }
 }

@@ -14,25 +14,24 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
+use magnetar_broker_core::calls::{FOLLOW_BACKOFF, RemoteLink};
 use magnetar_broker_topic::transactions::Claim;
+use magnetar_common::backoff::Backoff;
 use tokio::sync::mpsc;
 
 use crate::Amqp;
+use crate::calls::{self, Answer, Calls};
 use crate::exception::{Code, Exception};
 use crate::queue::{
     Closed, Command, Delivery, Event, Lease, LinkId, LocalLink, Outcome, Publish, Reply, Request, Resumption,
     Settlement, Sink,
 };
 use crate::topology::{Home, Queue};
-use crate::tunnel::RemoteLink;
 
 /// Time after which publishes and requests fail if their queue stays unavailable. Consumers wait without a limit.
 const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a request to a queue that is available. It covers a purge that reads a long backlog.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// The delay before a queue is looked up again. It doubles after each failure.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
-const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 /// A link that has failed less than this long ago is still in the same outage.
 const RECOVERY_TIME: Duration = Duration::from_secs(15);
 /// Time for which a link is kept after its last use.
@@ -59,7 +58,7 @@ pub(crate) enum LinkEvent<T> {
 
 enum Attachment {
     Local(LocalLink),
-    Remote(RemoteLink),
+    Remote(RemoteLink<Calls>),
 }
 
 struct Link<T> {
@@ -101,7 +100,7 @@ impl Settled {
 struct Outage {
     since: Duration,
     failed_at: Duration,
-    delay: Duration,
+    backoff: Backoff,
 }
 
 impl<T> Link<T> {
@@ -213,7 +212,9 @@ impl<T> Links<T> {
     fn open(&mut self, queue: &Arc<Queue>, delay: Duration, resumption: Resumption) -> LinkId {
         self.counter += 1;
         let link = LinkId { queue: queue.id(), serial: self.counter };
-        let sink = Sink { link, events: self.sender.clone() };
+        let events = self.sender.clone();
+        // A client that has gone leaves the queue by itself.
+        let sink = Sink::new(move |event| drop(events.send((link, event))));
         self.opening.push(
             attach(self.amqp.clone(), Arc::clone(queue), sink, delay, resumption)
                 .map(move |result| (link, result))
@@ -372,9 +373,9 @@ impl<T> Links<T> {
         link.attachment = None;
         link.unconfirmed.retain(Settled::is_final);
         let now = self.amqp.service.clock.now();
-        let outage = match link.outage.filter(|outage| now < outage.failed_at + RECOVERY_TIME) {
-            Some(outage) => Outage { failed_at: now, delay: RETRY_DELAY_MAX.min(2 * outage.delay), ..outage },
-            None => Outage { since: now, failed_at: now, delay: RETRY_DELAY_MIN },
+        let mut outage = match link.outage.filter(|outage| now < outage.failed_at + RECOVERY_TIME) {
+            Some(outage) => Outage { failed_at: now, ..outage },
+            None => Outage { since: now, failed_at: now, backoff: FOLLOW_BACKOFF },
         };
         let unavailable =
             |code: Code| code.because(format_args!("{} is unavailable: {closed}", link.queue.describe()));
@@ -408,7 +409,7 @@ impl<T> Links<T> {
         if is_final {
             self.ready.push_back(LinkEvent::Ended(queue));
         } else if link.has_work() || !link.unconfirmed.is_empty() {
-            link.id = self.open(&link.queue, outage.delay, link.resumption(self.name));
+            link.id = self.open(&link.queue, outage.backoff.after_failure(), link.resumption(self.name));
             link.outage = Some(outage);
             self.by_queue.insert(queue, link);
         }
@@ -463,8 +464,14 @@ async fn attach(
         }
         Home::Topic | Home::AdoptedTopic => amqp.service.relay_target(&queue.topic).await?,
     };
-    Ok(match broker {
-        None => Attachment::Local(amqp.attach_here(&queue, sink, resumption)),
-        Some(broker) => Attachment::Remote(amqp.tunnel_to(&broker).attach(&queue, sink, resumption)),
-    })
+    let Some(broker) = broker else {
+        return Ok(Attachment::Local(amqp.attach_here(&queue, sink, resumption)));
+    };
+    let namespace = queue.namespace().to_string();
+    let open = calls::Request::Open { namespace, name: queue.name().into(), id: queue.id(), resumption };
+    Ok(Attachment::Remote(amqp.tunnel_to(&broker).open_link(open, move |answer| match answer {
+        Ok(Answer::OfQueue(event)) => sink.send(event),
+        Ok(Answer::Refreshed) => {}
+        Err(broken) => sink.send(Event::Closed(Closed::Retry(broken.reason))),
+    })))
 }

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::calls::Contract;
 use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::jobs;
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Greeting, HttpApi, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
@@ -21,7 +23,10 @@ use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
 
-use crate::{Amqp, State, connection, management, topology, tunnel};
+use crate::calls::Calls;
+use crate::host::SweepBindings;
+use crate::queue::WakeQueues;
+use crate::{Amqp, State, connection, management, topology};
 
 /// Time for which the queues go on after the broker has begun to shut down, so that they report their last receipts.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
@@ -42,8 +47,6 @@ pub struct AmqpProtocol {
 
 impl AmqpProtocol {
     pub const NAME: &str = "amqp";
-    /// The entry in the `protocols` of a broker's record with which the broker announces that it serves AMQP.
-    pub(crate) const ANNOUNCEMENT: &str = "magnetar.amqp";
 
     pub fn new(ports: AmqpPorts) -> Self {
         AmqpProtocol { ports, state: Arc::default() }
@@ -78,7 +81,7 @@ impl Protocol for AmqpProtocol {
             let port = bound.iter().find(|port| port.transport == transport)?;
             Some(format!("{}:{}", config.advertised_host(), port.number))
         };
-        let announced = BTreeMap::from([(Self::ANNOUNCEMENT.to_owned(), "1".to_owned())]);
+        let announced = BTreeMap::from([(Calls::ANNOUNCEMENT.to_owned(), Calls::LAYOUT.to_string())]);
         future::ok(Registration {
             announced,
             address: address(Transport::Plain),
@@ -101,7 +104,9 @@ impl Protocol for AmqpProtocol {
             };
             let maintain = async {
                 amqp.load_topology().await;
-                future::join(amqp.wake_queues(), amqp.sweep_bindings()).await;
+                jobs::spawn(service, stop, WakeQueues(amqp.clone()));
+                jobs::spawn(service, stop, SweepBindings(amqp.clone()));
+                future::pending::<()>().await;
             };
             tokio::select! {
                 biased;
@@ -144,7 +149,7 @@ impl ConnectionHandler for Amqp {
 
 impl HttpServices for AmqpProtocol {
     fn serve_tunnel(&self, service: &Arc<BrokerService>, stream: Stream) -> BoxFuture<'static, ()> {
-        tunnel::serve(self.on(service), stream).boxed()
+        self.on(service).serve_tunnel(stream).boxed()
     }
 
     fn api(&self) -> Option<&dyn HttpApi> {

@@ -101,7 +101,13 @@ impl Amqp {
     /// Passes a reply on to the address in its routing key.
     pub(crate) fn send_reply(&self, namespace: &NamespaceName, message: Arc<Message>) {
         match self.broker_of_address(&message.routing_key) {
-            Some(broker) => self.tunnel_to(&broker).send_reply(namespace, message),
+            Some(broker) => {
+                let bytes = message.cost();
+                self.tunnel_to(&broker).notify(
+                    crate::calls::Request::Reply { namespace: namespace.to_string(), message },
+                    bytes,
+                );
+            }
             None => self.deliver_reply(namespace, message),
         }
     }

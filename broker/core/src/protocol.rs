@@ -56,6 +56,12 @@ pub trait Protocol: Send + Sync {
         future::ready(()).boxed()
     }
 
+    /// Waits for the clients that need time to move to other brokers. Runs at shutdown, when the broker has handed over its
+    /// bundles and still serves its connections.
+    fn drain<'a>(&'a self, _service: &'a Arc<BrokerService>) -> BoxFuture<'a, ()> {
+        future::ready(()).boxed()
+    }
+
     /// Declares the types of the records that the protocol stores. Runs once, and only if the protocol has ports.
     fn records(&self) -> Vec<RecordType> {
         Vec::new()
@@ -174,6 +180,11 @@ pub trait ConnectionHandler: Send + Sync {
 pub trait Greeting: Send + Sync {
     /// Returns whether a connection that starts with these bytes, ten at most, comes from a client of this protocol.
     fn matches(&self, first_bytes: &[u8]) -> bool;
+
+    /// Returns whether the protocol also serves a client that begins a TLS handshake on its port without TLS.
+    fn accepts_tls(&self) -> bool {
+        false
+    }
 
     /// Returns a description of the protocol's clients that completes the sentence "this port is for …".
     fn clients(&self, is_tls: bool) -> &'static str;

@@ -1,22 +1,22 @@
 //! Defines the work that a broker asks of a partition's owner or of the other brokers, and sends it there.
 //!
-//! A call and its answer each have one payload: an entry, or messages in the encoding of a pull. Between brokers the rest
-//! travels as JSON. The caller has checked its client's permissions.
+//! A call and its answer each have one payload: an entry, or messages in the encoding of a pull. The caller has checked its
+//! client's permissions. A change to these types needs a new `Calls::LAYOUT`, and a default for the JSON of other releases.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_core::scheduler::Release;
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 
 use crate::Rocket;
 use crate::clients::{ClientCall, Member};
-use crate::failure::{Kind, Outcome};
+use crate::failure::{Failure, Kind, Outcome};
 use crate::filter::Expression;
 
 /// Time for which a call follows a partition that moves. Clients give up after three seconds.
-const FOLLOW_TIME: Duration = Duration::from_millis(2_500);
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+pub(crate) const FOLLOW_TIME: Duration = Duration::from_millis(2_500);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -53,6 +53,8 @@ pub(crate) enum Work {
         id: String,
         releases: bool,
     },
+    /// Stores held messages that are due. Answers with the number of the first ones that the partition now has.
+    Release(Release),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -195,32 +197,22 @@ impl Reply {
     }
 }
 
+pub(crate) fn has_moved(failure: &Failure) -> bool {
+    failure.kind == Kind::Moved
+}
+
 impl Rocket {
     /// Has a partition's owner do some work. Work that is repeated after a move may have been done twice.
     pub(crate) async fn call(&self, partition: &TopicName, work: Work, payload: Bytes) -> Outcome<Reply> {
-        let (mut delay, mut waited) = (RETRY_DELAY_MIN, Duration::ZERO);
-        loop {
-            let attempt = match self.service.relay_target(partition).await {
-                Ok(None) => self.work_here(partition, &work, &payload).await,
-                Ok(Some(owner)) => {
-                    Box::pin(self.call_broker(
-                        &owner,
-                        Call::Partition(partition.to_string(), work.clone()),
-                        payload.clone(),
-                    ))
-                    .await
-                }
-                Err(error) => Err(error.into()),
-            };
-            match attempt {
-                Err(failure) if failure.kind == Kind::Moved && waited < FOLLOW_TIME => {
-                    self.service.forget_relay_target(partition);
-                    self.service.clock.sleep(delay).await;
-                    (waited, delay) = (waited + delay, (2 * delay).min(FOLLOW_TIME / 8));
-                }
-                done => return done,
+        let attempt = |owner| {
+            let (work, payload) = (&work, &payload);
+            async move {
+                let Some(owner) = owner else { return self.work_here(partition, work, payload).await };
+                let call = Call::Partition(partition.to_string(), work.clone());
+                Box::pin(self.call_broker(&owner, call, payload.clone())).await
             }
-        }
+        };
+        self.service.at_owner(partition, FOLLOW_TIME, has_moved, attempt).await
     }
 
     pub(crate) async fn ask(&self, partition: &TopicName, work: Work) -> Outcome<Reply> {

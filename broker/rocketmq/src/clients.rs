@@ -11,18 +11,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use magnetar_broker_core::access::{Permission, Scope};
+use magnetar_broker_core::calls::Contract;
 use magnetar_broker_topic::accounts::{Charge, Count, Limit, Purpose};
 use magnetar_common::topic_name::NamespaceName;
-use magnetar_proto_rocketmq::fields::Fields;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::Rocket;
 use crate::access::Client;
 use crate::calls::{Answer, Call, Held, Reply};
 use crate::failure::{Kind, Outcome};
 use crate::filter::Expression;
-use crate::{Rocket, RocketMqProtocol};
+use crate::tunnel::Calls;
 
 /// Maximum number of notices that wait for one connection. Clients also poll, so a dropped notice only delays them.
 const NOTICES_MAX: usize = 64;
@@ -88,7 +89,7 @@ pub(crate) enum Notice {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) code: i32,
-    pub(crate) fields: Fields,
+    pub(crate) fields: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -286,7 +287,7 @@ impl Rocket {
         call: ClientCall,
         payload: Bytes,
     ) -> Vec<impl Future<Output = Outcome<Reply>> + Send + '_> {
-        let others = self.service.other_brokers_with(RocketMqProtocol::ANNOUNCEMENT);
+        let others = self.service.other_brokers_with(Calls::ANNOUNCEMENT);
         let to = |broker: Option<_>| {
             let (call, payload) = (call.clone(), payload.clone());
             async move {

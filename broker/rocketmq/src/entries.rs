@@ -28,6 +28,9 @@ const UNDECODED: &str = "MAGNETAR_UNDECODED";
 /// The property that marks a message with properties that did not fit.
 const OMITTED: &str = "MAGNETAR_PROPERTIES_OMITTED";
 
+/// The property without which a consumer leaves a message out of its traces.
+pub(crate) const REGION: &str = "MSG_REGION";
+
 /// Maximum size of a message's properties. It leaves room for those that the broker adds.
 pub(crate) const PROPERTY_BYTES_MAX: usize = properties::BYTES_MAX - 512;
 
@@ -113,7 +116,9 @@ fn single(message: Message) -> (SingleMessageMetadata, Bytes) {
         (retries != 0).then(|| (RETRIES, retries.to_string())),
         (born_host != NO_HOST).then(|| (BORN_HOST, born_host.to_string())),
     ];
-    let given = properties.into_iter().filter(|(name, _)| name != WAIT && !name.starts_with(PREFIX));
+    let given = properties
+        .into_iter()
+        .filter(|(name, _)| name != WAIT && name != REGION && !name.starts_with(PREFIX));
     let all = given.chain(own.into_iter().flatten().map(|(name, value)| (name.to_owned(), value)));
     let metadata = SingleMessageMetadata {
         properties: all.map(|(key, value)| KeyValue { key, value }).collect(),

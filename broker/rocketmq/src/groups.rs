@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use magnetar_broker_core::records::{Record, key_of};
 use magnetar_broker_topic::accounts::Limit;
-use magnetar_common::topic_name::NamespaceName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::Rocket;
@@ -62,6 +62,12 @@ impl Rocket {
         let records = &self.service.records;
         self.within(LOAD_TIMEOUT, records.loaded()).await;
         Ok(records.get(&key_of::<Settings>(namespace, group))?.unwrap_or_default())
+    }
+
+    /// Returns the number of retries of a group's messages, which a dead-letter policy of their topic can lower.
+    pub(crate) async fn retries_max(&self, topic: &TopicName, group: &str, own: u32) -> Outcome<u32> {
+        let policy = self.service.policies.of(topic).await?.dead_letters.of(topic.as_str(), group);
+        Ok(policy.map_or(own, |(max, _)| max.min(own)))
     }
 
     /// Changes a group's settings, or deletes them if `change` returns `None`.

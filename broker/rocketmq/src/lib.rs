@@ -9,8 +9,8 @@
 //! ```
 //!
 //! A queue is a partition, and a consumer group is a durable subscription on it. Any broker serves any queue, and passes
-//! the work to the partition's owner. Delayed, retried and half messages wait in two topics of their namespace
-//! (`holding`). This crate must never store a message or an offset itself: durability, quotas and rates are the topic's.
+//! the work to the partition's owner. Pops use the topic's engine, and delayed, retried and half messages the broker's
+//! scheduler (`holding`). This crate must never store a message or an offset itself: durability, quotas and rates are the topic's.
 //!
 //! This crate is internal: its interface may change in any release.
 
@@ -38,10 +38,15 @@ use std::net::SocketAddrV4;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use magnetar_broker_core::calls::Tunnels;
+use magnetar_broker_core::jobs;
+use magnetar_broker_core::scheduler::KnownLogs;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_common::net::tls::TlsServer;
 use magnetar_common::shutdown::{Gate, Signal};
 
 pub use self::access::{AccessKeys, KeysError};
+use self::failure::{Kind, Outcome};
 pub use self::grpc::GRPC_METHODS;
 pub use self::registration::{RocketMqProtocol, RocketMqSettings};
 pub use self::remoting::REQUEST_CODES;
@@ -62,12 +67,18 @@ struct State {
     addresses: OnceLock<Addresses>,
     catalog: catalog::Catalog,
     clients: clients::Clients,
-    holding: holding::Known,
+    known_logs: KnownLogs,
     partitions: partition::Registry,
-    tunnels: tunnel::Tunnels,
+    tunnels: Tunnels<tunnel::Calls>,
     inflating: entries::Inflating,
     /// Counts the open client connections.
     connections: Gate,
+    /// Counts the remoting connections that have sent a message.
+    producers: Gate,
+    /// Is given when the broker has left its cluster, and waits for its producers to follow.
+    draining: Signal,
+    /// Serves the clients that use TLS on the port without it. It is made for the first of them.
+    self_signed: OnceLock<Option<Arc<TlsServer>>>,
     /// Ends all tasks of this crate when the broker shuts down.
     stopped: Signal,
 }
@@ -82,23 +93,22 @@ struct Addresses {
 impl Rocket {
     /// Runs `work` in a task of its own, until it ends or the broker shuts down.
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let (stopped, work) = (self.state.stopped.clone(), Box::pin(work));
-        tokio::spawn(async move {
-            tokio::select! {
-                biased;
-                () = work => {}
-                () = stopped.given() => {}
-            }
-        });
+        jobs::spawn_until(&self.state.stopped, work);
+    }
+
+    /// Returns the result of `work`, which goes on if the caller is cancelled.
+    async fn uncancelled<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Outcome<T>> + Send + 'static,
+    ) -> Outcome<T> {
+        let (sender, outcome) = tokio::sync::oneshot::channel();
+        self.spawn(async move { drop(sender.send(work.await)) });
+        outcome.await.unwrap_or_else(|_| Err(Kind::Unavailable.because("the broker is shutting down")))
     }
 
     /// Returns the result of `work`, or `None` if it takes longer than `timeout`.
     async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            done = work => Some(done),
-            () = async { self.service.clock.sleep(timeout).await } => None,
-        }
+        jobs::within(&self.service.clock, timeout, work).await
     }
 
     fn now(&self) -> Duration {

@@ -30,7 +30,8 @@ impl Monitoring for RocketMqProtocol {
             .get(topic)
             .zip(subscription)
             .and_then(|(partition, group)| partition.activity(group, rocket.now()));
-        if let Some(Activity { is_consumed, invisible, lock_holder }) = activity {
+        if let Some(Activity { is_consumed, lock_holder }) = activity {
+            let invisible = why.evidence["unackedMessages"].as_u64().unwrap_or(0);
             why.evidence["rocketmq"] = json!({ "consuming": is_consumed, "invisibleMessages": invisible, "lockHolder": lock_holder });
             let backlog = why.evidence["backlogEntries"].as_u64().unwrap_or(0);
             if is_consumed && backlog > 0 {

@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::access::Client;
 use crate::calls::{Answer, Bounds, GroupWork, Pop, Pull, Pulled};
-use crate::failure::Outcome;
+use crate::failure::{Kind, Outcome};
 
 const TURNS: usize = 8;
 /// The memory that is charged for a read before its size is known.
@@ -73,6 +73,10 @@ impl Receiver {
         loop {
             let turn = self.turn(client).await;
             client.check_consumer(&topic, group).await?;
+            if rocket.state.draining.is_given() {
+                // The other brokers no longer count this broker's consumers, and give their queues to others.
+                return Err(Kind::Unavailable.because("the broker is shutting down"));
+            }
             let reply = rocket.ask_for(partition, group, GroupWork::Pull(pull.clone())).await?;
             let Answer::Pulled { status, next, bounds } = reply.answer else { return reply.unexpected() };
             if status != Pulled::NothingNew || rocket.now() >= deadline || self.closing.is_given() {

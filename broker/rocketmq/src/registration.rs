@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
+use magnetar_broker_core::calls::Contract;
 use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::jobs::{self, Job};
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Greeting, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
@@ -17,17 +19,24 @@ use magnetar_broker_core::records::RecordType;
 use magnetar_broker_core::service::{BrokerService, Closer};
 use magnetar_common::address::HostPort;
 use magnetar_common::metadata::SharedMetadata;
+use magnetar_common::net::tls::{Offer, TlsServer};
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::shutdown::Signal;
 use tokio::io::AsyncReadExt;
 
 use crate::access::Door;
+use crate::holding::OpenLogs;
 use crate::timing::Timing;
-use crate::{AccessKeys, Addresses, Rocket, State, groups, grpc, remoting, tunnel};
+use crate::tunnel::Calls;
+use crate::{AccessKeys, Addresses, KeysError, Rocket, State, groups, grpc, remoting};
 
 /// Time for which the partitions go on after the broker has begun to shut down, so that they report their last receipts.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
+/// Interval at which a broker that waits for its producers checks whether another broker is left for them.
+const DRAIN_INTERVAL: Duration = Duration::from_secs(1);
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 0x16;
 /// Interval at which the file of access keys is read again.
 const KEYS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -51,8 +60,6 @@ pub struct RocketMqProtocol {
 
 impl RocketMqProtocol {
     pub const NAME: &str = "rocketmq";
-    /// The entry in the `protocols` of a broker's record with which the broker announces that it serves RocketMQ.
-    pub(crate) const ANNOUNCEMENT: &str = "magnetar.rocketmq";
     /// The entries that hold the broker's addresses for clients, without TLS and with TLS.
     pub(crate) const ADDRESSES: [&str; 2] = ["magnetar.rocketmq.address", "magnetar.rocketmq.tls-address"];
 
@@ -114,8 +121,9 @@ impl Protocol for RocketMqProtocol {
             .into_iter()
             .zip(&advertised)
             .filter_map(|(name, address)| Some((name.to_owned(), address.clone()?)));
-        let announced =
-            BTreeMap::from_iter(addresses.chain([(Self::ANNOUNCEMENT.to_owned(), "1".to_owned())]));
+        let announced = BTreeMap::from_iter(
+            addresses.chain([(Calls::ANNOUNCEMENT.to_owned(), Calls::LAYOUT.to_string())]),
+        );
         let [address, tls_address] =
             self.state.addresses.get_or_init(|| Addresses { advertised, in_ids }).advertised.clone();
         future::ok(Registration { announced, address, tls_address }).boxed()
@@ -128,15 +136,49 @@ impl Protocol for RocketMqProtocol {
     fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
         let rocket = self.on(service);
         async move {
-            tokio::select! {
-                biased;
-                () = stop.given() => {}
-                () = rocket.keep_logs_open() => {}
-                () = rocket.follow_keys(), if rocket.state.settings.keys.has_file() => {}
+            jobs::spawn(service, stop, OpenLogs(rocket.clone()));
+            if rocket.state.settings.keys.has_file() {
+                jobs::spawn(
+                    service,
+                    stop,
+                    ReloadKeys { keys: rocket.state.settings.keys.clone(), logged: None },
+                );
             }
+            stop.given().await;
             rocket.within(SHUTDOWN_GRACE, rocket.state.connections.empty()).await;
             rocket.state.stopped.give();
             rocket.state.partitions.clear();
+        }
+        .boxed()
+    }
+
+    /// A producer that chooses its queue does not try another broker, and cannot be told to ask for a new route.
+    fn drain<'a>(&'a self, service: &'a Arc<BrokerService>) -> BoxFuture<'a, ()> {
+        let rocket = self.on(service);
+        async move {
+            let state = &rocket.state;
+            let has_successor = || {
+                let mut own = [false, true].into_iter().zip(&rocket.addresses().advertised);
+                own.any(|(is_tls, own)| {
+                    own.as_ref().is_some_and(|own| rocket.standby_address(is_tls, own).is_some())
+                })
+            };
+            let timeout = rocket.timing().drain_timeout;
+            if state.producers.inside() == 0 || timeout.is_zero() || !has_successor() {
+                return;
+            }
+            state.draining.give();
+            tracing::info!(
+                ?timeout,
+                "waiting for RocketMQ's producers to learn their new routes; see --rocketmq-drain-timeout"
+            );
+            let producers_gone = async {
+                while has_successor()
+                    && rocket.within(DRAIN_INTERVAL, state.producers.empty()).await.is_none()
+                {
+                }
+            };
+            rocket.within(timeout, producers_gone).await;
         }
         .boxed()
     }
@@ -158,18 +200,56 @@ impl Protocol for RocketMqProtocol {
     }
 }
 
-impl Rocket {
-    async fn follow_keys(&self) {
-        let mut logged = None;
-        loop {
-            self.service.clock.sleep(KEYS_INTERVAL).await;
-            let keys = self.state.settings.keys.clone();
-            let failure = spawn_blocking(move || keys.reload()).await.ok().and_then(Result::err);
-            if let Some(error) = failure.as_ref().filter(|_| failure != logged) {
-                tracing::warn!(%error, "could not read the access keys again; the earlier ones stay in force");
-            }
-            logged = failure;
+/// Reads the file of access keys again.
+struct ReloadKeys {
+    keys: AccessKeys,
+    logged: Option<KeysError>,
+}
+
+impl Job for ReloadKeys {
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        KEYS_INTERVAL
+    }
+
+    async fn round(&mut self, _: &Arc<BrokerService>) {
+        let keys = self.keys.clone();
+        let failure = spawn_blocking(move || keys.reload()).await.ok().and_then(Result::err);
+        if let Some(error) = failure.as_ref().filter(|_| failure != self.logged) {
+            tracing::warn!(%error, "could not read the access keys again; the earlier ones stay in force");
         }
+        self.logged = failure;
+    }
+}
+
+/// Returns a stream's first byte, and the stream with that byte put back.
+async fn peek(mut stream: Stream) -> Option<(u8, Stream)> {
+    let first = stream.reader.read_u8().await.ok()?;
+    Some((first, Stream { reader: Box::new(Cursor::new([first]).chain(stream.reader)), ..stream }))
+}
+
+impl Rocket {
+    /// Works like [`peek`], after a TLS handshake if the client begins one on the port without TLS. The gRPC clients do
+    /// that by default, and accept any certificate. Such a link does not count as encrypted.
+    async fn open_stream(&self, stream: Stream, link: &Link) -> Option<(u8, Stream)> {
+        let (first, stream) = peek(stream).await?;
+        if first != TLS_HANDSHAKE || link.is_encrypted {
+            return Some((first, stream));
+        }
+        let make = || {
+            tracing::warn!(
+                peer = link.peer,
+                "a RocketMQ client uses TLS on --rocketmq-port, where a self-signed certificate does not \
+                prove the broker's identity; for a real certificate, set --tls-cert and --rocketmq-tls-port"
+            );
+            let made = TlsServer::self_signed(Offer { protocol: Some(b"h2"), ..Offer::default() });
+            made.inspect_err(
+                |error| tracing::warn!(%error, "could not make a certificate; closing such connections"),
+            )
+            .ok()
+            .map(Arc::new)
+        };
+        let server = self.state.self_signed.get_or_init(make).as_ref()?;
+        peek(Box::pin(server.accept(stream)).await.ok()?).await
     }
 }
 
@@ -177,7 +257,7 @@ impl ConnectionHandler for Rocket {
     /// Serves either protocol. A remoting frame starts with a zero, and HTTP/2 with a letter.
     fn serve(
         self: Arc<Self>,
-        mut stream: Stream,
+        stream: Stream,
         link: Link,
         login_deadline: Duration,
     ) -> BoxFuture<'static, ()> {
@@ -187,13 +267,12 @@ impl ConnectionHandler for Rocket {
             let _registered = service.connections.register(service.connections.next_id(), closer.clone());
             let door = Arc::new(Door::new(Rocket::clone(&self), link));
             let serve = async {
-                let first = tokio::select! {
+                let opened = tokio::select! {
                     biased;
-                    () = closer.closed.given() => return,
-                    first = stream.reader.read_u8() => first,
+                    () = closer.closed.given() => None,
+                    opened = self.open_stream(stream, &door.link) => opened,
                 };
-                let Ok(first) = first else { return };
-                let stream = Stream { reader: Box::new(Cursor::new([first]).chain(stream.reader)), ..stream };
+                let Some((first, stream)) = opened else { return };
                 if first == b'P' { Box::pin(grpc::serve(&door, stream, &closer)).await } else { Box::pin(remoting::serve(&door, stream, &closer)).await }
             };
             let ended = async {
@@ -218,7 +297,7 @@ impl ConnectionHandler for Rocket {
 
 impl HttpServices for RocketMqProtocol {
     fn serve_tunnel(&self, service: &Arc<BrokerService>, stream: Stream) -> BoxFuture<'static, ()> {
-        tunnel::serve(self.on(service), stream).boxed()
+        self.on(service).serve_tunnel(stream).boxed()
     }
 }
 
@@ -226,6 +305,10 @@ impl Greeting for RocketMqProtocol {
     /// Returns whether the bytes start a frame with a JSON header.
     fn matches(&self, first_bytes: &[u8]) -> bool {
         matches!(first_bytes, [0, _, _, _, 0, 0, _, _, b'{', b'"'])
+    }
+
+    fn accepts_tls(&self) -> bool {
+        true
     }
 
     fn clients(&self, is_tls: bool) -> &'static str {

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE, Engine};
+use magnetar_broker_core::scheduler::Log;
+use magnetar_broker_topic::dead_letter_notes as notes;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::entry;
 use magnetar_proto_rocketmq::message::{self, Message};
@@ -15,7 +17,6 @@ use crate::access::Client;
 use crate::calls::{Answer, Held, Work};
 use crate::entries::{self, Codec};
 use crate::failure::{Kind, Outcome};
-use crate::holding::Log;
 use crate::names::{self, Physical, Source};
 use crate::{Rocket, Timing};
 
@@ -159,14 +160,19 @@ impl Client {
     /// Commits or rolls back a half message, or recalls a delayed one. Returns false if it was decided or due before.
     pub(crate) async fn decide(&self, log: Log, held: Held, id: &str, releases: bool) -> Outcome<bool> {
         let (rocket, topic) = (&self.rocket, log.topic(&self.namespace));
+        let mut id = id;
         if rocket.service.access.is_on() {
             match rocket.ask(&topic, Work::TargetOf(held)).await {
                 Ok(reply) => self.check_producer(&self.topic(&reply.names()?.concat())?).await?,
-                Err(failure) if failure.kind == Kind::NotFound => return Ok(false),
+                // The owner must learn of a contradicting outcome. No message has an empty id, so none is decided unchecked.
+                Err(failure) if failure.kind == Kind::NotFound => id = "",
                 Err(failure) => return Err(failure),
             }
         }
-        Ok(rocket.ask(&topic, Work::Decide { held, id: id.to_owned(), releases }).await?.is_true())
+        match rocket.ask(&topic, Work::Decide { held, id: id.to_owned(), releases }).await {
+            Err(failure) if failure.kind == Kind::NotFound => Ok(false),
+            decided => Ok(decided?.is_true()),
+        }
     }
 
     /// Cancels a delayed message, and returns its id.
@@ -216,6 +222,14 @@ pub(crate) fn parse_held(text: &str) -> Option<Held> {
     ledger.parse().ok().zip(entry.parse().ok())
 }
 
+/// Returns the topic to which a message was first sent. A retry names it in a property.
+pub(crate) fn first_topic(message: &Message, current: &TopicName) -> TopicName {
+    let named =
+        message.properties.get(FIRST_TOPIC).and_then(|name| names::topic(current.namespace(), name).ok());
+    named.filter(|_| names::group_of_retries(current).is_some()).unwrap_or_else(|| current.clone())
+}
+
+/// Stores a message in its group's dead letters, with the notes by which an operator can replay it.
 pub(crate) async fn store_dead_letter(
     rocket: &Rocket,
     source: &TopicName,
@@ -223,6 +237,9 @@ pub(crate) async fn store_dead_letter(
     mut message: Message,
 ) -> Outcome {
     message.properties.set_if_missing(FIRST_TOPIC, || source.local().to_owned());
+    message.properties.set(notes::REAL_TOPIC, first_topic(&message, source));
+    message.properties.set(notes::REAL_SUBSCRIPTION, group);
+    message.properties.set(notes::REASON, format_args!("delivered {} times", message.retries));
     let (metadata, body) = entries::parts(message, None, rocket.service.clock.unix_ms());
     rocket
         .call(

@@ -1,4 +1,4 @@
-//! Defines the delays that an operator can set. The defaults are RocketMQ's.
+//! Defines the delays that an operator can set. The defaults for messages are RocketMQ's.
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ pub struct Timing {
     pub check_interval: Duration,
     /// The delays of the levels, which count from 1. A higher level than the last has the last one's delay.
     pub delay_levels: Vec<Duration>,
+    /// The time for which a broker that shuts down serves its producers. They ask for a new route every 30 s.
+    pub drain_timeout: Duration,
 }
 
 impl Default for Timing {
@@ -22,6 +24,7 @@ impl Default for Timing {
         Timing {
             check_interval: Duration::from_secs(30),
             delay_levels: LEVELS.map(Duration::from_secs).into(),
+            drain_timeout: Duration::from_secs(32),
         }
     }
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use magnetar_broker_amqp::AmqpProtocol;
 use magnetar_broker_core::balance::{BrokerRecord, Listener};
 use magnetar_broker_core::config::{BrokerConfig, Membership};
-use magnetar_broker_core::deletion::{delete_unused, resume_deletions};
+use magnetar_broker_core::deletion::{ResumeDeletions, delete_unused};
+use magnetar_broker_core::jobs;
 use magnetar_broker_core::namespace::{
     Cluster, ClusterData, ClusterSettings, Owner, PolicyCache, StoreError, bootstrap, follow_policies,
 };
@@ -240,27 +241,30 @@ impl Broker {
             let handler = Arc::new(HttpHandler::new(&served, &stop));
             Acceptor::new(&served, None, handler, &stop, &gate).run(ports.http).await;
         }));
+        let stop = &stop_accepting;
         if let Some(idle) = service.config.idle_topics {
-            tokio::spawn(idle::drop_idle_topics(Arc::clone(&service), stop_accepting.clone(), idle));
+            jobs::spawn(&service, stop, idle::UnloadIdleTopics::after(idle));
         }
-        tokio::spawn(delete_unused(Arc::clone(&service), stop_accepting.clone(), reported));
-        tokio::spawn(resume_deletions(Arc::clone(&service), stop_accepting.clone()));
-        tokio::spawn(object_sweep::run(Arc::clone(&service), stop_accepting.clone()));
-        tokio::spawn(history::run(Arc::clone(&service), stop_accepting.clone()));
+        jobs::spawn(&service, stop, ResumeDeletions::default());
+        if service.tier.is_some() {
+            jobs::spawn(&service, stop, object_sweep::SweepObjects);
+        }
+        jobs::spawn(&service, stop, history::RecordHistory::default());
         if service.serves(KafkaProtocol::NAME) || service.cluster.is_some() {
-            tokio::spawn(group_lag::run(Arc::clone(&service), stop_accepting.clone()));
+            jobs::spawn(&service, stop, group_lag::ReportOffsets::default());
         }
-        tokio::spawn(transactions::run(Arc::clone(&service), stop_accepting.clone()));
-        tokio::spawn(unloaded::run_maintenance(Arc::clone(&service), stop_accepting.clone()));
-        tokio::spawn(controller::run_maintenance(Arc::clone(&service), stop_accepting.clone()));
+        jobs::spawn(&service, stop, unloaded::Maintenance::default());
+        tokio::spawn(delete_unused(Arc::clone(&service), stop.clone(), reported));
+        tokio::spawn(transactions::run(Arc::clone(&service), stop.clone()));
+        tokio::spawn(controller::run_maintenance(Arc::clone(&service), stop.clone()));
         if let Some(cluster) = &service.cluster {
             // Once this broker is registered, other brokers redirect clients to it.
             let peers = Arc::new(service.peers.clone());
             let registered = cluster.register(&service.topics, peers).await;
             registered.map_err(|error| StartError::Join { cluster: name, source: error.into() })?;
-            tokio::spawn(balancing::balance(Arc::clone(&service), Arc::clone(cluster)));
-            let (service, cluster) = (Arc::clone(&service), Arc::clone(cluster));
-            tokio::spawn(group_rates::share(service, cluster, groups, stop_accepting.clone()));
+            jobs::spawn(&service, stop, balancing::BalanceBundles::of(Arc::clone(cluster)));
+            jobs::spawn(&service, stop, group_rates::ShareRates(Arc::clone(cluster)));
+            jobs::spawn(&service, stop, controller::ResumeOperations::default());
         }
         Ok(Broker {
             service,
@@ -313,7 +317,8 @@ impl Broker {
     /// Shuts the broker down: stops accepting connections, closes all topics (their clients receive
     /// CLOSE_PRODUCER and CLOSE_CONSUMER, and cursors are flushed), and then closes all connections. Takes
     /// less than 4 s, even if bookies or clients do not respond. A broker in a cluster first hands over its
-    /// bundles, while it still accepts connections, and may take 17 s in total.
+    /// bundles, while it still accepts connections, and may take 17 s in total, plus the time for which a protocol
+    /// waits for its clients to leave.
     pub async fn shutdown(self) {
         if let Some(cluster) = &self.service.cluster {
             let clock = &self.service.clock;
@@ -324,6 +329,9 @@ impl Broker {
             }
             if self.service.connections.count() > 0 {
                 clock.sleep(LOOKUP_GRACE_PERIOD).await;
+            }
+            for protocol in &self.service.protocols {
+                protocol.drain(&self.service).await;
             }
         }
         self.stop_accepting.give();

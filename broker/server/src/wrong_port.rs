@@ -28,7 +28,8 @@ pub(super) async fn check(
     let read = tokio::time::timeout(TIMEOUT, stream.reader.read(&mut first)).await.unwrap_or(Ok(0)).ok()?;
     first.truncate(read);
     let expected = if is_tls { &TlsGreeting } else { served };
-    let Some(detected) = recognize(&first, service).filter(|_| !expected.matches(&first)) else {
+    let is_expected = expected.matches(&first) || (expected.accepts_tls() && TlsGreeting.matches(&first));
+    let Some(detected) = recognize(&first, service).filter(|_| !is_expected) else {
         return Some(Stream { reader: Box::new(Cursor::new(first).chain(stream.reader)), ..stream });
     };
     let reason =

@@ -10,7 +10,6 @@
 //! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
 //! paths.
 
-pub mod accounts;
 mod actor;
 mod admin;
 mod backup;
@@ -22,7 +21,6 @@ mod converter;
 mod cut_off;
 mod delivery;
 mod departed;
-pub mod dispatch;
 mod error;
 mod event;
 mod following;
@@ -35,10 +33,8 @@ mod mailbox;
 pub mod meters;
 mod offloading;
 mod opening;
-pub mod policies;
 mod policy_changes;
 mod publishing;
-mod rates;
 pub mod replication;
 mod request;
 mod segment;
@@ -74,6 +70,9 @@ pub use handle::Handle;
 pub use in_process::{InProcess, TopicEvent, client_with_callback};
 pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Isolation, Read, SequenceError};
 pub use log::MemoryLog;
+pub use magnetar_broker_dispatch as dispatch;
+use magnetar_broker_policy::rates;
+pub use magnetar_broker_policy::{accounts, policies};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if, open_in_memory};
 pub use publishing::{Copies, ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};
 pub use rates::{RateQuota, ResourceGroups};
@@ -88,8 +87,8 @@ pub use stats::{
 };
 pub use subscription::{
     AckWaiter, ConsumerUsage, DeadLetterError, DeadLetterTarget, DeadLetterWriter, Depth, Exit, LengthLimit,
-    Pulled, QueueCommand, QueueOpened, QueueOptions, QueueStatus, Returned, Settlement, Traits,
-    check_subscription_name, dead_letter_notes, returned, returned_within,
+    NO_HOLDER, PullTerms, Pulled, PulledMessage, QueueCommand, QueueOpened, QueueOptions, QueueStatus,
+    Returned, Settlement, Traits, check_subscription_name, dead_letter_notes, returned, returned_within,
 };
 pub use timeline::Timeline;
 pub use timer::Timer;

@@ -4,17 +4,11 @@ use std::collections::BTreeSet;
 
 use magnetar_broker_log::managed_ledger::{ManagedLedger, OffloadStatus};
 use magnetar_broker_log::offload::ObjectError;
-use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::stats::TopicStats;
-
-/// Returns whether the topic is one of the brokers' own, which must work while an object store is unavailable.
-pub(crate) fn stays_on_bookies(topic: &TopicName) -> bool {
-    topic.namespace().tenant() == "pulsar" || topic.local().starts_with("__")
-}
 
 pub(crate) fn describe(ml: &ManagedLedger, stats: &mut TopicStats) {
     let status = ml.offload_status();
@@ -29,7 +23,7 @@ impl Handle {
     /// Starts the upload of the closed ledgers before `before`, and returns without waiting.
     #[magnetar_common::boxed]
     pub async fn offload(&self, before: LedgerId) -> Result<(), TopicError> {
-        if self.name().parse().is_ok_and(|name| stays_on_bookies(&name)) {
+        if self.name().parse().is_ok_and(|name| crate::policies::offload::stays_on_bookies(&name)) {
             return Err(TopicError::NotAllowed("a system topic is never offloaded".into()));
         }
         self.run_sync(move |topic| {

@@ -52,8 +52,11 @@ impl Topic {
     /// Applies the publish and dispatch rate limits of the policies and resource groups.
     pub(super) fn set_rates(&mut self) {
         let policies = &self.base.policies;
-        let groups: Vec<_> =
-            policies.resource_groups.iter().map(|group| self.base.env.groups.join(group)).collect();
+        let groups: Vec<_> = policies
+            .resource_groups
+            .iter()
+            .map(|group| crate::rates::Group::join(&self.base.env.groups, group))
+            .collect();
         self.publishing
             .set_rate(policies.publish_rate, groups.iter().map(|group| group.publishing.clone()).collect());
         // A non-persistent topic is exempt from the groups' dispatch rates, because it would lose throttled

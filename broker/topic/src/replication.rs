@@ -17,7 +17,7 @@ use crate::timestamp::iso8601;
 use crate::{Handle, TopicError, TopicStats, Why};
 
 /// The prefix of a replicator's subscription and of its producer, as in Pulsar.
-pub const PREFIX: &str = "pulsar.repl.";
+pub const PREFIX: &str = crate::policies::REPLICATOR_PREFIX;
 /// The property that marks a replicator's subscription. Another subscription with such a name is never deleted.
 pub const OWN_PROPERTY: &str = "magnetar.replicator";
 /// The property of a subscription whose position is replicated.

@@ -97,6 +97,15 @@ impl TlsServer {
         Ok(Self(Reloadable::load(paths, move |files| settings(files, offer))?))
     }
 
+    /// Returns an acceptor with a new, self-signed certificate. It encrypts, but does not prove the server's identity.
+    #[doc(hidden)]
+    pub fn self_signed(offer: Offer) -> io::Result<Self> {
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(io::Error::other)?;
+        let files = [made.cert.pem(), made.signing_key.serialize_pem()]
+            .map(|pem| File { path: PathBuf::new(), bytes: pem.into_bytes() });
+        Reloadable::load(Vec::new(), move |_| settings(&files, offer)).map(Self).map_err(io::Error::other)
+    }
+
     /// Performs the server side of the TLS handshake. The caller must apply its own timeout. Dropping the
     /// future closes the connection.
     pub async fn accept(self: &Arc<Self>, stream: Stream) -> io::Result<Stream> {

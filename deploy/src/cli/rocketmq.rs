@@ -32,6 +32,9 @@ pub(super) struct Args {
     /// Delays of RocketMQ's delay levels, in seconds; retries begin at the third [default: RocketMQ's 18 levels from 1 s to 2 h]
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..=31_536_000), value_name = "SECONDS")]
     rocketmq_delay_levels: Vec<u64>,
+    /// Time for which a broker that shuts down waits for RocketMQ's producers to learn their new routes, in seconds
+    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u64).range(0..=3_600), value_name = "SECONDS")]
+    rocketmq_drain_timeout: u64,
 }
 
 impl Args {
@@ -46,6 +49,7 @@ impl Args {
         );
         let mut timing = RocketMqTiming {
             check_interval: Duration::from_secs(self.rocketmq_check_interval),
+            drain_timeout: Duration::from_secs(self.rocketmq_drain_timeout),
             ..Default::default()
         };
         if !self.rocketmq_delay_levels.is_empty() {

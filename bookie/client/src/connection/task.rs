@@ -4,6 +4,7 @@
 use super::live::ActiveConnection;
 use super::request::OutgoingRequest;
 use super::{Context, Shared};
+use magnetar_common::backoff::Backoff;
 use magnetar_common::net::Stream;
 use magnetar_proto_bookkeeper::BookieId;
 use std::io;
@@ -22,7 +23,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub(super) async fn run(bookie: BookieId, shared: Arc<Shared>) {
     let context = shared.context.clone();
     let env = &context.env;
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let mut retry_at = Duration::ZERO;
     let mut batch = Vec::new();
     while shared.take(&mut batch).await {
@@ -32,7 +33,7 @@ pub(super) async fn run(bookie: BookieId, shared: Arc<Shared>) {
         }
         match connect(&bookie, &context).await {
             Ok(stream) => {
-                backoff = BACKOFF_MIN;
+                backoff.reset();
                 shared.sockets.fetch_add(1, Ordering::Release);
                 let error = ActiveConnection::new(&shared, env).serve(stream, &mut batch).await;
                 if let Err(error) = error {
@@ -43,11 +44,10 @@ pub(super) async fn run(bookie: BookieId, shared: Arc<Shared>) {
                 }
             }
             Err(error) => {
-                if backoff == BACKOFF_MIN {
+                if !backoff.has_failed() {
                     tracing::warn!(%bookie, %error, "could not connect to a bookie; its requests fail until a retry succeeds");
                 }
-                retry_at = env.clock.now() + backoff;
-                backoff = (backoff * 2).min(BACKOFF_MAX);
+                retry_at = env.clock.now() + backoff.after_failure();
             }
         }
         fail(&shared, &mut batch);

@@ -13,6 +13,7 @@ use super::share::WorkShare;
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
 use crate::info;
+use magnetar_common::backoff::Backoff;
 use magnetar_common::ledger_scan::{self, LedgerScan};
 use magnetar_common::metadata::MetadataError;
 use magnetar_proto_base::ids::LedgerId;
@@ -51,7 +52,7 @@ impl IntegrityCheck {
         let env = self.client.env();
         let first = u64::try_from(self.interval.min(FIRST_CHECK_DELAY_MAX).as_millis()).unwrap_or(u64::MAX);
         let mut wait = Duration::from_millis(env.random.below(first));
-        let mut retry = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, self.interval);
         loop {
             env.clock.sleep(wait).await;
             let is_complete = match self.check().await {
@@ -61,11 +62,12 @@ impl IntegrityCheck {
                     false
                 }
             };
-            (wait, retry) = if is_complete {
-                (self.interval, BACKOFF_MIN)
+            if is_complete {
+                backoff.reset();
+                wait = self.interval;
             } else {
-                (retry.min(self.interval), retry.saturating_mul(2))
-            };
+                wait = backoff.after_failure();
+            }
         }
     }
 

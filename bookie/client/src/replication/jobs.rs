@@ -4,14 +4,13 @@
 //! A ledger that cannot be repaired is retried with exponential backoff, so that it does not block the
 //! others.
 
+use magnetar_common::backoff::Backoff;
 use magnetar_proto_base::ids::LedgerId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Initial backoff after a failed repair. It doubles up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Maximum backoff after a failed repair.
-const BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// The backoff after a failed repair.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 /// The retry schedule for under-replicated ledgers. Its size is bounded by the number of marked ledgers,
 /// provided that [`retain`](Self::retain) is called.
@@ -23,7 +22,8 @@ pub struct Jobs {
 #[derive(Debug, Default)]
 struct RetryState {
     not_before: Duration,
-    failures: u32,
+    /// The backoff, once a repair has failed.
+    backoff: Option<Backoff>,
     /// The end of the grace period in which an open ledger's writer may replace the lost bookie itself. After
     /// that, the ledger is recovered.
     grace_until: Option<Duration>,
@@ -73,8 +73,7 @@ impl Jobs {
     /// Records a failed repair of the ledger, and returns the backoff before the next attempt.
     pub fn failed(&mut self, now: Duration, ledger: LedgerId, reason: String) -> Duration {
         let waiting = self.waiting.entry(ledger).or_default();
-        let pause = BACKOFF_MIN.saturating_mul(1 << waiting.failures.min(16)).min(BACKOFF_MAX);
-        waiting.failures += 1;
+        let pause = waiting.backoff.get_or_insert(BACKOFF).after_failure();
         waiting.not_before = now + pause;
         waiting.reason = reason;
         pause

@@ -77,12 +77,12 @@ async fn namespaces(visit: &PageRequest) -> Markup {
 }
 
 pub(super) async fn dead_letter_topics(visit: PageRequest) -> Content {
-    let found = summary(&visit, "limit=100&match=-DLQ").await?;
+    let found = summary(&visit, "limit=100&match=DLQ").await?;
     Ok(html! {
         h1 { "Dead letters" }
         div #fresh {
             @if found.topics.is_empty() {
-                p.empty { "No topic has -DLQ in its name." }
+                p.empty { "No topic has DLQ in its name." }
             } @else {
                 (topic_table(&visit, &found.topics, "letters"))
             }

@@ -171,7 +171,7 @@ impl SummaryQuery {
     fn includes(&self, topic: &TopicName) -> bool {
         self.tenant.as_ref().is_none_or(|tenant| tenant == topic.namespace().tenant())
             && self.namespace.as_ref().is_none_or(|namespace| namespace == topic.namespace().as_str())
-            && (self.text.is_empty() || topic.as_str().contains(&self.text))
+            && (self.text.is_empty() || has_part(topic.as_str(), &self.text))
     }
 }
 
@@ -268,4 +268,9 @@ fn merged(lists: [Vec<Row>; 2], most: usize, key: impl Fn(&Usage) -> u64) -> Vec
     rows.sort_by_key(|row| Reverse(key(&row.usage)));
     rows.truncate(most);
     rows
+}
+
+/// Returns whether a name contains a text that is not empty, in upper or lower case.
+fn has_part(name: &str, text: &str) -> bool {
+    name.as_bytes().windows(text.len()).any(|part| part.eq_ignore_ascii_case(text.as_bytes()))
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_core::jobs::Job;
 use magnetar_broker_core::records::Stored;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::NamespaceName;
 
 use crate::exception::{Code, Exception};
@@ -173,18 +175,6 @@ impl Amqp {
         Ok(removed)
     }
 
-    /// Now and then removes the bindings that an interrupted deletion of their source or destination has left.
-    pub(crate) async fn sweep_bindings(&self) {
-        loop {
-            self.service.clock.sleep(SWEEP_INTERVAL).await;
-            for namespace in self.state.topology.namespaces() {
-                if let Err(error) = self.sweep(&namespace).await {
-                    tracing::warn!(%namespace, error = error.reason, "could not remove the AMQP bindings that have ended; retrying later");
-                }
-            }
-        }
-    }
-
     async fn sweep(&self, namespace: &NamespaceName) -> Result<(), Exception> {
         let (records, topology) = (&self.service.records, &self.state.topology);
         let mut ended = Vec::new();
@@ -210,5 +200,22 @@ impl Amqp {
             }
         }
         self.remove_bindings(namespace, ended).await.map(drop)
+    }
+}
+
+/// Removes the bindings that an interrupted deletion of their source or destination has left.
+pub(crate) struct SweepBindings(pub(crate) Amqp);
+
+impl Job for SweepBindings {
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        SWEEP_INTERVAL
+    }
+
+    async fn round(&mut self, _: &Arc<BrokerService>) {
+        for namespace in self.0.state.topology.namespaces() {
+            if let Err(error) = self.0.sweep(&namespace).await {
+                tracing::warn!(%namespace, error = error.reason, "could not remove the AMQP bindings that have ended; retrying later");
+            }
+        }
     }
 }

@@ -16,6 +16,7 @@ use magnetar_broker_core::namespace::SYSTEM_TENANT;
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::Value;
 
+pub(crate) use self::binding_store::SweepBindings;
 pub(crate) use self::queues::{may_consume, may_produce};
 pub(crate) use self::store::MemoryLease;
 use crate::Amqp;

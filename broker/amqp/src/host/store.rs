@@ -78,7 +78,9 @@ impl Amqp {
 
     pub(super) async fn refresh_others(&self, key: &str) {
         let brokers = self.other_brokers();
-        let refreshed = join_all(brokers.iter().map(|broker| self.tunnel_to(broker).refresh(key.to_owned())));
+        let refresh =
+            |broker| self.tunnel_to(broker).call(crate::calls::Request::Refresh { key: key.to_owned() });
+        let refreshed = join_all(brokers.iter().map(refresh));
         self.within(PEER_TIMEOUT, refreshed).await;
     }
 

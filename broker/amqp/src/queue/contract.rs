@@ -1,5 +1,5 @@
-//! Defines what a queue and its clients say to each other. Between brokers these values travel as JSON, and their
-//! payloads travel beside it.
+//! Defines what a queue and its clients say to each other. These values also travel between brokers, so a change
+//! needs a new `Calls::LAYOUT`, and a default for the JSON of other releases.
 
 use std::sync::Arc;
 
@@ -7,30 +7,29 @@ use bytes::Bytes;
 use magnetar_broker_topic::accounts::Charge;
 use magnetar_broker_topic::transactions::Claim;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 
 use crate::exception::Exception;
 use crate::message::Message;
 
 /// One attachment of a client to a queue. A client that attaches again gets a new serial.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LinkId {
     pub(crate) queue: u64,
     pub(crate) serial: u64,
 }
 
-/// The channel on which a client receives the events of one link. Each event answers a command or uses credit, which
+/// The way on which a client receives the events of one link. Each event answers a command or uses credit, which
 /// bounds their number.
 #[derive(Clone)]
-pub(crate) struct Sink {
-    pub(crate) link: LinkId,
-    pub(crate) events: mpsc::UnboundedSender<(LinkId, Event)>,
-}
+pub(crate) struct Sink(Arc<dyn Fn(Event) + Send + Sync>);
 
 impl Sink {
+    pub(crate) fn new(send: impl Fn(Event) + Send + Sync + 'static) -> Sink {
+        Sink(Arc::new(send))
+    }
+
     pub(crate) fn send(&self, event: Event) {
-        // A client that has gone leaves the queue by itself.
-        let _ = self.events.send((self.link, event));
+        (self.0)(event);
     }
 }
 

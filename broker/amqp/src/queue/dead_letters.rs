@@ -97,7 +97,13 @@ impl DeadLetters {
 }
 
 impl DeadLetterTarget for DeadLetters {
-    fn store(&self, message: MessageId, entry: Bytes, exit: Exit) -> BoxFuture<'static, Result<(), String>> {
+    fn store(
+        &self,
+        message: MessageId,
+        entry: Bytes,
+        exit: Exit,
+        _: u32,
+    ) -> BoxFuture<'static, Result<(), String>> {
         let (reply, outcome) = oneshot::channel();
         let _ =
             self.0.send(Letter { message: Some(message), entry, exit, reply: Some(reply), _charge: None });

@@ -17,6 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use magnetar_broker_core::jobs::Job;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -106,23 +108,27 @@ impl Amqp {
         let _ = inbox.send(Input::Join(client, sink, resumption));
         LocalLink { inbox: inbox.clone(), client }
     }
+}
 
-    /// Starts the queues of this broker that expire, limit or dead-letter messages, so that they do so without a client.
-    pub(crate) async fn wake_queues(&self) {
-        loop {
-            self.service.clock.sleep(WAKE_INTERVAL).await;
-            let is_asleep = |queue: &Queue| {
-                queue.is_stored() && queue.settings.needs_attention() && !self.state.queues.is_running(queue)
-            };
-            for queue in self.state.topology.queues_where(is_asleep) {
-                // A restore writes a queue's record before its topic, which must not be created in between.
-                if matches!(self.service.relay_target(&queue.topic).await, Ok(None))
-                    && matches!(self.service.store.topic_exists(&queue.topic).await, Ok(true))
-                {
-                    let link = LinkId { queue: queue.id(), serial: 0 };
-                    let sink = Sink { link, events: mpsc::unbounded_channel().0 };
-                    self.attach_here(&queue, sink, Resumption::default());
-                }
+/// Starts the queues of this broker that expire, limit or dead-letter messages, so that they do so without a client.
+pub(crate) struct WakeQueues(pub(crate) Amqp);
+
+impl Job for WakeQueues {
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        WAKE_INTERVAL
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        let state = &self.0.state;
+        let is_asleep = |queue: &Queue| {
+            queue.is_stored() && queue.settings.needs_attention() && !state.queues.is_running(queue)
+        };
+        for queue in state.topology.queues_where(is_asleep) {
+            // A restore writes a queue's record before its topic, which must not be created in between.
+            if matches!(service.relay_target(&queue.topic).await, Ok(None))
+                && matches!(service.store.topic_exists(&queue.topic).await, Ok(true))
+            {
+                self.0.attach_here(&queue, Sink::new(drop), Resumption::default());
             }
         }
     }

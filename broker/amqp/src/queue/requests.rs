@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_topic::transactions::{Claim, TransactionError};
-use magnetar_broker_topic::{Acks, Pulled, QueueCommand, QueueStatus};
+use magnetar_broker_topic::{Acks, PullTerms, Pulled, QueueCommand, QueueStatus};
 use tokio::sync::oneshot;
 
 use super::stream::StreamConsumer;
@@ -62,7 +62,7 @@ impl Task {
                     self.used_at = self.amqp.service.clock.now();
                     engine.join(id, &mut client.holder);
                     let (reply, pulled) = oneshot::channel();
-                    engine.commands.push(QueueCommand::Pull { holder: id, reply });
+                    engine.commands.push(QueueCommand::Pull { terms: PullTerms::one_for(id), reply });
                     self.answers
                         .push(pulled.map(move |pulled| Some(Answer::Pulled(id, pulled.ok()?))).boxed());
                 }
@@ -131,11 +131,12 @@ impl Task {
                 self.admit(status);
             }
             Answer::Status(Purpose::Review, status) => self.review(status)?,
-            Answer::Pulled(client, Pulled { delivery: None, left }) => {
-                self.reply(client, Ok(Reply::Message { delivery: None, left }))
-            }
-            Answer::Pulled(client, Pulled { delivery: Some(stored), left }) => {
-                match self.translate(client, &stored).await? {
+            Answer::Pulled(client, Pulled { messages, left }) => {
+                let Some(pulled) = messages.first() else {
+                    self.reply(client, Ok(Reply::Message { delivery: None, left }));
+                    return Ok(());
+                };
+                match self.translate(client, &pulled.delivery).await? {
                     None => self.requests.push((client, Request::Get)),
                     delivery => self.reply(client, Ok(Reply::Message { delivery, left })),
                 }
@@ -247,7 +248,7 @@ impl Task {
 
     fn acknowledge_in(&mut self, client: ClientId, messages: Vec<u64>, claim: Claim) {
         let held = &self.clients[&client].holder.held;
-        let entries: Option<Vec<_>> = messages.iter().map(|id| Some(held.get(id)?.acked())).collect();
+        let entries: Option<Vec<_>> = messages.iter().map(|id| Some((*held.get(id)?).into())).collect();
         let (Some(entries), Some(engine)) = (entries, &mut self.engine) else {
             return self.reply(
                 client,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use magnetar_common::backoff::Backoff;
 use magnetar_common::clock::SharedClock;
 
 use super::ClientError;
@@ -23,14 +24,13 @@ pub(super) async fn with_retries<T, F: Future<Output = Result<T, ClientError>>>(
 ) -> Result<T, ClientError> {
     let mut reason = None;
     let attempts = async {
-        let mut delay = RETRY_DELAY_MIN;
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         loop {
             match attempt().await {
                 Err(error) if is_retriable(&error) => reason = Some(error.to_string()),
                 outcome => return outcome,
             }
-            clock.sleep(delay).await;
-            delay = (delay * 2).min(RETRY_DELAY_MAX);
+            clock.sleep(backoff.after_failure()).await;
         }
     };
     tokio::select! {

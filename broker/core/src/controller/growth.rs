@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use magnetar_common::backoff::Backoff;
 use magnetar_common::topic_name::TopicName;
 
 use crate::namespace::{StoreError, TopicFeed};
@@ -9,8 +10,7 @@ use crate::service::BrokerService;
 
 /// Initial delay before the partition count is read again. New partitions are created before the record
 /// counts them. The delay doubles, because a partition may never be counted.
-const POLL_DELAY_MIN: Duration = Duration::from_millis(50);
-const POLL_DELAY_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(60));
 
 pub(super) struct PartitionWatch {
     topic: TopicName,
@@ -31,10 +31,10 @@ impl PartitionWatch {
 
     /// Waits until the topic has more partitions, and returns the new count. Cancel-safe.
     pub(super) async fn next(&mut self, service: &BrokerService) -> u32 {
-        let mut delay = POLL_DELAY_MIN;
+        let mut backoff = BACKOFF;
         loop {
             if self.feed.topics().binary_search(&self.topic.with_partition(self.partitions)).is_err() {
-                delay = POLL_DELAY_MIN;
+                backoff.reset();
                 // If the metadata store has shut down, the count can never change.
                 if !self.feed.changed().await {
                     std::future::pending::<()>().await;
@@ -51,8 +51,7 @@ impl PartitionWatch {
                     tracing::debug!(topic = %self.topic, %error, "could not read the topic's partition count; retrying")
                 }
             }
-            service.clock.sleep(delay).await;
-            delay = (delay * 2).min(POLL_DELAY_MAX);
+            service.clock.sleep(backoff.after_failure()).await;
         }
     }
 }

@@ -19,7 +19,6 @@ use tokio::task::JoinSet;
 
 use super::requests::{Request, request};
 use super::review::{ReviewHistory, review};
-use super::supervisor::supervise;
 use crate::namespace::StoreError;
 use crate::scalable::Record;
 use crate::service::BrokerService;
@@ -101,7 +100,6 @@ pub async fn run_maintenance(service: Arc<BrokerService>, stop: Signal) {
         () = stop.given() => {}
         () = keeper.run() => {}
         () = find_topics(&service) => {}
-        () = supervise(&service) => {}
     }
 }
 

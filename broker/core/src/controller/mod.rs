@@ -29,6 +29,7 @@ pub use groups::{MemberUpdate, Membership};
 pub use keeper::run_maintenance;
 pub use orders::{Order, Start, carry_out, order, order_all};
 pub use requests::{Request, request, serve};
+pub use supervisor::ResumeOperations;
 
 use crate::namespace::{LoadError, StoreError};
 use crate::scalable::{Layout, Properties, Record};

@@ -16,6 +16,7 @@ use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 
 use super::requests::{Request, request};
+use crate::jobs::{Job, Scope};
 use crate::namespace::StoreError;
 use crate::scalable::Record;
 use crate::service::BrokerService;
@@ -47,29 +48,42 @@ impl ChangedRecords {
 /// The topics that may have an operation in progress, each with the version that the previous round read.
 type Followed = BTreeMap<TopicName, Option<Version>>;
 
-/// Resumes stalled operations whenever this broker is the leader. This function never returns.
-pub(super) async fn supervise(service: &Arc<BrokerService>) {
-    let (changes, mut followed) = (&service.scalable.changed_records, Followed::new());
-    changes.add_all();
-    loop {
+/// Resumes stalled operations.
+#[derive(Default)]
+pub struct ResumeOperations {
+    followed: Followed,
+    has_led: bool,
+}
+
+impl Job for ResumeOperations {
+    const SCOPE: Scope = Scope::Leader;
+    const STARTS_AT_ONCE: bool = true;
+
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        INTERVAL
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        let changes = &service.scalable.changed_records;
         let changed = std::mem::take(&mut *changes.topics.lock());
-        if service.cluster.as_ref().is_some_and(|cluster| cluster.is_leader()) {
-            followed.extend(changed.into_iter().map(|topic| (topic, None)));
-            if changes.is_incomplete.swap(false, Ordering::Relaxed) {
-                scan(service, &mut followed).await;
-            }
-            followed = stream::iter(followed)
-                .map(|(topic, seen)| visit(service, topic, seen))
-                .buffer_unordered(TOPICS_AT_A_TIME)
-                .filter_map(std::future::ready)
-                .collect()
-                .await;
-        } else {
-            // The changes are dropped, so this broker starts with a scan if it becomes the leader.
-            followed.clear();
-            changes.add_all();
+        self.followed.extend(changed.into_iter().map(|topic| (topic, None)));
+        let is_incomplete = changes.is_incomplete.swap(false, Ordering::Relaxed);
+        if is_incomplete || !self.has_led {
+            self.has_led = true;
+            scan(service, &mut self.followed).await;
         }
-        service.clock.sleep(INTERVAL).await;
+        self.followed = stream::iter(std::mem::take(&mut self.followed))
+            .map(|(topic, seen)| visit(service, topic, seen))
+            .buffer_unordered(TOPICS_AT_A_TIME)
+            .filter_map(std::future::ready)
+            .collect()
+            .await;
+    }
+
+    /// Drops the changes, because a new leader starts with a scan.
+    fn stand_by(&mut self, service: &BrokerService) {
+        service.scalable.changed_records.topics.lock().clear();
+        *self = ResumeOperations::default();
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magnetar_broker_topic::RateQuota;
+use magnetar_common::backoff::Backoff;
 use magnetar_common::runtime::chained;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
@@ -25,8 +26,7 @@ const REQUESTS_MAX: usize = 256;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay before a stopped coordinator is restarted. It doubles while the shard cannot be replayed.
-const RESTART_DELAY_MIN: Duration = Duration::from_millis(500);
-const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// This broker's coordinators for one state topic.
 pub struct Coordinators<M: StateMachine> {
@@ -95,7 +95,7 @@ impl<M: StateMachine> Coordinators<M> {
     }
 
     async fn supervise(&self, service: &Arc<BrokerService>, shard: &Shard<M>) {
-        let mut delay = RESTART_DELAY_MIN;
+        let mut backoff = BACKOFF;
         loop {
             if let Some(cluster) = &service.cluster {
                 cluster.wait_until_held(&shard.topic, true).await;
@@ -106,18 +106,17 @@ impl<M: StateMachine> Coordinators<M> {
                     let coordinator = self.get_or_start(service, shard, IfMissing::Fail);
                     coordinator.stopped().await;
                     if coordinator.loaded.is_given() {
-                        delay = RESTART_DELAY_MIN;
+                        backoff.reset();
                     }
                 }
                 Ok(false) => {
                     shard.wait_for_creation(service).await;
-                    delay = RESTART_DELAY_MIN;
+                    backoff.reset();
                 }
                 // The lease is in doubt, or the metadata store is unavailable.
                 Ok(true) | Err(_) => {}
             }
-            service.clock.sleep(delay).await;
-            delay = RESTART_DELAY_MAX.min(2 * delay);
+            service.clock.sleep(backoff.after_failure()).await;
         }
     }
 

@@ -22,7 +22,7 @@ mod topics;
 use std::sync::Arc;
 
 pub use inactive::delete_unused;
-pub use resume::resume_deletions;
+pub use resume::ResumeDeletions;
 pub use topics::MARKED;
 
 use crate::namespace::{Mark, Mode, StoreError, Target};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_common::metadata::Version;
-use magnetar_common::shutdown::Signal;
 
+use crate::jobs::{Job, Scope};
 use crate::namespace::{LoadError, StoreError, Target};
 use crate::service::BrokerService;
 use crate::service::partitions::ChangeError;
@@ -25,20 +25,20 @@ static RESUME_FAILURES: FailureLog = FailureLog::new("finish an interrupted dele
 /// The deletion marks that the previous round found, with their versions.
 pub(super) type SeenMarks = HashMap<Target, Version>;
 
-/// Resumes interrupted deletions until `stop` is signalled. In a cluster, only the leader does this.
-pub async fn resume_deletions(service: Arc<BrokerService>, stop: Signal) {
-    let rounds = async {
-        let mut seen = SeenMarks::new();
-        loop {
-            if service.cluster.as_ref().is_none_or(|cluster| cluster.is_leader()) {
-                seen = round(&service, &seen).await;
-            }
-            service.clock.sleep(INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        () = stop.given() => {}
-        () = rounds => {}
+/// Resumes interrupted deletions.
+#[derive(Default)]
+pub struct ResumeDeletions(SeenMarks);
+
+impl Job for ResumeDeletions {
+    const SCOPE: Scope = Scope::Leader;
+    const STARTS_AT_ONCE: bool = true;
+
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        INTERVAL
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        self.0 = round(service, &self.0).await;
     }
 }
 

@@ -13,6 +13,7 @@ use magnetar_broker_topic::{
     Acked, Acks, Delivery, Handle, InitialPosition, StartPosition, SubscriptionType, Timer, TopicError,
     check_subscription_name, is_internal_cursor,
 };
+use magnetar_common::backoff::Backoff;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::{LedgerId, Position};
 use magnetar_proto_pulsar::api::{CommandSend, KeyValue, MessageMetadata};
@@ -29,8 +30,7 @@ use crate::client::{Consumer, ConsumerOptions, ForeignProducer};
 use crate::service::BrokerService;
 
 /// The delay before a failed link starts again. It doubles with each failure.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 /// Time for which a link waits for the remote cluster, and after which a link without work disconnects.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const SCHEMAS_MAX: usize = 1_000;
@@ -112,14 +112,14 @@ pub(super) async fn run(
     let work = shared.work.subscribe();
     let mut link =
         Link { service, name, topic, shared, cluster, work, ledgers: BTreeSet::new(), answered: None };
-    let mut delay = RETRY_DELAY_MIN;
+    let mut backoff = BACKOFF;
     loop {
         let mut session = None;
         let outcome = Box::pin(link.serve(&mut session)).await;
         link.report(|status| status.connection = None);
         let Err(Stall(reason)) = outcome else {
             drop(session);
-            delay = RETRY_DELAY_MIN;
+            backoff.reset();
             drop(link.work.changed().await);
             continue;
         };
@@ -129,9 +129,9 @@ pub(super) async fn run(
         });
         // A move of the remote topic ends a working link, which is no stall unless the next attempt fails too.
         if had_worked {
-            delay = RETRY_DELAY_MIN;
+            backoff.reset();
         } else {
-            if delay == RETRY_DELAY_MAX {
+            if backoff.is_at_maximum() {
                 STALLS.failed(
                     link.service.clock.now(),
                     link.name.as_str(),
@@ -144,8 +144,7 @@ pub(super) async fn run(
             link.shared.needs_ticks.notify_one();
         }
         // The consumer stays meanwhile, so that the topic is not unloaded.
-        link.service.clock.sleep(delay).await;
-        delay = RETRY_DELAY_MAX.min(2 * delay);
+        link.service.clock.sleep(backoff.after_failure()).await;
     }
 }
 

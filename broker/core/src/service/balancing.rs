@@ -9,24 +9,33 @@ use futures::future::try_join;
 
 use super::BrokerService;
 use crate::balance::{Action, Balancer, Limits, View};
+use crate::jobs::{Job, Scope};
 use crate::namespace::Cluster;
 
 /// Interval between balancing rounds. It is longer than the interval between load reports.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Balances bundles while this broker is the leader, until it leaves the cluster. A failed action is not
-/// retried, but a later round may decide on it again.
-pub async fn balance(service: Arc<BrokerService>, cluster: Arc<Cluster>) {
-    let mut balancer = Balancer::new(Limits::default());
-    loop {
-        tokio::select! {
-            () = cluster.left() => return,
-            () = service.clock.sleep(BALANCE_INTERVAL) => {}
-        }
-        if !cluster.is_leader() {
-            balancer = Balancer::new(Limits::default());
-            continue;
-        }
+/// Balances the bundles of a cluster. A failed action is not retried, but a later round may decide on it again.
+pub struct BalanceBundles {
+    cluster: Arc<Cluster>,
+    balancer: Balancer,
+}
+
+impl BalanceBundles {
+    pub fn of(cluster: Arc<Cluster>) -> Self {
+        BalanceBundles { cluster, balancer: Balancer::new(Limits::default()) }
+    }
+}
+
+impl Job for BalanceBundles {
+    const SCOPE: Scope = Scope::Leader;
+
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        BALANCE_INTERVAL
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        let cluster = &self.cluster;
         let brokers = cluster.directory().now();
         let view = View::of(brokers.values());
         let bundles = view.brokers.values().flat_map(|bundles| bundles.keys());
@@ -36,7 +45,7 @@ pub async fn balance(service: Arc<BrokerService>, cluster: Arc<Cluster>) {
             Err(error) => {
                 tracing::debug!(%error, "could not read the isolation policies and anti-affinity groups; skipping this \
                      balancing round");
-                continue;
+                return;
             }
         };
         let may = |bundle: &str, broker: &str| {
@@ -44,9 +53,13 @@ pub async fn balance(service: Arc<BrokerService>, cluster: Arc<Cluster>) {
             let stays = apart.iter().any(|kept| kept.as_str() == namespace);
             !stays && isolation.may(namespace, broker, brokers.keys().map(String::as_str))
         };
-        for action in balancer.decide(service.clock.now(), &view, may) {
-            perform(&service, &cluster, &action).await;
+        for action in self.balancer.decide(service.clock.now(), &view, may) {
+            perform(service, cluster, &action).await;
         }
+    }
+
+    fn stand_by(&mut self, _: &BrokerService) {
+        self.balancer = Balancer::new(Limits::default());
     }
 }
 

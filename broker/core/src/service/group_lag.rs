@@ -11,12 +11,12 @@ use axum::http::Method;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_topic::Gauges;
 use magnetar_common::clock::Clock;
-use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::BrokerService;
+use crate::jobs::Job;
 use crate::namespace::{Cluster, Owner};
 
 /// The path on which a broker receives the [`Report`]s of other brokers.
@@ -125,20 +125,20 @@ pub fn receive(service: &BrokerService, report: Report) {
     }
 }
 
-/// Reports the offsets of this broker's groups, until `stop` is signalled.
-pub async fn run(service: Arc<BrokerService>, stop: Signal) {
-    let mut interval = INTERVAL_MIN;
-    loop {
-        let round = async {
-            service.clock.sleep(interval).await;
-            service.group_lag.expire(service.clock.now());
-            report_all(&service).await
-        };
-        tokio::select! {
-            biased;
-            () = stop.given() => return,
-            next = round => interval = next,
-        }
+/// Reports the offsets of this broker's groups.
+#[derive(Default)]
+pub struct ReportOffsets {
+    interval: Option<Duration>,
+}
+
+impl Job for ReportOffsets {
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        self.interval.unwrap_or(INTERVAL_MIN)
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        service.group_lag.expire(service.clock.now());
+        self.interval = Some(report_all(service).await);
     }
 }
 

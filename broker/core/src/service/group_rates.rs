@@ -5,35 +5,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
-use magnetar_broker_topic::ResourceGroups;
-use magnetar_common::shutdown::Signal;
 
 use super::BrokerService;
 use crate::balance::{BrokerRecord, Parts};
+use crate::jobs::Job;
 use crate::namespace::{Cluster, StoreError};
 
 /// Interval between usage reports to the leader.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Periodically reports this broker's usage to the leader and applies the returned shares, until `stop` is
-/// signalled. The broker keeps its current shares while the leader is unreachable.
-pub async fn share(
-    service: Arc<BrokerService>,
-    cluster: Arc<Cluster>,
-    groups: Arc<ResourceGroups>,
-    stop: Signal,
-) {
-    loop {
-        tokio::select! {
-            () = stop.given() => return,
-            () = service.clock.sleep(REPORT_INTERVAL) => {}
-        }
-        let used = groups.used(service.clock.now());
+/// Reports this broker's usage to the leader, and applies the returned shares. The broker keeps its current shares while
+/// the leader is unreachable.
+pub struct ShareRates(pub Arc<Cluster>);
+
+impl Job for ShareRates {
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        REPORT_INTERVAL
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        let used = service.resource_groups.used(service.clock.now());
         if used.is_empty() {
-            continue;
+            return;
         }
-        match fetch_shares(&service, &cluster, used).await {
-            Ok(parts) => groups.set_parts(&parts, service.clock.now()),
+        match fetch_shares(service, &self.0, used).await {
+            Ok(parts) => service.resource_groups.set_parts(&parts, service.clock.now()),
             Err(error) => {
                 tracing::debug!(%error, "could not fetch this broker's share of the resource group rates from the leader; keeping \
                  the current share")

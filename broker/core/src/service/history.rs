@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_topic::Gauges;
-use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::BrokerService;
+use crate::jobs::Job;
 
 /// Interval between two points. All brokers take them at multiples of it, so that their points can be added.
 pub const STEP_SECONDS: u64 = 10;
@@ -128,19 +128,23 @@ fn push(points: &mut VecDeque<Point>, point: Point) {
     points.push_back(point);
 }
 
-/// Takes a point at each step, until `stop` is signalled.
-pub async fn run(service: Arc<BrokerService>, stop: Signal) {
-    const STEP_MS: u64 = STEP_SECONDS * 1_000;
-    loop {
+/// Takes a point at each step.
+#[derive(Default)]
+pub struct RecordHistory {
+    /// The time of the next point, in ms since 1970.
+    next_ms: u64,
+}
+
+impl Job for RecordHistory {
+    fn interval(&mut self, service: &BrokerService) -> Duration {
         let now_ms = service.clock.unix_ms();
-        let next_ms = (now_ms + 100).next_multiple_of(STEP_MS);
-        tokio::select! {
-            biased;
-            () = stop.given() => return,
-            () = service.clock.sleep(Duration::from_millis(next_ms - now_ms)) => {}
-        }
+        self.next_ms = (now_ms + 100).next_multiple_of(STEP_SECONDS * 1_000);
+        Duration::from_millis(self.next_ms - now_ms)
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
         if let Some(census) = service.census().await {
-            service.history.record(next_ms / 1_000, &census.topics);
+            service.history.record(self.next_ms / 1_000, &census.topics);
         }
     }
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use magnetar_broker_topic::Handle;
-use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 
 use super::BrokerService;
+use crate::jobs::Job;
 
 /// Number of checks per idle period. A topic is unloaded when two consecutive checks find no producer and no
 /// consumer.
@@ -17,16 +17,27 @@ const IDLE_CHECKS: u32 = 2;
 /// Maximum number of topics that are checked or unloaded concurrently.
 const CONCURRENCY: usize = 16;
 
-/// Unloads topics that have had no clients for about `idle`, until `stop` is signalled. A topic is loaded
-/// again when a client returns.
-pub async fn drop_idle_topics(service: Arc<BrokerService>, stop: Signal, idle: Duration) {
-    let mut idle_before = HashSet::new();
-    loop {
-        tokio::select! {
-            () = stop.given() => return,
-            () = service.clock.sleep(idle / IDLE_CHECKS) => {}
-        }
-        idle_before = unload_idle(&service, &idle_before).await;
+/// Unloads topics that have had no clients for about `idle`. A topic is loaded again when a client returns.
+pub struct UnloadIdleTopics {
+    idle: Duration,
+    idle_before: HashSet<TopicName>,
+}
+
+impl UnloadIdleTopics {
+    pub fn after(idle: Duration) -> Self {
+        UnloadIdleTopics { idle, idle_before: HashSet::new() }
+    }
+}
+
+impl Job for UnloadIdleTopics {
+    const FINISHES_ROUND: bool = true;
+
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        self.idle / IDLE_CHECKS
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        self.idle_before = unload_idle(service, &self.idle_before).await;
     }
 }
 

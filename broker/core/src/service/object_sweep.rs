@@ -4,28 +4,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_log::offload::sweep;
-use magnetar_common::shutdown::Signal;
 
 use super::BrokerService;
+use crate::jobs::Job;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Sweeps until `stop` is signalled. In a cluster, only the leader deletes.
-pub async fn run(service: Arc<BrokerService>, stop: Signal) {
-    let Some(tier) = &service.tier else { return };
-    let rounds = async {
-        loop {
-            sweep(
-                tier,
-                &service.metadata,
-                service.cluster.as_ref().is_none_or(|cluster| cluster.is_leader()),
-            )
-            .await;
-            service.clock.sleep(INTERVAL).await;
+/// Sweeps the object stores. In a cluster, only the leader deletes.
+pub struct SweepObjects;
+
+impl Job for SweepObjects {
+    const STARTS_AT_ONCE: bool = true;
+
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        INTERVAL
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        if let Some(tier) = &service.tier {
+            sweep(tier, &service.metadata, service.is_leader()).await;
         }
-    };
-    tokio::select! {
-        () = stop.given() => {}
-        () = rounds => {}
     }
 }

@@ -8,6 +8,7 @@ use futures::stream::FuturesUnordered;
 use futures::{StreamExt, stream};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_topic::transactions::{Decision, Participant};
+use magnetar_common::backoff::Backoff;
 use magnetar_common::crash_points::{self, CrashPoint};
 
 use super::routing;
@@ -19,8 +20,7 @@ use crate::service::BrokerService;
 const CONCURRENCY: usize = 64;
 
 /// The delay before a participant is called again. It doubles after each failure.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
-const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
 static FAILURES: FailureLog = FailureLog::new("send the outcomes of transactions to their topics and groups");
 
@@ -62,7 +62,7 @@ pub(super) async fn run(service: Arc<BrokerService>, coordinator: Coordinator<Ta
 async fn complete(service: &Arc<BrokerService>, coordinator: &Coordinator<Table>, completion: Completion) {
     let Completion { decision, recipients } = completion;
     let mut left = Vec::from_iter(recipients);
-    let mut delay = RETRY_DELAY_MIN;
+    let mut backoff = BACKOFF;
     crash_points::reached(CrashPoint::TransactionDecided).await;
     loop {
         // Each round calls every recipient once, so that unavailable ones cannot hold up the others for long.
@@ -71,8 +71,7 @@ async fn complete(service: &Arc<BrokerService>, coordinator: &Coordinator<Table>
         if left.is_empty() {
             return coordinator.notify(move |table| table.complete(decision.id.number)).await;
         }
-        service.clock.sleep(delay).await;
-        delay = RETRY_DELAY_MAX.min(2 * delay);
+        service.clock.sleep(backoff.after_failure()).await;
     }
 }
 

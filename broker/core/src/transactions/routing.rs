@@ -11,6 +11,7 @@ use magnetar_broker_topic::transactions::{
     Claim, Decision, Outcome, Participant, Status, TransactionError, TransactionId, TransactionInfo,
     TransactionStats,
 };
+use magnetar_common::backoff::Backoff;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +30,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay before a request is retried. It doubles after each failure.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
-const RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 
 /// A request to a coordinator of any broker. Every request can be repeated. A number names a transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -153,18 +153,18 @@ pub async fn call(
         .filter(|shard| *shard < COORDINATORS)
         .ok_or(TransactionError::NotFound)?;
     let (topic, request) = (STATE_TOPIC.shard_topic(shard), PeerRequest::Coordinator(shard, request));
-    let (deadline, mut delay) = (service.clock.now() + RETRY_TIMEOUT, RETRY_DELAY_MIN);
+    let deadline = service.clock.now() + RETRY_TIMEOUT;
+    let mut backoff = BACKOFF;
     loop {
         match at_owner(service, &topic, &request).await {
-            Err(error) if error.is_transient() && service.clock.now() + delay < deadline => {}
+            Err(error) if error.is_transient() && service.clock.now() + backoff.delay() < deadline => {}
             result => return result,
         }
-        if delay == RETRY_DELAY_MIN {
+        if !backoff.has_failed() {
             // No broker serves the topic before it exists. The next attempt reports any lasting failure.
             let _ = tokio::time::timeout(ATTEMPT_TIMEOUT, STATE_TOPIC.create(service)).await;
         }
-        service.clock.sleep(delay).await;
-        delay = RETRY_DELAY_MAX.min(2 * delay);
+        service.clock.sleep(backoff.after_failure()).await;
     }
 }
 

@@ -25,7 +25,6 @@ use magnetar_broker_log::managed_ledger::MlError;
 use magnetar_broker_topic::policies::TopicPolicies;
 use magnetar_broker_topic::{AtRest, READER_GRACE_PERIOD};
 use magnetar_common::layout;
-use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde_json::{Map, Value};
 
@@ -35,6 +34,7 @@ use namespaces::Namespaces;
 use records::{Pages, TopicRecords};
 use stored_topic::{Due, RecordError, StoredTopic};
 
+use crate::jobs::Job;
 use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
@@ -64,21 +64,6 @@ const OFFLOAD_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 
 static INSPECTION_FAILURES: FailureLog = FailureLog::new("inspect unloaded topics");
 
-/// Maintains this broker's unloaded topics until `stop` is signalled.
-pub async fn run_maintenance(service: Arc<BrokerService>, stop: Signal) {
-    let mut maintenance = Maintenance::new(Arc::clone(&service));
-    let rounds = async {
-        loop {
-            maintenance.round().await;
-            service.clock.sleep(ROUND_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        () = stop.given() => {}
-        () = rounds => {}
-    }
-}
-
 /// The state of a topic at the end of a maintenance visit.
 struct VisitResult {
     figures: Figures,
@@ -86,37 +71,34 @@ struct VisitResult {
     dirty_since_ms: Option<u64>,
 }
 
-struct Maintenance {
-    service: Arc<BrokerService>,
+/// Maintains this broker's unloaded topics.
+#[derive(Default)]
+pub struct Maintenance {
     claims: Claims,
     namespaces: Namespaces,
     swept_at: Duration,
 }
 
-impl Maintenance {
-    fn new(service: Arc<BrokerService>) -> Self {
-        Maintenance {
-            service,
-            claims: Claims::default(),
-            namespaces: Namespaces::default(),
-            swept_at: Duration::ZERO,
-        }
+impl Job for Maintenance {
+    const STARTS_AT_ONCE: bool = true;
+
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        ROUND_INTERVAL
     }
 
-    async fn round(&mut self) {
-        let service = Arc::clone(&self.service);
-        if let Err(error) = self.claims.follow(&service).await {
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        if let Err(error) = self.claims.follow(service).await {
             INSPECTION_FAILURES.failed(service.clock.now(), "bundles without an owner", &error);
         }
-        if let Err(error) = self.namespaces.follow(&service).await {
+        if let Err(error) = self.namespaces.follow(service).await {
             INSPECTION_FAILURES.failed(service.clock.now(), "the list of namespaces", &error);
         }
-        self.inspect_departed().await;
+        self.inspect_departed(service).await;
         // Each round scans only one namespace, so that newly unloaded topics and due maintenance do not wait
         // for a full scan.
         if let Some(namespace) = self.namespaces.next() {
             let began = service.clock.now();
-            match inspect_namespace(&service, &namespace).await {
+            match inspect_namespace(service, &namespace).await {
                 Ok(()) => INSPECTION_FAILURES.succeeded(),
                 Err(error) => {
                     INSPECTION_FAILURES.failed(service.clock.now(), namespace.as_str(), &error);
@@ -124,23 +106,25 @@ impl Maintenance {
                 }
             }
         }
-        visit::visit_due(&service).await;
+        visit::visit_due(service).await;
     }
+}
 
+impl Maintenance {
     /// Inspects the topics that were unloaded or deleted since the last round.
-    async fn inspect_departed(&mut self) {
-        let now = self.service.clock.now();
+    async fn inspect_departed(&mut self, service: &Arc<BrokerService>) {
+        let now = service.clock.now();
         if now >= self.swept_at + SWEEP_INTERVAL {
             self.swept_at = now;
-            self.service.topics.sweep();
+            service.topics.sweep();
         }
-        for topic in &self.service.topics.take_departed() {
+        for topic in &service.topics.take_departed() {
             // The task yields because a standalone broker's store never blocks, and thousands of topics may
             // have been unloaded together.
             tokio::task::yield_now().await;
             // The old entry is dropped, because the topic may have been in use until it was unloaded.
-            self.service.unloaded.forget(topic);
-            inspect_topic(&self.service, topic, None).await;
+            service.unloaded.forget(topic);
+            inspect_topic(service, topic, None).await;
         }
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
+use magnetar_common::backoff::Backoff;
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_pulsar::managed_ledger::OffloadContext;
@@ -20,9 +21,8 @@ use crate::offload::{
     ObjectError, ObjectRef, OffloadPolicy, Shape, Source, Tier, is_complete, is_released, plan, topic_hash,
 };
 
-/// The delay before a failed step is retried. It doubles with each consecutive failure.
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// The backoff before a failed step is retried.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// Maximum time between two plans, so that a step of the wall clock delays nothing for long.
 const SLEEP_MAX: Duration = Duration::from_secs(60 * 60);
@@ -69,7 +69,7 @@ pub(super) struct Offloader {
     missing: Option<LedgerId>,
     damaged: Option<LedgerId>,
     failed: Option<Step>,
-    retry_delay: Duration,
+    backoff: Backoff,
     retry_at: Duration,
 }
 
@@ -136,7 +136,7 @@ impl ManagedLedger {
                 missing: None,
                 damaged: None,
                 failed: None,
-                retry_delay: RETRY_DELAY_MIN,
+                backoff: BACKOFF,
                 retry_at: Duration::ZERO,
             })
         }))
@@ -254,8 +254,9 @@ impl ManagedLedger {
                 self.note_failure(&mut offloader, step, &error);
             } else {
                 FAILURES.succeeded();
-                (offloader.failed, offloader.status.error, offloader.retry_delay) =
-                    (None, None, RETRY_DELAY_MIN);
+                offloader.failed = None;
+                offloader.status.error = None;
+                offloader.backoff.reset();
             }
         }
         self.offloader = Some(offloader);
@@ -308,8 +309,8 @@ impl ManagedLedger {
     fn note_failure(&self, offloader: &mut Offloader, step: Step, error: &ObjectError) {
         let now = self.env.clock.now();
         FAILURES.failed(now, &self.name, error);
-        (offloader.failed, offloader.retry_at) = (Some(step), now + offloader.retry_delay);
-        offloader.retry_delay = (offloader.retry_delay * 2).min(RETRY_DELAY_MAX);
+        offloader.failed = Some(step);
+        offloader.retry_at = now + offloader.backoff.after_failure();
         let status = &mut offloader.status;
         (status.requested, status.error, status.failed_ms) =
             (None, Some(error.to_string()), self.env.clock.unix_ms());

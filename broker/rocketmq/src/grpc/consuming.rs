@@ -224,7 +224,7 @@ impl Call {
             invisible_for,
             is_ordered: settings.is_ordered,
             starts_at_oldest: false,
-            retries_max: settings.retries_max,
+            retries_max: rocket.retries_max(&topic, &group, settings.retries_max).await?,
         };
         let (encoded, turn) = self
             .shared

@@ -11,7 +11,7 @@ use magnetar_proto_rocketmq::properties::{
 };
 use md5::{Digest, Md5};
 
-use crate::entries::Codec;
+use crate::entries::{Codec, REGION};
 
 const BORN_HOST: &str = "__BORNHOST";
 const TRACE_CONTEXT: &str = "TRACE_CONTEXT";
@@ -83,6 +83,7 @@ pub(super) fn to_api(topic: Option<api::Resource>, place: &Place, message: Messa
     ];
     let message_id = properties.remove(ID).unwrap_or_default();
     properties.remove(FIRST_CHECK_SECONDS);
+    properties.remove(REGION);
     let system = api::SystemProperties {
         tag: properties.remove(TAG),
         keys: properties

@@ -4,6 +4,7 @@ use axum::http;
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use magnetar_broker_core::scheduler::Log;
 use magnetar_broker_core::session::{Intake, Payer, Received, UNCHARGED_BYTES};
 use magnetar_proto_rocketmq::grpc::{self as api, resolution};
 use magnetar_proto_rocketmq::grpc_send;
@@ -12,7 +13,6 @@ use tonic::body::Body;
 
 use super::{Call, REQUEST_BYTES_MAX, SENDING_BYTES_MAX, messages, ok, queue, reply};
 use crate::failure::{Kind, Outcome};
-use crate::holding::Log;
 use crate::sending::parse_held;
 
 /// Number of queues of a topic that a route creates.

@@ -1,20 +1,19 @@
 //! Keeps a consumer group's offset in one partition, and serves its pulls.
 //!
-//! The offset is stored as the durable subscription of the group's name. A subscription can only stand at the start of an
-//! entry, so an offset within a batch is exact only while the group is in memory. If an operator or a policy moves the
+//! The offset is stored as the durable subscription of the group's name. If an operator or a policy moves the
 //! subscription, the group's consumers are told to follow it.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::OptionFuture;
 use magnetar_broker_topic::TopicError;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Partition;
-use super::popping::Flights;
+use super::popping::Engine;
 use super::reading::{Found, Purpose};
 use crate::Rocket;
 use crate::calls::{Answer, GroupWork, Pull, Pulled, Reply};
@@ -31,27 +30,26 @@ const YOUNG_MS: u64 = 3_600_000;
 pub(super) struct Group {
     pub(super) name: String,
     pub(super) progress: Mutex<Progress>,
-    /// Wakes the waiting pulls and pops when something other than a new message may let them succeed.
-    pub(super) changed: Notify,
+    /// Wakes the waiting pulls when the group has moved.
+    changed: Notify,
     /// Serializes the reads and writes of the subscription.
     storing: tokio::sync::Mutex<()>,
-    /// Serializes the pops.
-    pub(super) popping: tokio::sync::Mutex<()>,
+    /// The attachment to the topic's engine while the group pops, and the lock under which it is made.
+    pub(super) engine: Mutex<Option<Arc<Engine>>>,
+    pub(super) attaching: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 pub(super) struct Progress {
     /// The subscription's offset when it was last read, if it existed.
-    pub(super) stored: Option<u64>,
-    /// The time of the subscription's creation or last reset when it was last read, in ms since 1970.
-    set_at_ms: Option<u64>,
+    stored: Option<u64>,
     /// The offset that consumers have committed, and whether it is still to be stored.
     committed: Option<u64>,
     is_dirty: bool,
     /// The offset to which the group was moved. Commits are ignored until a consumer has learnt of it.
     moved_to: Option<u64>,
-    /// The popped messages, if the group pops.
-    pub(super) flights: Option<Flights>,
+    /// Whether the last pop was ordered.
+    pub(super) is_ordered: bool,
     checked_at: Option<Duration>,
     used_at: Duration,
     /// The time until which the last pull or pop shows that a consumer is there.
@@ -61,7 +59,6 @@ pub(super) struct Progress {
 /// The recent activity of a group's consumers.
 pub(crate) struct Activity {
     pub(crate) is_consumed: bool,
-    pub(crate) invisible: usize,
     pub(crate) lock_holder: Option<String>,
 }
 
@@ -74,38 +71,22 @@ impl Progress {
 
     fn move_to(&mut self, offset: u64) {
         (self.committed, self.is_dirty, self.moved_to) = (Some(offset), false, Some(offset));
-        self.flights = None;
     }
 
     /// Takes note of the subscription's offset. Returns whether something else has moved it.
-    fn compare(&mut self, current: Option<u64>, set_at_ms: Option<u64>) -> bool {
-        let was_reset =
-            std::mem::replace(&mut self.set_at_ms, set_at_ms).is_some_and(|known| Some(known) != set_at_ms);
-        let before = std::mem::replace(&mut self.stored, current);
-        match (before, current) {
-            (Some(_), None) => (self.committed, self.is_dirty, self.flights) = (None, false, None),
-            // The acknowledgements of popped messages move the subscription forward too, so its offset does not reveal a reset.
-            (_, Some(current)) if was_reset && self.flights.is_some() => self.move_to(current),
-            (Some(before), Some(current))
-                if current < before || (current > before && self.flights.is_none()) =>
-            {
-                self.move_to(current)
-            }
+    fn compare(&mut self, current: Option<u64>) -> bool {
+        match (std::mem::replace(&mut self.stored, current), current) {
+            (Some(_), None) => (self.committed, self.is_dirty) = (None, false),
+            (Some(before), Some(current)) if current != before => self.move_to(current),
             _ => return false,
         }
         true
     }
 
-    /// Returns the offset to store, and whether it may be lower than the subscription's.
-    fn take_due(&mut self) -> Option<(u64, bool)> {
-        if std::mem::take(&mut self.is_dirty) {
-            return self.committed.map(|offset| (offset, true));
-        }
-        self.flights
-            .as_ref()
-            .map(Flights::floor)
-            .filter(|floor| Some(*floor) > self.stored)
-            .map(|floor| (floor, false))
+    /// Returns the offset to store.
+    fn take_due(&mut self) -> Option<u64> {
+        let is_dirty = std::mem::take(&mut self.is_dirty);
+        self.committed.filter(|_| is_dirty)
     }
 }
 
@@ -116,23 +97,17 @@ impl Group {
             progress: Mutex::default(),
             changed: Notify::new(),
             storing: Default::default(),
-            popping: Default::default(),
+            engine: Mutex::default(),
+            attaching: Default::default(),
         }
     }
 
     pub(super) fn is_idle(&self, now: Duration) -> bool {
-        let progress = self.progress.lock();
-        now > progress.used_at + IDLE_TIME
-            && progress.flights.as_ref().is_none_or(|flights| !flights.has_invisible(now))
+        now > self.progress.lock().used_at + IDLE_TIME
     }
 
     pub(super) fn activity(&self, now: Duration, lock_holder: Option<String>) -> Activity {
-        let progress = self.progress.lock();
-        Activity {
-            is_consumed: now < progress.consumed_until,
-            invisible: progress.flights.as_ref().map_or(0, Flights::len),
-            lock_holder,
-        }
+        Activity { is_consumed: now < self.progress.lock().consumed_until, lock_holder }
     }
 
     pub(super) async fn work(
@@ -145,6 +120,9 @@ impl Group {
         {
             let mut progress = self.progress.lock();
             progress.used_at = now;
+            if let GroupWork::Pop(pop) = work {
+                progress.is_ordered = pop.is_ordered;
+            }
             match work {
                 GroupWork::Pull(_) | GroupWork::Pop(_) => {
                     progress.consumed_until = progress.consumed_until.max(now + 5 * CHECK_INTERVAL)
@@ -169,8 +147,11 @@ impl Group {
                 .into());
             }
             GroupWork::Unlock { client } => partition.locks.unlock(&self.name, client),
-            GroupWork::Wait { offset, timeout } => {
-                _ = rocket.within(*timeout, self.wait(rocket, partition, *offset)).await
+            GroupWork::Wait { offset: None, timeout } => {
+                _ = rocket.within(*timeout, self.wait_for_pop()).await
+            }
+            GroupWork::Wait { offset: Some(offset), timeout } => {
+                _ = rocket.within(*timeout, self.wait_for_pull(rocket, partition, *offset)).await
             }
             GroupWork::Commit { offset } => {
                 self.progress.lock().commit(*offset);
@@ -178,21 +159,23 @@ impl Group {
                     self.store(rocket, partition).await?;
                 }
             }
-            GroupWork::Delete => match partition.topic.delete_subscription(&self.name, false).await {
-                Ok(()) | Err(TopicError::SubscriptionNotFound(_)) => {
-                    *self.progress.lock() = Progress::default()
+            GroupWork::Delete => {
+                self.detach();
+                match partition.topic.delete_subscription(&self.name, false).await {
+                    Ok(()) | Err(TopicError::SubscriptionNotFound(_)) => {
+                        *self.progress.lock() = Progress::default()
+                    }
+                    Err(error) => return Err(error.into()),
                 }
-                Err(error) => return Err(error.into()),
-            },
+            }
             GroupWork::Acknowledge { offset } => self.acknowledge(partition, *offset).await?,
             GroupWork::Hide { offset, attempt, invisible_for } => {
-                self.hide(rocket, partition, *offset, *attempt, now + *invisible_for).await?
-            }
-            GroupWork::GiveUp { offset } => {
-                if let Some(found) = partition.find(*offset).await? {
-                    self.give_up(rocket, partition, found).await?;
+                if self.hide(rocket, partition, *offset, *attempt, *invisible_for).await?.is_none() {
+                    let reason = "the message was acknowledged, deleted or delivered again since the receipt was issued";
+                    return Err(Kind::StaleReceipt.because(reason));
                 }
             }
+            GroupWork::GiveUp { offset } => self.give_up(rocket, partition, *offset).await?,
         }
         Ok(Answer::Done.into())
     }
@@ -207,24 +190,32 @@ impl Group {
         if is_due && let Err(error) = self.store(rocket, partition).await {
             tracing::debug!(topic = %partition.name, group = self.name, %error, "could not store a RocketMQ group's offset; retrying");
         }
+        let first = self.progress.lock().stored.unwrap_or(0);
+        if let Some(engine) = &*self.engine.lock() {
+            engine.trim(first);
+        }
     }
 
     /// Compares the group with its subscription, and stores its offset if that has changed.
     pub(super) async fn store(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
         let _turn = self.storing.lock().await;
-        let set_at_ms = partition.topic.subscription_set_at_ms(&self.name).await?;
         let current = partition.topic.subscription_index(&self.name).await?;
+        let is_popping = self.engine.lock().is_some();
         let due = {
             let mut progress = self.progress.lock();
             progress.checked_at = Some(rocket.now());
-            if progress.compare(current, set_at_ms) {
+            if progress.compare(current) {
                 self.changed.notify_waiters();
+            }
+            if is_popping {
+                // The group's own acknowledgements move the subscription, and no consumer keeps an offset.
+                progress.moved_to = None;
             }
             progress.take_due()
         };
-        let Some((offset, may_go_back)) = due else { return Ok(()) };
-        let moved = self.move_subscription(rocket, partition, offset, may_go_back).await;
-        self.progress.lock().is_dirty |= may_go_back && moved.is_err();
+        let Some(offset) = due else { return Ok(()) };
+        let moved = self.move_subscription(rocket, partition, offset, true).await;
+        self.progress.lock().is_dirty |= moved.is_err();
         moved
     }
 
@@ -274,7 +265,7 @@ impl Group {
         self.store(rocket, partition).await?;
         let known = {
             let progress = self.progress.lock();
-            progress.committed.filter(|_| progress.flights.is_none()).or(progress.stored)
+            progress.committed.or(progress.stored)
         };
         match known {
             Some(offset) => Ok(offset),
@@ -346,43 +337,31 @@ impl Group {
         })
     }
 
-    /// Removes the messages that have exceeded the topic's TTL, and returns them.
-    pub(super) async fn remove_expired(
-        &self,
-        partition: &Partition,
-        messages: &mut Vec<Found>,
-    ) -> Outcome<Vec<Found>> {
-        if messages.is_empty() {
-            return Ok(Vec::new());
+    /// Removes the messages that have exceeded the topic's TTL.
+    async fn remove_expired(&self, partition: &Partition, messages: &mut Vec<Found>) -> Outcome {
+        if !messages.is_empty() {
+            let entries = messages.iter().map(|found| (found.id.position, found.message.stored_ms)).collect();
+            let mut expired = partition.topic.expired(&self.name, entries).await?.into_iter();
+            messages.retain(|_| expired.next() != Some(true));
         }
-        let entries = messages.iter().map(|found| (found.part.position, found.message.stored_ms)).collect();
-        let mut expired = partition.topic.expired(&self.name, entries).await?.into_iter();
-        Ok(messages.extract_if(.., |_| expired.next() == Some(true)).collect())
+        Ok(())
     }
 
-    /// Waits until a pull from `offset`, or a pop if that is `None`, may find something.
-    async fn wait(&self, rocket: &Rocket, partition: &Partition, offset: Option<u64>) {
+    /// Waits until a pull from `offset` may find something.
+    async fn wait_for_pull(&self, rocket: &Rocket, partition: &Partition, offset: u64) {
         let throttled_for = partition.readers.throttled_until.lock().saturating_sub(rocket.now());
         if !throttled_for.is_zero() {
             rocket.service.clock.sleep(throttled_for).await;
         }
         let changed = self.changed.notified();
-        let (next, visible_at) = {
-            let progress = self.progress.lock();
-            match (offset, &progress.flights) {
-                (Some(_), _) if progress.moved_to.is_some() => return,
-                (Some(offset), _) => (offset, None),
-                (None, Some(flights)) => flights.awaited(),
-                (None, None) => return,
-            }
-        };
+        if self.progress.lock().moved_to.is_some() {
+            return;
+        }
         let mut bounds = partition.bounds.clone();
-        let visible = visible_at.map(|at| rocket.service.clock.sleep(at.saturating_sub(rocket.now())));
         tokio::select! {
             biased;
-            () = bounds.wait_for(|bounds| bounds.stable > next).map(drop) => {}
+            () = bounds.wait_for(|bounds| bounds.stable > offset).map(drop) => {}
             () = changed => {}
-            Some(()) = OptionFuture::from(visible) => {}
             () = partition.topic.closed() => {}
         }
     }
@@ -408,21 +387,12 @@ mod tests {
     #[test]
     fn a_commit_does_not_undo_a_move_of_which_the_consumer_has_not_learnt() {
         let mut progress = Progress::default();
-        assert!(!progress.compare(Some(10), Some(1)));
+        assert!(!progress.compare(Some(10)));
         progress.commit(12);
-        assert!(progress.compare(Some(3), Some(2)), "an operator has reset the subscription");
+        assert!(progress.compare(Some(3)), "an operator has reset the subscription");
         progress.commit(14);
         assert_eq!((progress.take_due(), progress.moved_to.take()), (None, Some(3)));
         progress.commit(4);
-        assert_eq!((progress.take_due(), progress.take_due()), (Some((4, true)), None));
-    }
-
-    #[test]
-    fn a_popping_group_follows_a_reset_to_an_offset_beyond_the_last_known_one() {
-        let mut progress = Progress { flights: Some(Flights::new(100)), ..Progress::default() };
-        assert!(!progress.compare(Some(5), Some(1)));
-        assert!(!progress.compare(Some(7), Some(1)), "the group's own acknowledgements are no reset");
-        assert!(progress.compare(Some(10), Some(2)));
-        assert_eq!((progress.take_due(), progress.committed), (None, Some(10)));
+        assert_eq!((progress.take_due(), progress.take_due()), (Some(4), None));
     }
 }

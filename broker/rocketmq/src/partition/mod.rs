@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryFutureExt;
 use magnetar_broker_core::namespace::{LoadError, Purpose};
+use magnetar_broker_core::scheduler::{self, Arrivals, Log, Release, Schedule};
 use magnetar_broker_core::service::KeyedLocks;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_broker_topic::{Converter, Handle, is_internal_cursor};
@@ -54,8 +56,9 @@ pub(crate) struct Partition {
     readers: reading::Readers,
     groups: Mutex<BTreeMap<String, Arc<Group>>>,
     locks: locks::Locks,
-    /// The decisions in progress, if the partition is a holding log.
-    pub(crate) deciding: holding::Deciding,
+    /// The held messages, if the partition is a holding log.
+    schedule: Option<Box<Schedule>>,
+    arrivals: Arrivals,
     is_used: AtomicBool,
 }
 
@@ -82,7 +85,7 @@ impl Rocket {
             };
         partition.is_used.store(true, Ordering::Relaxed);
         match work {
-            Work::Append => partition.append(self, payload.clone()).await.map(Reply::from),
+            Work::Append => partition.begin_append(self, payload.clone()).await?.await.map(Reply::from),
             other => Box::pin(partition.work(self, other)).await,
         }
     }
@@ -90,7 +93,8 @@ impl Rocket {
     /// Opens a partition, or returns the reply for an implicit topic that has no message yet.
     async fn open_for(&self, name: &TopicName, work: &Work) -> Outcome<Result<Arc<Partition>, Reply>> {
         let created = self.state.partitions.created.notified();
-        let (is_append, log) = (matches!(work, Work::Append), holding::Log::of(name));
+        let is_append = matches!(work, Work::Append | Work::Release(_));
+        let log = Log::of(name);
         let missing = match self.open(name, if is_append { Purpose::Publish } else { Purpose::Read }).await {
             Err(failure) if failure.kind == Kind::NoTopic && (log.is_some() || names::is_implicit(name)) => {
                 failure
@@ -99,8 +103,8 @@ impl Rocket {
         };
         let bounds = Bounds::default();
         Ok(Err(match work {
-            Work::Append => {
-                self.create_unpartitioned(name, log.map(|_| holding::policies())).await?;
+            Work::Append | Work::Release(_) => {
+                self.create_unpartitioned(name, log.map(|_| scheduler::policies())).await?;
                 let opened = self.open(name, Purpose::Publish).await;
                 self.state.partitions.created.notify_waiters();
                 return opened.map(Ok);
@@ -139,8 +143,10 @@ impl Rocket {
         if let Some(partition) = registry.get(name) {
             return Ok(partition);
         }
-        if holding::Log::of(name).is_some() {
-            holding::prepare(&topic).await?;
+        let mut schedule = None;
+        if let Some(log) = Log::of(name) {
+            let now_ms = self.service.clock.unix_ms();
+            schedule = Some(Box::new(Schedule::open(name.clone(), log, topic.clone(), now_ms).await?));
         }
         let partition = Arc::new(Partition {
             name: name.clone(),
@@ -152,7 +158,8 @@ impl Rocket {
             writer: writer::Writer::default(),
             readers: reading::Readers::default(),
             groups: Mutex::default(),
-            deciding: holding::Deciding::default(),
+            schedule,
+            arrivals: Arrivals::default(),
             is_used: AtomicBool::new(true),
         });
         registry.open.lock().insert(name.clone(), Arc::clone(&partition));
@@ -187,8 +194,8 @@ async fn tend(rocket: Rocket, partition: Arc<Partition>) {
         }
     };
     let background = async {
-        match holding::Log::of(&partition.name) {
-            Some(log) => holding::release_when_due(&rocket, &partition, log).await,
+        match &partition.schedule {
+            Some(schedule) => Box::pin(schedule.run(&rocket)).await,
             None => tick_until_idle.await,
         }
     };
@@ -232,11 +239,37 @@ impl Partition {
             )
             .into(),
             Work::OfGroup(name, work) => self.group(name)?.work(rocket, self, work).await?,
-            Work::TargetOf(held) => Answer::Names(vec![holding::target_of(self, *held).await?]).into(),
-            Work::Decide { held, id, releases } => {
-                Answer::Flag(holding::decide(rocket, self, *held, id, *releases).await?).into()
+            Work::TargetOf(held) => {
+                let found = self.schedule()?.read(holding::position_of(*held)).await?;
+                let found =
+                    found.ok_or_else(|| Kind::NotFound.because("the message is not held any more"))?;
+                Answer::Names(vec![found.target.without_partition().local().to_owned()]).into()
+            }
+            Work::Decide { .. } | Work::Release(_) => {
+                rocket.uncancelled(Arc::clone(self).work_in_steps(rocket.clone(), work.clone())).await?.into()
             }
         })
+    }
+
+    /// Does the work that would leave a duplicate if it were cancelled between two of its steps.
+    #[magnetar_common::boxed]
+    async fn work_in_steps(self: Arc<Self>, rocket: Rocket, work: Work) -> Outcome<Answer> {
+        match work {
+            Work::Decide { held, id, releases } => {
+                rocket.decide_here(self.schedule()?, held, &id, releases).await.map(Answer::Flag)
+            }
+            Work::Release(release) => Ok(Answer::Offset(self.store_released(&rocket, release).await? as u64)),
+            _ => unreachable!("the caller does all other work"),
+        }
+    }
+
+    async fn store_released(&self, rocket: &Rocket, release: Release) -> Outcome<usize> {
+        let append = |entry| async move { Ok(self.begin_append(rocket, entry).await?.map_ok(drop)) };
+        self.arrivals.store(&self.topic, &self.account, rocket.now(), release, append).await
+    }
+
+    fn schedule(&self) -> Outcome<&Schedule> {
+        self.schedule.as_deref().ok_or_else(|| Kind::Invalid.because("the topic is not a holding log"))
     }
 
     fn group(&self, name: &str) -> Outcome<Arc<Group>> {
@@ -258,6 +291,7 @@ impl Partition {
     /// Returns whether the partition has state that closing it would lose.
     async fn on_tick(&self, rocket: &Rocket) -> bool {
         self.readers.drop_unused();
+        self.arrivals.forget_if_idle(rocket.now());
         let groups = Vec::from_iter(self.groups.lock().values().cloned());
         futures::future::join_all(
             groups.into_iter().map(|group| async move { group.on_tick(rocket, self).await }),

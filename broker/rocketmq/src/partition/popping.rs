@@ -1,299 +1,332 @@
-//! Serves pops: any consumer of a group takes messages, which are then invisible to the group until they are
-//! acknowledged or their time runs out.
+//! Translates pops into pulls from the topic's engine, which keeps the leases, their invisible times and the attempts.
 //!
-//! Acknowledgements are durable. The invisible times and the counts of attempts are in memory, so after a move of the
-//! partition every unacknowledged message is visible, and its count continues only if its consumer hides it again.
+//! A client names a message by its offset, and the engine by its position. This module maps one to the other, applies the
+//! consumer's filter, and stores dead letters.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_topic::Acks;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use magnetar_broker_message::{Entry, Expansion};
+use magnetar_broker_topic::accounts::{Charge, Purpose};
+use magnetar_broker_topic::dispatch::MessageId;
+use magnetar_broker_topic::{
+    Acks, ConsumerKey, Converter, DeadLetterTarget, Exit, InProcess, LengthLimit, NO_HOLDER, PullTerms,
+    Pulled, PulledMessage, QueueCommand, QueueOptions, Settlement, Traits,
+};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto_base::ids::Position;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::Partition;
 use super::group::Group;
-use super::reading::{Found, Part, Purpose};
-use crate::Rocket;
+use super::reading::{Found, INLINE_DECODING_BYTES};
 use crate::calls::{Pop, Reply};
-use crate::failure::{Kind, Outcome};
+use crate::failure::{Failure, Kind, Outcome};
 use crate::filter::STEPS_PER_TURN;
-use crate::sending;
+use crate::{Rocket, entries, sending};
 
-/// Maximum number of popped and unacknowledged messages of a group in one partition.
-const FLIGHTS_MAX: usize = 50_000;
 const POP_BYTES_MAX: usize = 1 << 20;
-/// Delay before a dead letter that could not be stored is tried again.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Maximum number of messages that one pop examines, if its filter selects none of them.
+const EXAMINED_MAX: usize = 10_000;
+/// Maximum number of remembered offsets. Any other message is read again to find its position.
+const OFFSETS_MAX: usize = 50_000;
+/// The lease of a message that is about to be rejected.
+const REJECTING_TIME: Duration = Duration::from_secs(5);
 
-/// The messages that a group has popped and not acknowledged. This type does no IO.
-pub(super) struct Flights {
-    /// The first offset that was never popped.
-    next: u64,
-    by_offset: BTreeMap<u64, Flight>,
-    by_time: BTreeSet<(Duration, u64)>,
-    is_ordered: bool,
+/// A group's attachment to the engine. Dropping it leaves the leases in force.
+pub(super) struct Engine {
+    connection: InProcess,
+    key: ConsumerKey,
+    retries_max: u32,
+    /// The popped messages by their offsets.
+    popped: Mutex<BTreeMap<u64, MessageId>>,
+    /// The entry that was popped last, and the offset after it.
+    last_entry: Mutex<Option<(Position, u64)>>,
+    /// The messages of a batch that the next pop continues.
+    batch: Mutex<Option<(Vec<Found>, Charge)>>,
 }
 
-#[derive(Clone, Copy)]
-struct Flight {
-    part: Part,
-    visible_at: Duration,
-    /// Number of deliveries so far.
-    attempts: u32,
-}
-
-impl Flights {
-    pub(super) fn new(next: u64) -> Flights {
-        Flights { next, by_offset: BTreeMap::new(), by_time: BTreeSet::new(), is_ordered: false }
+impl Engine {
+    fn send(&self, command: QueueCommand) {
+        self.connection.topic().command_queue(self.key, 0, vec![command]);
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.by_offset.len()
+    fn settle(&self, messages: Vec<MessageId>, how: Settlement) {
+        if !messages.is_empty() {
+            self.send(QueueCommand::Settle { holder: NO_HOLDER, messages, how });
+        }
     }
 
-    /// Returns the offset before which the group needs no message.
-    pub(super) fn floor(&self) -> u64 {
-        self.by_offset.keys().next().map_or(self.next, |first| self.next.min(*first))
+    /// Frees the decoded batch, and forgets the offsets before the group's.
+    pub(super) fn trim(&self, first: u64) {
+        *self.batch.lock() = None;
+        let mut popped = self.popped.lock();
+        while popped.first_key_value().is_some_and(|(offset, _)| *offset < first)
+            || popped.len() > OFFSETS_MAX
+        {
+            popped.pop_first();
+        }
     }
 
-    pub(super) fn has_invisible(&self, now: Duration) -> bool {
-        self.by_time.last().is_some_and(|(at, _)| now < *at)
+    /// Returns the offset of an entry's first message. An entry from before the topic was indexed does not carry it.
+    async fn offset_of(&self, entry: &Entry) -> Outcome<u64> {
+        let size = u64::from(entry.summary.num_messages);
+        let last = *self.last_entry.lock();
+        let offset = match last {
+            _ if entry.index > 0 => entry.index,
+            Some((position, end)) if position == entry.position => end - size,
+            Some((position, end))
+                if Position { entry_id: position.entry_id.next(), ..position } == entry.position =>
+            {
+                end
+            }
+            _ => self.connection.topic().end_index_of(entry.position, last).await? - size,
+        };
+        *self.last_entry.lock() = Some((entry.position, offset + size));
+        Ok(offset)
     }
 
-    fn takes_new(&self) -> bool {
-        self.len() < if self.is_ordered { 1 } else { FLIGHTS_MAX }
-    }
-
-    /// Returns the offset whose arrival, and the time whose passing, lets a pop succeed.
-    pub(super) fn awaited(&self) -> (u64, Option<Duration>) {
-        let decisive = if self.is_ordered { self.by_time.last() } else { self.by_time.first() };
-        (if self.takes_new() { self.next } else { u64::MAX }, decisive.map(|(at, _)| *at))
-    }
-
-    /// Returns the offsets of the messages that are visible again. An ordered group waits until all of them are.
-    fn visible(&self, now: Duration, count_max: usize) -> Vec<u64> {
-        if self.is_ordered {
-            return if self.has_invisible(now) {
-                Vec::new()
-            } else {
-                self.by_offset.keys().copied().take(count_max).collect()
+    /// Decodes pulled messages. Returns them, and the ids that stand for no message, such as compacted ones.
+    async fn decode(
+        &self,
+        partition: &Partition,
+        pulled: &[PulledMessage],
+    ) -> Outcome<(Vec<Found>, Vec<MessageId>)> {
+        let mut inline = Expansion::new(INLINE_DECODING_BYTES);
+        let mut of_entry = self.batch.lock().take().map(|(messages, _)| messages).unwrap_or_default();
+        let mut messages = Vec::with_capacity(pulled.len());
+        let mut empty = Vec::new();
+        for PulledMessage { id, entry, delivery } in pulled {
+            if of_entry.first().is_none_or(|known| known.id.position != id.position) {
+                let indexed = Entry { index: self.offset_of(entry).await?, ..entry.clone() };
+                of_entry = partition.messages_of(&indexed, entry.bytes.clone(), &mut inline).await?;
+            }
+            let found = match id.part {
+                None => of_entry.pop(),
+                Some(_) => {
+                    of_entry.binary_search_by_key(id, |found| found.id).ok().map(|at| of_entry[at].clone())
+                }
             };
+            match found {
+                Some(mut found) => {
+                    found.message.retries = delivery.redelivery_count;
+                    messages.push(Found { id: *id, ..found });
+                }
+                None => empty.push(*id),
+            }
         }
-        self.by_time
-            .iter()
-            .take_while(|(at, _)| *at <= now)
-            .take(count_max)
-            .map(|(_, offset)| *offset)
-            .collect()
-    }
-
-    fn insert(&mut self, offset: u64, flight: Flight) {
-        self.remove(offset);
-        self.by_offset.insert(offset, flight);
-        self.by_time.insert((flight.visible_at, offset));
-    }
-
-    fn remove(&mut self, offset: u64) {
-        if let Some(flight) = self.by_offset.remove(&offset) {
-            self.by_time.remove(&(flight.visible_at, offset));
+        if of_entry.last().is_some_and(|last| pulled.last().is_some_and(|popped| popped.id < last.id)) {
+            let charge =
+                partition.account.charge(Purpose::Queues, of_entry.iter().map(Found::memory_bytes).sum());
+            *self.batch.lock() = (!charge.is_scarce()).then_some((of_entry, charge));
         }
+        Ok((messages, empty))
     }
 }
 
 impl Group {
-    /// Returns `None` if the group was moved or deleted since it began to pop.
-    fn with_flights<T>(&self, act: impl FnOnce(&mut Flights) -> T) -> Option<T> {
-        self.progress.lock().flights.as_mut().map(act)
+    /// Returns the engine, and attaches it if necessary. `pop` has the settings, unless the caller only settles a message.
+    async fn engine(
+        &self,
+        rocket: &Rocket,
+        partition: &Partition,
+        pop: Option<&Pop>,
+    ) -> Outcome<Arc<Engine>> {
+        let attached = || {
+            let fits = |engine: &Arc<Engine>| pop.is_none_or(|pop| pop.retries_max == engine.retries_max);
+            self.engine.lock().clone().filter(fits)
+        };
+        if let Some(engine) = attached() {
+            return Ok(engine);
+        }
+        let _turn = self.attaching.lock().await;
+        match attached() {
+            Some(engine) => Ok(engine),
+            None => self.attach(rocket, partition, pop).await,
+        }
     }
 
-    async fn begin_popping(&self, rocket: &Rocket, partition: &Partition, starts_at_oldest: bool) -> Outcome {
-        if self.with_flights(|_| ()).is_none() {
-            let start = async {
-                Ok(if starts_at_oldest || partition.is_young(rocket).await? {
-                    0
-                } else {
-                    partition.bounds().end
-                })
-            };
-            let next = Box::pin(self.offset_or_start(rocket, partition, start)).await?;
-            self.progress.lock().flights.get_or_insert_with(|| Flights::new(next));
-        }
-        Ok(())
+    #[magnetar_common::boxed]
+    async fn attach(
+        &self,
+        rocket: &Rocket,
+        partition: &Partition,
+        pop: Option<&Pop>,
+    ) -> Outcome<Arc<Engine>> {
+        self.detach();
+        let start = async {
+            let starts_at_oldest =
+                pop.is_some_and(|pop| pop.starts_at_oldest) || partition.is_young(rocket).await?;
+            Ok(if starts_at_oldest { 0 } else { partition.bounds().end })
+        };
+        self.offset_or_start(rocket, partition, start).await?;
+        // No message is exhausted before a pop has brought the group's limit.
+        let retries_max = pop.map_or(u32::MAX, |pop| pop.retries_max);
+        let dead_letters = DeadLetters {
+            rocket: rocket.clone(),
+            topic: partition.name.without_partition(),
+            group: self.name.clone(),
+            converter: partition.converter.clone(),
+        };
+        let options = QueueOptions {
+            priority_max: 0,
+            message_ttl_ms: None,
+            limit: LengthLimit::default(),
+            drops_head: false,
+            failed_attempts_max: Some(retries_max),
+            has_single_active_consumer: false,
+            describe: |_| Traits::default(),
+            dead_letters: Some(Arc::new(dead_letters)),
+        };
+        let key = ConsumerKey { connection: rocket.service.new_client_id(), consumer_id: 0 };
+        let connection = InProcess::new(partition.topic.clone(), key.connection);
+        partition.topic.attach_queue(&self.name, key, connection.client(), options).await?;
+        let (popped, last_entry, batch) = Default::default();
+        let engine = Arc::new(Engine { connection, key, retries_max, popped, last_entry, batch });
+        *self.engine.lock() = Some(Arc::clone(&engine));
+        Ok(engine)
     }
 
-    /// Keeps the messages that the group's subscription has not acknowledged and that have not expired, and forgets the
-    /// others.
-    async fn keep_unacknowledged(&self, partition: &Partition, messages: &mut Vec<Found>) -> Outcome {
-        for expired in self.remove_expired(partition, messages).await? {
-            self.with_flights(|flights| flights.remove(expired.offset));
+    /// Ends the attachment, although requests may still wait for it.
+    pub(super) fn detach(&self) {
+        if let Some(engine) = self.engine.lock().take() {
+            engine.connection.topic().connection_closed(engine.key.connection);
         }
-        if !messages.is_empty() {
-            let positions = messages.iter().map(|found| found.part.position).collect();
-            let mut left = partition.topic.unacknowledged(&self.name, positions).await?.into_iter();
-            for done in Vec::from_iter(
-                messages.extract_if(.., |found| !found.part.is_in(left.next().flatten().as_deref())),
-            ) {
-                self.with_flights(|flights| flights.remove(done.offset));
-            }
-        }
-        Ok(())
+    }
+
+    /// Returns the engine's reply. If the engine has ended, the caller repeats its request.
+    async fn reply_of<T>(&self, engine: &Arc<Engine>, reply: oneshot::Receiver<T>) -> Outcome<T> {
+        reply.await.map_err(|_| {
+            self.engine.lock().take_if(|current| Arc::ptr_eq(current, engine));
+            Kind::Moved.because("the queue has moved, or the group was reset")
+        })
     }
 
     pub(super) async fn pop(&self, rocket: &Rocket, partition: &Partition, pop: &Pop) -> Outcome<Reply> {
-        let _turn = self.popping.lock().await;
-        self.begin_popping(rocket, partition, pop.starts_at_oldest).await?;
-        self.with_flights(|flights| flights.is_ordered = pop.is_ordered);
-        let mut popped = self.take_visible(rocket, partition, pop).await?;
-        let from = self
-            .with_flights(|flights| flights.takes_new().then_some(flights.next))
-            .flatten()
-            .filter(|_| popped.is_empty());
-        let mut scanned = None;
-        if let Some(from) = from {
-            let (filter, bounds, mut bytes, mut steps) = (pop.filter.parse()?, partition.bounds(), 0, 0);
-            let collect = |found: Found| {
-                if filter.selects(&found.message.properties, &mut steps) {
-                    bytes += found.message.body.len();
-                    popped.push(found);
-                }
-                if popped.len() < pop.count_max && bytes < POP_BYTES_MAX && steps < STEPS_PER_TURN {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(None)
-                }
-            };
-            let start = from.max(bounds.start);
-            let next = if start < bounds.end {
-                partition.scan(start..bounds.end, Purpose::Delivery, collect).await?
-            } else {
-                start
-            };
-            if steps >= STEPS_PER_TURN {
-                partition.account.next_turn().await;
-            }
-            self.keep_unacknowledged(partition, &mut popped).await?;
-            scanned = Some((from, next));
-        }
-        let visible_at = rocket.now() + pop.invisible_for;
-        let is_recorded = self.with_flights(|flights| {
-            if let Some((from, next)) = scanned {
-                if flights.next != from {
-                    return false;
-                }
-                flights.next = next;
-                // After a move, a consumer may have hidden a message before this broker came to it.
-                popped.retain(|found| !flights.by_offset.contains_key(&found.offset));
-            }
-            for found in &mut popped {
-                found.message.retries =
-                    flights.by_offset.get(&found.offset).map_or(0, |flight| flight.attempts);
-                flights.insert(
-                    found.offset,
-                    Flight { part: found.part, visible_at, attempts: found.message.retries + 1 },
-                );
-            }
-            true
-        });
-        Ok(Reply::with_payload(partition.encode(rocket, popped.iter().filter(|_| is_recorded == Some(true)))))
-    }
-
-    /// Reads the messages that are visible again, and moves those that have had all their attempts to the dead letters.
-    async fn take_visible(&self, rocket: &Rocket, partition: &Partition, pop: &Pop) -> Outcome<Vec<Found>> {
-        let (mut visible, mut bytes) = (Vec::new(), 0);
-        for offset in
-            self.with_flights(|flights| flights.visible(rocket.now(), pop.count_max)).unwrap_or_default()
-        {
-            match partition.find(offset).await? {
-                Some(_) if bytes >= POP_BYTES_MAX => break,
-                Some(found) => {
-                    bytes += found.message.body.len();
-                    visible.push(found);
-                }
-                None => _ = self.with_flights(|flights| flights.remove(offset)),
-            }
-        }
-        self.keep_unacknowledged(partition, &mut visible).await?;
-        let flight_of = |found: &Found| {
-            self.with_flights(|flights| flights.by_offset.get(&found.offset).copied()).flatten()
+        let filter = pop.filter.parse()?;
+        let engine = self.engine(rocket, partition, Some(pop)).await?;
+        let terms = PullTerms {
+            holder: NO_HOLDER,
+            count_max: pop.count_max,
+            bytes_max: POP_BYTES_MAX,
+            invisible_for: Some(pop.invisible_for),
+            is_ordered: pop.is_ordered,
         };
-        let spent = Vec::from_iter(visible.extract_if(.., |found| {
-            flight_of(found).is_some_and(|flight| flight.attempts > pop.retries_max)
-        }));
-        for found in spent {
-            let (offset, flight) = (found.offset, flight_of(&found));
-            if let Err(error) = self.give_up(rocket, partition, found).await {
-                tracing::warn!(topic = %partition.name, group = self.name, %error, "could not store a dead letter; retrying");
-                let later = flight.map(|flight| Flight { visible_at: rocket.now() + RETRY_DELAY, ..flight });
-                self.with_flights(|flights| later.map(|flight| flights.insert(offset, flight)));
+        let mut steps = 0;
+        let mut examined = 0;
+        while examined < EXAMINED_MAX && steps < STEPS_PER_TURN {
+            let (reply, pulled) = oneshot::channel();
+            engine.send(QueueCommand::Pull { terms, reply });
+            let Pulled { messages: pulled, .. } = self.reply_of(&engine, pulled).await?;
+            if pulled.is_empty() {
+                break;
+            }
+            examined += pulled.len();
+            let release = |failure: Failure| {
+                engine.settle(pulled.iter().map(|message| message.id).collect(), Settlement::Release);
+                failure
+            };
+            let (mut messages, mut skipped) = engine.decode(partition, &pulled).await.map_err(release)?;
+            let is_unwanted = |found: &mut Found| !filter.selects(&found.message.properties, &mut steps);
+            skipped.extend(messages.extract_if(.., is_unwanted).map(|found| found.id));
+            engine.settle(skipped, Settlement::Acknowledge);
+            if !messages.is_empty() {
+                engine.popped.lock().extend(messages.iter().map(|found| (found.offset, found.id)));
+                return Ok(Reply::with_payload(partition.encode(rocket, &messages)));
             }
         }
-        Ok(visible)
+        if steps >= STEPS_PER_TURN {
+            partition.account.next_turn().await;
+        }
+        Ok(Reply::with_payload(Bytes::new()))
     }
 
-    /// Returns where a message is, or `None` if it no longer exists.
-    async fn part_at(&self, partition: &Partition, offset: u64) -> Outcome<Option<Part>> {
-        match self.with_flights(|flights| flights.by_offset.get(&offset).map(|flight| flight.part)).flatten()
-        {
-            Some(part) => Ok(Some(part)),
-            None => Ok(partition.find(offset).await?.map(|found| found.part)),
+    /// Waits until a pop may find a message.
+    pub(super) async fn wait_for_pop(&self) {
+        let Some(engine) = self.engine.lock().clone() else { return };
+        let (reply, woken) = oneshot::channel();
+        engine.send(QueueCommand::Watch { is_ordered: self.progress.lock().is_ordered, reply });
+        let _ = self.reply_of(&engine, woken).await;
+    }
+
+    /// Returns the message at an offset, or `None` if it no longer exists.
+    async fn id_at(&self, partition: &Partition, offset: u64) -> Outcome<Option<MessageId>> {
+        let known = self.engine.lock().as_ref().and_then(|engine| engine.popped.lock().get(&offset).copied());
+        match known {
+            Some(id) => Ok(Some(id)),
+            None => Ok(partition.find(offset).await?.map(|found| found.id)),
         }
     }
 
     pub(super) async fn acknowledge(&self, partition: &Partition, offset: u64) -> Outcome {
-        if let Some(part) = self.part_at(partition, offset).await? {
+        if let Some(id) = self.id_at(partition, offset).await? {
             partition
                 .topic
-                .acknowledge_for(&self.name, Acks { cumulative: false, entries: vec![part.acked()] })
+                .acknowledge_for(&self.name, Acks { cumulative: false, entries: vec![id.into()] })
                 .await?;
         }
-        let is_unblocked = self.with_flights(|flights| {
-            let was_blocked = !flights.takes_new();
-            flights.remove(offset);
-            was_blocked
-        });
-        if is_unblocked == Some(true) {
-            self.changed.notify_waiters();
+        if let Some(engine) = &*self.engine.lock() {
+            engine.popped.lock().remove(&offset);
         }
         Ok(())
     }
 
+    /// Makes a message invisible for another time. Returns `None` if it has left, or was delivered again after `attempt`.
     pub(super) async fn hide(
         &self,
         rocket: &Rocket,
         partition: &Partition,
         offset: u64,
         attempt: Option<u32>,
-        visible_at: Duration,
-    ) -> Outcome {
-        self.begin_popping(rocket, partition, false).await?;
-        let stale = || {
-            Kind::StaleReceipt.because(
-                "the message was acknowledged, deleted or delivered again since the receipt was issued",
-            )
-        };
-        let part = self.part_at(partition, offset).await?.ok_or_else(stale)?;
-        let left = partition.topic.unacknowledged(&self.name, vec![part.position]).await?.pop().flatten();
-        let hide = |flights: &mut Flights| {
-            let known = flights.by_offset.get(&offset).map(|flight| flight.attempts);
-            let is_current = known.zip(attempt).is_none_or(|(known, given)| known <= given)
-                && (known.is_some() || flights.len() < FLIGHTS_MAX);
-            is_current.then(|| {
-                flights.insert(offset, Flight { part, visible_at, attempts: attempt.max(known).unwrap_or(1) })
-            })
-        };
-        part.is_in(left.as_deref()).then(|| self.with_flights(hide)).flatten().flatten().ok_or_else(stale)?;
-        self.changed.notify_waiters();
-        Ok(())
+        invisible_for: Duration,
+    ) -> Outcome<Option<MessageId>> {
+        let engine = self.engine(rocket, partition, None).await?;
+        let Some(message) = self.id_at(partition, offset).await? else { return Ok(None) };
+        let (reply, is_extended) = oneshot::channel();
+        engine.send(QueueCommand::Extend { message, attempt, invisible_for, reply });
+        Ok(self.reply_of(&engine, is_extended).await?.then_some(message))
     }
 
-    /// Stores a message as a dead letter, and then acknowledges it.
-    pub(super) async fn give_up(&self, rocket: &Rocket, partition: &Partition, mut found: Found) -> Outcome {
-        found.message.retries = self
-            .with_flights(|flights| flights.by_offset.get(&found.offset).map(|flight| flight.attempts))
-            .flatten()
-            .unwrap_or(1);
-        sending::store_dead_letter(rocket, &partition.name.without_partition(), &self.name, found.message)
-            .await?;
-        self.acknowledge(partition, found.offset).await
+    /// Sends a message to the dead letters. It stays in its queue until it is stored there.
+    pub(super) async fn give_up(&self, rocket: &Rocket, partition: &Partition, offset: u64) -> Outcome {
+        if let Some(message) = self.hide(rocket, partition, offset, None, REJECTING_TIME).await? {
+            self.engine(rocket, partition, None).await?.settle(vec![message], Settlement::Reject);
+        }
+        Ok(())
+    }
+}
+
+/// Stores a group's dead letters.
+#[derive(Clone)]
+struct DeadLetters {
+    rocket: Rocket,
+    topic: TopicName,
+    group: String,
+    converter: Converter,
+}
+
+impl DeadLetterTarget for DeadLetters {
+    fn store(
+        &self,
+        id: MessageId,
+        entry: Bytes,
+        _: Exit,
+        attempts: u32,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        let DeadLetters { rocket, topic, group, converter } = self.clone();
+        let store = async move {
+            let mut messages = converter.run(entry, entries::decode).await?;
+            // A batch that cannot be decoded has one message, which stands for each of its parts.
+            let index = id.part.map_or(0, |part| part.index as usize).min(messages.len().saturating_sub(1));
+            let Some(mut message) = messages.get_mut(index).and_then(Option::take) else { return Ok(()) };
+            message.retries = attempts;
+            sending::store_dead_letter(&rocket, &topic, &group, message).await
+        };
+        store.map(|stored: Outcome| stored.map_err(|failure| failure.reason)).boxed()
     }
 }

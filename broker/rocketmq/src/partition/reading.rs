@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_message::{Entry, Expansion, Form};
 use magnetar_broker_topic::accounts::{self, Charge};
-use magnetar_broker_topic::{Acked, IndexReader, Isolation, Read, TopicError};
+use magnetar_broker_topic::dispatch::{MessageId, Part};
+use magnetar_broker_topic::{IndexReader, Isolation, Read, TopicError};
 use magnetar_proto_base::checksum::crc32;
-use magnetar_proto_base::ids::Position;
 use magnetar_proto_rocketmq::message::{Message, Place};
-use magnetar_proto_rocketmq::properties::{CLUSTER, ID, KEYS, REQUESTER};
+use magnetar_proto_rocketmq::properties::{CLUSTER, FIRST_TOPIC, ID, KEYS, REQUESTER};
 use parking_lot::Mutex;
 
 use super::Partition;
@@ -24,12 +24,12 @@ use crate::{Rocket, entries};
 
 const READ_BYTES: usize = 256 << 10;
 /// The expansion limit for decoding a read on the caller's thread. Entries beyond it are decoded on a worker thread.
-const INLINE_DECODING_BYTES: usize = 2 << 20;
+pub(super) const INLINE_DECODING_BYTES: usize = 2 << 20;
 /// Size of the decoded messages from which the rest of a read is dropped.
 const DECODED_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of readers that a partition keeps for later pulls.
 const READERS_MAX: usize = 16;
-/// Maximum number of messages that a pull or a pop examines.
+/// Maximum number of messages that a pull examines.
 const SCANNED_MAX: u64 = 10_000;
 /// Maximum number of messages that a search examines in one queue. They are the newest within its time.
 const SEARCHED_MAX: u64 = 200_000;
@@ -39,37 +39,15 @@ const CLOCK_SKEW_MS: u64 = 60_000;
 
 /// A stored message.
 #[derive(Clone)]
-pub(crate) struct Found {
+pub(super) struct Found {
     pub(super) offset: u64,
-    pub(super) part: Part,
-    pub(crate) message: Message,
+    pub(super) id: MessageId,
+    pub(super) message: Message,
 }
 
-/// A message's entry, and its index and the size of its batch if it is part of one.
-#[derive(Clone, Copy)]
-pub(super) struct Part {
-    pub(super) position: Position,
-    of_batch: Option<(u32, u32)>,
-}
-
-impl Part {
-    pub(super) fn acked(self) -> Acked {
-        let Some((index, count)) = self.of_batch else {
-            return Acked { position: self.position, remaining: Vec::new(), batch_size: None };
-        };
-        let mut remaining =
-            Vec::from_iter((0..count).step_by(64).map(|first| u64::MAX >> (64 - (count - first).min(64))));
-        remaining[index as usize / 64] &= !(1 << (index % 64));
-        Acked { position: self.position, remaining, batch_size: Some(count) }
-    }
-
-    /// Returns whether the message is in what [`Handle::unacknowledged`](magnetar_broker_topic::Handle::unacknowledged) returned for its entry.
-    pub(super) fn is_in(self, left: Option<&[u64]>) -> bool {
-        left.is_some_and(|left| {
-            self.of_batch.filter(|_| !left.is_empty()).is_none_or(|(index, _)| {
-                left.get(index as usize / 64).is_some_and(|word| word >> (index % 64) & 1 == 1)
-            })
-        })
+impl Found {
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Found>() + self.message.body.len() + self.message.properties.encoded_bytes()
     }
 }
 
@@ -230,40 +208,70 @@ impl Partition {
                     self.converter.convert_for_request(&entries[at..at + run], Form::Pulsar).await?.into();
             }
             let entry = converted.pop_front().map_or_else(|| stored.bytes.clone(), |entry| entry.bytes);
-            let mut messages = if is_skipped { Vec::new() } else { entries::decode(&entry, &mut inline) };
-            if inline.needs_retry() {
-                messages = self.converter.run(entry, entries::decode).await?;
-                inline = Expansion::new(Expansion::INLINE_BYTES);
-            }
-            let count = stored.summary.num_messages;
-            // An entry that could not be decoded is one message, at the entry's last offset.
-            let is_whole = messages.len() == count as usize;
-            for (index, message) in (if is_whole { 0 } else { count.saturating_sub(1) }..count).zip(messages)
-            {
-                let offset = stored.index + u64::from(index);
-                let Some(mut message) = message.filter(|_| offset >= from) else { continue };
-                message.stored_ms = stored.time_ms();
-                message.born_ms =
-                    if message.born_ms == 0 { stored.summary.publish_time } else { message.born_ms };
-                // A message of another protocol gets an id that stays the same for each read.
-                message.properties.set_if_missing(ID, || {
-                    format!(
-                        "{:08X}{:08X}{offset:016X}",
-                        crc32(self.name.as_str().as_bytes()),
-                        message.stored_ms as u32
-                    )
-                });
-                bytes += size_of::<Found>() + message.body.len() + message.properties.encoded_bytes();
-                let part = Part {
-                    position: stored.position,
-                    of_batch: (is_whole && count > 1).then_some((index, count)),
-                };
-                reader.decoded.push_back(Found { offset, part, message });
+            let messages =
+                if is_skipped { Vec::new() } else { self.messages_of(stored, entry, &mut inline).await? };
+            for found in messages.into_iter().filter(|found| found.offset >= from) {
+                bytes += found.memory_bytes();
+                reader.decoded.push_back(found);
             }
             reader.covered.end = reader.covered.end.max(stored.end_index());
         }
         reader.charge.set(bytes);
         Ok(())
+    }
+
+    /// Decodes the messages of an entry. `converted` is the entry in Pulsar's format.
+    pub(super) async fn messages_of(
+        &self,
+        stored: &Entry,
+        converted: Bytes,
+        inline: &mut Expansion,
+    ) -> Result<Vec<Found>, TopicError> {
+        let mut messages = entries::decode(&converted, inline);
+        if inline.needs_retry() {
+            messages = self.converter.run(converted, entries::decode).await?;
+            *inline = Expansion::new(Expansion::INLINE_BYTES);
+        }
+        let size = stored.summary.num_messages;
+        let has_parts = size > 1 && stored.summary.is_batch && !stored.summary.is_encrypted;
+        // An entry that could not be decoded is one message, at the entry's last offset.
+        let is_decoded = messages.len() == size as usize;
+        let first = if is_decoded { 0 } else { size.saturating_sub(1) };
+        let mut decoded = Vec::with_capacity(messages.len());
+        for (index, message) in (first..size).zip(messages) {
+            let Some(mut message) = message else { continue };
+            let offset = stored.index + u64::from(index);
+            self.complete(&mut message, stored, offset);
+            let part = (has_parts || (is_decoded && size > 1)).then_some(Part { index, size });
+            decoded.push(Found { offset, id: MessageId { position: stored.position, part }, message });
+        }
+        Ok(decoded)
+    }
+
+    /// Adds what RocketMQ's broker would have stored with a message.
+    fn complete(&self, message: &mut Message, stored: &Entry, offset: u64) {
+        message.stored_ms = stored.time_ms();
+        if message.born_ms == 0 {
+            message.born_ms = stored.summary.publish_time;
+        }
+        // A message of another protocol gets an id that stays the same for each read.
+        let new_id = || {
+            format!(
+                "{:08X}{:08X}{offset:016X}",
+                crc32(self.name.as_str().as_bytes()),
+                message.stored_ms as u32
+            )
+        };
+        message.properties.set_if_missing(ID, new_id);
+        message.properties.set_if_missing(entries::REGION, || "DefaultRegion".to_owned());
+        // A dead letter that was replayed to its first topic gets all its retries again.
+        if message.retries > 0
+            && !names::is_implicit(&self.name)
+            && message.properties.get(FIRST_TOPIC) == Some(self.name.without_partition().local())
+        {
+            message.retries = 0;
+            message.properties.remove(FIRST_TOPIC);
+        }
     }
 
     /// Returns the message at an offset, or `None` if it was deleted or is not meant for consumers.

@@ -31,8 +31,12 @@ struct Open {
 }
 
 impl Partition {
-    /// Returns when the entry is durable. A cancelled call may still store it.
-    pub(crate) async fn append(&self, rocket: &Rocket, entry: Bytes) -> Outcome<Answer> {
+    /// Sends an entry, and returns a future that resolves when it is durable. Dropping that does not stop the entry.
+    pub(super) async fn begin_append(
+        &self,
+        rocket: &Rocket,
+        entry: Bytes,
+    ) -> Outcome<impl Future<Output = Outcome<Answer>> + use<>> {
         let (sender, receipt) = oneshot::channel();
         {
             let mut writer = self.writer.0.lock().await;
@@ -45,12 +49,14 @@ impl Partition {
             open.pending.lock().push_back((open.next_tag, sender));
             open.producer.send(open.next_tag, entry).await;
         }
-        match receipt.await.unwrap_or(Err(ClientError::Detached))? {
-            Stored { position: Some(position), index: Some(offset) } => {
-                Ok(Answer::Stored { offset, place: (position.ledger_id.0, position.entry_id.0) })
+        Ok(async {
+            match receipt.await.unwrap_or(Err(ClientError::Detached))? {
+                Stored { position: Some(position), index: Some(offset) } => {
+                    Ok(Answer::Stored { offset, place: (position.ledger_id.0, position.entry_id.0) })
+                }
+                _ => Err(Kind::Unavailable.because("the topic has not reported where it stored the message")),
             }
-            _ => Err(Kind::Unavailable.because("the topic has not reported where it stored the message")),
-        }
+        })
     }
 
     async fn refresh(&self, rocket: &Rocket, writer: &mut Option<Open>, changes: u64) -> Outcome {

@@ -364,6 +364,7 @@ impl Request<'_> {
             None => self.rocket.describe(&topic).await?.all_partitions(),
         };
         let invisible_for = self.millis("invisibleTime")?.min(INVISIBLE_MAX);
+        let settings = self.rocket.group_settings(&self.client.namespace, group).await?;
         let pop = Pop {
             count_max: self.count_max()?,
             filter: Expression::new(
@@ -373,7 +374,7 @@ impl Request<'_> {
             invisible_for,
             is_ordered: self.command.field("order") == Some("true"),
             starts_at_oldest: self.command.field("initMode") == Some("0"),
-            retries_max: self.rocket.group_settings(&self.client.namespace, group).await?.retries_max,
+            retries_max: self.rocket.retries_max(&topic, group, settings.retries_max).await?,
         };
         let (messages, turn) =
             self.shared.receiver.pop(self.client, partitions, group, pop, self.millis("pollTime")?).await?;

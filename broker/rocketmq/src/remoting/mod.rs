@@ -92,7 +92,12 @@ pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
     let (contact, notices) = rocket.state.clients.connect();
     let aborted = closer.aborted.clone();
     let mut connection = Connection {
-        shared: Arc::new(Shared { door: Arc::clone(door), contact, receiver: Receiver::new() }),
+        shared: Arc::new(Shared {
+            door: Arc::clone(door),
+            contact,
+            receiver: Receiver::new(),
+            producing: Default::default(),
+        }),
         socket: Socket::new(stream),
         intake: Intake::new(&rocket.service.request_memory, move || aborted.give()),
         large: Large::None,
@@ -325,7 +330,7 @@ impl Connection {
             Notice::Request(..) if self.asked.len() >= ASKED_MAX => return,
             Notice::Request(request, body, waiting) => {
                 self.asked.insert(self.next_opaque, waiting);
-                Command { fields: request.fields, body, ..Command::new(request.code) }
+                Command { fields: request.fields.into_iter().collect(), body, ..Command::new(request.code) }
             }
         };
         self.send(Command { opaque: self.next_opaque, ..command });

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddrV4;
 
+use magnetar_broker_core::scheduler::Log;
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_rocketmq::codes::request as code;
 use magnetar_proto_rocketmq::frame::Command;
 use magnetar_proto_rocketmq::message::{self, Message, NO_HOST, system_flag};
@@ -13,9 +15,8 @@ use crate::clients::{self, ClientCall};
 use crate::entries::Codec;
 use crate::failure::{Kind, Outcome};
 use crate::groups::RETRIES_DEFAULT;
-use crate::holding::Log;
 use crate::names::{self, Physical, Source};
-use crate::sending::store_dead_letter;
+use crate::sending::{first_topic, store_dead_letter};
 use crate::timing::FIRST_RETRY_LEVEL;
 
 const BATCH_MESSAGES_MAX: usize = 10_000;
@@ -77,6 +78,7 @@ impl Request<'_> {
 
     pub(super) async fn send(&self) -> Outcome<Command> {
         let (client, topic) = (self.client, self.client.topic(self.text(self.name(TOPIC))?)?);
+        self.shared.producing.get_or_init(|| self.rocket.state.producers.enter());
         let new_queues = self.count(NEW_QUEUES)?.unwrap_or(1).max(1);
         let partition = client.partition_for_send(&topic, self.count(QUEUE)?, Some(new_queues)).await?;
         let (flags, message) = (self.count(SYSTEM_FLAG)?.unwrap_or(0), self.message()?);
@@ -96,7 +98,7 @@ impl Request<'_> {
             return Ok(sent.with("msgId", ids.join(",")).with("queueOffset", receipt.offset));
         }
         if let Some(group) = names::group_of_retries(&topic)
-            && has_no_retry_left(&message, self.count(RETRIES_MAX)?.unwrap_or(RETRIES_DEFAULT))
+            && has_no_retry_left(&message, Box::pin(self.retries_max_of(&topic, group, &message)).await?)
         {
             let mut letter = message;
             if let Some(codec) = codec(flags) {
@@ -123,6 +125,12 @@ impl Request<'_> {
             .with("queueOffset", receipt.offset)
             .with("transactionId", receipt.id);
         Ok(receipt.recall_handle.into_iter().fold(sent, |sent, handle| sent.with("recallHandle", handle)))
+    }
+
+    /// Returns the limit for a message that a consumer sends to its retry topic.
+    async fn retries_max_of(&self, retries: &TopicName, group: &str, message: &Message) -> Outcome<u32> {
+        let own = self.count(RETRIES_MAX)?.unwrap_or(RETRIES_DEFAULT);
+        self.rocket.retries_max(&first_topic(message, retries), group, own).await
     }
 
     pub(super) async fn end_transaction(&self) -> Outcome<Command> {
@@ -179,11 +187,12 @@ impl Request<'_> {
         if !self.command.field("originMsgId").is_none_or(is_same) {
             return Err(Kind::NotFound.because("the message at the offset has another id"));
         }
-        let retries_max = match self.unsigned("maxReconsumeTimes")? {
-            Some(given) => given,
-            None => self.rocket.group_settings(&client.namespace, group).await?.retries_max.into(),
+        let own = match self.unsigned("maxReconsumeTimes")? {
+            Some(given) => given.try_into().unwrap_or(u32::MAX),
+            None => self.rocket.group_settings(&client.namespace, group).await?.retries_max,
         };
-        let level = self.unsigned("delayLevel")?.filter(|_| u64::from(message.retries) < retries_max);
+        let retries_max = self.rocket.retries_max(&first_topic(&message, &topic), group, own).await?;
+        let level = self.unsigned("delayLevel")?.filter(|_| message.retries < retries_max);
         let delay = level.map(|level| {
             if level == 0 {
                 self.rocket.timing().retry_delay(message.retries)
@@ -206,13 +215,15 @@ impl Request<'_> {
         let copied = [PRODUCER, TOPIC, QUEUE, SYSTEM_FLAG, BORN_MS, FLAG, PROPERTIES, RETRIES]
             .map(|names| Some((names[0].to_owned(), self.command.field(self.name(names))?.to_owned())));
         let host = self.rocket.addresses().in_ids;
-        let push = Command { fields: copied.into_iter().flatten().collect(), ..Command::default() }
-            .with("defaultTopic", "TBW102")
-            .with(NEW_QUEUES[0], 1)
-            .with("bornHost", message.born_host)
-            .with("storeHost", host)
-            .with("storeTimestamp", self.rocket.service.clock.unix_ms());
-        let request = clients::Request { code: code::DELIVER_REPLY, fields: push.fields };
+        let added = [
+            ("defaultTopic", "TBW102".to_owned()),
+            (NEW_QUEUES[0], "1".to_owned()),
+            ("bornHost", message.born_host.to_string()),
+            ("storeHost", host.to_string()),
+            ("storeTimestamp", self.rocket.service.clock.unix_ms().to_string()),
+        ];
+        let fields = copied.into_iter().flatten().chain(added.map(|(name, value)| (name.to_owned(), value)));
+        let request = clients::Request { code: code::DELIVER_REPLY, fields: fields.collect() };
         let call =
             ClientCall::Request { namespace: namespace.to_string(), client: requester.to_owned(), request };
         self.rocket

@@ -80,6 +80,8 @@ pub(super) struct Shared {
     pub(super) door: Arc<Door>,
     pub(super) contact: Contact,
     pub(super) receiver: Receiver,
+    /// Counts the connection among the producers, once it has sent a message.
+    pub(super) producing: std::sync::OnceLock<magnetar_common::shutdown::GateGuard>,
 }
 
 pub(super) struct Response {

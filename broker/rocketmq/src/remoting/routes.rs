@@ -1,7 +1,8 @@
 //! Answers as the name server.
 //!
 //! Every route says that all queues are at the broker that answers, under one name that never changes. A move of a
-//! partition therefore changes no route. A second name offers the same queues at another broker for sends only.
+//! partition therefore changes no route. A second name offers the same queues at another broker for sends only. A broker
+//! that shuts down names the next broker in its place.
 
 use magnetar_proto_rocketmq::frame::Command;
 use serde_json::{Map, Value, json};
@@ -24,7 +25,7 @@ pub(super) const READ_AND_WRITE: u8 = READ | WRITE;
 
 impl Rocket {
     /// Returns the address of the broker that follows this one, unless that is the same address.
-    fn standby_address(&self, is_tls: bool, own: &str) -> Option<String> {
+    pub(crate) fn standby_address(&self, is_tls: bool, own: &str) -> Option<String> {
         let brokers = self.service.cluster.as_ref()?.directory().now();
         let mut others = Vec::from_iter(
             brokers
@@ -61,9 +62,13 @@ impl Request<'_> {
                 (self.rocket.describe(&topic).await?.queues(), READ_AND_WRITE, true)
             }
         };
-        let own = self.own_address();
-        let standby =
-            self.rocket.standby_address(self.shared.door.link.is_encrypted, own).filter(|_| has_standby);
+        let is_tls = self.shared.door.link.is_encrypted;
+        let successor = self
+            .rocket
+            .standby_address(is_tls, self.own_address())
+            .filter(|_| self.rocket.state.draining.is_given());
+        let own = successor.as_deref().unwrap_or(self.own_address());
+        let standby = self.rocket.standby_address(is_tls, own).filter(|_| has_standby);
         let lanes = Vec::from_iter(
             [(BROKER, own, permissions)]
                 .into_iter()

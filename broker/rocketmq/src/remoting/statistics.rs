@@ -176,11 +176,9 @@ impl Request<'_> {
     pub(super) async fn consumer_status(&self) -> Outcome<Command> {
         let (group, client) = (self.text("consumerGroup")?, self.text("clientId")?);
         self.client.check_member(group).await?;
-        let asked = Command::default()
-            .with("consumerGroup", group)
-            .with("clientId", client)
-            .with("jstackEnable", false);
-        let request = clients::Request { code: code::CONSUMER_STATUS, fields: asked.fields };
+        let fields = [("consumerGroup", group), ("clientId", client), ("jstackEnable", "false")];
+        let fields = fields.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let request = clients::Request { code: code::CONSUMER_STATUS, fields };
         let call = ClientCall::Request {
             namespace: self.client.namespace.to_string(),
             client: client.to_owned(),

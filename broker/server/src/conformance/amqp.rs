@@ -31,7 +31,7 @@ fn failure(code: u16, reason: &str, is_of_connection: bool) -> Failure {
 
 impl Amqp {
     /// Skips frames until `find` returns a value, or the broker reports an error.
-    async fn find<T>(&mut self, mut find: impl FnMut(Frame) -> Option<T>) -> Outcome<T> {
+    pub(super) async fn find<T>(&mut self, mut find: impl FnMut(Frame) -> Option<T>) -> Outcome<T> {
         loop {
             let split = frame::split(&mut self.wire.buffer, usize::MAX).map_err(|_| Failure::Closed)?;
             match split.map(|(_, frame)| frame) {

@@ -19,6 +19,7 @@ mod objects;
 mod pulsar;
 mod requests;
 mod rocketmq;
+mod scripts;
 mod site;
 mod stalled_readers;
 mod tenants;

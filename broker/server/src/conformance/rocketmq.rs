@@ -42,6 +42,23 @@ impl RocketMq {
         self.receipt().await
     }
 
+    /// Sends a request, and returns its response whatever the code is.
+    pub(super) async fn exchange(&mut self, command: Command, topic: &str) -> Command {
+        self.wire.send(&self.encode(command, topic));
+        self.next(Command::is_response).await.expect("a response")
+    }
+
+    /// Skips commands until one is wanted.
+    pub(super) async fn next(&mut self, is_wanted: impl Fn(&Command) -> bool) -> Outcome<Command> {
+        loop {
+            match Command::split(&mut self.wire.buffer).map_err(|_| Failure::Closed)? {
+                Some(command) if is_wanted(&command) => return Ok(command),
+                Some(_) => {}
+                None => self.wire.fill().await?,
+            }
+        }
+    }
+
     pub(super) fn encode(&self, command: Command, topic: &str) -> Vec<u8> {
         let (namespace, name) = split_topic(topic);
         let command = command.with("topic", name).with("queueId", 0);
@@ -61,13 +78,7 @@ impl RocketMq {
     }
 
     async fn response(&mut self) -> Outcome<Command> {
-        let command = loop {
-            match Command::split(&mut self.wire.buffer).map_err(|_| Failure::Closed)? {
-                Some(command) if command.is_response() => break command,
-                Some(_) => {}
-                None => self.wire.fill().await?,
-            }
-        };
+        let command = self.next(Command::is_response).await?;
         let reason = command.remark.clone().unwrap_or_default();
         let failure = match command.code {
             response::SUCCESS | response::NOTHING_NEW => return Ok(command),

@@ -23,7 +23,7 @@ use crate::handle::Handle;
 /// cached.
 pub struct IndexReader {
     topic: Handle,
-    bounds: watch::Receiver<Bounds>,
+    pub(super) bounds: watch::Receiver<Bounds>,
     /// Positions and indexes of the entries read last and of the next entry. A read that continues from one
     /// of them needs no search.
     recent: Vec<IndexedPosition>,

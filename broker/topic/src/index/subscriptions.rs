@@ -9,14 +9,24 @@ use futures::FutureExt;
 use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
 
-use super::{IndexReader, Locator, Read};
+use super::{EntryIndex, IndexReader, Locator, Read};
 use crate::delivery::after;
 use crate::request::{Acked, Acks, SeekTarget, StartPosition};
 use crate::subscription::Way;
 use crate::{AckError, AckWaiter, Handle, TopicError};
 
+fn not_indexed() -> TopicError {
+    TopicError::Invalid("the topic is not indexed".into())
+}
+
+/// Returns the number of the first message in a bit set, which stands for all messages if it is empty.
+fn first_of(messages: &[u64]) -> u64 {
+    let first_word = (0..).zip(messages).find(|(_, word)| **word != 0);
+    first_word.map_or(0, |(number, word)| 64 * number + u64::from(word.trailing_zeros()))
+}
+
 impl Handle {
-    /// Returns the index of the first entry that a subscription has not acknowledged in full, or `None` if there is no such
+    /// Returns the index of the first message that a subscription has not acknowledged, or `None` if there is no such
     /// subscription. The topic must be indexed. The call counts as a use of the subscription, which postpones its expiry.
     #[magnetar_common::boxed]
     pub async fn subscription_index(&self, subscription: &str) -> Result<Option<u64>, TopicError> {
@@ -33,17 +43,31 @@ impl Handle {
                     Some(last) => topic.base.cache.get(last).map(|entry| entry.end_index()),
                 };
                 let locator = if known.is_none() { Locator::new(topic.base.log.stored()?) } else { None };
-                Ok(Some((known, locator.zip(last))))
+                let left = topic.subscriptions.unacknowledged(&name, &[first])?.pop().flatten();
+                Ok(Some((known, locator.zip(last), first_of(&left.unwrap_or_default()))))
             }
             .boxed()
         });
-        match found.await? {
-            None => Ok(None),
-            Some((_, Some((locator, last)))) => Ok(Some(locator.locate(last, None).await?.end_index)),
-            Some((known, None)) => {
-                known.map(Some).ok_or_else(|| TopicError::Invalid("the topic is not indexed".into()))
-            }
-        }
+        let Some((known, unknown, within_batch)) = found.await? else { return Ok(None) };
+        let of_entry = match unknown {
+            Some((locator, last)) => locator.locate(last, None).await?.end_index,
+            None => known.ok_or_else(not_indexed)?,
+        };
+        Ok(Some(of_entry + within_batch))
+    }
+
+    /// Returns the index after the last message of an entry. `earlier` is the position and the result of an earlier call,
+    /// which shortens the search among entries that were stored before the topic was indexed.
+    #[magnetar_common::boxed]
+    pub async fn end_index_of(
+        &self,
+        position: Position,
+        earlier: Option<(Position, u64)>,
+    ) -> Result<u64, TopicError> {
+        let locator =
+            self.run_sync(|topic| Locator::new(topic.base.log.stored()?).ok_or_else(not_indexed)).await?;
+        let earlier = earlier.map(|(position, end_index)| EntryIndex { position, end_index });
+        Ok(locator.locate(position, earlier).await?.end_index)
     }
 
     /// Returns a time that changes whenever the subscription is reset, or `None` if there is no such subscription.
@@ -96,7 +120,7 @@ impl Handle {
 }
 
 impl IndexReader {
-    /// Durably moves a subscription to the entry that contains `index`, and creates it there if it does not exist. A
+    /// Durably moves a subscription to the message at `index`, and creates it there if it does not exist. A
     /// subscription that is further ahead stays where it is, unless it `may_go_back`.
     #[magnetar_common::boxed]
     pub async fn move_subscription(
@@ -105,35 +129,69 @@ impl IndexReader {
         index: u64,
         may_go_back: bool,
     ) -> Result<(), TopicError> {
-        let start = self.start_at(index).await?;
+        let (start, batch_size) = self.start_at(index).await?;
         let topic = self.topic();
         let (name, target) = (Arc::<str>::from(subscription), start.clone());
-        match topic.run_sync(move |topic| Ok(topic.subscriptions.way_to(&name, &target, &topic.base))).await?
-        {
-            None => topic.create_subscription(subscription, start, BTreeMap::new()).await,
+        let way = topic.run_sync(move |topic| Ok(topic.subscriptions.way_to(&name, &target, &topic.base)));
+        let goes_back = match way.await? {
+            None => {
+                topic.create_subscription(subscription, start.clone(), BTreeMap::new()).await?;
+                false
+            }
             Some(Way::Forward(position)) => {
                 let entries = vec![Acked { position, remaining: Vec::new(), batch_size: None }];
-                topic.acknowledge_for(subscription, Acks { cumulative: true, entries }).await
+                topic.acknowledge_for(subscription, Acks { cumulative: true, entries }).await?;
+                false
             }
-            Some(Way::Back) if may_go_back => topic.reset_cursor(subscription, SeekTarget::Id(start)).await,
-            Some(Way::Back | Way::Nowhere) => Ok(()),
+            Some(Way::Back) => true,
+            // The subscription is in the same entry, and may be further in its batch.
+            Some(Way::Nowhere) => match &start {
+                StartPosition::At { position, ack_set } => {
+                    let left = topic.unacknowledged(subscription, vec![*position]).await?.pop().flatten();
+                    first_of(&left.unwrap_or_default()) > first_of(ack_set)
+                }
+                _ => {
+                    topic.subscription_index(subscription).await?
+                        > Some(index.max(self.bounds.borrow().start))
+                }
+            },
+        };
+        match start {
+            _ if goes_back && may_go_back => topic.reset_cursor(subscription, SeekTarget::Id(start)).await,
+            StartPosition::At { position, ack_set } if !goes_back && !ack_set.is_empty() => {
+                let entries = vec![Acked { position, remaining: ack_set, batch_size }];
+                topic.acknowledge_for(subscription, Acks { cumulative: false, entries }).await
+            }
+            _ => Ok(()),
         }
     }
 
-    async fn start_at(&mut self, index: u64) -> Result<StartPosition, TopicError> {
+    /// Returns the place of a message, and the size of its batch if it is not the batch's first.
+    async fn start_at(&mut self, index: u64) -> Result<(StartPosition, Option<u32>), TopicError> {
         let bounds = self.bounds().ok_or_else(TopicError::closed)?;
         let index = index.min(bounds.stable);
         if index <= bounds.start {
-            return Ok(StartPosition::Earliest);
+            return Ok((StartPosition::Earliest, None));
         }
         let Read::Entries(entries) = self.peek(index - 1, 1).await? else {
             // Compaction has removed all readable messages from this one on.
-            return Ok(StartPosition::Latest);
+            return Ok((StartPosition::Latest, None));
         };
         let last = entries.first().ok_or_else(|| {
             TopicError::NotReady(format!("the message at offset {index} is not readable yet"))
         })?;
-        let position = if last.end_index() <= index { after(last.position) } else { last.position };
-        Ok(StartPosition::At { position, ack_set: Vec::new() })
+        if last.end_index() <= index {
+            return Ok((StartPosition::At { position: after(last.position), ack_set: Vec::new() }, None));
+        }
+        let size = last.summary.num_messages;
+        let mut ack_set = Vec::new();
+        // An encrypted batch is delivered only as a whole.
+        if last.index < index && !last.summary.is_encrypted {
+            ack_set = vec![0; size.div_ceil(64) as usize];
+            for left in (index - last.index) as usize..size as usize {
+                ack_set[left / 64] |= 1 << (left % 64);
+            }
+        }
+        Ok((StartPosition::At { position: last.position, ack_set }, Some(size)))
     }
 }

@@ -8,7 +8,7 @@ use super::durability::AckWaiter;
 use super::state::Subscription;
 use super::{Context, Subscriptions};
 use crate::client::AckError;
-use crate::dispatch::{ConsumerId, MessageId};
+use crate::dispatch::{ConsumerId, Leases, MessageId};
 use crate::request::{Acked, Acks, ConsumerKey};
 
 impl Subscriptions {
@@ -133,7 +133,7 @@ impl Subscription {
     pub(super) fn ack_message(&mut self, message: MessageId, cx: &Context<'_>) {
         if message.part.is_none() {
             self.ack_entry(message.position, cx);
-        } else if self.ack_one(message.acked(), cx).is_some() {
+        } else if self.ack_one(message.into(), cx).is_some() {
             self.dispatcher.pool_mut().end_lease(message);
             self.dispatcher.attempts_mut().set(message, 0);
             self.note_change(cx);
@@ -145,6 +145,9 @@ impl Subscription {
         self.dispatcher.acked(position);
         if let Some(selection) = &mut self.selection {
             selection.forget(position);
+        }
+        if let Some(history) = &mut self.history {
+            history.deadlines.forget(position);
         }
         if let Some(queue) = &mut self.queue {
             queue.forget(position);

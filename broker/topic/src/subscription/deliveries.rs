@@ -1,4 +1,4 @@
-//! Stores with a cursor which of its unacknowledged messages were delivered, and how often.
+//! Stores with a cursor which of its unacknowledged messages were delivered, how often, and until when they are invisible.
 //!
 //! The record is part of each write of the cursor, so it causes no write for a message. A message that a queue's client
 //! holds is stored as if the client had returned it. Releases up to 6abd530 and Apache Pulsar ignore the record.
@@ -10,7 +10,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 
 use super::state::Subscription;
-use crate::dispatch::{MessageId, Part};
+use crate::dispatch::{Deadlines, Leases, MessageId, Part};
 
 /// Maximum number of stored runs and of stored holders. The record must fit in the metadata store, where the cursor goes
 /// while no bookie is writable. The oldest messages keep their counts.
@@ -20,7 +20,7 @@ const HOLDERS_MAX: usize = 1_000;
 const RUN_ENTRIES_MAX: u32 = 1_000;
 
 /// The part of the record that only the subscription of a queue has.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct QueueHistory {
     /// A number that changes when the cursor is reset, after which the ids that clients hold are void.
     pub(super) generation: u64,
@@ -28,6 +28,8 @@ pub(super) struct QueueHistory {
     pub(super) doubtful_through: Option<Position>,
     /// The names of the clients that may come back for their messages or their role.
     pub(super) holders: Vec<u64>,
+    /// The ends of the leases that have a deadline. They are in force whenever the queue is attached.
+    pub(super) deadlines: Deadlines,
 }
 
 #[derive(Message)]
@@ -48,7 +50,7 @@ struct Stored {
     holders: Vec<u64>,
 }
 
-/// Consecutive entries with the same count. If `batch_size` is not 0, they are consecutive messages of one entry instead.
+/// Consecutive entries with the same count and deadline. If `batch_size` is not 0, they are consecutive messages of one entry instead.
 #[derive(Message)]
 struct Run {
     #[prost(uint64, tag = "1")]
@@ -63,13 +65,24 @@ struct Run {
     batch_size: u32,
     #[prost(uint32, tag = "6")]
     batch_index: u32,
+    /// The deadline in seconds since 1970, rounded up, or 0 if there is none.
+    #[prost(uint64, tag = "7")]
+    deadline: u64,
 }
 
 impl Run {
-    fn new(message: MessageId, count: u32) -> Run {
+    fn new(message: MessageId, count: u32, deadline: u64) -> Run {
         let Part { index, size } = message.part.unwrap_or(Part { index: 0, size: 0 });
         let Position { ledger_id, entry_id } = message.position;
-        Run { ledger: ledger_id.0, entry: entry_id.0, length: 1, count, batch_size: size, batch_index: index }
+        Run {
+            ledger: ledger_id.0,
+            entry: entry_id.0,
+            length: 1,
+            count,
+            batch_size: size,
+            batch_index: index,
+            deadline,
+        }
     }
 
     fn message(&self, number: u32) -> MessageId {
@@ -86,14 +99,15 @@ impl Subscription {
     /// Puts the record into the cursor, which is about to be written.
     pub(super) fn note_deliveries(&mut self) {
         let mut attempts = Cow::Borrowed(self.dispatcher.attempts());
-        let history = self.history.as_deref().cloned().unwrap_or_default();
+        let no_history = QueueHistory::default();
+        let history = self.history.as_deref().unwrap_or(&no_history);
         let mut stored = Stored {
             runs: Vec::new(),
             generation: history.generation,
             doubtful_ledger: history.doubtful_through.map(|last| last.ledger_id.0),
             doubtful_entry: history.doubtful_through.map_or(0, |last| last.entry_id.0),
             is_incomplete: false,
-            holders: history.holders,
+            holders: history.holders.clone(),
         };
         if let Some(queue) = &self.queue {
             stored.is_incomplete = queue.has_opened();
@@ -108,10 +122,12 @@ impl Subscription {
         }
         for (message, count) in attempts.iter().filter(|(message, _)| !self.cursor.is_acked(message.position))
         {
+            let deadline = history.deadlines.of(message).map_or(0, |at_ms| at_ms.div_ceil(1_000));
             let is_full = stored.runs.len() == RUNS_MAX;
             match stored.runs.last_mut() {
                 Some(run)
                     if run.count == count
+                        && run.deadline == deadline
                         && run.length < RUN_ENTRIES_MAX
                         && run.message(run.length) == message =>
                 {
@@ -121,7 +137,7 @@ impl Subscription {
                     stored.is_incomplete = true;
                     break;
                 }
-                _ => stored.runs.push(Run::new(message, count)),
+                _ => stored.runs.push(Run::new(message, count, deadline)),
             }
         }
         self.cursor.set_attachment(stored.encode_to_vec().into());
@@ -130,9 +146,13 @@ impl Subscription {
     /// Reads the record of a cursor that was just loaded. Without a readable one, the counts start again.
     pub(super) fn restore_deliveries(&mut self, ledgers: &LedgerList) {
         let Ok(stored) = Stored::decode(self.cursor.attachment().clone()) else { return };
+        let mut deadlines = Deadlines::default();
         for run in stored.runs.iter().take(RUNS_MAX) {
             for number in 0..run.length.min(RUN_ENTRIES_MAX) {
                 self.dispatcher.attempts_mut().set(run.message(number), run.count);
+                if run.deadline > 0 {
+                    deadlines.set(run.message(number), run.deadline.saturating_mul(1_000));
+                }
             }
         }
         if stored.generation != 0 {
@@ -144,6 +164,7 @@ impl Subscription {
                 generation: stored.generation,
                 doubtful_through,
                 holders: stored.holders,
+                deadlines,
             }));
         }
     }

@@ -44,8 +44,8 @@ pub(super) use filter::Filters;
 pub use name::check_subscription_name;
 pub(super) use pending_acks::AckReply;
 pub use queue::{
-    DeadLetterTarget, Exit, LengthLimit, Pulled, QueueCommand, QueueOpened, QueueOptions, QueueStatus,
-    Settlement, Traits,
+    DeadLetterTarget, Exit, LengthLimit, NO_HOLDER, PullTerms, Pulled, PulledMessage, QueueCommand,
+    QueueOpened, QueueOptions, QueueStatus, Settlement, Traits,
 };
 use state::Subscription;
 pub(super) use stats::BacklogStart;

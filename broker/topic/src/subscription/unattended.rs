@@ -85,7 +85,10 @@ impl Subscriptions {
             let newly = if acks.cumulative {
                 Some(subscription.skip_through(acked.position, cx.ledgers()))
             } else {
-                subscription.ack_one(acked, cx).map(u64::from)
+                let position = acked.position;
+                let newly = subscription.ack_one(acked, cx);
+                subscription.end_acknowledged_leases(position);
+                newly.map(u64::from)
             };
             is_refused |= newly.is_none();
             messages += newly.unwrap_or(0);

@@ -47,7 +47,13 @@ struct Letters {
 }
 
 impl DeadLetterTarget for Letters {
-    fn store(&self, _: MessageId, entry: Bytes, exit: Exit) -> BoxFuture<'static, Result<(), String>> {
+    fn store(
+        &self,
+        _: MessageId,
+        entry: Bytes,
+        exit: Exit,
+        _: u32,
+    ) -> BoxFuture<'static, Result<(), String>> {
         if *self.is_full.lock().unwrap() {
             return std::future::ready(Err("full".into())).boxed();
         }
@@ -98,8 +104,31 @@ impl Protocol {
 
     async fn pull(&self, holder: u64) -> Option<Delivery> {
         let (reply, pulled) = oneshot::channel();
-        self.command(QueueCommand::Pull { holder, reply });
-        pulled.await.unwrap().delivery
+        self.command(QueueCommand::Pull { terms: PullTerms::one_for(holder), reply });
+        pulled.await.unwrap().messages.pop().map(|message| message.delivery)
+    }
+
+    /// Pulls with a deadline, and returns each message with its count of failed attempts.
+    async fn pop(&self, count_max: usize, seconds: u64, is_ordered: bool) -> Vec<(MessageId, u32)> {
+        let invisible_for = Some(Duration::from_secs(seconds));
+        let terms = PullTerms { count_max, invisible_for, is_ordered, ..PullTerms::one_for(NO_HOLDER) };
+        let (reply, pulled) = oneshot::channel();
+        self.command(QueueCommand::Pull { terms, reply });
+        let messages = pulled.await.unwrap().messages;
+        messages.into_iter().map(|message| (message.id, message.delivery.redelivery_count)).collect()
+    }
+
+    fn watch(&self, is_ordered: bool) -> oneshot::Receiver<()> {
+        let (reply, woken) = oneshot::channel();
+        self.command(QueueCommand::Watch { is_ordered, reply });
+        woken
+    }
+
+    async fn extend(&self, message: MessageId, attempt: u32, seconds: u64) -> bool {
+        let (reply, is_extended) = oneshot::channel();
+        let invisible_for = Duration::from_secs(seconds);
+        self.command(QueueCommand::Extend { message, attempt: Some(attempt), invisible_for, reply });
+        is_extended.await.unwrap()
     }
 
     /// Pulls all messages for holder 1, and returns each with its count of failed attempts.
@@ -212,6 +241,69 @@ async fn a_move_keeps_the_leases_of_the_holders_that_resume_and_counts_the_other
     assert_eq!(pulling.await, [("abandoned".into(), 1), ("waiting".into(), 0)]);
     moved.settle(1, ids[0], Settlement::Release);
     assert_eq!(moved.pull_all().await, [("kept".into(), 0)]);
+}
+
+#[tokio::test]
+async fn a_lease_ends_at_its_deadline_and_keeps_that_and_its_count_across_a_move() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let letters = Arc::new(Letters::default());
+    let options =
+        QueueOptions { failed_attempts_max: Some(1), dead_letters: Some(letters.clone()), ..plain() };
+    let queue = Protocol::attach(&topic, options.clone()).await;
+    let ids = publish(&topic, &["short", "long"]).await;
+    assert_eq!(queue.pop(1, 10, false).await, [(ids[0], 0)]);
+    assert_eq!(queue.pop(9, 100, false).await, [(ids[1], 0)]);
+    let moved = Protocol::attach(&world.reload(&topic).await, options).await;
+    assert_eq!(moved.pop(9, 10, false).await, []);
+    let woken = moved.watch(false);
+    moved.status(true).await;
+    world.clock.advance(Duration::from_secs(11));
+    woken.await.unwrap();
+    assert_eq!(moved.pop(9, 10, false).await, [(ids[0], 1)]);
+    assert!(!moved.extend(ids[0], 1, 1_000).await, "the first delivery's receipt is stale");
+    assert!(moved.extend(ids[1], 1, 1_000).await);
+    world.clock.advance(Duration::from_secs(200));
+    until("it is exhausted", || async { !letters.stored.lock().unwrap().is_empty() }).await;
+    assert_eq!(*letters.stored.lock().unwrap(), [("short".to_owned(), Exit::Exhausted)]);
+    assert_eq!(moved.pop(9, 10, false).await, []);
+}
+
+#[tokio::test]
+async fn an_ordered_pull_waits_until_no_earlier_message_is_held() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let queue = Protocol::attach(&topic, plain()).await;
+    let mut producer = Peer::producing(&topic).await;
+    producer.send_with("three", batch_of(3));
+    let position = producer.receipts(1).await[0];
+    let part = |index| MessageId { position, part: Some(Part { index, size: 3 }) };
+    assert_eq!(queue.pop(2, 10, true).await, [(part(0), 0), (part(1), 0)]);
+    assert!(queue.extend(part(0), 1, 1).await);
+    world.clock.advance(Duration::from_secs(2));
+    let mut woken = queue.watch(true);
+    assert_eq!(queue.pop(9, 10, true).await, []);
+    assert!(woken.try_recv().is_err());
+    topic.acknowledge_for("s", Acks { cumulative: false, entries: vec![part(1).into()] }).await.unwrap();
+    woken.await.unwrap();
+    assert_eq!(queue.pop(9, 10, true).await, [(part(0), 1), (part(2), 0)]);
+}
+
+#[tokio::test]
+async fn a_subscription_remembers_an_offset_within_a_batch() {
+    let world = World::start().await;
+    let mut topic = world.topic().await;
+    let mut producer = Peer::producing(&topic).await;
+    topic.create_subscription("keeps", StartPosition::Earliest, Default::default()).await.unwrap();
+    for _ in 0..2 {
+        producer.send_with("batch", batch_of(100));
+    }
+    producer.receipts(2).await;
+    for index in [3, 70, 2, 0, 170, 100, 130, 99, 200] {
+        topic.index_reader().await.unwrap().move_subscription("s", index, true).await.unwrap();
+        topic = world.reload(&topic).await;
+        assert_eq!(topic.subscription_index("s").await.unwrap(), Some(index));
+    }
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use super::history::{ClusterView, History};
 use super::login::Login;
 use super::members::{Member, Members};
 use super::space::SpaceAlarm;
+use crate::backoff::Backoff;
 use crate::clock::SharedClock;
 use etcd_client::{
     Channel, Client, ConnectOptions, Error, GetOptions, GetResponse, KvClient, ResponseHeader, TxnResponse,
@@ -19,9 +20,8 @@ use tower::util::BoxCloneSyncService;
 
 /// Timeout for one attempt. After it, a request that may be retried is sent to another member.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Initial and maximum backoff between two attempts.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The backoff between two attempts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// Maximum size of an etcd response. Fits a page of values at etcd's default limit of 1.5 MiB each, and a
 /// thousand missed changes, which etcd sends to a watch in one message.
 pub(super) const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -206,7 +206,8 @@ impl Link {
         F: Future<Output = std::result::Result<T, Error>>,
     {
         let end = self.clock.now() + self.limit;
-        let (mut failed, mut backoff) = (RequestFailure::TimedOut(self.limit), BACKOFF_MIN);
+        let mut failed = RequestFailure::TimedOut(self.limit);
+        let mut backoff = BACKOFF;
         loop {
             let left = end.saturating_sub(self.clock.now());
             if left.is_zero() {
@@ -228,8 +229,7 @@ impl Link {
                 None if retry == Retry::IfNotApplied => return Err(failed),
                 None => {}
             }
-            self.clock.sleep(backoff.min(left)).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            self.clock.sleep(backoff.after_failure().min(left)).await;
         }
     }
 

@@ -7,6 +7,7 @@ use super::history::ClusterView;
 use super::link::{Link, RESPONSE_BYTES_MAX, RequestContext, with_timeout};
 use super::range::key_of;
 use super::transaction::version_of;
+use crate::backoff::Backoff;
 use crate::shutdown::Signal;
 use etcd_client::{Error, EventType, WatchFilterType, WatchOptions, WatchResponse, WatchStream};
 use std::ops::Range;
@@ -28,7 +29,7 @@ struct Task {
     known: ClusterView,
     /// Delay before the next attempt to reopen the stream. It stays at the minimum while the watch is
     /// healthy.
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 /// The changes that etcd sends to a watch.
@@ -61,7 +62,8 @@ pub(super) fn start(link: Link, scope: Scope, closed: Signal, runtime: &tokio::r
         Scope::Deletions(keys) => common_prefix(&(&keys.start[..]..&keys.end[..])),
     });
     let known = link.history().known();
-    let task = Task { link, watcher, scope, next: known.newest + 1, known, backoff: BACKOFF_MIN };
+    let backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+    let task = Task { link, watcher, scope, next: known.newest + 1, known, backoff };
     runtime.spawn(task.run(closed));
     watch
 }
@@ -94,7 +96,7 @@ impl Task {
                 }
                 StreamEnd::Broken(reason) => {
                     // The warning is logged only once per outage.
-                    if self.backoff == BACKOFF_MIN {
+                    if !self.backoff.has_failed() {
                         let prefix = self.watcher.prefix();
                         tracing::warn!(
                             prefix,
@@ -102,8 +104,7 @@ impl Task {
                             "an etcd watch was interrupted; retrying from the last delivered change"
                         );
                     }
-                    self.link.clock().sleep(self.backoff).await;
-                    self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+                    self.link.clock().sleep(self.backoff.after_failure()).await;
                 }
             }
         }
@@ -151,7 +152,7 @@ impl Task {
             // The backoff is reset only after the stream has lasted a while, because etcd confirms a watch
             // before it has read the missed changes.
             if self.link.clock().now() > opened + BACKOFF_MAX {
-                self.backoff = BACKOFF_MIN;
+                self.backoff.reset();
             }
             match message {
                 Ok(Some(response)) => {
@@ -183,7 +184,7 @@ impl Task {
             });
         }
         if !response.events().is_empty() {
-            self.backoff = BACKOFF_MIN;
+            self.backoff.reset();
         }
         for event in response.events() {
             let Some(found) = event.kv() else { continue };

@@ -60,7 +60,7 @@ spec:
       {{- include "magnetar.podMetadata" $component | nindent 6 }}
     spec:
       # This is longer than the 20 s that handing over all bundles may take.
-      terminationGracePeriodSeconds: 30
+      terminationGracePeriodSeconds: 60
       {{- include "magnetar.podSettings" $component | nindent 6 }}
       {{- if $isCluster }}
       {{- include "magnetar.spread" $component | nindent 6 }}

@@ -24,7 +24,7 @@ pub(super) use queue::{DeadLetterQueue, Target};
 
 use super::Context;
 use super::state::Subscription;
-use crate::dispatch::MessageId;
+use crate::dispatch::{Leases, MessageId};
 use crate::replication::is_replicator;
 use crate::request::Name;
 
@@ -135,7 +135,8 @@ impl Subscription {
             Target::Topic(topic) => cx.topic.env.dead_letters.store(topic, letter.entry),
             Target::Protocol(exit) => {
                 let target = self.queue.as_ref().and_then(|queue| queue.dead_letter_target());
-                target.expect("a queue's dead letters end with the queue").store(message, letter.entry, exit)
+                let target = target.expect("a queue's dead letters end with the queue");
+                target.store(message, letter.entry, exit, self.dispatcher.attempts().of(message))
             }
         };
         let done = cx.topic.events.clone();

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_common::backoff::Backoff;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 
@@ -41,8 +42,7 @@ pub(super) struct DeadLetter {
 struct DeadLetterWrite {
     letter: DeadLetter,
     phase: Phase,
-    /// The backoff to apply if the current attempt fails.
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 enum Phase {
@@ -122,7 +122,11 @@ impl DeadLetterQueue {
         self.bytes += letter.entry.len();
         self.entries.insert(
             message,
-            DeadLetterWrite { letter, phase: Phase::Storing { recalled: false }, backoff: BACKOFF_INITIAL },
+            DeadLetterWrite {
+                letter,
+                phase: Phase::Storing { recalled: false },
+                backoff: Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX),
+            },
         );
     }
 
@@ -134,7 +138,7 @@ impl DeadLetterQueue {
         }
         // The target works again, so the others need not wait for long.
         for write in self.entries.values_mut() {
-            write.backoff = BACKOFF_INITIAL;
+            write.backoff.reset();
             if let Phase::Failed { retry_at } = &mut write.phase {
                 *retry_at = (*retry_at).min(now + BACKOFF_INITIAL);
             }
@@ -145,8 +149,7 @@ impl DeadLetterQueue {
     /// last success.
     pub(super) fn failed(&mut self, message: MessageId, error: &str, now: Duration) -> bool {
         if let Some(write) = self.entries.get_mut(&message) {
-            write.phase = Phase::Failed { retry_at: now + write.backoff };
-            write.backoff = (write.backoff * 2).min(BACKOFF_MAX);
+            write.phase = Phase::Failed { retry_at: now + write.backoff.after_failure() };
         }
         self.last_error.replace(error.to_owned()).is_none()
     }

@@ -6,12 +6,13 @@ use magnetar_broker_log::cursor::PendingAck;
 use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
 
+use super::pulling::{Pull, Watcher};
 use super::{
     Exit, Holder, OPENING_TIMEOUT, Opening, QueueCommand, QueueStatus, Settlement, all_parts, has_part,
     lease_holder,
 };
 use crate::delivery::after;
-use crate::dispatch::{ConsumerId, MessageId, Part, Ranking};
+use crate::dispatch::{ConsumerId, Leases, MessageId, Part, Ranking};
 use crate::request::{Acked, ConsumerKey};
 use crate::subscription::state::Subscription;
 use crate::subscription::{AckWaiter, Context, Subscriptions};
@@ -61,9 +62,17 @@ impl Subscriptions {
                         subscription.settle(holder, message, how, cx);
                     }
                 }
-                QueueCommand::Pull { holder, reply } => {
+                QueueCommand::Pull { terms, reply } => {
                     subscription.open(cx);
-                    subscription.queue_mut().pulls.push_back((holder, reply));
+                    subscription.queue_mut().pulls.push_back(Pull::new(terms, reply));
+                }
+                QueueCommand::Watch { is_ordered, reply } => {
+                    let watchers = &mut subscription.queue_mut().watchers;
+                    watchers.retain(|watcher| !watcher.reply.is_closed());
+                    watchers.push(Watcher { is_ordered, reply });
+                }
+                QueueCommand::Extend { message, attempt, invisible_for, reply } => {
+                    let _ = reply.send(subscription.extend(message, attempt, invisible_for, cx));
                 }
                 QueueCommand::Status { waits: true, reply } => subscription.queue_mut().waiting.push(reply),
                 QueueCommand::Status { waits: false, reply } => _ = reply.send(subscription.status(cx)),
@@ -90,22 +99,31 @@ impl Subscription {
         self.queue_mut().holders.insert(holder, Holder { name, ..Holder::default() });
         self.note_change(cx);
         for message in held {
-            if !self.is_ready(message, cx) {
-                continue;
-            }
-            let position = message.position;
-            let pool = self.dispatcher.pool_mut();
-            pool.lend(lease_holder(holder), message, 1);
-            // The earlier owner has counted the attempt as failed.
-            pool.attempts.set(message, pool.attempts.of(message).saturating_sub(1));
-            if let Some(ranking) = &mut self.queue_mut().ranking {
-                ranking.remove(position);
-            }
-            if let Some(part) = message.part {
-                self.queue_mut().split.insert(position, part.size);
+            self.lend_again(holder, message, cx);
+        }
+    }
+
+    /// Takes back the end of a message's last lease. Returns false if the message is not waiting for a consumer.
+    pub(super) fn lend_again(&mut self, holder: u64, message: MessageId, cx: &Context<'_>) -> bool {
+        if !self.is_ready(message, cx) {
+            return false;
+        }
+        let position = message.position;
+        let pool = self.dispatcher.pool_mut();
+        pool.lend(lease_holder(holder), message, 1);
+        // The attempt was counted as failed when its lease ended.
+        pool.attempts.set(message, pool.attempts.of(message).saturating_sub(1));
+        if let Some(ranking) = &mut self.queue_mut().ranking {
+            ranking.remove(position);
+        }
+        if let Some(part) = message.part {
+            self.queue_mut().split.insert(position, part.size);
+            // A queue without a ranking comes to the other messages of an unread batch in their turn.
+            if self.queue().ranking.is_some() || position < self.read_position {
                 self.dispatcher.replay(position, None);
             }
         }
+        true
     }
 
     /// Returns whether a message exists and waits for a consumer.
@@ -127,7 +145,7 @@ impl Subscription {
     /// Returns the ids in the keys of the holder's consumers, which have been removed too.
     fn remove_holder(&mut self, holder: u64, cx: &Context<'_>) -> Vec<u64> {
         let queue = self.queue_mut();
-        queue.pulls.retain(|(puller, _)| *puller != holder);
+        queue.pulls.retain(|pull| pull.terms.holder != holder);
         let Some(Holder { consumers, .. }) = queue.holders.remove(&holder) else { return Vec::new() };
         for id in consumers.values() {
             self.remove_consumer(*id, cx);
@@ -191,7 +209,7 @@ impl Subscription {
         queue.turns
     }
 
-    fn settle(&mut self, holder: u64, message: MessageId, how: Settlement, cx: &Context<'_>) {
+    pub(super) fn settle(&mut self, holder: u64, message: MessageId, how: Settlement, cx: &Context<'_>) {
         let holding = self.dispatcher.pool().pending.holder(message);
         if how == Settlement::Acknowledge {
             // The message has been processed, even if it went to another client while this one was cut off.
@@ -209,6 +227,7 @@ impl Subscription {
             return;
         }
         self.dispatcher.pool_mut().end_lease(message);
+        self.deadlines_mut().remove(message);
         match how {
             Settlement::Requeue => self.requeue(message, cx),
             Settlement::Release => self.dispatcher.replay(message.position, None),

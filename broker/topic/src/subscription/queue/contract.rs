@@ -1,6 +1,7 @@
 //! Defines what a protocol tells the engine about a queue, and what it gets back.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -10,6 +11,9 @@ use tokio::sync::oneshot;
 
 use crate::client::Delivery;
 use crate::dispatch::{Amount, MessageId};
+
+/// The holder of the leases that have a deadline. They belong to no client, so any client may settle or extend them.
+pub const NO_HOLDER: u64 = u64::MAX;
 
 /// The options that make a Shared subscription a queue.
 #[derive(Clone)]
@@ -69,7 +73,13 @@ pub enum Exit {
 pub trait DeadLetterTarget: Send + Sync + 'static {
     /// Resolves when the dead letter of a message in `entry` is durable. The calls come in the order in which the messages
     /// left. After an error, the engine keeps the message and calls again.
-    fn store(&self, message: MessageId, entry: Bytes, exit: Exit) -> BoxFuture<'static, Result<(), String>>;
+    fn store(
+        &self,
+        message: MessageId,
+        entry: Bytes,
+        exit: Exit,
+        failed_attempts: u32,
+    ) -> BoxFuture<'static, Result<(), String>>;
 }
 
 /// The facts about earlier deliveries that a protocol needs.
@@ -131,10 +141,23 @@ pub enum QueueCommand {
         messages: Vec<MessageId>,
         how: Settlement,
     },
-    /// Takes the first message without a consumer. The reply has no message only if none can be delivered.
+    /// Takes the first messages without a consumer. The reply has none only if none can be delivered.
     Pull {
-        holder: u64,
+        terms: PullTerms,
         reply: oneshot::Sender<Pulled>,
+    },
+    /// Asks for a reply as soon as a pull would find a message.
+    Watch {
+        is_ordered: bool,
+        reply: oneshot::Sender<()>,
+    },
+    /// Sets the deadline of a message's lease, or leases a message again whose deadline has passed. `attempt` counts from 1.
+    /// The reply is false if the message has left, or was delivered again after that attempt.
+    Extend {
+        message: MessageId,
+        attempt: Option<u32>,
+        invisible_for: Duration,
+        reply: oneshot::Sender<bool>,
     },
     /// Asks for the status. If `waits` is true, the reply comes when the queue has done what its stored messages require.
     Status {
@@ -147,11 +170,39 @@ pub enum QueueCommand {
     },
 }
 
+/// The amount that a pull takes, and the lease that it gets.
+#[derive(Clone, Copy, Debug)]
+pub struct PullTerms {
+    pub holder: u64,
+    pub count_max: usize,
+    /// The size from which the pull takes no further message.
+    pub bytes_max: usize,
+    /// The time after which the messages are requeued. The holder must then be [`NO_HOLDER`].
+    pub invisible_for: Option<Duration>,
+    /// Whether the pull takes nothing while an earlier message is held or on its way to the dead letters.
+    pub is_ordered: bool,
+}
+
+impl PullTerms {
+    /// Returns the terms for one message, which the holder keeps until it settles the message or leaves.
+    pub fn one_for(holder: u64) -> PullTerms {
+        PullTerms { holder, count_max: 1, bytes_max: usize::MAX, invisible_for: None, is_ordered: false }
+    }
+}
+
 #[derive(Debug)]
 pub struct Pulled {
-    pub delivery: Option<Delivery>,
-    /// Number of messages that still wait.
+    pub messages: Vec<PulledMessage>,
+    /// Number of messages that still wait. It is counted only for a lease without a deadline.
     pub left: u64,
+}
+
+#[derive(Debug)]
+pub struct PulledMessage {
+    pub id: MessageId,
+    /// The message's entry, in Pulsar's format.
+    pub entry: Entry,
+    pub delivery: Delivery,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,5 +1,5 @@
 //! Gives a Shared subscription the options of a queue: priorities, length limits, a time to live for each message, a
-//! single active consumer, pulls, and leases that outlive their consumer and a move of the topic.
+//! single active consumer, pulls, and leases that may have a deadline and outlive their consumer and a move of the topic.
 //!
 //! A protocol attaches the options, subscribes its consumers as usual, and sends [`QueueCommand`]s. The queue holds
 //! positions and never payloads. It must never know the protocol, which supplies a message's [`Traits`] and its dead letters.
@@ -7,6 +7,7 @@
 mod commands;
 mod contract;
 mod offering;
+mod pulling;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,18 +17,19 @@ use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
 
 pub use self::contract::*;
+use self::pulling::{Pull, Watcher};
 use super::deliveries::QueueHistory;
 use super::state::Subscription;
 use super::{Context, Subscriptions};
 use crate::accounts::{Charge, Purpose};
 use crate::base::Base;
-use crate::client::{Attached, Client, Delivery};
+use crate::client::{Attached, Client};
 use crate::departed::RemovedClient;
-use crate::dispatch::{Amount, ConsumerId, MessageId, Ranking};
+use crate::dispatch::{Amount, ConsumerId, Leases, MessageId, Ranking};
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::mailbox::Message;
-use crate::request::{ConsumerKey, KeySharedPolicy, Name, StartPosition, SubscriptionType};
+use crate::request::{Acked, ConsumerKey, KeySharedPolicy, Name, StartPosition, SubscriptionType};
 
 /// Maximum time for which a queue waits for the clients of its previous owner. They retry twice a second.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,10 +73,12 @@ pub(super) struct Queue {
     cleared_before: Option<Position>,
     /// Whether the last dispatch has seen the first message and left it in the queue.
     has_seen_head: bool,
-    /// The time at which that message expires, or at which memory may be free again.
+    /// The time at which that message expires, at which a lease ends, or at which memory may be free again.
     wakes_at: Option<Duration>,
-    pulls: VecDeque<(u64, oneshot::Sender<Pulled>)>,
-    pulled: Vec<(oneshot::Sender<Pulled>, Delivery)>,
+    /// The pulls that take more messages, and those that have enough and are answered when the dispatch ends.
+    pulls: VecDeque<Pull>,
+    pulled: Vec<Pull>,
+    watchers: Vec<Watcher>,
     waiting: Vec<oneshot::Sender<QueueStatus>>,
     charge: Charge,
 }
@@ -149,6 +153,10 @@ impl Queue {
         let awaited = (!self.awaited.is_empty()).then_some(self.awaited_until);
         let opening = if let Opening::Writing { until, .. } = self.opening { Some(until) } else { None };
         [awaited, opening, self.wakes_at].into_iter().flatten().min()
+    }
+
+    fn wake_by(&mut self, at: Duration) {
+        self.wakes_at = Some(self.wakes_at.map_or(at, |known| known.min(at)));
     }
 
     /// Forgets an entry that was acknowledged.
@@ -239,7 +247,7 @@ impl Subscriptions {
             Box::new(QueueHistory {
                 generation,
                 doubtful_through: base.log.last_confirmed(),
-                holders: Vec::new(),
+                ..QueueHistory::default()
             })
         });
         let opened =
@@ -267,10 +275,12 @@ impl Subscriptions {
             wakes_at: None,
             pulls: VecDeque::new(),
             pulled: Vec::new(),
+            watchers: Vec::new(),
             waiting: Vec::new(),
             charge: base.charge.account().charge(Purpose::Queues, 0),
             options,
         }));
+        subscription.restore_deadlines(&base.context(None));
         self.consumers.insert(key, (name.clone(), id));
         Ok(opened)
     }
@@ -418,21 +428,14 @@ fn count_parts(parts: &[u64]) -> u32 {
     parts.iter().map(|word| word.count_ones()).sum()
 }
 
-impl MessageId {
-    /// Returns the bit set in which only this message of its batch is set. That of a whole entry is empty.
-    pub(super) fn ack_set(self) -> Vec<u64> {
-        let Some(part) = self.part else { return Vec::new() };
-        let mut set = vec![0; part.size.div_ceil(64) as usize];
-        set[part.index as usize / 64] = 1 << (part.index % 64);
-        set
-    }
-
-    /// Returns the acknowledgement of this message alone.
-    pub fn acked(self) -> crate::Acked {
-        let Some(part) = self.part else {
-            return crate::Acked { position: self.position, remaining: Vec::new(), batch_size: None };
+/// Returns the acknowledgement of this message alone.
+impl From<MessageId> for Acked {
+    fn from(message: MessageId) -> Acked {
+        let position = message.position;
+        let Some(part) = message.part else {
+            return Acked { position, remaining: Vec::new(), batch_size: None };
         };
-        let others = all_parts(part.size).into_iter().zip(self.ack_set()).map(|(all, own)| all & !own);
-        crate::Acked { position: self.position, remaining: others.collect(), batch_size: Some(part.size) }
+        let others = all_parts(part.size).into_iter().zip(message.ack_set()).map(|(all, own)| all & !own);
+        Acked { position, remaining: others.collect(), batch_size: Some(part.size) }
     }
 }

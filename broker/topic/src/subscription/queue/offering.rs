@@ -6,9 +6,9 @@ use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::entry;
 
-use super::{Exit, LEASE_BYTES, Opening, Pulled, Stage, Traits, count_parts, has_part, lease_holder};
+use super::{Exit, LEASE_BYTES, Opening, PullTerms, Stage, Traits, count_parts, has_part};
 use crate::delivery::{Runs, after};
-use crate::dispatch::{ConsumerId, MessageId, Part, Ranking};
+use crate::dispatch::{ConsumerId, Leases, MessageId, Part, Ranking};
 use crate::subscription::Context;
 use crate::subscription::dead_letter::{Target, Verdict};
 use crate::subscription::dispatching::Outcome;
@@ -32,6 +32,7 @@ impl Subscription {
         self.skip_markers(cx);
         let is_paused = self.is_paused(cx);
         self.choose_active();
+        self.end_overdue_leases(cx);
         let queue = self.queue_mut();
         queue.has_seen_head = false;
         queue.wakes_at = None;
@@ -47,6 +48,7 @@ impl Subscription {
         let queue = self.queue_mut();
         queue.charge.set(LEASE_BYTES * leases + queue.ranking.as_ref().map_or(0, Ranking::memory_bytes));
         self.answer(is_paused, cx);
+        self.wake_for_next_deadline(cx);
     }
 
     /// Acknowledges the new markers and aborted entries of transactions, which would otherwise count as messages.
@@ -247,14 +249,13 @@ impl Subscription {
             self.hand_out(entry, message, taker, cx);
             return Outcome::Handled;
         } else {
-            let expires_at = expires_ms
-                .into_iter()
-                .chain(dropped_ms)
-                .min()
-                .map(|at_ms| cx.now + Duration::from_millis(at_ms - cx.now_ms));
-            let queue = self.queue_mut();
-            queue.has_seen_head = true;
-            queue.wakes_at = queue.wakes_at.into_iter().chain(expires_at).min();
+            if let Some(at_ms) = expires_ms.into_iter().chain(dropped_ms).min() {
+                self.queue_mut().wake_by(cx.now + Duration::from_millis(at_ms - cx.now_ms));
+            }
+            self.queue_mut().has_seen_head = true;
+            if !self.queue().watchers.is_empty() && self.may_lend(cx) {
+                self.wake_watchers();
+            }
             return Outcome::Refused;
         };
         if self.leave(entry, message, exit, cx) {
@@ -267,19 +268,28 @@ impl Subscription {
         Outcome::Refused
     }
 
-    fn next_taker(&mut self, message: MessageId, cx: &Context<'_>) -> Option<Taker> {
+    /// Returns whether the limits on rates, on unacknowledged messages and on memory allow another lease.
+    fn may_lend(&mut self, cx: &Context<'_>) -> bool {
         let pool = self.dispatcher.pool();
         if pool.blocked || self.allowance.is_spent() {
+            return false;
+        }
+        if pool.unacked >= GUARANTEED_LEASES && self.queue().charge.is_exhausted() {
+            self.queue_mut().wake_by(cx.now + MEMORY_CHECK_INTERVAL);
+            return false;
+        }
+        true
+    }
+
+    fn next_taker(&mut self, message: MessageId, cx: &Context<'_>) -> Option<Taker> {
+        if !self.may_lend(cx) {
             return None;
         }
-        let queue = self.queue();
-        if pool.unacked >= GUARANTEED_LEASES && queue.charge.is_exhausted() {
-            self.queue_mut().wakes_at = Some(cx.now + MEMORY_CHECK_INTERVAL);
-            return None;
-        }
-        if !queue.pulls.is_empty() {
+        if self.has_open_pull() {
             return Some(Taker::Pull);
         }
+        let pool = self.dispatcher.pool();
+        let queue = self.queue();
         let is_eligible = |id| {
             queue.active.is_none_or(|active| active == id)
                 && (message.part.is_none() || self.takes_parts(id) || !self.has_taken_parts(message.position))
@@ -299,28 +309,18 @@ impl Subscription {
     }
 
     fn hand_out(&mut self, entry: &Entry, mut message: MessageId, taker: Taker, cx: &Context<'_>) {
+        let Taker::Consumer(id) = taker else { return self.hand_to_pull(entry, message, cx) };
         let mut ack_set = message.ack_set();
         let mut messages = 1;
-        match taker {
-            Taker::Pull => {
-                let (holder, reply) = self.queue_mut().pulls.pop_front().expect("a pull was chosen");
-                self.dispatcher.pool_mut().lend(lease_holder(holder), message, 1);
-                let delivery =
-                    self.prepare_delivery(entry, self.dispatcher.attempts().of(message), ack_set, 1, cx);
-                self.queue_mut().pulled.push((reply, delivery));
-            }
-            Taker::Consumer(id) => {
-                if let Some(part) = message.part.take_if(|_| !self.takes_parts(id)) {
-                    ack_set = self.ready_parts(entry.position, part.size);
-                    messages = count_parts(&ack_set);
-                }
-                let turn = self.next_turn();
-                let pool = self.dispatcher.pool_mut();
-                pool.lend(id, message, messages);
-                pool.members.get_mut(id).expect("the consumer was chosen among the members").turn = turn;
-                self.send(id, entry, self.dispatcher.attempts().of(message), ack_set, messages, cx);
-            }
+        if let Some(part) = message.part.take_if(|_| !self.takes_parts(id)) {
+            ack_set = self.ready_parts(entry.position, part.size);
+            messages = count_parts(&ack_set);
         }
+        let turn = self.next_turn();
+        let pool = self.dispatcher.pool_mut();
+        pool.lend(id, message, messages);
+        pool.members.get_mut(id).expect("the consumer was chosen among the members").turn = turn;
+        self.send(id, entry, self.dispatcher.attempts().of(message), ack_set, messages, cx);
     }
 
     /// Returns where a message goes that leaves for this reason, or `None` if it is discarded.
@@ -376,23 +376,15 @@ impl Subscription {
             && queue.ranking.as_ref().is_none_or(|ranking| ranking.amount().messages == 0);
         let is_settled = !is_paused && is_ranked && (is_empty || queue.has_seen_head);
         let is_throttled = !is_empty && self.allowance.is_spent();
-        let status = self.status(cx);
-        let left = status.ready.messages;
-        let queue = self.queue_mut();
-        // A client that has stopped waiting keeps its message until it leaves.
-        for (reply, delivery) in queue.pulled.drain(..) {
-            let _ = reply.send(Pulled { delivery: Some(delivery), left });
-        }
-        queue.waiting.retain(|reply| !reply.is_closed());
-        if !is_settled {
-            return;
-        }
-        for reply in queue.waiting.drain(..) {
-            let _ = reply.send(status);
-        }
-        if !is_throttled {
-            for (_, reply) in queue.pulls.drain(..) {
-                let _ = reply.send(Pulled { delivery: None, left });
+        // A client that pulls with a deadline watches the queue instead of waiting for the rate limit.
+        let keeps_waiting =
+            |terms: &PullTerms| !is_settled || (is_throttled && terms.invisible_for.is_none());
+        self.answer_pulls(keeps_waiting, cx);
+        self.queue_mut().waiting.retain(|reply| !reply.is_closed());
+        if is_settled && !self.queue().waiting.is_empty() {
+            let status = self.status(cx);
+            for reply in self.queue_mut().waiting.drain(..) {
+                let _ = reply.send(status);
             }
         }
     }

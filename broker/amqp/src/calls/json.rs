@@ -1,0 +1,111 @@
+//! Gives the packets between brokers the form that every release understands.
+
+use magnetar_broker_core::calls::Packet;
+use serde::{Deserialize, Serialize};
+
+use super::{Answer, Calls, Request};
+use crate::queue::{Command, Event, Resumption};
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Json {
+    Open {
+        link: u64,
+        namespace: String,
+        name: String,
+        id: u64,
+        #[serde(default)]
+        resumption: Resumption,
+    },
+    Command {
+        link: u64,
+        command: Command,
+    },
+    Close {
+        link: u64,
+    },
+    Event {
+        link: u64,
+        event: Event,
+    },
+    Refresh {
+        number: u64,
+        key: String,
+    },
+    Refreshed {
+        number: u64,
+    },
+    Reply {
+        namespace: String,
+    },
+}
+
+impl From<Packet<Calls>> for Json {
+    fn from(packet: Packet<Calls>) -> Json {
+        match packet {
+            Packet::Request(link, Request::Open { namespace, name, id, resumption }) => {
+                Json::Open { link, namespace, name, id, resumption }
+            }
+            Packet::Request(number, Request::Refresh { key }) => Json::Refresh { number, key },
+            Packet::Request(_, Request::Reply { namespace, .. }) => Json::Reply { namespace },
+            Packet::Command(link, command) => Json::Command { link, command },
+            Packet::Close(link) => Json::Close { link },
+            Packet::Event(link, Answer::OfQueue(event)) => Json::Event { link, event },
+            Packet::Event(number, Answer::Refreshed) => Json::Refreshed { number },
+        }
+    }
+}
+
+impl From<Json> for Packet<Calls> {
+    fn from(json: Json) -> Packet<Calls> {
+        match json {
+            Json::Open { link, namespace, name, id, resumption } => {
+                Packet::Request(link, Request::Open { namespace, name, id, resumption })
+            }
+            Json::Refresh { number, key } => Packet::Request(number, Request::Refresh { key }),
+            Json::Reply { namespace } => {
+                Packet::Request(0, Request::Reply { namespace, message: Default::default() })
+            }
+            Json::Command { link, command } => Packet::Command(link, command),
+            Json::Close { link } => Packet::Close(link),
+            Json::Event { link, event } => Packet::Event(link, Answer::OfQueue(event)),
+            Json::Refreshed { number } => Packet::Event(number, Answer::Refreshed),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use magnetar_broker_core::calls::Encoding;
+    use magnetar_common::text::hex;
+
+    use super::*;
+
+    #[test]
+    fn the_packets_of_release_6abd530_survive_both_encodings() {
+        let delivery =
+            r#"{"id":7,"is_of_stream":false,"is_redelivered":true,"lease":[1,2,3,4,5],"settled":6}"#;
+        let delivered = format!(
+            r#"{{"Event":{{"link":1,"event":{{"Delivered":{{"consumer":2,"epoch":3,"delivery":{delivery}}}}}}}}}"#
+        );
+        let publish = r#"{"Command":{"link":1,"command":{"Publish":{"number":2,"claim":null}}}}"#;
+        let refused = r#"{"Event":{"link":1,"event":{"Reply":{"Err":{"code":"NotFound","reason":"r"}}}}}"#;
+        let message = ["exchange", "key", "\0\0", "body"];
+        // The binary form may change only together with `Calls::LAYOUT`.
+        for (json, payloads, binary) in [
+            (delivered.as_str(), &message[..], "0203010001020307000101010203040506"),
+            (publish, &["entry"], "020101000200"),
+            (refused, &[], "020301000301"),
+            (r#"{"Refresh":{"number":1,"key":"k"}}"#, &[], "02000101016b"),
+            (r#"{"Refreshed":{"number":1}}"#, &[], "02030101"),
+            (r#"{"Reply":{"namespace":"n"}}"#, &message, "02000002016e"),
+            (r#"{"Close":{"link":1}}"#, &[], "020201"),
+        ] {
+            let parts =
+                Vec::from_iter([json].iter().chain(payloads).map(|part| Bytes::from(part.to_string())));
+            let encoded = Packet::<Calls>::decode(&parts).unwrap().0.encode(Encoding::Binary);
+            assert!(hex(&encoded[0]).starts_with(binary), "{json}: {}", hex(&encoded[0]));
+            assert_eq!(Packet::<Calls>::decode(&encoded).unwrap().0.encode(Encoding::Json), parts);
+        }
+    }
+}

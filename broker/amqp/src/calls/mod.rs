@@ -1,0 +1,184 @@
+//! Defines what brokers tell each other about AMQP, and serves it: links to queues, changed records and direct replies.
+
+mod json;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use magnetar_broker_core::calls::{self, Contract, EventSender, Packet, Served, Tunnel};
+use magnetar_broker_core::namespace::Owner;
+use magnetar_common::net::Stream;
+use serde::{Deserialize, Serialize};
+
+use crate::message::Message;
+use crate::queue::{Closed, Command, Event, Reply, Resumption, Sink};
+use crate::topology::{Home, queue_key};
+use crate::{Amqp, AmqpProtocol};
+
+pub(crate) struct Calls;
+
+impl Contract for Calls {
+    const NAME: &str = AmqpProtocol::NAME;
+    const ANNOUNCEMENT: &str = "magnetar.amqp";
+    const LAYOUT: u8 = 2;
+    type Request = Request;
+    type Command = Command;
+    type Event = Answer;
+    type Json = json::Json;
+
+    fn to_json(packet: Packet<Calls>, _: &mut Vec<Bytes>) -> json::Json {
+        packet.into()
+    }
+
+    fn from_json(json: json::Json) -> Packet<Calls> {
+        json.into()
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Opens a link to the queue with this name and id.
+    Open { namespace: String, name: String, id: u64, resumption: Resumption },
+    /// Asks the other broker to read a record again. It answers with [`Answer::Refreshed`].
+    Refresh { key: String },
+    /// Carries a direct reply.
+    Reply {
+        namespace: String,
+        #[serde(skip)]
+        message: Arc<Message>,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Answer {
+    OfQueue(Event),
+    Refreshed,
+}
+
+fn parts_of(message: &Message) -> Vec<Bytes> {
+    let Message { exchange, routing_key, properties, body } = message.clone();
+    vec![exchange.into(), routing_key.into(), properties, body]
+}
+
+fn message_of(parts: &[Bytes]) -> Option<Arc<Message>> {
+    let [exchange, routing_key, properties, body] = parts else { return None };
+    let short =
+        |text: &Bytes| String::from_utf8(text.to_vec()).ok().filter(|text| text.len() <= u8::MAX.into());
+    Some(Arc::new(Message {
+        exchange: short(exchange)?,
+        routing_key: short(routing_key)?,
+        properties: properties.clone(),
+        body: body.clone(),
+    }))
+}
+
+impl calls::Message for Request {
+    fn payloads(&self) -> Vec<Bytes> {
+        if let Request::Reply { message, .. } = self { parts_of(message) } else { Vec::new() }
+    }
+
+    fn restore(&mut self, payloads: &[Bytes]) -> Option<()> {
+        if let Request::Reply { message, .. } = self {
+            *message = message_of(payloads)?;
+        }
+        Some(())
+    }
+}
+
+impl calls::Message for Command {
+    fn payloads(&self) -> Vec<Bytes> {
+        if let Command::Publish(publish) = self { vec![publish.entry.clone()] } else { Vec::new() }
+    }
+
+    fn restore(&mut self, payloads: &[Bytes]) -> Option<()> {
+        if let Command::Publish(publish) = self {
+            publish.entry = payloads.first()?.clone();
+        }
+        Some(())
+    }
+}
+
+impl calls::Message for Answer {
+    fn payloads(&self) -> Vec<Bytes> {
+        match self {
+            Answer::OfQueue(
+                Event::Delivered { delivery, .. }
+                | Event::Reply(Ok(Reply::Message { delivery: Some(delivery), .. })),
+            ) => parts_of(&delivery.message),
+            _ => Vec::new(),
+        }
+    }
+
+    fn restore(&mut self, payloads: &[Bytes]) -> Option<()> {
+        if let Answer::OfQueue(
+            Event::Delivered { delivery, .. }
+            | Event::Reply(Ok(Reply::Message { delivery: Some(delivery), .. })),
+        ) = self
+        {
+            delivery.message = message_of(payloads)?;
+        }
+        Some(())
+    }
+}
+
+impl Amqp {
+    /// Returns the other brokers that serve AMQP.
+    pub(crate) fn other_brokers(&self) -> Vec<Owner> {
+        self.service.other_brokers_with(Calls::ANNOUNCEMENT)
+    }
+
+    pub(crate) fn broker_at(&self, http_url: &str) -> Option<Owner> {
+        self.other_brokers().into_iter().find(|broker| broker.http_url == http_url)
+    }
+
+    pub(crate) fn tunnel_to(&self, broker: &Owner) -> Tunnel<Calls> {
+        self.state.tunnels.to(&self.service, &self.state.stopped, broker)
+    }
+
+    /// Serves a tunnel until it breaks. Its links then leave their queues.
+    pub(crate) async fn serve_tunnel(self, stream: Stream) {
+        self.state.topology.loaded.given().await;
+        calls::serve(stream, &self.service.clock, |request, events| self.serve_request(request, events))
+            .await;
+    }
+
+    fn serve_request(&self, request: Request, events: EventSender<Calls>) -> Served<Calls> {
+        match request {
+            Request::Open { namespace, name, id, resumption } => {
+                let unknown =
+                    Answer::OfQueue(Event::Closed(Closed::Retry("its broker does not know it".into())));
+                let Ok(namespace) = namespace.parse() else {
+                    return Served::Answer(async { unknown }.boxed());
+                };
+                let is_here = |home: &Home| !matches!(home, Home::Memory(url) if *url != self.service.advertised.http_url);
+                let found = self.state.topology.queue(&namespace, &name);
+                let Some(queue) = found.filter(|queue| queue.id() == id && is_here(&queue.record.home))
+                else {
+                    // One of the two brokers has an outdated copy of the record.
+                    return self
+                        .refresh_and_answer(queue_key(&namespace, &name).unwrap_or_default(), unknown);
+                };
+                let sink = Sink::new(move |event| events.send(Answer::OfQueue(event)));
+                let link = self.attach_here(&queue, sink, resumption);
+                Served::Link(Box::new(move |command| link.send(command)))
+            }
+            Request::Refresh { key } => self.refresh_and_answer(key, Answer::Refreshed),
+            Request::Reply { namespace, message } => {
+                if let Ok(namespace) = namespace.parse() {
+                    self.deliver_reply(&namespace, message);
+                }
+                Served::Done
+            }
+        }
+    }
+
+    fn refresh_and_answer(&self, key: String, answer: Answer) -> Served<Calls> {
+        let service = Arc::clone(&self.service);
+        Served::Answer(Box::pin(async move {
+            // The record store reports a failure and retries.
+            let _ = service.records.refresh(&key).await;
+            answer
+        }))
+    }
+}

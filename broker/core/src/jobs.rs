@@ -1,0 +1,91 @@
+//! Runs a broker's periodic background work.
+//!
+//! A job does one round at a time. The runner owns the rest: the intervals, the role of the leader, and the shutdown. A round
+//! reports its own failures, and the next round retries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_common::clock::SharedClock;
+use magnetar_common::shutdown::Signal;
+
+use crate::service::BrokerService;
+
+/// The brokers that run a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// A job about topics skips those that its broker does not own.
+    EveryBroker,
+    /// A standalone broker counts as the leader.
+    Leader,
+}
+
+pub trait Job: Send + 'static {
+    const SCOPE: Scope = Scope::EveryBroker;
+    /// Whether the first round begins without a delay.
+    const STARTS_AT_ONCE: bool = false;
+    /// Whether a shutdown lets the current round finish. It is otherwise cancelled.
+    const FINISHES_ROUND: bool = false;
+
+    /// Returns the delay before the next round.
+    fn interval(&mut self, service: &BrokerService) -> Duration;
+
+    fn round(&mut self, service: &Arc<BrokerService>) -> impl Future<Output = ()> + Send;
+
+    /// Takes the place of a round while another broker is the leader.
+    fn stand_by(&mut self, _service: &BrokerService) {}
+}
+
+/// Runs a job in a task of its own, until `stop` is given.
+pub fn spawn<J: Job>(service: &Arc<BrokerService>, stop: &Signal, mut job: J) {
+    let service = Arc::clone(service);
+    let stop = stop.clone();
+    tokio::spawn(async move {
+        let mut waits = !J::STARTS_AT_ONCE;
+        loop {
+            if waits && within(&service.clock, job.interval(&service), stop.given()).await.is_some() {
+                return;
+            }
+            waits = true;
+            if J::SCOPE == Scope::Leader && !service.is_leader() {
+                job.stand_by(&service);
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = stop.given(), if !J::FINISHES_ROUND => return,
+                () = job.round(&service) => {}
+            }
+        }
+    });
+}
+
+/// Runs `work` in a task of its own, until it ends or `stop` is given.
+pub fn spawn_until(stop: &Signal, work: impl Future<Output = ()> + Send + 'static) {
+    let stop = stop.clone();
+    let work = Box::pin(work);
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            () = work => {}
+            () = stop.given() => {}
+        }
+    });
+}
+
+/// Returns the result of `work`, or `None` if it takes longer than `timeout`.
+pub async fn within<T>(clock: &SharedClock, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        biased;
+        done = work => Some(done),
+        // The timer is created only if the work has to wait.
+        () = async { clock.sleep(timeout).await } => None,
+    }
+}
+
+impl BrokerService {
+    /// Returns whether this broker leads its cluster, or is standalone.
+    pub fn is_leader(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.is_leader())
+    }
+}

@@ -1,0 +1,117 @@
+//! Consumes the log of half messages, and has the producers of undecided ones asked for their outcome.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
+use magnetar_broker_topic::Timer;
+use magnetar_proto_base::ids::Position;
+
+use super::{
+    CHECKED_MAX, CheckBack, HeldMessage, Host, RETRY_DELAY, Schedule, WORKING_BYTES_MAX, WORKING_MAX,
+};
+use crate::client::ClientError;
+
+/// The size that is assumed for a message that must be read again.
+const UNREAD_BYTES: usize = WORKING_BYTES_MAX / 16;
+
+/// The delay before a message is checked again, and the number of its check-backs so far.
+struct Later {
+    delay: Duration,
+    checks: u32,
+}
+
+impl Schedule {
+    pub(super) async fn check_when_due(&self, host: &impl Host) -> Result<Infallible, ClientError> {
+        let clock = &host.service().clock;
+        let mut consumer = self.consume(host.service()).await?;
+        // The subscription's limit on unacknowledged messages bounds the map.
+        let mut later = BTreeMap::<(Duration, Position), u32>::new();
+        let mut timer = Timer::new(Arc::clone(clock));
+        let mut working = FuturesUnordered::new();
+        let mut working_bytes = 0;
+        let begin = |position, stored: Option<Bytes>, checks| async move {
+            let bytes = stored.as_ref().map_or(UNREAD_BYTES, Bytes::len);
+            let again = self.check(host, position, stored, checks).await.unwrap_or_else(|error| {
+                self.note_failure(host, &error);
+                Some(Later { delay: RETRY_DELAY, checks })
+            });
+            (position, bytes, again)
+        };
+        loop {
+            let has_room = working.len() < WORKING_MAX && working_bytes < WORKING_BYTES_MAX;
+            timer.set(later.keys().next().map(|(at, _)| *at).filter(|_| has_room));
+            tokio::select! {
+                biased;
+                Some((position, bytes, again)) = working.next() => {
+                    working_bytes -= bytes;
+                    if let Some(Later { delay, checks }) = again {
+                        later.insert((clock.now() + delay, position), checks);
+                    }
+                }
+                delivery = consumer.receive(), if has_room => {
+                    let delivery = delivery?;
+                    consumer.grant(1);
+                    working_bytes += delivery.bytes.len();
+                    working.push(begin(delivery.position, Some(delivery.bytes), 0));
+                }
+                () = timer.expired() => {
+                    if let Some(((_, position), checks)) = later.pop_first() {
+                        working_bytes += UNREAD_BYTES;
+                        working.push(begin(position, None, checks));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns `None` if the message is no longer held.
+    async fn check<H: Host>(
+        &self,
+        host: &H,
+        position: Position,
+        stored: Option<Bytes>,
+        checks: u32,
+    ) -> Result<Option<Later>, H::Error> {
+        let turn = self.turns.lock(&position).await;
+        let message = match stored {
+            None => self.read(position).await?,
+            Some(_) if !self.are_held(vec![position]).await?[0] => None,
+            Some(stored) => {
+                let parsed = HeldMessage::parse(&self.name, position, stored);
+                if parsed.is_none() {
+                    self.skip(position).await?;
+                }
+                parsed
+            }
+        };
+        let Some(message) = message else { return Ok(None) };
+        self.note_check_back(position);
+        drop(turn);
+        match host.check_back(self, &message, checks).await? {
+            CheckBack::Again { after, counts } => {
+                Ok(Some(Later { delay: after, checks: checks + u32::from(counts) }))
+            }
+            CheckBack::GiveUp(undecided) => {
+                let _turn = self.turns.lock(&position).await;
+                if self.are_held(vec![position]).await?[0] {
+                    self.release(host, std::slice::from_ref(&undecided)).await?;
+                    self.acknowledge(vec![position]).await?;
+                    tracing::warn!(topic = %message.target, moved_to = %undecided.target, "no producer has decided a half message; giving it up");
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    fn note_check_back(&self, position: Position) {
+        let mut checked = self.checked.lock();
+        checked.entry(position).or_default();
+        if checked.len() > CHECKED_MAX {
+            checked.pop_first();
+        }
+    }
+}

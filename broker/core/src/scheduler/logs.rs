@@ -1,0 +1,183 @@
+//! Names the holding logs, puts messages into them, and finds them again after a restart.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use magnetar_common::metadata::{Expect, Op};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
+use magnetar_proto_pulsar::entry;
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+
+use super::Host;
+use super::held::{ID, INCARNATION, TARGET};
+use crate::client::ClientError;
+use crate::namespace::StoreError;
+use crate::namespace::internal_topics::{DELAYED_MESSAGES, HALF_MESSAGES};
+use crate::records::TIMED_TOPICS;
+use crate::service::{BrokerService, KeyedLocks};
+
+const PAGE_RECORDS: usize = 1_000;
+/// Maximum number of a log's messages that are due and wait for their target or for a producer's decision.
+const DUE_MAX: u32 = 50_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Log {
+    Delayed,
+    Half,
+}
+
+impl Log {
+    fn name(self) -> &'static str {
+        match self {
+            Log::Delayed => DELAYED_MESSAGES,
+            Log::Half => HALF_MESSAGES,
+        }
+    }
+
+    pub fn of(topic: &TopicName) -> Option<Log> {
+        [Log::Delayed, Log::Half].into_iter().find(|log| log.name() == topic.local())
+    }
+
+    pub fn topic(self, namespace: &NamespaceName) -> TopicName {
+        TopicName::new(Domain::Persistent, namespace.clone(), self.name()).expect("the name is a constant")
+    }
+}
+
+/// The holding logs whose records this broker has seen.
+#[derive(Default)]
+pub struct KnownLogs {
+    /// The logs, with the count of policy changes at the time. The deletion of a namespace removes their records, and counts
+    /// as such a change.
+    seen: Mutex<(u64, BTreeSet<TopicName>)>,
+    /// Lets the first of many concurrent messages write the record.
+    announcing: KeyedLocks<TopicName, ()>,
+}
+
+impl KnownLogs {
+    fn has(&self, log: &TopicName, changes: u64) -> bool {
+        let seen = self.seen.lock();
+        seen.0 == changes && seen.1.contains(log)
+    }
+
+    /// Writes the record by which brokers find a holding log after a restart.
+    async fn announce(&self, service: &BrokerService, log: &TopicName) -> Result<(), StoreError> {
+        let changes = service.policies.changes().count();
+        if self.has(log, changes) {
+            return Ok(());
+        }
+        let _turn = self.announcing.lock(log).await;
+        if self.has(log, changes) {
+            return Ok(());
+        }
+        let key = format!("{TIMED_TOPICS}/{}/rocketmq/{}", log.namespace(), log.local());
+        while service.metadata.get(&key).await?.is_none() {
+            let value = json!({ "format": "rocketmq-holding-1" }).to_string().into();
+            let op = Op::Put { key: key.clone(), value, expect: Expect::Missing, lease: None };
+            service.store.write_routing(log.namespace(), op).await?;
+        }
+        let mut seen = self.seen.lock();
+        if seen.0 != changes {
+            *seen = (changes, BTreeSet::new());
+        }
+        seen.1.insert(log.clone());
+        Ok(())
+    }
+}
+
+/// Returns the policies of a holding log. They keep the namespace's policies from delivering or removing its entries
+/// early, and from throttling or rejecting its only consumer.
+pub fn policies() -> Map<String, Value> {
+    let unlimited_rate = json!({ "dispatchThrottlingRateInMsg": -1, "dispatchThrottlingRateInByte": -1 });
+    Map::from_iter([
+        ("retention_policies".into(), json!({ "retentionTimeInMinutes": 0, "retentionSizeInMB": 0 })),
+        ("delayed_delivery_policies".into(), json!({ "active": true, "tickTime": 1_000 })),
+        never_inactive(),
+        ("max_unacked_messages_per_consumer".into(), json!(DUE_MAX)),
+        ("max_unacked_messages_per_subscription".into(), json!(DUE_MAX)),
+        ("topicDispatchRate".into(), unlimited_rate.clone()),
+        ("subscriptionDispatchRate".into(), unlimited_rate),
+        ("message_ttl_in_seconds".into(), json!(0)),
+        ("subscription_expiration_time_minutes".into(), json!(0)),
+        ("subscription_types_enabled".into(), json!(["Shared"])),
+        ("compaction_threshold".into(), json!(0)),
+        (
+            "backlog_quota_map".into(),
+            json!({ "destination_storage": { "limitSize": -1 }, "message_age": { "limitTime": -1 } }),
+        ),
+    ])
+}
+
+fn never_inactive() -> (String, Value) {
+    ("inactive_topic_policies".into(), json!({ "deleteWhileInactive": false }))
+}
+
+/// Durably stores a message for `target` in a holding log, and returns its position there. The metadata has the time at which
+/// the message is due. The message is dropped if the target no longer has this `incarnation` by then.
+pub async fn hold<H: Host>(
+    host: &H,
+    log: Log,
+    target: &TopicName,
+    incarnation: Option<u64>,
+    mut metadata: MessageMetadata,
+    payload: &[u8],
+) -> Result<Position, H::Error> {
+    let service = host.service();
+    let mut add = |key: &str, value| metadata.properties.push(KeyValue { key: key.into(), value });
+    add(TARGET, target.local().to_owned());
+    add(ID, service.random.next_u64().to_string());
+    if let Some(incarnation) = incarnation {
+        add(INCARNATION, incarnation.to_string());
+    }
+    let entry = entry::build(&metadata, payload);
+    let policies = service.policies.of(target).await.map_err(ClientError::from)?;
+    // The target would refuse the message only at its release, long after the producer has its receipt.
+    if let Some(bytes_max) = policies.message_bytes_max.filter(|max| entry.len() > *max) {
+        return Err(ClientError::TooLarge { bytes: entry.len(), bytes_max }.into());
+    }
+    // A topic looks unused while its messages are held, and they would be dropped with it.
+    if policies.inactive.is_some() && incarnation.is_some() {
+        let keep = |own: &mut Map<String, Value>| own.extend([never_inactive()]);
+        service
+            .store
+            .update_topic_policies(&target.without_partition(), keep)
+            .await
+            .map_err(ClientError::from)?;
+    }
+    append(host, log, target, entry).await
+}
+
+pub(super) async fn append<H: Host>(
+    host: &H,
+    log: Log,
+    target: &TopicName,
+    entry: Bytes,
+) -> Result<Position, H::Error> {
+    let log = log.topic(target.namespace());
+    host.known_logs().announce(host.service(), &log).await.map_err(ClientError::from)?;
+    host.append(&log, entry).await
+}
+
+/// Returns the holding logs that this broker must keep open, so that their messages are released although no client uses them.
+#[magnetar_common::boxed]
+pub async fn logs_of_this_broker(service: &BrokerService) -> Result<Vec<TopicName>, StoreError> {
+    let prefix = format!("{TIMED_TOPICS}/");
+    let mut last = None;
+    let mut logs = Vec::new();
+    loop {
+        let page = service.metadata.scan(&prefix, last.as_deref(), PAGE_RECORDS).await?;
+        for (key, _) in &page {
+            let Some((namespace, name)) = key[prefix.len()..].split_once("/rocketmq/") else { continue };
+            let Ok(log) = format!("persistent://{namespace}/{name}").parse() else { continue };
+            if matches!(service.relay_target(&log).await, Ok(None)) {
+                logs.push(log);
+            }
+        }
+        if page.len() < PAGE_RECORDS {
+            return Ok(logs);
+        }
+        last = page.last().map(|(key, _)| key.clone());
+    }
+}

@@ -1,0 +1,254 @@
+//! Holds messages back until they are due or their producer has decided, and then appends them to their topics.
+//!
+//! A subscription can delay an entry by itself. Readers by offset cannot, so their messages wait in the two holding logs of
+//! their namespace, which are internal topics with one subscription. An entry there is the message with the name of its
+//! target, an id and a time. A delayed message is released at that time. For a half message it is the first check-back.
+//!
+//! A release appends the message and then acknowledges the held entry, so nothing can lose it. The target's owner
+//! recognises a repeated release by the id (`arrivals`). This module must never know a protocol, which is its [`Host`].
+
+mod arrivals;
+mod checking;
+mod held;
+mod logs;
+mod releasing;
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_topic::dispatch::MessageId;
+use magnetar_broker_topic::{
+    Acks, Handle, InitialPosition, StartPosition, SubscriptionType, TopicError, is_internal_cursor,
+};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto_base::ids::Position;
+use parking_lot::Mutex;
+
+pub use self::arrivals::{Arrivals, Release};
+pub use self::held::HeldMessage;
+pub use self::logs::{KnownLogs, Log, hold, logs_of_this_broker, policies};
+use crate::client::{ClientError, Consumer, ConsumerOptions};
+use crate::service::{BrokerService, KeyedLocks};
+
+/// The name is part of the stored format.
+const SUBSCRIPTION: &str = "rocketmq";
+/// Maximum number of messages, and their size, that are being released or checked at a time.
+const WORKING_MAX: usize = 256;
+const WORKING_BYTES_MAX: usize = 8 << 20;
+/// Maximum number of entries of one release. They must fit into one packet between brokers.
+const RELEASED_MAX: usize = 128;
+/// Delay before a failed step is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Allowance for the difference between the clocks of two brokers.
+const CLOCK_SKEW_MS: u64 = 10_000;
+/// Maximum number of half messages whose outcome is remembered after a check-back.
+const CHECKED_MAX: usize = 1_000;
+
+static FAILURES: FailureLog = FailureLog::new("release held messages");
+
+/// The protocol whose messages are held.
+pub trait Host: Send + Sync {
+    type Error: From<ClientError> + Display + Send;
+
+    fn service(&self) -> &Arc<BrokerService>;
+
+    fn known_logs(&self) -> &KnownLogs;
+
+    /// Appends an entry to a holding log of any broker, which creates the log if necessary.
+    fn append(
+        &self,
+        log: &TopicName,
+        entry: Bytes,
+    ) -> impl Future<Output = Result<Position, Self::Error>> + Send;
+
+    /// Has the target's owner call [`Arrivals::store`], and returns its result.
+    fn release(
+        &self,
+        target: &TopicName,
+        release: Release,
+    ) -> impl Future<Output = Result<usize, Self::Error>> + Send;
+
+    /// Asks about a half message that has had `checks` check-backs.
+    fn check_back(
+        &self,
+        schedule: &Schedule,
+        message: &HeldMessage,
+        checks: u32,
+    ) -> impl Future<Output = Result<CheckBack, Self::Error>> + Send;
+}
+
+/// The next step for an undecided half message.
+pub enum CheckBack {
+    /// The message is checked again after a delay. Only a check that has reached a producer counts.
+    Again { after: Duration, counts: bool },
+    /// The message is released in this form, which may have another target.
+    GiveUp(Box<HeldMessage>),
+}
+
+/// The result of a decision about a held message. Only the first one takes effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    First,
+    Late,
+    /// The message was checked back, and then decided the other way.
+    Contradicting,
+}
+
+/// A holding log at its owner.
+pub struct Schedule {
+    name: TopicName,
+    log: Log,
+    pub topic: Handle,
+    /// Serializes the decisions about each message.
+    turns: KeyedLocks<Position, ()>,
+    /// The messages that were checked back, each with whether it was released once it is decided.
+    checked: Mutex<BTreeMap<Position, Option<bool>>>,
+    /// A message that could be released before this time may be in its target already. The time is in ms since 1970.
+    doubtful_until_ms: AtomicU64,
+}
+
+impl Schedule {
+    /// Creates the log's subscription if necessary, which must happen before anything is appended.
+    #[magnetar_common::boxed]
+    pub async fn open(name: TopicName, log: Log, topic: Handle, now_ms: u64) -> Result<Schedule, TopicError> {
+        // Earlier releases let pattern consumers subscribe. Their subscriptions would keep every entry for ever.
+        for other in topic.subscriptions().await? {
+            if other != SUBSCRIPTION && !is_internal_cursor(&other) {
+                topic.delete_subscription(&other, true).await?;
+            }
+        }
+        match topic.copy_subscription(SUBSCRIPTION, StartPosition::Earliest, Default::default()).await {
+            Ok(()) | Err(TopicError::Exists(_)) => {}
+            Err(error) => return Err(error),
+        }
+        let doubtful_until_ms = AtomicU64::new(now_ms + CLOCK_SKEW_MS);
+        Ok(Schedule {
+            name,
+            log,
+            topic,
+            turns: KeyedLocks::default(),
+            checked: Mutex::default(),
+            doubtful_until_ms,
+        })
+    }
+
+    /// Releases the messages that are due, or checks the undecided ones. Runs until it is dropped.
+    pub async fn run(&self, host: &impl Host) {
+        loop {
+            let Err(error) = match self.log {
+                Log::Delayed => self.release_when_due(host).await,
+                Log::Half => self.check_when_due(host).await,
+            };
+            tracing::debug!(topic = %self.name, %error, "could not consume a holding log; retrying");
+            self.note_doubt(host);
+            host.service().clock.sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Returns a held message, or `None` if it was decided already or has never existed.
+    #[magnetar_common::boxed]
+    pub async fn read(&self, position: Position) -> Result<Option<HeldMessage>, ClientError> {
+        if !self.are_held(vec![position]).await?[0] {
+            return Ok(None);
+        }
+        let found = self.topic.read(position).await?.filter(|entry| entry.position == position);
+        Ok(found.and_then(|entry| HeldMessage::parse(&self.name, position, entry.headers_and_payload)))
+    }
+
+    /// Releases or drops a held message, after `check` has accepted it.
+    pub async fn decide<H: Host>(
+        &self,
+        host: &H,
+        position: Position,
+        releases: bool,
+        check: impl FnOnce(&HeldMessage) -> Result<(), H::Error>,
+    ) -> Result<Decision, H::Error> {
+        let _turn = self.turns.lock(&position).await;
+        let Some(message) = self.read(position).await? else {
+            let is_contradicted = self.checked.lock().get(&position) == Some(&Some(!releases));
+            return Ok(if is_contradicted { Decision::Contradicting } else { Decision::Late });
+        };
+        check(&message)?;
+        // A commit must last although the target is full, because its producer does not wait for a response.
+        if releases && self.release(host, std::slice::from_ref(&message)).await.is_err() {
+            logs::append(host, Log::Delayed, &message.target, message.overdue()).await?;
+        }
+        if let Some(outcome) = self.checked.lock().get_mut(&position) {
+            *outcome = Some(releases);
+        }
+        self.acknowledge(vec![position]).await?;
+        Ok(Decision::First)
+    }
+
+    /// Appends the first messages to their common target, and returns how many need no retry. That is at least one.
+    async fn release<H: Host>(&self, host: &H, messages: &[HeldMessage]) -> Result<usize, H::Error> {
+        let first = &messages[0];
+        // A message without an id goes alone, because a repeated release would not be recognised.
+        let is_alike = |next: &&HeldMessage| {
+            first.id().is_some() && next.id().is_some() && next.incarnation() == first.incarnation()
+        };
+        let messages =
+            &messages[..1 + messages[1..].iter().take(RELEASED_MAX - 1).take_while(is_alike).count()];
+        if !first.has_target(host.service()).await? {
+            tracing::debug!(topic = %first.target, "dropping held messages, because their topic was deleted");
+            return Ok(messages.len());
+        }
+        let now_ms = host.service().clock.unix_ms();
+        let earliest_ms =
+            messages.iter().map(|message| message.earliest_release_ms(self.log)).min().unwrap_or(0);
+        let release = Release {
+            entries: messages.iter().map(|message| message.released(now_ms)).collect(),
+            ids: messages.iter().map(HeldMessage::id).collect(),
+            since_ms: earliest_ms.saturating_sub(CLOCK_SKEW_MS),
+            may_be_repeated: messages.iter().any(HeldMessage::is_overdue)
+                || earliest_ms <= self.doubtful_until_ms.load(Ordering::Relaxed),
+        };
+        let stored = host.release(&first.target, release).await;
+        if !stored.as_ref().is_ok_and(|count| *count == messages.len()) {
+            self.note_doubt(host);
+        }
+        stored
+    }
+
+    fn note_doubt(&self, host: &impl Host) {
+        self.doubtful_until_ms.fetch_max(host.service().clock.unix_ms() + CLOCK_SKEW_MS, Ordering::Relaxed);
+    }
+
+    fn note_failure(&self, host: &impl Host, error: &impl Display) {
+        FAILURES.failed(host.service().clock.now(), self.name.as_str(), error);
+    }
+
+    async fn consume(&self, service: &Arc<BrokerService>) -> Result<Consumer, ClientError> {
+        let options = ConsumerOptions {
+            subscription: SUBSCRIPTION.into(),
+            consumer_name: Some("scheduler".into()),
+            kind: SubscriptionType::Shared,
+            initial_position: InitialPosition::Earliest,
+            is_durable: true,
+            start: None,
+        };
+        let mut consumer = Consumer::attach(service, &self.name, self.topic.clone(), options).await?;
+        consumer.grant(WORKING_MAX as u32);
+        Ok(consumer)
+    }
+
+    async fn are_held(&self, positions: Vec<Position>) -> Result<Vec<bool>, ClientError> {
+        Ok(self.topic.unacknowledged(SUBSCRIPTION, positions).await?.iter().map(Option::is_some).collect())
+    }
+
+    async fn acknowledge(&self, positions: Vec<Position>) -> Result<(), ClientError> {
+        let entries = positions.into_iter().map(|position| MessageId::from(position).into()).collect();
+        Ok(self.topic.acknowledge_for(SUBSCRIPTION, Acks { cumulative: false, entries }).await?)
+    }
+
+    /// Removes an entry that is no held message.
+    async fn skip(&self, position: Position) -> Result<(), ClientError> {
+        tracing::warn!(topic = %self.name, %position, "skipping an entry that no broker has written; only brokers may write to this topic");
+        self.acknowledge(vec![position]).await
+    }
+}

@@ -1,0 +1,168 @@
+//! Orders the waiting entries of a queue by priority, and adds up their messages and bytes.
+//!
+//! An entry takes between one bit and two bytes here, and about five bytes more if the sizes are kept.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use roaring::RoaringBitmap;
+
+/// Number of consecutive entries whose sizes share an allocation.
+const BLOCK_ENTRIES: usize = 64;
+
+/// A number of messages and the size of their bodies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Amount {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+impl std::ops::Add for Amount {
+    type Output = Amount;
+
+    fn add(self, other: Amount) -> Amount {
+        Amount { messages: self.messages + other.messages, bytes: self.bytes + other.bytes }
+    }
+}
+
+type Level = BTreeMap<LedgerId, RoaringBitmap>;
+
+/// The waiting entries. No level and no bitmap is empty, and no block has only zeros.
+#[derive(Debug, Default)]
+pub struct Ranking {
+    levels: BTreeMap<Reverse<u8>, Level>,
+    /// The number of messages of each entry that has more than one.
+    batches: BTreeMap<Position, u32>,
+    sizes: BTreeMap<(LedgerId, u32), Box<[u32; BLOCK_ENTRIES]>>,
+    amount: Amount,
+}
+
+fn entry_number(position: Position) -> u32 {
+    u32::try_from(position.entry_id.0).expect("a ledger has fewer than 2^32 entries")
+}
+
+/// Returns the key of the block with the entry's size, and its index there.
+fn slot(position: Position) -> ((LedgerId, u32), usize) {
+    let number = entry_number(position);
+    ((position.ledger_id, number / BLOCK_ENTRIES as u32), number as usize % BLOCK_ENTRIES)
+}
+
+impl Ranking {
+    /// Adds an entry, or replaces it. An entry of 0 bytes takes no memory for its size.
+    pub fn insert(&mut self, position: Position, priority: u8, messages: u32, bytes: u32) {
+        self.remove(position);
+        if messages == 0 {
+            return;
+        }
+        let level = self.levels.entry(Reverse(priority)).or_default();
+        level.entry(position.ledger_id).or_default().insert(entry_number(position));
+        if messages > 1 {
+            self.batches.insert(position, messages);
+        }
+        if bytes > 0 {
+            let (block, index) = slot(position);
+            self.sizes.entry(block).or_insert_with(|| Box::new([0; BLOCK_ENTRIES]))[index] = bytes;
+        }
+        self.amount = self.amount + Amount { messages: messages.into(), bytes: bytes.into() };
+    }
+
+    pub fn remove(&mut self, position: Position) {
+        let mut found = None;
+        for (priority, level) in &mut self.levels {
+            if let Some(entries) = level.get_mut(&position.ledger_id)
+                && entries.remove(entry_number(position))
+            {
+                if entries.is_empty() {
+                    level.remove(&position.ledger_id);
+                }
+                found = Some((*priority, level.is_empty()));
+                break;
+            }
+        }
+        let Some((priority, is_emptied)) = found else { return };
+        if is_emptied {
+            self.levels.remove(&priority);
+        }
+        self.amount.messages -= u64::from(self.batches.remove(&position).unwrap_or(1));
+        let (block, index) = slot(position);
+        if let Some(sizes) = self.sizes.get_mut(&block) {
+            self.amount.bytes -= u64::from(std::mem::take(&mut sizes[index]));
+            if sizes.iter().all(|size| *size == 0) {
+                self.sizes.remove(&block);
+            }
+        }
+    }
+
+    pub fn remove_up_to(&mut self, last: Position) {
+        let first_of = |level: &Level| positions(level).next().filter(|first| *first <= last);
+        while let Some(position) = self.levels.values().find_map(first_of) {
+            self.remove(position);
+        }
+    }
+
+    /// Returns the oldest entries of the highest priority.
+    pub fn first(&self, count_max: usize) -> Vec<Position> {
+        self.levels.values().take(1).flat_map(positions).take(count_max).collect()
+    }
+
+    pub fn amount(&self) -> Amount {
+        self.amount
+    }
+
+    /// Returns an upper estimate of the memory in use.
+    pub fn memory_bytes(&self) -> usize {
+        const BATCH_BYTES: usize = 64;
+        const BLOCK_BYTES: usize = 4 * BLOCK_ENTRIES + 64;
+        2 * self.amount.messages as usize + BATCH_BYTES * self.batches.len() + BLOCK_BYTES * self.sizes.len()
+    }
+}
+
+fn positions(level: &Level) -> impl Iterator<Item = Position> + '_ {
+    level.iter().flat_map(|(ledger, entries)| {
+        entries.iter().map(|entry| Position::new(*ledger, EntryId(entry.into())))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn at(number: u64) -> Position {
+        Position::new(LedgerId(number / 100), EntryId(number % 100))
+    }
+
+    proptest! {
+        #[test]
+        fn it_agrees_with_a_map(steps in prop::collection::vec((0..10_u8, 0..300_u64, 0..3_u8, 0..4_u32, 0..9_u32), 0..300)) {
+            let mut ranking = Ranking::default();
+            let mut model = BTreeMap::new();
+            for (step, number, priority, messages, bytes) in steps {
+                let position = at(number);
+                match step {
+                    0 => {
+                        ranking.remove_up_to(position);
+                        model.retain(|known, _| *known > position);
+                    }
+                    1..=3 => {
+                        ranking.remove(position);
+                        model.remove(&position);
+                    }
+                    _ => {
+                        ranking.insert(position, priority, messages, bytes);
+                        model.insert(position, (priority, Amount { messages: messages.into(), bytes: bytes.into() }));
+                        model.retain(|_, (_, amount)| amount.messages > 0);
+                    }
+                }
+                let top = model.values().map(|(priority, _)| *priority).max();
+                let first = model.iter().filter(|(_, (priority, _))| Some(*priority) == top).map(|(position, _)| *position);
+                prop_assert_eq!(ranking.first(5), Vec::from_iter(first.take(5)));
+                prop_assert_eq!(ranking.amount(), model.values().fold(Amount::default(), |sum, (_, amount)| sum + *amount));
+            }
+            ranking.remove_up_to(at(300));
+            prop_assert_eq!(ranking.memory_bytes(), 0);
+        }
+    }
+}
