@@ -54,7 +54,7 @@ pub async fn check(address: &str, topic: &str, log: &Log) -> Result<Verdict> {
 /// Returns the workload of one producer on a topic that keeps all its messages.
 pub fn workload(duplicates: Duplicates, readers: BTreeMap<ClientId, Reader>) -> Workload {
     let producers = [(message(0).producer, Producer { topic: 0, partition: Some(0), duplicates })].into();
-    Workload { topics: vec![Topic::default()], producers, readers, clock_skew_max: Duration::ZERO }
+    Workload { topics: vec![Topic::default()], producers, readers, ..Workload::default() }
 }
 
 /// Returns the event that a session received a numbered message in the entry with this ledger id and entry id.

@@ -103,6 +103,8 @@ pub enum Change {
     Reconfigure {
         topic: TopicId,
     },
+    /// Injects a fault, or stops consumers without notice. Any lease may end until the request has settled.
+    Disturb,
     Write {
         register: Register,
         value: i64,
@@ -132,6 +134,14 @@ pub enum Event {
     Stored { message: Message, partition: u32, position: Option<Position> },
     /// A reader received a message. `entry_key` is the key that the broker dispatches by.
     Delivered { session: Session, message: Message, position: Position, entry_key: String },
+    /// The broker has marked the next delivery of this message as a repeated one. Only a delivery without a position needs this.
+    MarkedAsRepeated { session: Session, message: Message },
+    /// A consumer gave a message back, or got a lease with a deadline. The message may be delivered again from `from` on.
+    MayReturn { session: Session, message: Message, from: Duration },
+    /// A consumer's connection has ended, which gives back all that it held.
+    Left { session: Session },
+    /// The broker has received only one request with this delayed or half message.
+    HeldOnce { message: Message },
     /// A consumer sent an acknowledgement, or a reader without a subscription processed a message.
     Acked { session: Session, message: Message },
     /// The broker confirmed an acknowledgement that was sent at `sent`.
@@ -172,6 +182,7 @@ impl Event {
             | Event::Enlisted { message, .. }
             | Event::Stored { message, .. }
             | Event::Delivered { message, .. }
+            | Event::MayReturn { message, .. }
             | Event::Acked { message, .. }
             | Event::AckConfirmed { message, .. }
             | Event::DeadLettered { message, .. } => Some(message),

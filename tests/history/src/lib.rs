@@ -15,5 +15,6 @@ pub use event::{
 };
 pub use rule::{Rule, Violation};
 pub use workload::{
-    ClientId, Compaction, Duplicates, Order, Producer, Reader, Retention, Source, Topic, TopicId, Workload,
+    ClientId, Compaction, Duplicates, Options, Order, Producer, Reader, Retention, Source, Topic, TopicId,
+    Workload,
 };

@@ -18,12 +18,17 @@ pub enum Rule {
     PositionIsStable,
     /// The log start offset and the high watermark of a partition do not move back.
     OffsetsAdvance,
-    /// A deduplicated or idempotent producer's message is stored once.
+    /// A deduplicated or idempotent producer's message is stored once, and a held message is released once.
     StoredOnce,
     /// A producer's messages are stored in the order in which it sent them.
     StoredInOrder,
     /// A consumer receives messages in the stored order, as far as its subscription type promises that.
     DeliveredInOrder,
+    /// A subscription delivers a message again only after its consumer has given it back or has left, its lease has ended, or
+    /// a fault has happened. A move of the topic is no fault.
+    DeliveredOnce,
+    /// A consumer receives no message that its selector leaves out.
+    SelectorIsKept,
     /// A delayed message does not arrive early.
     DelayIsKept,
     /// A message is not delivered again after its acknowledgement was confirmed.
@@ -36,7 +41,7 @@ pub enum Rule {
     ExpiredIsGone,
     /// A generation of a classic Kafka group has one assignment, and ends the generations before it.
     OneGeneration,
-    /// A partition belongs to one member of a Kafka group at a time.
+    /// A partition belongs to one member of a Kafka group, or to one holder of RocketMQ's lock, at a time.
     OneOwner,
     /// A Kafka group keeps a member whose session has not timed out.
     MemberIsKept,

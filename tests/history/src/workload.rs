@@ -13,6 +13,8 @@ pub struct Workload {
     pub topics: Vec<Topic>,
     pub producers: BTreeMap<ClientId, Producer>,
     pub readers: BTreeMap<ClientId, Reader>,
+    /// The options of the readers that are subscriptions, where they differ from the default.
+    pub options: BTreeMap<ClientId, Options>,
     /// The largest difference between a server's wall clock and the time of the history.
     pub clock_skew_max: Duration,
 }
@@ -77,6 +79,16 @@ pub struct Reader {
     pub topic: TopicId,
     pub source: Source,
     pub order: Order,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// Whether each message has one holder at a time, whose consumer records when it gives the message back.
+    pub has_leases: bool,
+    /// Whether a partition delivers no message while an earlier one is unsettled.
+    pub is_sequential: bool,
+    /// The producer whose messages the selector leaves out.
+    pub unselected: Option<ClientId>,
 }
 
 /// The source of a reader's messages, which decides the messages that it is owed.

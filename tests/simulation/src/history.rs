@@ -52,6 +52,11 @@ impl History {
         Session { id: self.next_id(), reader, partition, opened: now() }
     }
 
+    /// Records that a consumer is about to give a message back.
+    pub(crate) fn give_back(&self, session: Session, message: Message) {
+        self.record(Event::MayReturn { session, message, from: now() });
+    }
+
     pub(crate) fn new_transaction(&self) -> Transaction {
         self.next_id()
     }

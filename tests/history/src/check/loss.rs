@@ -161,6 +161,7 @@ pub(super) fn may_be_removed(
         Change::DeleteRecords { topic: reader.topic, partition },
     ];
     topic.is_non_persistent
+        || model.options(reader_id).unselected == Some(message.producer)
         || lifetime.is_some_and(|lifetime| sent + lifetime <= time + model.clock_error())
         || model.may_change(sent, time, |change| removals.contains(change))
         || model.may_be_deleted(message, time)

@@ -3,6 +3,7 @@
 mod delivery;
 mod expiry;
 mod groups;
+mod leases;
 mod loss;
 mod model;
 mod registers;
@@ -30,6 +31,10 @@ pub fn check(workload: &Workload, history: &[Entry]) -> Result<(), Violation> {
     delivery::sessions_receive_in_order(&model)?;
     delivery::parents_are_drained_first(&model)?;
     delivery::delays_are_kept(&model)?;
+    leases::repetitions_have_an_excuse(&model)?;
+    leases::sequences_are_kept(&model)?;
+    leases::selectors_are_kept(&model)?;
+    leases::held_messages_are_released_once(&model)?;
     expiry::expired_messages_are_gone(&model)?;
     groups::generations_exclude_each_other(history)?;
     groups::partitions_have_one_owner(history)?;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::transactions::{Fate, Transactions};
 use crate::{
-    Change, ClientId, Duplicates, Entry, Event, Message, Outcome, Position, Producer, Reader, RequestId,
-    Session, Topic, TopicId, Workload,
+    Change, ClientId, Duplicates, Entry, Event, Message, Options, Outcome, Position, Producer, Reader,
+    RequestId, Session, Topic, TopicId, Workload,
 };
 
 pub(super) struct Model<'a> {
@@ -84,6 +84,10 @@ impl<'a> Model<'a> {
 
     pub(super) fn topic(&self, topic: TopicId) -> Topic {
         self.workload.topics[topic]
+    }
+
+    pub(super) fn options(&self, reader: ClientId) -> Options {
+        self.workload.options.get(&reader).copied().unwrap_or_default()
     }
 
     /// Returns the largest difference between the clocks of two servers.

@@ -14,6 +14,7 @@ struct Story {
     topic: Topic,
     producer: Producer,
     reader: Reader,
+    options: Options,
     history: Vec<Entry>,
     now: Duration,
     session: Session,
@@ -41,6 +42,7 @@ fn story() -> Story {
         topic: Topic::default(),
         producer: Producer { topic: 0, partition: Some(0), duplicates: Duplicates::UntilReceipt },
         reader: Reader { topic: 0, source: Source::Subscription, order: Order::Partition },
+        options: Options::default(),
         history: Vec::new(),
         now: Duration::ZERO,
         session: Session { id: 0, reader: READER, partition: 0, opened: Duration::ZERO },
@@ -126,6 +128,7 @@ impl Story {
             topics: vec![self.topic],
             producers: [(PRODUCER, self.producer)].into(),
             readers: [(READER, self.reader)].into(),
+            options: [(READER, self.options)].into(),
             clock_skew_max: Duration::ZERO,
         };
         check(&workload, &self.history).err().map(|violation| violation.rule)
@@ -417,4 +420,38 @@ fn a_confirmed_commit_is_not_lost_or_contradicted() {
     assert_eq!(committed.clone().consume(0, 0).consume(1, 1).violated_rule(), None);
     assert_eq!(committed.clone().violated_rule(), Some(Rule::NothingLost));
     assert_eq!(committed.then(ABORTED).violated_so_far(), Some(Rule::TransactionIsAtomic));
+}
+
+#[test]
+fn a_leased_message_comes_again_only_with_an_excuse() {
+    let held = story().with(|story| story.options.has_leases = true).store(0, 0).deliver(0, 0);
+    let session = held.session;
+    let again = |story: Story| story.consume(0, 0).violated_rule();
+    let may_return = |from| held.clone().then(Event::MayReturn { session, message: message(0), from });
+    assert_eq!(again(held.clone()), Some(Rule::DeliveredOnce));
+    assert_eq!(again(may_return(seconds(100))), Some(Rule::DeliveredOnce));
+    assert_eq!(again(may_return(seconds(0))), None);
+    assert_eq!(again(may_return(seconds(0)).deliver(0, 0)), Some(Rule::DeliveredOnce));
+    assert_eq!(again(held.clone().then(Event::Left { session })), None);
+    assert_eq!(again(held.clone().request(Change::Disturb, None)), None);
+    assert_eq!(again(held.request(Change::Disturb, None).heal().deliver(0, 0)), Some(Rule::DeliveredOnce));
+}
+
+#[test]
+fn a_sequential_subscription_waits_for_each_message_and_a_selector_leaves_out_its_producer() {
+    let stored = story().store(0, 0).store(1, 1);
+    let sequential = stored.clone().with(|story| story.options.is_sequential = true);
+    assert_eq!(sequential.clone().consume(0, 0).consume(1, 1).violated_rule(), None);
+    assert_eq!(sequential.deliver(0, 0).deliver(1, 1).violated_so_far(), Some(Rule::DeliveredInOrder));
+    let selecting = stored.with(|story| story.options.unselected = Some(PRODUCER));
+    assert_eq!(selecting.clone().violated_rule(), None);
+    assert_eq!(selecting.consume(0, 0).violated_rule(), Some(Rule::SelectorIsKept));
+}
+
+#[test]
+fn a_held_message_is_released_once() {
+    let sent = story().with(|story| story.producer.duplicates = Duplicates::AnyTime).send(0, false, None);
+    let twice = |story: Story| story.consume(0, 0).consume(0, 1).violated_rule();
+    assert_eq!(twice(sent.clone()), None);
+    assert_eq!(twice(sent.then(Event::HeldOnce { message: message(0) })), Some(Rule::StoredOnce));
 }

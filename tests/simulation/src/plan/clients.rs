@@ -6,6 +6,7 @@ use magnetar_proto_pulsar::api::CompressionType;
 use magnetar_proto_pulsar::api::command_subscribe::SubType;
 
 use super::{StepId, TopicId};
+use crate::content::LABEL;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ProducerPlan {
@@ -132,16 +133,25 @@ pub(crate) struct SubscriptionPlan {
     pub(crate) permits: u32,
     /// The transactions in which consumers acknowledge, if they use any.
     pub(crate) transactions: Option<TransactionPlan>,
-    /// The mode of the consumers if they are a RocketMQ group. Only their number and their hesitation then apply.
+    /// The mode of the consumers if they are a RocketMQ group. Only their number, hesitation and selector then apply.
     pub(crate) rocketmq: Option<ConsumeMode>,
+    /// The producer whose messages the consumers' selector leaves out.
+    pub(crate) unselected: Option<StepId>,
+}
+
+impl SubscriptionPlan {
+    pub(crate) fn selector(&self) -> Option<String> {
+        self.unselected.map(|producer| format!("{LABEL} NOT LIKE '{producer} %'"))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConsumeMode {
-    /// The consumer pulls by offset and commits offsets.
-    Pull,
-    /// The consumers pop messages and acknowledge each.
-    Pop,
+    /// The consumers pull by offset and commit offsets. Several of them take turns with the queue's lock. A consumer
+    /// that `sends_back` leaves some messages to its retry topic and its dead letters.
+    Pull { sends_back: bool },
+    /// The consumers pop messages and acknowledge each. A message becomes a dead letter after `retries_max` retries.
+    Pop { is_ordered: bool, retries_max: u32 },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_test_history::{
-    Compaction, Duplicates, Order, Producer, Reader, Retention, Source, Topic, Workload,
+    Compaction, Duplicates, Options, Order, Producer, Reader, Retention, Source, Topic, Workload,
 };
 
 use super::{
-    Action, CLOCK_SKEW_MAX, CompactionPlan, Plan, ProducerClient, ProducerPlan, PulsarProducer, ReaderClient,
-    Recovery, RetentionPlan, TopicKind, TopicPlan,
+    Action, CLOCK_SKEW_MAX, CompactionPlan, ConsumeMode, Plan, ProducerClient, ProducerPlan, PulsarProducer,
+    ReaderClient, Recovery, RetentionPlan, TopicKind, TopicPlan,
 };
 
 impl Plan {
@@ -21,6 +21,11 @@ impl Plan {
                 .steps
                 .iter()
                 .filter_map(|step| Some((step.id, self.reader(&step.action)?)))
+                .collect(),
+            options: self
+                .steps
+                .iter()
+                .filter_map(|step| Some((step.id, self.options(&step.action)?)))
                 .collect(),
             clock_skew_max: CLOCK_SKEW_MAX,
         }
@@ -44,6 +49,27 @@ impl Plan {
             topic: plan.topic,
             partition: (!topic.has_segments()).then_some(plan.partition),
             duplicates,
+        }
+    }
+
+    fn options(&self, action: &Action) -> Option<Options> {
+        match action {
+            Action::Subscribe(plan) => Some(Options {
+                has_leases: match plan.rocketmq {
+                    Some(mode) => matches!(mode, ConsumeMode::Pop { .. }),
+                    None => {
+                        matches!(plan.kind, SubType::Shared | SubType::KeyShared)
+                            && plan.transactions.is_none()
+                            && self.topics[plan.topic].kind == TopicKind::Regular
+                    }
+                },
+                is_sequential: matches!(plan.rocketmq, Some(ConsumeMode::Pop { is_ordered: true, .. })),
+                unselected: plan.unselected,
+            }),
+            Action::Consume(plan) => {
+                Some(Options { has_leases: !plan.uses_transactions, ..Options::default() })
+            }
+            _ => None,
         }
     }
 

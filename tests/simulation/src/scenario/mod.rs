@@ -6,10 +6,10 @@ mod teardown;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_test_history::{Event, Rule};
+use magnetar_test_history::{Change, Event, Outcome, Rule};
 
 use self::steps::Tasks;
-use crate::clients::{Context, Phase};
+use crate::clients::{Context, Phase, rocketmq};
 use crate::plan::{Action, Operation, Stage};
 use crate::world::{now, sleep, sleep_until, within};
 
@@ -44,8 +44,10 @@ pub(crate) async fn run(context: &Arc<Context>) -> Option<()> {
     if context.plan.steps_of(Stage::Idleness).next().is_some() {
         // A broker forgets an idle producer, and would then store a resent message twice.
         phase(context, "the first messages", context.all_producers_rest()).await?;
+        let stop = context.history.request(Change::Disturb);
         tasks.stop_readers().await;
         perform_in_turn(context, Stage::Idleness).await;
+        context.history.answer(stop, Outcome::Applied);
         tasks.start(context, |step| step.stage == Stage::Turbulence && steps::is_reader(step));
     }
     tasks.start(context, |step| step.stage == Stage::Calm);
@@ -137,6 +139,9 @@ async fn drain_subscriptions(context: &Context) -> Option<()> {
         let drained = async {
             while !context.is_drained(subscription.topic, reader).await {
                 sleep(POLL_INTERVAL).await;
+            }
+            if subscription.rocketmq.is_some() {
+                rocketmq::consumer::read_retries_and_dead_letters(context, reader, subscription).await;
             }
         };
         phase(context, &format!("the backlog of subscription {reader}"), drained).await?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use magnetar_test_history::{Event, Rule};
+use magnetar_test_history::{Change, Event, Rule};
 use tokio::task::JoinSet;
 
 use super::phase;
@@ -12,7 +12,7 @@ use crate::clients::kafka::consumer::Fetcher;
 use crate::clients::{Context, amqp, http_producer, kafka, pulsar, rocketmq};
 use crate::dice::Dice;
 use crate::plan::{
-    Action, Fault, GroupProtocol, ProducerClient, ReaderClient, Stage, Step, SubscriptionPlan,
+    Action, Fault, GroupProtocol, Node, ProducerClient, ReaderClient, Stage, Step, SubscriptionPlan,
     TransactionProtocol,
 };
 use crate::system_calls::advance_to;
@@ -136,6 +136,9 @@ pub(super) async fn perform(context: &Context, step: &Step) {
                 within(Duration::from_secs(3), context.history.next_confirmation()).await;
             }
             context.history.note(format!("step {} injects its fault", step.id));
+            if !matches!(fault, Fault::Restart { node: Node::Broker(_) }) {
+                context.history.request(Change::Disturb);
+            }
             if let Err(details) = context.cluster.inject(fault).await {
                 context.history.wrong(Rule::ReplicasAreTrue, details);
             }

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use magnetar_proto_amqp::frame::Frame;
 use magnetar_proto_amqp::properties::Properties;
 use magnetar_proto_amqp::{Method, basic, table, tx};
-use magnetar_test_history::{Event, Message, Position, Rule};
+use magnetar_test_history::{Event, Message, Position, Rule, Session};
 
 use super::{Connection, DEAD_LETTERS, QUEUE};
 use crate::clients::{Context, REQUEST_TIMEOUT, Retry, in_time};
@@ -23,7 +23,9 @@ pub(crate) async fn consume(context: &Context, dice: &Dice, step: StepId, plan: 
     let run = |queue| async move {
         loop {
             sleep(dice.millis(0..=1_000)).await;
-            let Err(retry) = Consumer { context, dice, step, plan }.run(queue).await;
+            let session = context.history.session(step, 0);
+            let Err(retry) = Consumer { context, dice, step, plan }.run(queue, session).await;
+            context.history.record(Event::Left { session });
             retry.back_off(dice).await;
         }
     };
@@ -38,9 +40,8 @@ struct Consumer<'a> {
 }
 
 impl Consumer<'_> {
-    async fn run(&self, queue: &str) -> Result<Infallible, Retry> {
+    async fn run(&self, queue: &str, session: Session) -> Result<Infallible, Retry> {
         let Self { context, dice, step, plan } = *self;
-        let session = context.history.session(step, 0);
         let mut connection = Connection::open(context, plan.topic).await?;
         if plan.uses_transactions {
             connection.call(Method::Tx(tx::AMQPMethod::Select(Default::default()))).await?;
@@ -54,7 +55,8 @@ impl Consumer<'_> {
         let consume = basic::Consume { queue: queue.into(), ..Default::default() };
         connection.call(Method::Basic(basic::AMQPMethod::Consume(consume))).await?;
         loop {
-            let (delivery_tag, message) = self.next_delivery(&mut connection).await?;
+            let (basic::Deliver { delivery_tag, redelivered, .. }, message) =
+                self.next_delivery(&mut connection).await?;
             let Some(message) = message else {
                 connection.send(Method::Basic(basic::AMQPMethod::Ack(basic::Ack {
                     delivery_tag,
@@ -63,6 +65,9 @@ impl Consumer<'_> {
                 self.commit(&mut connection);
                 continue;
             };
+            if redelivered && queue == QUEUE {
+                context.history.record(Event::MarkedAsRepeated { session, message });
+            }
             context.history.record(if queue == DEAD_LETTERS {
                 Event::DeadLettered { subscription: step, message }
             } else {
@@ -72,6 +77,9 @@ impl Consumer<'_> {
             let answer = match if hesitates { dice.index(10) } else { usize::MAX } {
                 0 => return Err(Retry("the consumer restarts".into())),
                 choice @ 1..8 => {
+                    if choice < 5 {
+                        context.history.give_back(session, message);
+                    }
                     basic::AMQPMethod::Reject(basic::Reject { delivery_tag, requeue: choice < 5 })
                 }
                 _ => {
@@ -95,12 +103,15 @@ impl Consumer<'_> {
         }
     }
 
-    /// Returns the tag of the next delivery and its message, or no message if the delivery is not a whole one.
-    async fn next_delivery(&self, connection: &mut Connection) -> Result<(u64, Option<Message>), Retry> {
-        let tag = loop {
+    /// Returns the next delivery and its message, or no message if the delivery is not a whole one.
+    async fn next_delivery(
+        &self,
+        connection: &mut Connection,
+    ) -> Result<(basic::Deliver, Option<Message>), Retry> {
+        let deliver = loop {
             match self.next_frame_while_idle(connection).await? {
                 Frame::Method(_, Method::Basic(basic::AMQPMethod::Deliver(deliver))) => {
-                    break deliver.delivery_tag;
+                    break deliver;
                 }
                 Frame::Method(_, Method::Basic(basic::AMQPMethod::Cancel(_))) => {
                     return Err(Retry("the broker cancelled the consumer".into()));
@@ -129,7 +140,7 @@ impl Consumer<'_> {
                 format!("an AMQP consumer received {headers:?} with {body_bytes} bytes"),
             );
         }
-        Ok((tag, message))
+        Ok((deliver, message))
     }
 
     /// Waits for a frame, and asks for a sign of life after each silence, as a client's heartbeats would.

@@ -42,6 +42,7 @@ pub(crate) async fn consume(
             Ok(mut consumer) => consumer.run().await,
             Err(retry) => retry,
         };
+        context.history.record(Event::Left { session });
         retry.back_off(dice).await;
         // A consumer that hesitates also stays away at times, so that a backlog builds up and ages.
         if context.is_turbulent() && dice.percent(plan.hesitation_percent) {
@@ -88,7 +89,17 @@ impl<'a> Consumer<'a> {
         } else {
             InitialPosition::Latest
         };
+        let mut metadata = Vec::new();
+        if let Some(selector) = plan.selector() {
+            let pairs = [
+                ("jms.filtering", "true"),
+                ("jms.selector", &selector),
+                ("jms.selector.reject.action", "drop"),
+            ];
+            metadata.extend(pairs.map(|(key, value)| api::KeyValue { key: key.into(), value: value.into() }));
+        }
         let subscribe = api::CommandSubscribe {
+            metadata,
             topic: topic.into(),
             subscription: subscription_name(session.reader),
             sub_type: plan.kind.into(),
@@ -237,6 +248,9 @@ impl<'a> Consumer<'a> {
     /// Asks for redelivery. Exclusive and failover subscriptions can only redeliver everything.
     fn reject(&mut self, key: (u64, u64)) {
         let Some(held) = self.held.remove(&key) else { return };
+        for message in held.messages.iter().flatten() {
+            self.context.history.give_back(self.session, *message);
+        }
         let mut request = api::CommandRedeliverUnacknowledgedMessages::default();
         if matches!(self.plan.kind, SubType::Shared | SubType::KeyShared) {
             request.message_ids.push(held.id);

@@ -14,9 +14,12 @@ use crate::cluster::ROCKETMQ_PORT;
 use crate::content::{Content, LABEL};
 use crate::plan::TopicId;
 
+const TOPIC: &str = "orders";
+
 struct Connection {
     socket: Socket,
     namespace: String,
+    topic: String,
     queue: u32,
     /// The broker's own requests that have arrived.
     requests: Vec<Command>,
@@ -29,6 +32,7 @@ impl Connection {
         Ok(Self {
             socket,
             namespace: context.plan.topics[topic].namespace.clone(),
+            topic: TOPIC.into(),
             queue,
             requests: Vec::new(),
         })
@@ -37,7 +41,7 @@ impl Connection {
     /// Returns the response, and fails if that is an error.
     async fn call(&mut self, request: Command) -> Result<Command, Retry> {
         let request =
-            request.with(ACCESS_KEY, &self.namespace).with("topic", "orders").with("queueId", self.queue);
+            request.with(ACCESS_KEY, &self.namespace).with("topic", &self.topic).with("queueId", self.queue);
         request.put_head(&mut self.socket.output);
         self.socket.output.extend_from_slice(&request.body);
         let response = in_time(self.next_response()).await?;

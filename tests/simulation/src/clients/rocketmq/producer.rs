@@ -115,7 +115,9 @@ impl Producer<'_> {
     async fn send(&mut self, key: &str, delay: Option<Duration>) {
         let content = self.application.create(key, false, delay.map(|delay| now() + delay));
         let due_ms = delay.map(|delay| self.context.cluster.clients.unix_ms() + delay.as_millis() as u64);
+        let mut attempts = 0;
         let receipt = loop {
+            attempts += 1;
             if let Some(receipt) =
                 self.attempt(self.request(&content, due_ms.map(|ms| (DUE_AT_MS, ms.to_string())))).await
             {
@@ -123,6 +125,9 @@ impl Producer<'_> {
             }
         };
         if delay.is_some() {
+            if attempts == 1 {
+                self.context.history.record(Event::HeldOnce { message: content.message });
+            }
             self.held.push((content.message, None));
         } else {
             let position = Some(Position::Offset(number(&receipt, "queueOffset").cast_signed()));
@@ -145,6 +150,7 @@ impl Producer<'_> {
         let commits = receipt.is_some() && self.dice.percent(70);
         self.decisions.insert(content.message, commits);
         if commits {
+            history.record(Event::HeldOnce { message: content.message });
             history.record(Event::Committing { transaction });
             self.held.push((content.message, Some(transaction)));
         } else {

@@ -89,6 +89,7 @@ impl Generator {
             permits: dice.pick(&[1, 10, 1_000]),
             transactions: uses_transactions.then(|| self.transactions()),
             rocketmq: None,
+            unselected: None,
         }
     }
 

@@ -14,8 +14,8 @@ mod transactions;
 use std::time::Duration;
 
 use super::{
-    Action, ClusterPlan, CompactionPlan, Operation, Plan, ReaderClient, RetentionPlan, Stage, Step, StepId,
-    TopicId, TopicKind, TopicPlan,
+    Action, ClusterPlan, CompactionPlan, Fault, Node, Operation, Plan, ReaderClient, RetentionPlan, Stage,
+    Step, StepId, TopicId, TopicKind, TopicPlan,
 };
 use crate::dice::Dice;
 
@@ -84,6 +84,8 @@ impl Plan {
         generator.add_rocketmq();
         generator.add_storage_losses();
         generator.add_crash_points(deletes_tenants);
+        generator.add_selectors();
+        generator.replace_faults_with_moves();
         generator.plan
     }
 }
@@ -194,6 +196,36 @@ impl Generator {
             (3, CompactionPlan::Manual),
             (none, CompactionPlan::None),
         ])
+    }
+
+    fn add_selectors(&mut self) {
+        let producers = Vec::from_iter(self.plan.producers().map(|(step, producer)| (step, producer.topic)));
+        for step in &mut self.plan.steps {
+            let Action::Subscribe(plan) = &mut step.action else { continue };
+            let own = Vec::from_iter(producers.iter().filter(|(_, topic)| *topic == plan.topic));
+            if self.plan.topics[plan.topic].kind == TopicKind::Regular
+                && own.len() > 1
+                && self.dice.percent(20)
+            {
+                plan.unselected = Some(self.dice.pick(&own).0);
+            }
+        }
+    }
+
+    /// A fault excuses a repeated delivery, so some seeds have only planned moves and restarts.
+    fn replace_faults_with_moves(&mut self) {
+        if !self.dice.percent(15) {
+            return;
+        }
+        for step in &mut self.plan.steps {
+            if matches!(step.action, Action::Inject(_)) && step.stage == Stage::Turbulence {
+                let topic = self.dice.index(self.plan.topics.len());
+                let node = Node::Broker(self.dice.index(self.plan.cluster.brokers));
+                let unload = Action::Operate { topic, operation: Operation::UnloadNamespace };
+                step.action =
+                    self.dice.weighted(&[(4, unload), (1, Action::Inject(Fault::Restart { node }))]);
+            }
+        }
     }
 
     fn add_idle_time(&mut self) {

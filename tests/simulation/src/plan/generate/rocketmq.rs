@@ -62,10 +62,17 @@ impl Generator {
     }
 
     fn group(&self, topic: TopicId) -> SubscriptionPlan {
-        let mode = self.dice.pick(&[ConsumeMode::Pull, ConsumeMode::Pop]);
+        let dice = &self.dice;
+        // Dead letters are read at the end, and may expire during a suspension.
+        let may_give_up =
+            !self.plan.steps_of(Stage::Idleness).any(|step| matches!(step.action, Action::Suspend(_)));
+        let gives_up = may_give_up && dice.percent(50);
+        let retries_max = if gives_up { dice.between(0..=2) as u32 } else { 10_000 };
+        let pop = ConsumeMode::Pop { is_ordered: dice.percent(35), retries_max };
+        let mode = dice.pick(&[ConsumeMode::Pull { sends_back: gives_up }, pop]);
         SubscriptionPlan {
             kind: SubType::Shared,
-            consumers: if mode == ConsumeMode::Pull { 1 } else { self.dice.between(1..=3) as u32 },
+            consumers: dice.between(1..=3) as u32,
             transactions: None,
             rocketmq: Some(mode),
             ..self.subscription(topic)

@@ -1,0 +1,159 @@
+//! Checks of the delivery engine and the scheduler: leases, sequences, selectors and releases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
+use std::time::Duration;
+
+use super::model::Delivery;
+use super::{Model, Verdict, loss, storage};
+use crate::{Change, ClientId, Compaction, Event, Message, Position, Retention, Rule, Session, Violation};
+
+/// The time by which a consumer may learn later than the broker that its connection has ended.
+const NOTICE_DELAY: Duration = Duration::from_secs(5);
+
+/// Returns whether a fault or a request can have ended the leases of a reader between two times.
+fn is_disturbed(model: &Model<'_>, reader: ClientId, from: Duration, to: Duration) -> bool {
+    let own = model.workload.readers[&reader].topic;
+    model.may_rewind(reader, from, to)
+        || model.may_change(from, to, |change| match *change {
+            Change::Disturb => true,
+            Change::Delete { topic, .. } | Change::Reconfigure { topic } => topic == own,
+            _ => false,
+        })
+}
+
+/// The last delivery of a message.
+struct Lease {
+    session: Session,
+    at: Duration,
+    returns_from: Option<Duration>,
+}
+
+pub(super) fn repetitions_have_an_excuse(model: &Model<'_>) -> Verdict {
+    let mut departures = BTreeMap::new();
+    for (at, event) in model.history {
+        if let Event::Left { session } = event {
+            departures.insert(*session, *at);
+        }
+    }
+    let mut leases: BTreeMap<(ClientId, Message), BTreeMap<Position, Lease>> = BTreeMap::new();
+    let mut marked = BTreeSet::new();
+    for (at, event) in model.history {
+        match *event {
+            Event::MarkedAsRepeated { session, message } => _ = marked.insert((session, message)),
+            Event::MayReturn { session, message, from } => {
+                for lease in leases.entry((session.reader, message)).or_default().values_mut() {
+                    lease.returns_from = Some(lease.returns_from.map_or(from, |known| known.min(from)));
+                }
+            }
+            Event::Delivered { session, message, position, .. }
+                if model.options(session.reader).has_leases =>
+            {
+                // Without a position, an unmarked delivery may be of a copy that the producer has sent again.
+                let is_same_copy = marked.remove(&(session, message)) || position != Position::Unknown;
+                let copies = leases.entry((session.reader, message)).or_default();
+                let mut lease = Lease { session, at: *at, returns_from: None };
+                if let Some(earlier) = copies.remove(&position) {
+                    let is_excused = earlier.returns_from.is_some_and(|from| from <= *at)
+                        || departures.get(&earlier.session).is_some_and(|left| *left <= *at + NOTICE_DELAY)
+                        || is_disturbed(model, session.reader, earlier.at, *at);
+                    if is_same_copy && !is_excused {
+                        let details = format!(
+                            "{session:?} received {message:?} at {at:?}, which {:?} has had since {:?}",
+                            earlier.session, earlier.at
+                        );
+                        return Err(Violation::new(Rule::DeliveredOnce, &[message], details));
+                    }
+                    if !is_same_copy {
+                        // The earlier copy may still come back.
+                        lease.returns_from = Some(Duration::ZERO);
+                    }
+                }
+                copies.insert(position, lease);
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Requires that a sequential subscription delivers a message only together with, or after the end of, all earlier ones.
+pub(super) fn sequences_are_kept(model: &Model<'_>) -> Verdict {
+    let mut dead_letters = BTreeSet::new();
+    for (_, event) in model.history {
+        if let Event::DeadLettered { subscription, message } = *event {
+            dead_letters.insert((subscription, message));
+        }
+    }
+    let mut unsettled: BTreeMap<(ClientId, u32), BTreeMap<Position, (Message, Session, Duration)>> =
+        BTreeMap::new();
+    for (at, event) in model.history {
+        match *event {
+            Event::Acked { session, message } if model.options(session.reader).is_sequential => {
+                unsettled
+                    .entry((session.reader, session.partition))
+                    .or_default()
+                    .retain(|_, (held, ..)| *held != message);
+            }
+            Event::Delivered { session, message, position, .. }
+                if model.options(session.reader).is_sequential =>
+            {
+                let held = unsettled.entry((session.reader, session.partition)).or_default();
+                for &(earlier, holder, since) in held.range(..position).map(|(_, held)| held) {
+                    let is_excused = (holder, since) == (session, *at)
+                        || dead_letters.contains(&(session.reader, earlier))
+                        || loss::may_be_removed(model, session.reader, earlier, *at)
+                        || is_disturbed(model, session.reader, since, *at);
+                    if !is_excused {
+                        let details =
+                            format!("{session:?} received {message:?} before {earlier:?} was settled");
+                        return Err(Violation::new(Rule::DeliveredInOrder, &[message, earlier], details));
+                    }
+                }
+                held.insert(position, (message, session, *at));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn selectors_are_kept(model: &Model<'_>) -> Verdict {
+    for Delivery { session, message, .. } in model.deliveries() {
+        if model.options(session.reader).unselected == Some(message.producer) {
+            let details = format!("{session:?} received {message:?}, which its selector leaves out");
+            return Err(Violation::new(Rule::SelectorIsKept, &[message], details));
+        }
+    }
+    Ok(())
+}
+
+/// No fault excuses a second release, as long as the topic still has the first one.
+pub(super) fn held_messages_are_released_once(model: &Model<'_>) -> Verdict {
+    let mut held_once = BTreeMap::new();
+    for (_, event) in model.history {
+        let Event::HeldOnce { message } = *event else { continue };
+        let own = model.producer(message).topic;
+        let topic = model.topic(own);
+        let is_removal = |change: &Change| matches!(*change, Change::Purge { topic } | Change::DeleteRecords { topic, .. } if topic == own);
+        if topic.retention == Retention::Unlimited
+            && topic.compaction == Compaction::Never
+            && model.windows(is_removal).next().is_none()
+        {
+            held_once.insert(message, BTreeSet::<Position>::new());
+        }
+    }
+    for sighting in storage::sightings(model) {
+        let Some(positions) = held_once.get_mut(&sighting.message) else { continue };
+        let is_other = |other: &&Position| {
+            discriminant(*other) == discriminant(&sighting.position) && **other != sighting.position
+        };
+        if let Some(other) = positions.iter().find(is_other) {
+            let details =
+                format!("{:?} was released at {other:?} and at {:?}", sighting.message, sighting.position);
+            return Err(Violation::new(Rule::StoredOnce, &[sighting.message], details));
+        }
+        positions.insert(sighting.position);
+    }
+    Ok(())
+}
