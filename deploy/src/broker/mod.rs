@@ -50,6 +50,8 @@ pub(crate) struct Config {
 /// A running broker.
 pub(crate) struct Role {
     broker: Broker,
+    /// The time for which the broker may also wait for RocketMQ's producers when it shuts down.
+    drain_timeout: Duration,
 }
 
 impl Role {
@@ -108,12 +110,15 @@ impl Role {
         let ledgers = magnetar_ledger::Client::new(store.clone(), env.clone(), client);
         let ledgers = ledgers.await.context("cannot start the ledger client")?;
         let stores = Stores { metadata: store, ledgers, tier };
+        let rocketmq = &config.protocols.rocketmq;
+        let drain_timeout =
+            rocketmq.port.or(rocketmq.tls_port).map_or(Duration::ZERO, |_| rocketmq.timing.drain_timeout);
         let broker =
             Broker::start(broker, config.protocols, stores, env).await.context("cannot start the broker")?;
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }
-        Ok(Self { broker })
+        Ok(Self { broker, drain_timeout })
     }
 
     /// Returns the ready line, from which scripts read the addresses to connect to.
@@ -126,7 +131,7 @@ impl Role {
         signals.received().await;
         signals.exit_on_second_signal();
         tracing::info!("stopping; handing over bundles to other brokers");
-        if tokio::time::timeout(STOP_MAX, self.broker.shutdown()).await.is_err() {
+        if tokio::time::timeout(STOP_MAX + self.drain_timeout, self.broker.shutdown()).await.is_err() {
             tracing::warn!(
                 "the broker did not shut down in time; its topics are recovered when they are next loaded"
             );

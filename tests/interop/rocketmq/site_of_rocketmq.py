@@ -44,9 +44,11 @@ def decode(data):
 class Client:
     """One connection. It sends requests with JSON headers, and collects the broker's own requests in `asked`."""
 
-    def __init__(self, process, secret=None, **credentials):
+    def __init__(self, process, secret=None, tls=None, **credentials):
         host, port = process.told["rocketmq"].rsplit(":", 1)
         self.socket = socket.create_connection((host, int(port)), SOON)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket)
         self.stream = self.socket.makefile("rb")
         self.secret, self.credentials, self.asked = secret, credentials, []
 
@@ -125,6 +127,9 @@ class Client:
 
     def acknowledge(self, topic, offset, group="g"):
         self.request(200051, topic=topic, consumerGroup=group, queueId=0, offset=offset)
+
+    def hide(self, topic, offset, invisible_ms, group="g"):
+        self.request(200053, topic=topic, consumerGroup=group, queueId=0, offset=offset, invisibleTime=invisible_ms)
 
     def commit(self, topic, offset, group="g"):
         self.request(15, topic=topic, queueId=0, consumerGroup=group, commitOffset=offset)

@@ -1,5 +1,6 @@
 """Producers and consumers on three brokers. MAGNETAR_CHAOS_ROUNDS asks for more kills than two."""
 
+import collections
 import contextlib
 import itertools
 import json
@@ -51,6 +52,22 @@ class Cluster(unittest.TestCase):
         self.on.admin("namespaces unload public/default")
         self.assertEqual((second.lock("t", "bob"), third.lock("t", "ada"), first.bodies("t")), (False, True, ["x"] * 3))
 
+    def test_a_broker_that_shuts_down_serves_its_producers_until_they_have_left(self):
+        leaving, producer = self.brokers[0], self.enterContext(Client(self.brokers[0]))
+
+        def routed_to():
+            brokers = json.loads(producer.request(105, topic="t")[1])["brokerDatas"]
+            return {address for broker in brokers for address in broker["brokerAddrs"].values()}
+
+        producer.send("t", "before")
+        self.assertIn(leaving.told["rocketmq"], routed_to())
+        leaving.terminate()
+        wait_for(lambda: leaving.told["rocketmq"] not in routed_to())
+        producer.send("t", "after")
+        self.assertRaises(Refused, producer.pull, "t")
+        producer.__exit__()
+        self.assertEqual((leaving.wait(20), self.clients[1].bodies("t")), (0, ["before", "after"]))
+
     def test_kills_lose_no_acknowledged_message_and_show_no_rolled_back_one(self):
         acknowledged, stop, numbers = [], threading.Event(), itertools.count()
 
@@ -101,6 +118,4 @@ class Cluster(unittest.TestCase):
         wait_for(lambda: answer_check_backs(client) or expected <= set(client.bodies("t")), lambda: expected - set(client.bodies("t")), 120)
         stored = client.bodies("t")
         self.assertEqual([body for body in stored if not is_committed(body)], [])
-        plain = [body for body in stored if body.startswith("plain")]
-        self.assertEqual(len(plain), len(set(plain)))
-        print(f"{rounds} kills, {len(acknowledged)} acknowledged, {len(stored) - len(set(stored))} stored twice")
+        self.assertEqual([body for body, count in collections.Counter(stored).items() if count > 1], [])

@@ -1,6 +1,7 @@
 """RocketMQ together with the other protocols, permissions, restarts, deletion and backups."""
 
 import json
+import ssl
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -72,6 +73,24 @@ class Features(unittest.TestCase):
         self.assertIn("magnetar_rocketmq_connections{} 1", on.text("/metrics/"))
         self.assertIn(">g<", on.text("/console/topic?topic=t-partition-0"))
 
+    def test_the_first_burst_of_delayed_messages_is_accepted(self):
+        on, client = self.start()
+        client.create("t")
+        clients = [self.enterContext(Client(on.process)) for _ in range(40)]
+        with ThreadPoolExecutor(len(clients)) as pool:
+            list(pool.map(lambda sender: sender.send("t", "delayed", TIMER_DELAY_MS=100), clients))
+        wait_for(lambda: len(client.bodies("t")) == len(clients))
+
+    def test_the_plain_port_also_serves_tls_and_says_that_its_certificate_proves_nothing(self):
+        on, plain = self.start()
+        plain.create("t")
+        context = ssl.create_default_context()
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        client = self.enterContext(Client(on.process, tls=context))
+        client.send("t", "encrypted")
+        self.assertEqual(plain.bodies("t"), ["encrypted"])
+        self.assertIn("--tls-cert", (on.folder / "log").read_text())
+
     def test_offsets_acknowledgements_and_held_messages_survive_a_kill(self):
         on, client = self.start()
         client.create("t")
@@ -85,7 +104,10 @@ class Features(unittest.TestCase):
         wait_for(lambda: on.admin("topics stats t-partition-0")["subscriptions"].get("g", {}).get("msgBacklog") == 1)
         client.send("t", "delayed", TIMER_DELAY_SEC=3)
         client = self.restart(on)
-        self.assertEqual((client.offset("t"), [message.body for message in client.pop("t", "poppers")][:2]), (2, ["0", "2"]))
+        self.assertEqual((client.offset("t"), {message.body for message in client.pop("t", "poppers")} - {"delayed"}), (2, set()))
+        for offset in (0, 2):
+            client.hide("t", offset, 0, "poppers")
+            self.assertIn((str(offset), 1), [(message.body, message.retries) for message in client.pop("t", "poppers")])
         wait_for(lambda: "delayed" in client.bodies("t"))
         client.decide(rolled_back, False)
         for commits in (True, True, False):
