@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::model::Delivery;
 use super::{Model, Verdict, loss, storage};
-use crate::{Change, ClientId, Compaction, Event, Message, Position, Retention, Rule, Session, Violation};
+use crate::{Change, ClientId, Compaction, Duplicates, Event, Message, Position, Retention, Rule, Session, Violation};
 
 /// The time by which a consumer may learn later than the broker that its connection has ended.
 const NOTICE_DELAY: Duration = Duration::from_secs(5);
@@ -49,8 +49,15 @@ pub(super) fn repetitions_have_an_excuse(model: &Model<'_>) -> Verdict {
             Event::Delivered { session, message, position, .. }
                 if model.options(session.reader).has_leases =>
             {
-                // Without a position, an unmarked delivery may be of a copy that the producer has sent again.
-                let is_same_copy = marked.remove(&(session, message)) || position != Position::Unknown;
+                // Without a position, a delivery may be of a copy that the producer has sent again. A mark rules that
+                // out, unless the first delivery of the copy can have been lost with a connection.
+                let sent = model.messages[&message].sent;
+                let may_have_missed_copy = model.producer(message).duplicates != Duplicates::Never
+                    && departures.iter().any(|(other, left)| {
+                        other.reader == session.reader && (sent..=*at + NOTICE_DELAY).contains(left)
+                    });
+                let is_marked = marked.remove(&(session, message));
+                let is_same_copy = position != Position::Unknown || (is_marked && !may_have_missed_copy);
                 let copies = leases.entry((session.reader, message)).or_default();
                 let mut lease = Lease { session, at: *at, returns_from: None };
                 if let Some(earlier) = copies.remove(&position) {
