@@ -140,6 +140,13 @@ groups:
         annotations:
           summary: "Requests of broker {{ $labels.instance }} to object store {{ $labels.store }} are failing"
           description: "Publishing continues, but the bookies fill up and reads of offloaded ledgers wait. The broker's log has the store's error."
+      - alert: MagnetarBackupOverdue
+        expr: magnetar_backup_age_seconds > (2 * magnetar_backup_interval_seconds)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last complete backup is older than two intervals of its schedule"
+          description: "The log of broker {{ $labels.instance }} has the cause. To see it at once, run: magnetar backup create"
       - alert: MagnetarOffloadedLedgerUnreadable
         expr: magnetar_offload_unreadable_ledger > 0
         labels: {severity: critical}

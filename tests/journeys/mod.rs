@@ -103,6 +103,11 @@ fn added_bookies_and_brokers_get_their_share() -> Result<()> {
 }
 
 #[test]
+fn unread_messages_are_kept_and_their_removal_is_reported() -> Result<()> {
+    run("unread", etcd::program().map(drop))
+}
+
+#[test]
 fn offloaded_ledgers_are_read_and_deleted_like_all_others() -> Result<()> {
     run("offload", etcd::program().and(variable("MAGNETAR_SEAWEEDFS")).map(drop))
 }

@@ -146,7 +146,9 @@ class Alerts(unittest.TestCase):
         store.write_text("This file makes every request fail.")
         on.send("cold", ["x"])
         on.admin("topics unload cold")
-        self.expect("ObjectStoreDown")
+        on.run("backup schedule --every 1s")
+        self.expect("ObjectStoreDown", "BackupOverdue")
+        on.run("backup schedule --off")
         on.send("cold", ["x"])
 
     def stage_filling_disk(self):

@@ -167,6 +167,70 @@ class Backups(unittest.TestCase):
         reader = on.client.create_reader("shop/eu/orders", pulsar.MessageId.earliest, is_read_compacted=True)
         self.assertEqual(reader.read_next(SOON * 1000).value().decode(), VALUES[-2])
 
+    def test_a_deleted_topic_comes_back_while_its_namespace_is_in_use_and_then_outlives_its_backup(self):
+        on = self.standalone(S3(self.enterContext(Stage())).flag("backups"))
+        self.shop(on)
+        records.create(on, "payments")
+        records.create(on, "invoices", 2)
+        records.produce(on, "invoices", VALUES, (0, 1))
+        group = records.consumer(on, "g")
+        self.addCleanup(group.close)
+        group.commit(offsets=[rdkafka.TopicPartition("invoices", 1, 4)], asynchronous=False)
+        before = records.read(on, "invoices", (0, 1))
+        writers = Writers(on)
+        first = backup(on, "create")["id"]
+        on.admin("topics delete-partitioned-topic invoices --force")
+        backup(on, "create")
+        self.assertEqual(backup(on, "restore latest --topic invoices")["id"], first)
+        self.assertIn("--as", on.attempt("backup restore latest --topic payments").stderr)
+        backup(on, "restore latest --topic invoices --as copy")
+        writers.go_on()
+        writers.stop()
+        self.assertIn("backup detach", on.attempt(f"backup delete {first}").stderr)
+        self.assertGreater(backup(on, "detach")["bytes"], 0)
+        self.assertEqual(backup(on, f"delete {first}")["deleted"], [first])
+        for topic in ("invoices", "copy"):
+            on.admin(f"topics unload {topic}")
+            self.assertEqual(records.read(on, topic, (0, 1)), before)
+            self.assertEqual(group.committed([rdkafka.TopicPartition(topic, 1)], SOON)[0].offset, 4)
+
+    def test_damage_costs_only_its_own_topic_and_has_an_exit_code_of_its_own(self):
+        folder = self.enterContext(Stage()).folder
+        old, new = (self.standalone(f"--object-store {folder}") for _ in range(2))
+        for topic in ("intact", "lost"):
+            old.send(topic, [topic])
+            old.admin(f"topics unload {topic}")
+        complete = backup(old, "create")["id"]
+        next(path for path in folder.glob("backups/ledgers/*/*") if b"lost" in path.read_bytes()).unlink()
+        restored = new.attempt("backup restore latest")
+        self.assertEqual((restored.returncode, "default/lost" in restored.stdout, new.payloads("intact")), (3, True, ["intact"]))
+        partial = new.attempt("backup create --output json")
+        self.assertEqual((partial.returncode, json.loads(partial.stdout)["topics"]), (3, 1))
+        self.assertIn(complete, new.run("backup list"))
+
+    def test_a_restored_topic_gets_the_retention_that_it_had_left_and_a_schedule_makes_backups(self):
+        store = f"--object-store {self.enterContext(Stage()).folder}"
+        old, new = (self.standalone(store) for _ in range(2))
+        old.admin("clusters create far --url http://127.0.0.1:1 --broker-url pulsar://127.0.0.1:1")
+        records.create(old, "t", config={"retention.ms": "15000"})
+        records.produce(old, "t", VALUES)
+        first = backup(old, "create")["id"]
+        wait_for(lambda: records.watermarks(old, "t")[0] == len(VALUES))
+        self.assertIn("older than the retention", new.run(f"backup restore {first}"))
+        self.assertEqual((records.watermarks(new, "t"), "far" in new.admin("clusters list")), ((0, len(VALUES)), True))
+        backup(new, "schedule --every 1h --keep 1")
+        wait_for(lambda: backup(new, "schedule")["lastGoodMs"])
+        wait_for(lambda: records.watermarks(new, "t")[0] == len(VALUES))
+
+    def test_a_backup_fails_if_the_brokers_do_not_share_its_directory(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        on.bookie(etcd, "b")
+        line = f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1"
+        on.broker(f"{line} --object-store one").send("t", VALUES)
+        other = on.serve(f"{line} --object-store other --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        self.assertIn("do not share", on.attempt(f"backup create --admin-url {other.told['http']}").stderr)
+
     def test_definitions_move_as_a_file_without_a_store(self):
         old, new = self.standalone(""), self.standalone("")
         self.shop(old)

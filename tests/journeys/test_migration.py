@@ -23,7 +23,10 @@ class Migration(unittest.TestCase):
         self.assertIn("still has producers", on.attempt(f"migrate finish {flags} --timeout 1s").stderr)
         producer.close()
         self.assertIn("redirects no client", on.attempt(f"migrate finish {flags} --redirect").stderr)
+        own = "/admin/v2/persistent/shop/eu/late/retention"
+        source.text(own, {"retentionTimeInMinutes": 7, "retentionSizeInMB": -1})
         self.assertIn("clients can move", on.run(f"migrate finish {flags}"))
+        self.assertEqual(on.text(own), source.text(own))
         self.assertEqual(texts(receive(on.client.subscribe(TOPIC, "lagging"), 70)), numbered(range(30, 100)))
         self.assertEqual(texts(receive(on.client.subscribe("shop/eu/late", "s"), 2)), ["local", "open"])
         moving.check_definitions_and_backlog(self, on)

@@ -120,6 +120,39 @@ class Offloading(unittest.TestCase):
             wait_for(lambda: not self.is_failing())
         self.assertNotIn(SECRET, (on.folder / "log").read_text())
 
+    def test_kafkas_clients_publish_and_read_live_partitions_while_the_store_is_down(self):
+        on = self.start()
+        for topic in ("cold", "hot"):
+            records.create(on, topic)
+        records.produce(on, "cold", VALUES)
+        self.release("cold-partition-0")
+        self.restart()
+        self.s3.delay = 2 * SOON
+        self.addCleanup(setattr, self.s3, "delay", 0)
+        records.produce(on, "cold", ["new"])
+        records.produce(on, "hot", ["live"])
+        consumer = rdkafka.Consumer(records.settings(on) | {"group.id": "g"})
+        self.addCleanup(consumer.close)
+        consumer.assign([rdkafka.TopicPartition(topic, 0, 0) for topic in ("cold", "hot")])
+        self.assertEqual(consumer.poll(SOON).value(), b"live")
+        self.assertFalse(self.is_failing(), "the record must arrive before any request to the store has timed out")
+
+    def test_a_store_takes_new_keys_and_a_replica_takes_the_place_of_its_bucket(self):
+        on = self.start()
+        self.send("t", VALUES)
+        self.release("t")
+        keys = on.folder / "keys"
+        keys.write_text(f"aws_access_key_id = {KEY}\naws_secret_access_key = outdated\n")
+        replica = f"s3://bucket/{self.folder}-replica?credentials=file:{keys}&endpoint={self.s3.endpoint}"
+        self.stores = f"--object-store {replica}&replaces=bucket/{self.folder}&checksums=true&timeout=20s"
+        self.restart(lambda: self.s3.move(self.folder, f"{self.folder}-replica"))
+        reader = on.client.create_reader("t", pulsar.MessageId.earliest)
+        wait_for(self.is_failing)
+        keys.write_text(f"aws_access_key_id = {KEY}\naws_secret_access_key = {SECRET}\n")
+        self.assertEqual([reader.read_next(SOON * 1000).value().decode() for _ in VALUES], VALUES)
+        self.send("t", VALUES)
+        self.release("t")
+
     def test_objects_of_deleted_topics_go_although_the_store_was_down_and_the_broker_restarted(self):
         on = self.start()
         on.admin("namespaces create public/other")

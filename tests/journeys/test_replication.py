@@ -216,6 +216,33 @@ class Replication(unittest.TestCase):
         b.expect(["first", "y" * 2_000, "last"])
         wait_for(lambda: metric(a.text("/metrics/"), "magnetar_replication_stalled_links") == 0)
 
+    def test_the_other_cluster_gets_a_replicated_subscription_at_once_and_a_topics_own_retention(self):
+        a, b = self.sites()
+        self.link(a, b)
+        path = f"/admin/v2/persistent/{TOPIC}"
+        a.admin(f"topics create-subscription {TOPIC} -s s")
+        retention = {"retentionTimeInMinutes": 90, "retentionSizeInMB": -1}
+        a.text(f"{path}/retention", retention)
+        a.text(f"{path}/compactionThreshold", 1 << 30)
+        a.send(TOPIC, ["never consumed"])
+        a.admin(f"topics set-replicated-subscription-status {TOPIC} -s s --enable")
+        b.expect(["never consumed"])
+        wait_for(lambda: "s" in b.admin(f"topics subscriptions {TOPIC}"))
+        self.assertEqual([json.loads(b.text(f"{path}/{name}")) for name in ("retention", "compactionThreshold")], [retention, 1 << 30])
+
+    def test_schema_versions_reach_the_other_cluster_in_their_own_order(self):
+        a, b = self.sites()
+        self.link(a, b)
+        for site in (a, b):
+            site.text("/admin/v2/namespaces/shop/eu/schemaCompatibilityStrategy", "BACKWARD")
+        producers = []
+        for names in (["id", "note"], ["id"]):
+            definition = {"type": "record", "name": "Order", "fields": [{"name": name, "type": "int"} for name in names]}
+            producers.append(a.client.create_producer(TOPIC, schema=pulsar.schema.AvroSchema(None, schema_definition=definition)))
+        for producer in reversed(producers):
+            producer.send({"id": 1, "note": 2})
+        wait_for(lambda: len(b.stored()) == 2, lambda: a.why("b"))
+
     def test_a_consumer_fails_over_near_its_position(self):
         a, b = self.sites()
         self.link(a, b)
@@ -303,6 +330,8 @@ class Replication(unittest.TestCase):
         self.link(a, b)
         for site in (a, b):
             site.admin("namespaces remove-retention shop/eu")
+        # The link is no reader, so the source would keep its messages for a first subscription.
+        a.admin("brokers update-dynamic-config -c unreadRetentionTimeInMinutes -v 0")
         consumer = b.client.subscribe(TOPIC, "s")
         a.send(TOPIC, ["x" * 5_000] * 2)
         wait_for(lambda: b.backlog(TOPIC, "s") == 2)

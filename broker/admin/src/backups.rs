@@ -1,5 +1,5 @@
 //! Serves backups and definitions. A job's response is a stream of JSON lines: its progress every second, and then its
-//! result or its error. The job ends when the client disconnects.
+//! result, its error, or both if it has left topics out. The job ends when the client disconnects.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -10,7 +10,9 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
-use magnetar_broker_core::backup::{self, BackupError, Definitions, Imported, Job, Keep, Manifest};
+use magnetar_broker_core::backup::{
+    self, BackupError, Definitions, Imported, Job, Keep, Manifest, ScheduleStatus, Selection,
+};
 use magnetar_broker_topic::policies::{Kind, POLICIES};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::topic_name::NamespaceName;
@@ -32,7 +34,20 @@ pub(super) fn routes() -> Routes {
             get(Superuser, list).query(&["store"]).post(Superuser, create).query(&["store", "namespace"]),
         )
         .route("/admin/v2/backups/verify", post(Superuser, verify).query(&["store", "id"]))
-        .route("/admin/v2/backups/restore", post(Superuser, restore).query(&["store", "id", "namespace"]))
+        .route(
+            "/admin/v2/backups/restore",
+            post(Superuser, restore).query(&["store", "id", "namespace", "topic", "as"]),
+        )
+        .route("/admin/v2/backups/delete", post(Superuser, delete).query(&["store", "id", "force"]))
+        .route("/admin/v2/backups/detach", post(Superuser, detach).query(&["store"]))
+        .route(
+            "/admin/v2/backups/schedule",
+            get(Superuser, schedule).post(Superuser, set_schedule).query(&[
+                "store",
+                "intervalSeconds",
+                "keep",
+            ]),
+        )
         .route(
             "/admin/v2/backups/prune",
             post(Superuser, prune).query(&["store", "keep", "keepSeconds", "force", "dryRun"]),
@@ -84,20 +99,53 @@ async fn verify(service: Service, params: Params) -> AdminResult<Response> {
 }
 
 async fn restore(service: Service, params: Params) -> AdminResult<Response> {
-    let (job, id, namespace) = (job(&service, &params)?, id(&params)?, namespace(&params)?);
+    let (job, id) = (job(&service, &params)?, id(&params)?);
+    let selection = Selection::parse(params.get("namespace"), params.get("topic"), params.get("as"));
+    let selection = selection.map_err(AdminError::bad_request)?;
     Ok(streamed(
         &service.clock,
         Arc::clone(&job),
-        async move { backup::restore(&job, &id, namespace).await }.boxed(),
+        async move { backup::restore(&job, &id, selection).await }.boxed(),
     ))
 }
 
+async fn delete(service: Service, params: Params) -> AdminResult<Response> {
+    let restored = !params.flag("force");
+    let keep =
+        Keep { all_but: Some(id(&params)?), newest: 0, within: Duration::ZERO, restored, is_dry_run: false };
+    let job = job(&service, &params)?;
+    Ok(streamed(&service.clock, Arc::clone(&job), async move { backup::prune(&job, keep).await }.boxed()))
+}
+
+async fn detach(service: Service, params: Params) -> AdminResult<Response> {
+    let job = job(&service, &params)?;
+    Ok(streamed(&service.clock, Arc::clone(&job), async move { backup::detach(&job).await }.boxed()))
+}
+
+async fn schedule(service: Service) -> AdminResult<Json<ScheduleStatus>> {
+    Ok(Json(backup::schedule_status(&service).await?))
+}
+
+/// Sets the schedule. An interval of 0 ends it.
+async fn set_schedule(service: Service, params: Params) -> AdminResult<Json<ScheduleStatus>> {
+    let seconds = number(&params, "intervalSeconds")?
+        .ok_or_else(|| AdminError::bad_request("intervalSeconds is missing"))?;
+    let keep = number(&params, "keep")?.map(|count| count as usize);
+    if keep == Some(0) {
+        return Err(AdminError::bad_request("a schedule must keep at least one backup"));
+    }
+    let plan = (seconds > 0).then_some((Duration::from_secs(seconds.into()), keep));
+    backup::set_schedule(&*job(&service, &params)?, plan).await?;
+    schedule(service).await
+}
+
+fn number(params: &Params, name: &str) -> AdminResult<Option<u32>> {
+    let invalid = |_| AdminError::bad_request(format!("{name} must be a whole number"));
+    params.get(name).map(|text| text.parse().map_err(invalid)).transpose()
+}
+
 async fn prune(service: Service, params: Params) -> AdminResult<Response> {
-    let number = |name: &str| {
-        let invalid = |_| AdminError::bad_request(format!("{name} must be a whole number"));
-        params.get(name).map(|text| text.parse::<u32>().map_err(invalid)).transpose()
-    };
-    let (newest, seconds) = (number("keep")?, number("keepSeconds")?);
+    let (newest, seconds) = (number(&params, "keep")?, number(&params, "keepSeconds")?);
     if newest.is_none() && seconds.is_none() {
         return Err(AdminError::bad_request("keep or keepSeconds must say which backups to keep"));
     }
@@ -107,6 +155,7 @@ async fn prune(service: Service, params: Params) -> AdminResult<Response> {
         ));
     }
     let keep = Keep {
+        all_but: None,
         newest: newest.unwrap_or(1) as usize,
         within: Duration::from_secs(seconds.unwrap_or(0).into()),
         restored: !params.flag("force"),
@@ -149,7 +198,17 @@ fn streamed<T: Serialize + 'static>(
     work: BoxFuture<'static, Result<T, BackupError>>,
 ) -> Response {
     let last_line = work.map(|outcome| match outcome {
-        Ok(result) => json!({ "result": result }),
+        Ok(result) => {
+            let mut line = json!({ "result": result });
+            // A client that knows no problems must not take the result for a success.
+            if let Some(first) = line["result"]["problems"].get(0) {
+                let text = |name: &str| first[name].as_str().unwrap_or_default();
+                line["error"] =
+                    format!("some topics were left out, such as {}: {}", text("topic"), text("reason"))
+                        .into();
+            }
+            line
+        }
         Err(error) => {
             tracing::warn!(%error, "a backup job has failed");
             json!({ "error": error.to_string() })

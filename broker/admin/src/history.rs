@@ -8,10 +8,10 @@ use axum::extract::OriginalUri;
 use axum::http::{Method, StatusCode};
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::history::{Point, sum};
-use magnetar_broker_core::service::{BrokerService, THIS_BROKER, group_lag};
+use magnetar_broker_core::service::{BrokerService, THIS_BROKER, group_lag, group_offsets};
 use magnetar_common::topic_name::TopicName;
 
-use super::error::AdminResult;
+use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Params, Topic};
 use super::routes::Requirement::{Broker, Lookup, Metrics};
 use super::routes::{get, post};
@@ -25,6 +25,7 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/broker-stats/history", get(Metrics, of_cluster))
         .route("/broker-stats/group-offsets", post(Broker, receive_offsets))
+        .route("/broker-stats/slowest-offset", post(Broker, slowest_offset))
 }
 
 pub(super) fn topic_routes() -> Routes {
@@ -34,6 +35,11 @@ pub(super) fn topic_routes() -> Routes {
 async fn receive_offsets(service: Service, body: Body) -> AdminResult<StatusCode> {
     group_lag::receive(&service, body.json()?);
     Ok(StatusCode::NO_CONTENT)
+}
+
+async fn slowest_offset(service: Service, body: Body) -> AdminResult<Json<Option<u64>>> {
+    let offset = group_offsets::answer(&service, body.json()?).await;
+    offset.map(Json).map_err(|reason| AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason))
 }
 
 async fn of_cluster(service: Service, uri: OriginalUri, params: Params) -> Json<Vec<Point>> {

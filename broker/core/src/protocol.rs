@@ -229,6 +229,15 @@ pub trait Groups: Send + Sync {
         topic: &'a TopicName,
     ) -> BoxFuture<'a, Result<Option<TopicGroups>, GroupsError>>;
 
+    /// Returns the lowest offset that the groups of these shards have committed in a partition, or in a topic without
+    /// partitions. Fails unless this broker coordinates all the shards.
+    fn slowest_offset<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        shards: Vec<u32>,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<Option<u64>, GroupsError>>;
+
     /// Counts, across the cluster, the groups and members that count against a topic's subscription and
     /// consumer limits. `topic` is a whole topic, not a partition.
     fn usage<'a>(

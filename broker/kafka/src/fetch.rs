@@ -11,7 +11,7 @@ use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_message::marker;
 use magnetar_broker_message::{Entry, Form};
 use magnetar_broker_topic::accounts::{Charge, Purpose};
-use magnetar_broker_topic::{IndexReader, Isolation, Read};
+use magnetar_broker_topic::{BackgroundReads, IndexReader, Isolation, Read};
 use magnetar_proto_kafka::fetch::{self, Partition};
 use magnetar_proto_kafka::frame::{Header, RequestError};
 use magnetar_proto_kafka::messages::fetch_request::FetchRequestData;
@@ -27,6 +27,9 @@ use super::produce::owned;
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Number of bytes that a Fetch response may still grow by when the memory for responses is scarce.
 const LOW_MEMORY_BYTES: usize = 64 << 10;
+
+/// Maximum number of a connection's partitions that are read from an object store at a time. It bounds their memory.
+const BACKGROUND_READS_MAX: usize = 4;
 
 /// Maximum time that a Fetch waits for data. The broker notices a disconnected client only when it sends the
 /// response.
@@ -74,6 +77,8 @@ struct FetchProgress {
     is_behind: bool,
     /// The earliest time at which a throttled partition may be read again.
     resumes_at: Option<Duration>,
+    /// Number of partitions that are being read from an object store.
+    background_reads: usize,
     /// The time at which the client's `max_wait_ms` expires, on the broker's clock.
     deadline: Duration,
 }
@@ -116,11 +121,17 @@ impl FetchState {
             charge: context.session.account().charge(Purpose::Responses, 0),
             is_behind: false,
             resumes_at: None,
+            background_reads: 0,
             deadline,
         };
         self.turn = self.turn.wrapping_add(1);
         loop {
             progress.resumes_at = None;
+            progress.background_reads = parts
+                .iter()
+                .flat_map(|part| &part.session)
+                .filter(|session| session.reader.has_background_read())
+                .count();
             let first = self.turn % parts.len().max(1);
             for at in (first..parts.len()).chain(0..first) {
                 if let Err(error) = parts[at].gather(context, &mut progress, size(request.min_bytes)).await {
@@ -186,6 +197,9 @@ impl FetchState {
                 bytes_left: requested.partition_max_bytes.max(0).unsigned_abs() as usize,
             });
         }
+        for unrequested in self.sessions.values_mut() {
+            unrequested.reader.cancel_background_read();
+        }
         if parts.iter().any(|part| part.session.is_none()) {
             let opening = Vec::from_iter(
                 parts
@@ -250,9 +264,18 @@ impl PartitionFetch {
         }
         let end = bounds.end_for(self.isolation).cast_signed();
         self.stable = bounds.stable.cast_signed();
+        if self.next >= end {
+            session.reader.cancel_background_read();
+        }
         while self.next < end && progress.has_capacity(self.bytes_left) {
             let wanted = progress.reserve(self.bytes_left).await;
-            let read = session.reader.read(self.next.unsigned_abs(), wanted, self.isolation).await?;
+            progress.background_reads -= usize::from(session.reader.has_background_read());
+            let may_start = progress.background_reads < BACKGROUND_READS_MAX;
+            let read = session
+                .reader
+                .read_ready(self.next.unsigned_abs(), wanted, self.isolation, may_start)
+                .await?;
+            progress.background_reads += usize::from(session.reader.has_background_read());
             let mut appender = BatchAppender {
                 response: &mut self.response,
                 next: &mut self.next,

@@ -197,6 +197,15 @@ impl Groups for KafkaProtocol {
         groups_of_topic(self.on(service), topic).boxed()
     }
 
+    fn slowest_offset<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        shards: Vec<u32>,
+        topic: &'a TopicName,
+    ) -> BoxFuture<'a, Result<Option<u64>, GroupsError>> {
+        slowest_offset(self.on(service), shards, topic).boxed()
+    }
+
     fn usage<'a>(
         &'a self,
         service: &'a Arc<BrokerService>,
@@ -293,6 +302,31 @@ async fn groups_of_topic(kafka: Kafka, topic: &TopicName) -> Result<Option<Topic
     }
     let partitions = (0..described.partitions()).filter_map(|number| described.partition(number)).collect();
     Ok(Some(TopicGroups { local, other_brokers, partitions }))
+}
+
+async fn slowest_offset(
+    kafka: Kafka,
+    shards: Vec<u32>,
+    topic: &TopicName,
+) -> Result<Option<u64>, GroupsError> {
+    let Some(described) = kafka.describe(&topic.without_partition(), Duration::ZERO).await? else {
+        return Ok(None);
+    };
+    let mut lowest = Vec::new();
+    for shard in shards {
+        let described = described.clone();
+        let only = topic.partition();
+        let of_group = move |_: &GroupName, _, offsets: &BTreeMap<_, _>| {
+            offsets_in(offsets, &described, only)
+                .filter_map(|(_, committed)| u64::try_from(committed.offset).ok())
+                .min()
+        };
+        let coordinator = kafka.coordinator(shard).await.map_err(unavailable)?;
+        lowest.extend(
+            coordinator.each(|_| true, of_group).await.map_err(unavailable)?.into_iter().flatten().min(),
+        );
+    }
+    Ok(lowest.into_iter().min())
 }
 
 /// Returns the committed offsets on a topic, or on its partition `only`. Omits offsets that were committed

@@ -147,6 +147,7 @@ impl Broker {
         let (unused, reported) = mpsc::unbounded_channel();
         let groups = Arc::<ResourceGroups>::default();
         let meters = Arc::<Meters>::default();
+        let backup_hold = Arc::default();
         let start = metadata.next_sequence(PRODUCER_NAME_COUNTER).await;
         let start = start.map_err(|error| bootstrap_error(&config, error.into()))?;
         let loader = Arc::new(Loader(TopicEnv {
@@ -169,6 +170,8 @@ impl Broker {
             dead_letters: entries.clone(),
             coordinators: Some(entries.clone()),
             replicators: Some(entries.clone()),
+            group_offsets: Some(entries.clone()),
+            backup_hold: Arc::clone(&backup_hold),
             tier: tier.clone(),
             meters: Some(Arc::clone(&meters)),
             groups: Arc::clone(&groups),
@@ -199,6 +202,7 @@ impl Broker {
         service.ledgers = Some(ledgers);
         service.tier = tier;
         service.meters = meters;
+        service.backup_hold = backup_hold;
         service.resource_groups = Arc::clone(&groups);
         service.protocols = protocols;
         let service = Arc::new(service);
@@ -248,6 +252,7 @@ impl Broker {
         jobs::spawn(&service, stop, ResumeDeletions::default());
         if service.tier.is_some() {
             jobs::spawn(&service, stop, object_sweep::SweepObjects);
+            jobs::spawn(&service, stop, magnetar_broker_core::backup::ScheduledBackups::default());
         }
         jobs::spawn(&service, stop, history::RecordHistory::default());
         if service.serves(KafkaProtocol::NAME) || service.cluster.is_some() {

@@ -55,6 +55,8 @@ impl From<TopicEnv> for inner::TopicEnv {
             dead_letters: adapt(released.elsewhere),
             coordinators: None,
             replicators: None,
+            group_offsets: None,
+            backup_hold: Default::default(),
             tier: None,
             meters: None,
         }

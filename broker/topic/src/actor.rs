@@ -174,6 +174,7 @@ impl Topic {
             }
             Event::Prepared(name) => self.subscriptions.on_prepared(&name),
             Event::HolesAllowed => self.upkeep.allow_holes(&mut self.base),
+            Event::GroupsAnswer(answer) => self.base.on_groups_answer(*answer),
             Event::CursorWriteDone(CursorWriteDone(name)) => self.on_stored(&name).await,
             Event::AgeCheckDone(age_check) => {
                 let (upkeep, mut parts) = self.upkeep_parts();
@@ -244,6 +245,7 @@ impl Topic {
     }
 
     fn on_timer(&mut self) {
+        self.end_restored_retention();
         let (upkeep, mut parts) = self.upkeep_parts();
         upkeep.on_timer(&mut parts);
         self.publishing.retry_deferred(&mut self.base);

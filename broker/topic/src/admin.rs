@@ -96,12 +96,11 @@ impl Handle {
             topic.base.log.stored()?;
             let breach = topic.upkeep.breach();
             let (subscriptions, cx) = topic.parts();
-            match &subscription {
-                Some(name) => {
-                    subscriptions.why(name, &cx, breach).map(|why| cx.topic.explain_link(name, why))
-                }
-                None => topic.publishing.why(&topic.base, breach),
-            }
+            let why = match &subscription {
+                Some(name) => cx.topic.explain_link(name, subscriptions.why(name, &cx, breach)?),
+                None => topic.publishing.why(&topic.base, breach)?,
+            };
+            Ok(topic.base.explain_unread(why))
         })
         .await
     }

@@ -1,14 +1,19 @@
-//! Captures a topic for a backup, and ends the transactions that a restored topic was captured with.
+//! Captures a topic for a backup, and makes a restored topic continue where the backup was taken.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magnetar_broker_log::managed_ledger::Capture;
+use magnetar_broker_log::managed_ledger::{Capture, OwnCopy, RETENTION_PAUSE_PROPERTY};
+use parking_lot::Mutex;
 
 use crate::actor::Topic;
+use crate::base::Base;
 use crate::error::TopicError;
 use crate::handle::Handle;
+use crate::policies::TopicPolicies;
 use crate::publishing::DEDUPLICATION_CURSOR;
 use crate::transactions::{self, Outcome, Status, TransactionId};
+use crate::upkeep::millis;
 
 /// The property of a restored topic that lists the transactions that had not ended in its log, as words of the form
 /// `coordinator:number:outcome`. Their coordinators are not restored, so the backup has decided them.
@@ -17,11 +22,84 @@ const OUTCOMES_PROPERTY: &str = "magnetar.restored-outcomes";
 /// Maximum time for which a capture keeps the topic from serving, while it waits for the entries in flight.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Keeps all topics of a broker from deleting messages, between the two captures of a backup. It lapses by itself.
+#[derive(Default)]
+pub struct BackupHold(Mutex<Option<(u64, Duration)>>);
+
+impl BackupHold {
+    /// Starts the hold that `token` identifies, in place of any other.
+    pub fn begin(&self, token: u64, until: Duration) {
+        *self.0.lock() = Some((token, until));
+    }
+
+    /// Moves the end of a hold. Returns false if the hold has lapsed or has never begun here.
+    pub fn extend(&self, token: u64, now: Duration, until: Duration) -> bool {
+        let mut hold = self.0.lock();
+        let is_intact = hold.is_some_and(|(known, end)| known == token && now < end);
+        if is_intact {
+            *hold = Some((token, until));
+        }
+        is_intact
+    }
+
+    pub fn is_held(&self, now: Duration) -> bool {
+        self.0.lock().is_some_and(|(_, end)| now < end)
+    }
+}
+
+/// Returns whether a transaction has ever written to the topic with these properties, or has acknowledged in it.
+pub fn uses_transactions(properties: &BTreeMap<String, String>) -> bool {
+    properties.contains_key(transactions::SINCE_PROPERTY)
+        || properties.contains_key(transactions::ACKS_PROPERTY)
+}
+
+impl Base {
+    pub(crate) fn is_held_for_backup(&self) -> bool {
+        self.env.backup_hold.is_held(self.now())
+    }
+
+    /// Lengthens the retention of a restored topic by the age of its backup, until the restored messages have had their time.
+    pub(crate) fn with_restored_retention(&mut self, mut policies: TopicPolicies) -> TopicPolicies {
+        self.retention_pause = None;
+        if let Some((backup_ms, restore_ms)) = self.restore_times()
+            && let Some(time) = retention_time(&mut policies)
+            && self.now_ms() < restore_ms.saturating_add(millis(*time))
+        {
+            let pause = Duration::from_millis(restore_ms.saturating_sub(backup_ms));
+            self.retention_pause = Some(Box::new((pause, restore_ms.saturating_add(millis(*time)))));
+            *time = time.saturating_add(pause);
+        }
+        policies
+    }
+
+    fn restore_times(&self) -> Option<(u64, u64)> {
+        let (backup_ms, restore_ms) =
+            self.log.stored().ok()?.property(RETENTION_PAUSE_PROPERTY)?.split_once(' ')?;
+        Some((backup_ms.parse().ok()?, restore_ms.parse().ok()?))
+    }
+}
+
+/// Returns the time limit of the retention that can keep a topic's messages.
+fn retention_time(policies: &mut TopicPolicies) -> Option<&mut Duration> {
+    let retention =
+        if policies.has_retention { &mut policies.retention } else { policies.unread_retention.as_mut()? };
+    retention.time.as_mut().filter(|time| !time.is_zero())
+}
+
 impl Handle {
-    /// Captures the topic's log and all its durable cursors at one moment. Every message that was acknowledged before the
-    /// call is included. A transaction that was not committed before the call may be captured as aborted.
+    /// Durably makes a restored topic read a ledger from its own copy.
     #[magnetar_common::boxed]
-    pub async fn capture(&self) -> Result<Capture, TopicError> {
+    pub async fn use_own_copy(&self, copy: OwnCopy) -> Result<(), TopicError> {
+        self.run_sync(move |topic| topic.base.log.stored_mut().map(|ml| copy.apply(ml))).await?;
+        // The check first waits until the record is written.
+        self.run(|topic| Box::pin(topic.base.check_owner())).await
+    }
+
+    /// Captures the topic's log and all its durable cursors at one moment. Every message that was acknowledged before the
+    /// call is included. A transaction that was not committed before the call may be captured as aborted. Also returns
+    /// whether any transaction had not ended in the topic.
+    #[magnetar_common::boxed]
+    pub async fn capture(&self) -> Result<(Capture, bool), TopicError> {
         // A commit is confirmed to its client before the topic learns of it.
         let open =
             self.run_sync(|topic| Ok((topic.base.env.coordinators.clone(), topic.base.open_transactions())));
@@ -45,7 +123,7 @@ impl Handle {
 }
 
 impl Topic {
-    async fn capture(&mut self) -> Result<Capture, TopicError> {
+    async fn capture(&mut self) -> Result<(Capture, bool), TopicError> {
         // A former owner would miss the messages that the new one has acknowledged.
         let timeout = self.base.env.environment.clock.sleep(CAPTURE_TIMEOUT);
         let captured = async {
@@ -76,7 +154,19 @@ impl Topic {
         };
         let outcomes = Vec::from_iter(self.base.open_transactions().into_iter().map(word)).join(" ");
         capture.set_property(OUTCOMES_PROPERTY, Some(outcomes).filter(|outcomes| !outcomes.is_empty()));
-        Ok(capture)
+        Ok((capture, self.base.has_open_transactions()))
+    }
+
+    /// Returns a restored topic to its own retention, once the restored messages have had their time.
+    pub(crate) fn end_restored_retention(&mut self) {
+        let Some(&(pause, end_ms)) = self.base.retention_pause.as_deref() else { return };
+        if end_ms <= self.base.now_ms() {
+            let mut policies = self.base.policies.clone();
+            if let Some(time) = retention_time(&mut policies) {
+                *time = time.saturating_sub(pause);
+            }
+            self.set_policies(policies);
+        }
     }
 
     /// Applies the outcomes that the topic's backup has decided. It runs at each load until all are durable.

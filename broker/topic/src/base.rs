@@ -30,6 +30,8 @@ pub(super) struct Base {
     /// The charge for the topic itself, without its subscriptions and messages.
     pub(super) charge: Charge,
     pub(super) policies: TopicPolicies,
+    /// The time by which a restore has lengthened the retention in `policies`, and when that ends, in ms since 1970.
+    pub(super) retention_pause: Option<Box<(Duration, u64)>>,
     /// The broker's default quorums, used if no policy overrides them.
     pub(super) quorums: Quorums,
     pub(super) log: Log,

@@ -9,11 +9,11 @@ use super::compaction;
 use super::delivery::ReadDone;
 use super::request::Name;
 use super::subscription::{CursorWriteDone, DeadLetterDone};
-use super::upkeep::{AgeCheckDone, ReviewDone};
+use super::upkeep::{AgeCheckDone, GroupsAnswer, ReviewDone};
 use crate::transactions;
 
 /// A result reported by a background task. The number of queued events is bounded by the work that may be in
-/// progress: one backlog age check, one retention review and two compaction steps per topic, and two reads,
+/// progress: one backlog age check, one retention review, one question to the groups and two compaction steps per topic, and two reads,
 /// one preparation job, one cursor write and 100 dead letters per subscription. Transactions add one join for each waiting
 /// request, and one cursor write for each subscription that they end in.
 pub(super) enum Event {
@@ -27,6 +27,7 @@ pub(super) enum Event {
     Prepared(Name),
     /// The cluster's format version allows ledgers to be deleted from the middle of a log.
     HolesAllowed,
+    GroupsAnswer(Box<GroupsAnswer>),
     Transaction(Box<transactions::Event>),
 }
 

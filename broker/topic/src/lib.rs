@@ -53,6 +53,7 @@ mod upkeep;
 mod why;
 
 pub use admin::is_reserved_property;
+pub use backup::{BackupHold, uses_transactions};
 pub use client::{
     AckError, Addressee, Attached, Client, ConnectionId, Delivery, Encoded, Receipt, TakesRuns,
 };
@@ -68,7 +69,7 @@ pub use following::SourcePosition;
 pub use gauges::Gauges;
 pub use handle::Handle;
 pub use in_process::{InProcess, TopicEvent, client_with_callback};
-pub use index::{BATCH_BYTES_MAX, Bounds, IndexReader, Isolation, Read, SequenceError};
+pub use index::{BATCH_BYTES_MAX, BackgroundReads, Bounds, IndexReader, Isolation, Read, SequenceError};
 pub use log::MemoryLog;
 pub use magnetar_broker_dispatch as dispatch;
 use magnetar_broker_policy::rates;
@@ -92,7 +93,7 @@ pub use subscription::{
 };
 pub use timeline::Timeline;
 pub use timer::Timer;
-pub use upkeep::{AtRest, READER_GRACE_PERIOD};
+pub use upkeep::{AtRest, GroupOffsets, READER_GRACE_PERIOD};
 pub use why::Why;
 
 /// Name of the cursor that stores the producers' sequence ids for deduplication.

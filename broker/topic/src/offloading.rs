@@ -36,6 +36,7 @@ impl Handle {
                 return Err(TopicError::Exists("a running offload of the topic".into()));
             }
             ml.request_offload(before);
+            topic.base.due.trim = true;
             Ok(())
         })
         .await

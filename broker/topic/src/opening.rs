@@ -36,6 +36,7 @@ use crate::meters::Meters;
 use crate::policies::{PolicySource, TopicPolicies};
 use crate::replication::Replicators;
 use crate::transactions::{self, Coordinators};
+use crate::{BackupHold, GroupOffsets};
 
 /// The memory that is charged for a loaded topic.
 const TOPIC_BYTES: usize = 32 << 10;
@@ -66,6 +67,9 @@ pub struct TopicEnv {
     pub coordinators: Option<Arc<dyn Coordinators>>,
     /// The broker's replicators. Without them, topics are not replicated.
     pub replicators: Option<Arc<dyn Replicators>>,
+    /// The offsets of consumer groups. Without them, groups hold no messages.
+    pub group_offsets: Option<Arc<dyn GroupOffsets>>,
+    pub backup_hold: Arc<BackupHold>,
     /// The broker's object stores, if it has any.
     pub tier: Option<Arc<Tier>>,
     /// The broker's measurements, to which topics add their own.
@@ -211,6 +215,7 @@ async fn start(
         partition: name.partition().and_then(|n| i32::try_from(n).ok()),
         cache: TailCache::new(env.limits.tail_cache_bytes, Arc::clone(&env.tail_budget)),
         policies: TopicPolicies::default(),
+        retention_pause: None,
         terminated: is_sealing || log.stored().is_ok_and(|ml| ml.terminated().is_some()),
         is_sealing,
         transactions: None,

@@ -13,7 +13,7 @@ impl Topic {
     pub(super) fn set_policies(&mut self, policies: TopicPolicies) {
         let base = &mut self.base;
         let policies = if base.log.is_stored() {
-            with_timely_snapshots(policies)
+            base.with_restored_retention(with_timely_snapshots(policies))
         } else if base.log.keeps_entries() {
             for_memory(policies)
         } else {
@@ -27,7 +27,7 @@ impl Topic {
         }
         let quorums = policies.quorums.unwrap_or(base.quorums);
         if let Log::Stored(ml) = &mut base.log {
-            ml.set_retention(policies.retention);
+            ml.set_retention(policies.log_retention(self.subscriptions.has_durable_reader()));
             ml.set_isolation(policies.isolation.clone());
             ml.set_quorums(quorums);
         }
@@ -85,6 +85,7 @@ fn with_timely_snapshots(mut policies: TopicPolicies) -> TopicPolicies {
 fn for_non_persistent(policies: TopicPolicies) -> TopicPolicies {
     TopicPolicies {
         retention: Retention::NONE,
+        unread_retention: None,
         message_ttl: None,
         storage_quota: None,
         age_quota: None,

@@ -92,10 +92,25 @@ impl Handle {
             let (base, is_read) = (&topic.base, topic.subscriptions.are_all_at_end(&topic.base));
             Ok(base.terminated
                 && is_read
+                && !topic.keeps_unread_messages()
                 && !base.has_open_transactions()
                 && !topic.upkeep.waits_for_readers(base)
                 && topic.compacted().is_none())
         })
         .await
+    }
+}
+
+impl crate::actor::Topic {
+    /// Returns whether the topic has no subscription, and its newest entry is within the retention of unread messages.
+    fn keeps_unread_messages(&self) -> bool {
+        let policies = &self.base.policies;
+        let retention = policies.log_retention(self.subscriptions.has_durable_reader());
+        let list = self.base.log.ledgers();
+        let Some(last) = list.last_confirmed().filter(|last| list.holds(*last)) else { return false };
+        let now_ms = self.base.now_ms();
+        let age_ms = now_ms.saturating_sub(list.span(last.ledger_id).1.unwrap_or(now_ms));
+        retention != policies.retention
+            && retention.time.is_none_or(|time| u128::from(age_ms) < time.as_millis())
     }
 }

@@ -68,6 +68,8 @@ impl World {
             dead_letters: Arc::new(NoOtherTopics),
             coordinators: None,
             replicators: None,
+            group_offsets: None,
+            backup_hold: Default::default(),
             tier: None,
             meters: None,
             groups: Arc::default(),

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -23,6 +24,9 @@ const REQUEST_BYTES_MAX: usize = 512 << 10;
 
 /// Number of progress reports for each one that is written to a file or a pipe.
 const REPORTS_PER_LINE: usize = 10;
+
+/// The exit code of a job that has done what it could, and has left topics out.
+const PARTIAL_EXIT_CODE: u8 = 3;
 
 /// Flags of `magnetar backup`.
 #[derive(Debug, clap::Args)]
@@ -56,13 +60,41 @@ enum Verb {
         /// Name of the backup, or "latest"
         id: String,
     },
-    /// Restore a backup into namespaces that have no topics; the messages are then read from the backup
+    /// Restore a backup, a namespace or a topic; the messages are then read from the backup
     Restore {
-        /// Name of the backup, or "latest"
+        /// Name of the backup, or "latest" for the newest one that has what is selected
         id: String,
         /// Restore only this namespace, written as tenant/namespace
-        #[arg(long)]
+        #[arg(long, group = "part")]
         namespace: Option<String>,
+        /// Restore only this topic, with all its partitions
+        #[arg(long, group = "part")]
+        topic: Option<String>,
+        /// Give the namespace or the topic this name, so that it is restored beside the original
+        #[arg(long = "as", value_name = "NAME", requires = "part")]
+        new_name: Option<String>,
+    },
+    /// Copy the messages that restored topics read from backups, so that the backups can be deleted
+    Detach,
+    /// Show or set the interval at which the cluster backs itself up
+    Schedule {
+        /// Interval between backups (s, m, h, d)
+        #[arg(long, value_parser = interval, value_name = "TIME")]
+        every: Option<Duration>,
+        /// Number of backups to keep [default: all]
+        #[arg(long, value_name = "COUNT", requires = "every")]
+        keep: Option<u32>,
+        /// End the schedule
+        #[arg(long, conflicts_with = "every")]
+        off: bool,
+    },
+    /// Delete one backup, and the ledgers that no other backup needs
+    Delete {
+        /// Name of the backup
+        id: String,
+        /// Delete it although it was restored; topics that still read from it lose those messages
+        #[arg(long)]
+        force: bool,
     },
     /// Delete old backups, and the ledgers that no other backup needs
     Prune {
@@ -96,13 +128,19 @@ fn age(text: &str) -> Result<Duration, String> {
     units::any_duration(text).ok_or_else(|| "expected a time such as 12h or 30d".into())
 }
 
-pub(crate) async fn run(args: Args) -> Result<()> {
-    let rest = args.at.rest(&args.login)?;
-    let text = tokio::task::spawn_blocking(move || perform(&rest, args)).await??;
-    output::print(&text)
+fn interval(text: &str) -> Result<Duration, String> {
+    age(text).ok().filter(|time| time.as_secs() > 0).ok_or_else(|| "expected a time such as 6h or 1d".into())
 }
 
-fn perform(rest: &Rest, args: Args) -> Result<String> {
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    let rest = args.at.rest(&args.login)?;
+    let (text, is_partial) = tokio::task::spawn_blocking(move || perform(&rest, args)).await??;
+    output::print(&text)?;
+    Ok(if is_partial { ExitCode::from(PARTIAL_EXIT_CODE) } else { ExitCode::SUCCESS })
+}
+
+/// Returns the output, and whether the job has left topics out.
+fn perform(rest: &Rest, args: Args) -> Result<(String, bool)> {
     let path = |base: &str, options: &[(&str, Option<String>)]| {
         let options = options.iter().map(|(name, value)| (*name, value)).chain([("store", &args.store)]);
         let query = options.filter_map(|(name, value)| Some(format!("{name}={}", encode(value.as_ref()?))));
@@ -119,14 +157,29 @@ fn perform(rest: &Rest, args: Args) -> Result<String> {
         Verb::Verify { id } => {
             (job("/verify", &[("id", Some(id))])?, |backup| format!("verified {}", summary(backup)))
         }
-        Verb::Restore { id, namespace } => {
-            (job("/restore", &[("id", Some(id)), ("namespace", namespace)])?, |backup| {
-                let warnings = backup["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        Verb::Restore { id, namespace, topic, new_name } => {
+            let options = [("id", Some(id)), ("namespace", namespace), ("topic", topic), ("as", new_name)];
+            (job("/restore", &options)?, |backup| {
                 format!(
-                    "restored {}; keep the backup, because the topics read their restored messages from it{}",
-                    scope(backup),
-                    String::from_iter(warnings.flat_map(|warning| ["\nwarning: ", warning]))
+                    "restored {}; keep the backup until you run `magnetar backup detach`, because the topics read from it",
+                    scope(backup)
                 )
+            })
+        }
+        Verb::Detach => {
+            (job("/detach", &[])?, |result| format!("copied {} from backups", size(number(result, "bytes"))))
+        }
+        Verb::Schedule { every: None, off: false, .. } => {
+            (rest.get(&format!("{BACKUPS}/schedule"))?, schedule)
+        }
+        Verb::Schedule { every, keep, .. } => {
+            let seconds = every.unwrap_or_default().as_secs().to_string();
+            let options = [("intervalSeconds", Some(seconds)), ("keep", keep.map(|count| count.to_string()))];
+            (rest.post(path(&format!("{BACKUPS}/schedule"), &options), Value::Null)?, schedule)
+        }
+        Verb::Delete { id, force } => {
+            (job("/delete", &[("id", Some(id)), ("force", Some(force.to_string()))])?, |result| {
+                pruned(result, "deleted")
             })
         }
         Verb::Prune { keep, keep_within, force, dry_run } => {
@@ -152,7 +205,44 @@ fn perform(rest: &Rest, args: Args) -> Result<String> {
             format!("created {} definitions, and kept {} that existed", counts["created"], counts["existing"])
         }),
     };
-    Ok(if matches!(args.output, Output::Json) { format!("{result:#}") } else { describe(&result) })
+    let text = if matches!(args.output, Output::Json) {
+        format!("{result:#}")
+    } else {
+        describe(&result) + &warnings(&result)
+    };
+    Ok((text, result["problems"].get(0).is_some()))
+}
+
+/// Returns a line for each warning of a job, and for each topic that it has left out.
+fn warnings(result: &Value) -> String {
+    let mut lines = String::new();
+    for warning in result["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        lines += &format!("\nwarning: {}", printable(warning));
+    }
+    for problem in result["problems"].as_array().into_iter().flatten() {
+        lines += &format!(
+            "\nwarning: topic {} is incomplete or missing: {}",
+            text(problem, "topic"),
+            text(problem, "reason")
+        );
+    }
+    lines
+}
+
+fn schedule(status: &Value) -> String {
+    let schedule = &status["schedule"];
+    let kept = schedule["keep"].as_u64().map_or("all".into(), |count| count.to_string());
+    let plan = match schedule["intervalSeconds"].as_u64() {
+        Some(seconds) => format!(
+            "a backup is made every {seconds} s into store {}, and {kept} are kept",
+            text(schedule, "store")
+        ),
+        None => "no backups are scheduled".into(),
+    };
+    match status["lastGoodMs"].as_u64() {
+        Some(started_ms) => format!("{plan}; the last complete one began at {}", iso8601(started_ms)),
+        None => format!("{plan}; the cluster has made no complete one yet"),
+    }
 }
 
 /// Starts a job, shows its progress on standard error, and returns its result.
@@ -162,7 +252,7 @@ fn follow(rest: &Rest, path: String) -> Result<Value> {
     let (mut status, mut retried_at) = (Status::default(), None);
     for (count, line) in rest.post_and_stream(path)?.lines().enumerate() {
         let mut line: Value = serde_json::from_str(&line.context(interrupted)?).context(interrupted)?;
-        if let Some(error) = line["error"].as_str() {
+        if let Some(error) = line["error"].as_str().filter(|_| line.get("result").is_none()) {
             bail!("{error}");
         }
         let Some(progress) = line.get("progress") else { return Ok(line["result"].take()) };
@@ -213,7 +303,11 @@ fn table(backups: &Value) -> String {
             text(backup, "cluster"),
             text(backup, "namespace"),
         ];
-        Vec::from_iter(start.into_iter().chain([backup["topics"].to_string()]).chain(sizes))
+        let topics = match backup["problems"].as_array() {
+            Some(problems) => format!("{} ({} missing)", backup["topics"], problems.len()),
+            None => backup["topics"].to_string(),
+        };
+        Vec::from_iter(start.into_iter().chain([topics]).chain(sizes))
     };
     let head =
         ["BACKUP", "STARTED", "CLUSTER", "NAMESPACE", "TOPICS", "SIZE", "NEW"].map(String::from).to_vec();

@@ -100,8 +100,8 @@ pub(super) fn run(rest: &Rest, args: Args) -> Result<()> {
     })?;
     match (found, end.searched) {
         (0, 0) if query.subscription.is_none() => output::error(
-            "no stored messages found; messages are kept only while a subscription or a retention \
-                 policy needs them",
+            "no stored messages found; messages that every subscription has acknowledged are kept only by a \
+             retention policy",
         ),
         (0, searched) => output::error(&format!("no match among {} messages", count(searched))),
         _ => {}

@@ -29,6 +29,9 @@ pub(crate) struct Args {
     /// Regular expression that the whole name of each mirrored Kafka topic matches [default: all topics]
     #[arg(long, value_name = "PATTERN", global = true)]
     topics: Option<String>,
+    /// Regular expression that the whole name of each Kafka topic matches that is left out
+    #[arg(long, value_name = "PATTERN", global = true)]
+    exclude: Option<String>,
     /// Output format
     #[arg(long, default_value = "table", global = true)]
     output: Output,
@@ -104,7 +107,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
 }
 
 fn perform(target: Rest, args: Args) -> Result<String> {
-    let Args { from, namespace, topics, output, verb, source_login: login, .. } = args;
+    let Args { from, namespace, topics, exclude, output, verb, source_login: login, .. } = args;
     let (redirects, compares) = match verb {
         Verb::Finish { redirect, skip_comparison, .. } => (redirect, !skip_comparison),
         _ => (false, true),
@@ -113,6 +116,7 @@ fn perform(target: Rest, args: Args) -> Result<String> {
         match from.as_deref().map(|url| url.split_once("://").unwrap_or(("", url))) {
             Some(("http" | "https", _)) => {
                 ensure!(topics.is_none(), "--topics is for Kafka; Pulsar's namespaces move as a whole");
+                ensure!(exclude.is_none(), "--exclude is for Kafka; Pulsar's namespaces move as a whole");
                 ensure!(login.source_sasl_mechanism.is_none(), "--source-sasl-mechanism is only for Kafka");
                 let password = login.source_user.zip(login.source_password_file);
                 let identity = login.source_tls_cert.zip(login.source_tls_key);
@@ -130,7 +134,7 @@ fn perform(target: Rest, args: Args) -> Result<String> {
                     "Kafka's login needs --source-user and --source-password-file, and no token"
                 );
                 let settings = from.map(|(scheme, addresses)| {
-                    json!({
+                    let mut settings = json!({
                         "bootstrapServers": Vec::from_iter(addresses.trim_end_matches('/').split(',')),
                         "topics": topics,
                         "tls": scheme == "kafka+ssl",
@@ -140,7 +144,12 @@ fn perform(target: Rest, args: Args) -> Result<String> {
                         "user": login.source_user,
                         "passwordFile": login.source_password_file,
                         "saslMechanism": login.source_sasl_mechanism.map(|name| name.to_uppercase()),
-                    })
+                    });
+                    // A broker of an earlier release refuses a field that it does not know.
+                    if let Some(pattern) = exclude {
+                        settings["exclude"] = pattern.into();
+                    }
+                    settings
                 });
                 Box::new(KafkaSource::new(target, &namespace, settings))
             }

@@ -235,7 +235,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Standalone(args) => standalone::run(args).await,
         Command::Broker(args) => broker::run(args).await,
         Command::Admin(args) => admin::run(args).await,
-        Command::Backup(args) => backup::run(args).await,
+        Command::Backup(args) => return backup::run(args).await,
         Command::Migrate(args) => migrate::run(args).await,
         Command::Client(args) => client::run(args).await,
         Command::Perf(args) => perf::run(args).await,

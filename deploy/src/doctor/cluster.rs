@@ -1,13 +1,15 @@
 //! Checks the health of a running cluster and of etcd.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use magnetar_broker_admin::survey::{Broker, Overview};
 use magnetar_broker_admin::upgrade::UpgradeStatus;
 use magnetar_broker_core::losses::Census;
+use magnetar_broker_core::namespace::UNREAD_TIME;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::{Environment, layout, version};
+use serde_json::Value;
 
 use super::Finding;
 use crate::admin::{Refused, Rest};
@@ -42,6 +44,7 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
         vec![clocks(&answering, asked_ms, clock.unix_ms()), versions(rest.get("/admin/v2/upgrade"))];
     findings
         .extend(alerts.iter().map(|alert| Finding::new("cluster", &alert.what).warn_if(true, &alert.advice)));
+    findings.extend(unread_messages(rest));
     findings.push(replicas(rest.get("/admin/v2/bookies/replicas")));
     findings.push(match rest.text("/admin/v2/brokers/health") {
         Ok(_) => Finding::new("storage", "a test message was stored and read back"),
@@ -50,6 +53,23 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
         ),
     });
     findings
+}
+
+/// Returns no finding if the broker lacks the setting, or if the caller may not read it.
+fn unread_messages(rest: &Rest) -> Option<Finding> {
+    let settings: BTreeMap<String, Value> = rest.get("/admin/v2/brokers/configuration/runtime").ok()?;
+    let is_off = |name: &str| settings.get(name).map(|value| value == "0" || *value == 0);
+    if !is_off(UNREAD_TIME)? || !is_off("defaultRetentionTimeInMinutes")? {
+        return None;
+    }
+    let finding = Finding::new(
+        "retention",
+        "a topic without a subscription and a retention policy deletes its messages unread",
+    );
+    let fix = format!(
+        "keep them for 7 days with `magnetar admin brokers update-dynamic-config --config {UNREAD_TIME} --value 10080`"
+    );
+    Some(finding.warn_if(true, &fix))
 }
 
 fn replicas(counted: anyhow::Result<Census>) -> Finding {

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
-use futures::{FutureExt, TryStreamExt};
+use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use magnetar_broker_log::offload::{Attributes, ObjectError, ObjectStore, Upload};
 use magnetar_common::text::printable;
 use object_store::local::LocalFileSystem;
@@ -17,6 +17,8 @@ use object_store::path::Path;
 use object_store::{Attribute, Error, MultipartUpload, ObjectMeta, ObjectStoreExt, PutPayload};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tokio::runtime::{Builder, Handle, Runtime};
+
+use super::bucket::{Bucket, Clients};
 
 /// The niceness of the threads that run the requests.
 const NICENESS: i32 = 10;
@@ -27,6 +29,12 @@ const ERROR_BYTES_MAX: usize = 400;
 
 /// Number of temporary files that are looked for when an object is deleted from a directory.
 const UNFINISHED_FILES_MAX: usize = 16;
+
+/// Size up to which a write gets the configured timeout.
+const SMALL_WRITE_BYTES: usize = 64 << 10;
+
+/// The sizes of the reads that get the timeout of a large transfer. A larger range only means a whole, small object.
+const LARGE_READ_BYTES: Range<u64> = 2 << 20..64 << 20;
 
 type Request<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
 
@@ -52,13 +60,16 @@ impl Secrets {
 }
 
 #[derive(Clone)]
+enum Place {
+    Bucket(Arc<Bucket>),
+    Directory(Arc<std::path::Path>, Clients),
+}
+
+#[derive(Clone)]
 pub(super) struct Adapter {
-    client: Arc<dyn object_store::ObjectStore>,
+    place: Place,
     /// The folder of all objects, with a final slash unless it is empty.
     prefix: Arc<str>,
-    /// The path of a store that is a directory.
-    directory: Option<Arc<std::path::Path>>,
-    secrets: Arc<Secrets>,
     runtime: Handle,
 }
 
@@ -80,26 +91,23 @@ fn runtime() -> io::Result<Handle> {
 }
 
 impl Adapter {
-    pub(super) fn of_bucket(
-        client: Arc<dyn object_store::ObjectStore>,
-        prefix: &str,
-        secrets: Secrets,
-    ) -> io::Result<Self> {
+    pub(super) fn of_bucket(bucket: Bucket) -> io::Result<Self> {
+        let prefix = bucket.cloud.prefix.as_str();
         let prefix = if prefix.is_empty() { String::new() } else { format!("{}/", Path::from(prefix)) };
-        Ok(Adapter {
-            client,
-            prefix: prefix.into(),
-            directory: None,
-            secrets: Arc::new(secrets),
-            runtime: runtime()?,
-        })
+        Ok(Adapter { place: Place::Bucket(Arc::new(bucket)), prefix: prefix.into(), runtime: runtime()? })
     }
 
     pub(super) fn of_directory(files: LocalFileSystem, path: PathBuf) -> io::Result<Self> {
-        Ok(Adapter {
-            directory: Some(path.into()),
-            ..Adapter::of_bucket(Arc::new(files), "", Secrets::default())?
-        })
+        let files = Arc::new(files);
+        let clients = Clients { quick: files.clone(), patient: files, secrets: Arc::default() };
+        Ok(Adapter { place: Place::Directory(path.into(), clients), prefix: "".into(), runtime: runtime()? })
+    }
+
+    fn directory(&self) -> Option<&std::path::Path> {
+        match &self.place {
+            Place::Directory(path, _) => Some(path),
+            Place::Bucket(_) => None,
+        }
     }
 
     fn path(&self, name: &str) -> Path {
@@ -107,7 +115,7 @@ impl Adapter {
     }
 
     fn attributes(&self, attributes: Attributes) -> object_store::Attributes {
-        let kept = attributes.into_iter().filter(|_| self.directory.is_none());
+        let kept = attributes.into_iter().filter(|_| self.directory().is_none());
         kept.map(|(key, value)| {
             (Attribute::Metadata(key.into()), utf8_percent_encode(&value, CONTROLS).to_string())
         })
@@ -115,18 +123,28 @@ impl Adapter {
     }
 
     /// Runs a request on the stores' runtime. Dropping the result cancels it.
-    fn run<T: Send + 'static>(
+    fn run<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send>(
         &self,
-        request: impl Future<Output = Result<T, Error>> + Send + 'static,
+        request: impl FnOnce(Clients) -> F + Send + 'static,
     ) -> Request<'static, T> {
-        let (task, outcome) = request.remote_handle();
-        self.runtime.spawn(task);
-        let secrets = Arc::clone(&self.secrets);
-        outcome
-            .map(move |outcome| {
-                outcome.map_err(|error| ObjectError::Unavailable(secrets.hidden(&error.to_string())))
+        let place = self.place.clone();
+        let work = async move {
+            let clients = match &place {
+                Place::Bucket(bucket) => bucket.clients(),
+                Place::Directory(_, clients) => clients.clone(),
+            };
+            let secrets = Arc::clone(&clients.secrets);
+            request(clients).await.map_err(|error| {
+                let error = error.to_string();
+                if let Place::Bucket(bucket) = &place {
+                    bucket.learn_from(&error);
+                }
+                ObjectError::Unavailable(secrets.hidden(&error))
             })
-            .boxed()
+        };
+        let (task, outcome) = work.remote_handle();
+        self.runtime.spawn(task);
+        outcome.boxed()
     }
 }
 
@@ -140,24 +158,31 @@ fn if_found<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error> {
 
 impl ObjectStore for Adapter {
     fn put<'a>(&'a self, name: &'a str, content: Vec<Bytes>, attributes: Attributes) -> Request<'a, ()> {
-        let (client, path, options) =
-            (Arc::clone(&self.client), self.path(name), self.attributes(attributes).into());
-        self.run(
-            async move { client.put_opts(&path, PutPayload::from_iter(content), options).await.map(drop) },
-        )
+        let (path, options) = (self.path(name), self.attributes(attributes).into());
+        let payload = PutPayload::from_iter(content);
+        self.run(|clients| async move {
+            let client =
+                if payload.content_length() > SMALL_WRITE_BYTES { clients.patient } else { clients.quick };
+            client.put_opts(&path, payload, options).await.map(drop)
+        })
     }
 
     fn begin<'a>(&'a self, name: &'a str, attributes: Attributes) -> Request<'a, Box<dyn Upload>> {
         let (store, path, options) = (self.clone(), self.path(name), self.attributes(attributes).into());
-        self.run(async move {
-            let upload = store.client.put_multipart_opts(&path, options).await?;
-            Ok(Box::new(Parts { store, upload: Some(upload) }) as Box<dyn Upload>)
+        self.run(|clients| async move {
+            let upload = clients.patient.put_multipart_opts(&path, options).await?;
+            Ok(Box::new(Parts { store, secrets: clients.secrets, upload: Some(upload) }) as Box<dyn Upload>)
         })
     }
 
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Request<'a, Bytes> {
-        let (client, path) = (Arc::clone(&self.client), self.path(name));
-        let read = self.run(async move {
+        let path = self.path(name);
+        let read = self.run(|clients| async move {
+            let client = if LARGE_READ_BYTES.contains(&(range.end - range.start)) {
+                clients.patient
+            } else {
+                clients.quick
+            };
             match if_found(client.get_range(&path, range.clone()).await) {
                 // A range that begins beyond the end of a truncated object is an error that no retry can fix.
                 Err(error) if error.to_string().to_lowercase().contains("range") => {
@@ -174,30 +199,30 @@ impl ObjectStore for Adapter {
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Request<'a, ()> {
-        let (client, path) = (Arc::clone(&self.client), self.path(name));
-        let file = self.directory.as_ref().map(|directory| directory.join(path.as_ref()));
-        self.run(async move {
+        let path = self.path(name);
+        let file = self.directory().map(|directory| directory.join(path.as_ref()));
+        self.run(|clients| async move {
             // A write that was killed leaves a numbered file beside its object. Most objects have none.
             for (file, number) in file.iter().cycle().zip(1..=UNFINISHED_FILES_MAX) {
                 _ = std::fs::remove_file(format!("{}#{number}", file.display()));
             }
-            if_found(client.delete(&path).await).map(drop)
+            if_found(clients.quick.delete(&path).await).map(drop)
         })
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<(String, u64)>> {
         let (store, start) = (self.clone(), format!("{}{prefix}", self.prefix));
-        self.run(async move {
+        self.run(|clients| async move {
             let (folder, rest) = start.rsplit_once('/').unwrap_or(("", &start));
             let folder = Some(Path::from(folder)).filter(|_| !folder.is_empty());
             let objects = match rest {
-                "" => store.client.list(folder.as_ref()),
-                _ => store.client.list_with_offset(folder.as_ref(), &Path::from(&*start)),
+                "" => clients.quick.list(folder.as_ref()),
+                _ => clients.quick.list_with_offset(folder.as_ref(), &Path::from(&*start)),
             };
             // A bucket lists its objects in order, and a directory does not.
             let is_match = |object: &ObjectMeta| object.location.as_ref().starts_with(&start);
             let objects =
-                objects.try_take_while(|object| ready(Ok(store.directory.is_some() || is_match(object))));
+                objects.try_take_while(|object| ready(Ok(store.directory().is_some() || is_match(object))));
             let named =
                 |object: ObjectMeta| (object.location.as_ref()[store.prefix.len()..].to_owned(), object.size);
             objects.try_filter(|object| ready(is_match(object))).map_ok(named).try_collect().await
@@ -207,6 +232,8 @@ impl ObjectStore for Adapter {
 
 struct Parts {
     store: Adapter,
+    /// The keys with which the upload began.
+    secrets: Arc<Secrets>,
     /// The upload, until it is finished.
     upload: Option<Box<dyn MultipartUpload>>,
 }
@@ -216,16 +243,25 @@ impl Upload for Parts {
         let upload = self.upload.as_mut().expect("an upload is used only until it is finished");
         // The client of a directory starts its work in this call.
         let _runtime = self.store.runtime.enter();
-        self.store.run(upload.put_part(PutPayload::from_iter(part)))
+        let request = upload.put_part(PutPayload::from_iter(part));
+        hiding(&self.secrets, self.store.run(|_| request))
     }
 
     fn finish(mut self: Box<Self>) -> Request<'static, ()> {
-        self.store.clone().run(async move {
+        let secrets = Arc::clone(&self.secrets);
+        let request = self.store.clone().run(|_| async move {
             self.upload.as_mut().expect("an upload is finished only once").complete().await?;
             self.upload = None;
             Ok(())
-        })
+        });
+        hiding(&secrets, request)
     }
+}
+
+/// Also hides keys that have been replaced since the upload began.
+fn hiding(secrets: &Arc<Secrets>, request: Request<'static, ()>) -> Request<'static, ()> {
+    let secrets = Arc::clone(secrets);
+    request.map_err(move |error| ObjectError::Unavailable(secrets.hidden(&error.to_string()))).boxed()
 }
 
 impl Drop for Parts {

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use magnetar_broker_log::offload::{Store, StoreInfo};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
@@ -14,7 +14,8 @@ use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
 use tokio_rustls::rustls::crypto::ring;
 
 use super::adapter::{Adapter, Secrets};
-use super::location::{Cloud, Credentials, Location, Place, Provider};
+use super::bucket::Bucket;
+use super::location::{Cloud, Credentials, Encryption, Location, Place, Provider};
 
 /// The client retries only briefly, so that an outage shows in the metrics. Its callers retry for longer.
 const RETRIES_MAX: usize = 3;
@@ -34,9 +35,7 @@ pub(super) fn connect(location: Location) -> Result<Store> {
     };
     // The call fails only if an earlier store has installed the provider.
     _ = ring::default_provider().install_default();
-    let mut secrets = Secrets::default();
-    let client =
-        client(&cloud, &mut secrets).map_err(|error| anyhow!(secrets.hidden(&format!("{error:#}"))))?;
+    let own_bucket = format!("{}/{}", cloud.bucket, cloud.prefix).trim_end_matches('/').to_owned();
     let info = StoreInfo {
         driver: match cloud.provider {
             Provider::S3 if cloud.endpoint.is_some() => "S3",
@@ -44,18 +43,24 @@ pub(super) fn connect(location: Location) -> Result<Store> {
             Provider::Google => "google-cloud-storage",
             Provider::Azure => "azureblob",
         },
-        bucket: format!("{}/{}", cloud.bucket, cloud.prefix).trim_end_matches('/').to_owned(),
-        region: cloud.region.unwrap_or_default(),
-        endpoint: cloud.endpoint.unwrap_or_default(),
+        bucket: cloud.replaces.clone().unwrap_or(own_bucket),
+        region: cloud.region.clone().unwrap_or_default(),
+        endpoint: cloud.endpoint.clone().unwrap_or_default(),
         ..info
     };
-    Ok(Store::new(info, Arc::new(Adapter::of_bucket(client, &cloud.prefix, secrets)?)))
+    Ok(Store::new(info, Arc::new(Adapter::of_bucket(Bucket::connect(cloud)?)?)))
 }
 
-fn client(cloud: &Cloud, secrets: &mut Secrets) -> Result<Arc<dyn ObjectStore>> {
+/// Builds a client whose requests end after `timeout`. Its keys are added to `secrets`.
+pub(super) fn client(
+    cloud: &Cloud,
+    timeout: Duration,
+    sends_checksums: bool,
+    secrets: &mut Secrets,
+) -> Result<Arc<dyn ObjectStore>> {
     let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME, ..RetryConfig::default() };
     let is_plaintext = cloud.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
-    let mut options = ClientOptions::new().with_allow_http(is_plaintext);
+    let mut options = ClientOptions::new().with_allow_http(is_plaintext).with_timeout(timeout);
     if let Some(ca) = &cloud.ca {
         let certificates = Certificate::from_pem_bundle(read(ca)?.as_bytes())?;
         options = certificates.into_iter().fold(options, ClientOptions::with_root_certificate);
@@ -89,7 +94,25 @@ fn client(cloud: &Cloud, secrets: &mut Secrets) -> Result<Arc<dyn ObjectStore>> 
                 .flatten()
                 .into_iter()
                 .fold(builder, AmazonS3Builder::with_token);
-            builder = endpoint.into_iter().fold(builder, AmazonS3Builder::with_endpoint);
+            builder = builder.with_virtual_hosted_style_request(cloud.is_virtual_hosted);
+            if let Some(url) = endpoint {
+                let url = if cloud.is_virtual_hosted {
+                    url.replacen("://", &format!("://{bucket}."), 1)
+                } else {
+                    url
+                };
+                builder = builder.with_endpoint(url);
+            }
+            let algorithm = "aws_server_side_encryption".parse()?;
+            builder = match &cloud.encryption {
+                None => builder,
+                Some(Encryption::S3) => builder.with_config(algorithm, "AES256"),
+                Some(Encryption::Kms(None)) => builder.with_config(algorithm, "aws:kms"),
+                Some(Encryption::Kms(Some(key))) => builder.with_sse_kms_encryption(key),
+            };
+            if sends_checksums {
+                builder = builder.with_checksum_algorithm(Checksum::SHA256);
+            }
             builder = cloud.region.iter().fold(builder, AmazonS3Builder::with_region);
             // The objects have checksums of their own, and hashing them for the signature would double the CPU time.
             let builder = builder.with_unsigned_payload(true).with_disable_bulk_delete(true);

@@ -1,11 +1,12 @@
 //! Parses a value of `--object-store`. An error never repeats the value, which may hold a misplaced secret.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use percent_encoding::percent_decode_str;
 
-const OPTIONS: &str = "credentials, endpoint, region, account, ca and offload";
+const OPTIONS: &str = "credentials, endpoint, region, account, ca, timeout, virtual-hosted, encryption, checksums, replaces and offload";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Location {
@@ -40,7 +41,27 @@ pub(super) struct Cloud {
     pub(super) account: Option<String>,
     /// A PEM file with CA certificates that are trusted besides the system's.
     pub(super) ca: Option<PathBuf>,
+    /// Timeout of a request that carries little data.
+    pub(super) timeout: Duration,
+    /// Whether the bucket is part of the host name, and not of the path.
+    pub(super) is_virtual_hosted: bool,
+    pub(super) encryption: Option<Encryption>,
+    /// Whether each upload has a checksum from the start, and not only once the bucket has asked for one.
+    pub(super) sends_checksums: bool,
+    /// The bucket and prefix of which this one is a replica, and by which the topics' records refer to it.
+    pub(super) replaces: Option<String>,
 }
+
+/// The encryption that S3 is asked to apply to new objects.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Encryption {
+    /// S3 manages the keys.
+    S3,
+    /// The key management service does, with the given key or the account's default one.
+    Kms(Option<String>),
+}
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Credentials {
@@ -116,7 +137,41 @@ impl Cloud {
             endpoint.iter().all(is_url),
             "the endpoint must be an http:// or https:// URL without a user or a password"
         );
+        let timeout =
+            option("timeout").map_or(Some(TIMEOUT_DEFAULT), |text| crate::cli::units::any_duration(&text));
+        let timeout =
+            timeout.filter(|time| !time.is_zero()).context("timeout must be a time such as 30s or 2m")?;
+        let mut flag = |name: &str| {
+            option(name)
+                .map_or(Ok(false), |on| on.parse())
+                .with_context(|| format!("{name} must be true or false"))
+        };
+        let is_virtual_hosted = flag("virtual-hosted")?;
+        let sends_checksums = flag("checksums")?;
+        let encryption = match option("encryption").as_deref() {
+            None => None,
+            Some("s3") => Some(Encryption::S3),
+            Some("kms") => Some(Encryption::Kms(None)),
+            Some(other) => {
+                let key = other.strip_prefix("kms:").context("encryption must be s3, kms or kms:KEY-ID")?;
+                Some(Encryption::Kms(Some(key.to_owned())))
+            }
+        };
+        ensure!(
+            provider == Provider::S3 || !(is_virtual_hosted || sends_checksums || encryption.is_some()),
+            "only S3 has the options virtual-hosted, checksums and encryption"
+        );
+        let replaces = option("replaces").map(|path| path.trim_matches('/').to_owned());
+        ensure!(
+            replaces.iter().all(|path| !path.is_empty() && path.chars().all(is_plain)),
+            "replaces must name a bucket and its prefix, as BUCKET/PREFIX"
+        );
         Ok(Cloud {
+            timeout,
+            is_virtual_hosted,
+            encryption,
+            sends_checksums,
+            replaces,
             provider,
             bucket: bucket.to_owned(),
             prefix: prefix.trim_matches('/').to_owned(),
@@ -162,6 +217,8 @@ mod tests {
             "s3://b?credentials=env&SECRET",
             "s3://b?credentials=env&SECRET=SECRET",
             "s3://b?credentials=env&endpoint=http://key:SECRET@h",
+            "s3://b?credentials=env&encryption=SECRET",
+            "s3://b?credentials=env&timeout=SECRET",
             "SECRET://b",
         ] {
             assert!(!format!("{:#}", Location::parse(text).expect_err(text)).contains("SECRET"), "{text}");

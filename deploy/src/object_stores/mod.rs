@@ -3,6 +3,7 @@
 //! The source of credentials is always explicit, and a secret must never appear in an error.
 
 mod adapter;
+mod bucket;
 mod connect;
 mod location;
 

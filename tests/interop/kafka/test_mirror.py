@@ -212,7 +212,7 @@ class FromApache(unittest.TestCase):
 
 
 class FromMagnetar(unittest.TestCase):
-    def test_a_source_that_has_lost_replaced_or_trimmed_records_stops_the_mirror_with_the_reason(self):
+    def test_a_source_that_has_lost_or_replaced_records_stops_the_mirror_and_one_that_has_trimmed_them_does_not(self):
         source, on = (self.enterContext(Site()).broker() for _ in range(2))
         topics = ["shorter", "regrown", "recreated", "trimmed", "healthy"]
         for topic in topics:
@@ -240,16 +240,35 @@ class FromMagnetar(unittest.TestCase):
         def problems():
             return [row["problem"] or "" for topic in topics for row in migrate(on, "status")["topics"] if row["topic"] == topic]
 
-        reasons = ["has lost records", "another record at offset 1", "created again", "deleted the offsets 1 to 2", ""]
+        reasons = ["has lost records", "another record at offset 1", "created again", "", ""]
         wait_for(lambda: all(reason in found and bool(reason) == bool(found) for reason, found in zip(reasons, problems(), strict=True)), problems)
         self.assertIn("another record", on.admin("topics why regrown")["because"])
-        self.assertGreaterEqual(metric(on.text("/metrics/summary"), "magnetar_mirror_stalls"), 4)
+        self.assertGreaterEqual(metric(on.text("/metrics/summary"), "magnetar_mirror_stalls"), 3)
         self.assertIn("not finished", on.attempt("migrate finish --timeout 1s").stderr)
-        wait_for(lambda: on.bounds("healthy") == (0, 4))
+        wait_for(lambda: on.bounds("healthy") == on.bounds("trimmed") == (0, 4))
+        self.assertIn("has deleted 2 offsets", on.run("migrate status"))
         source.process.kill()
         self.assertIn("5 topics accept messages", on.run("migrate failover"))
-        self.assertEqual([values(on.read(topic)) for topic in topics], [["a", "b"], ["a", "b"], ["a"], ["a"], ["a", "x", "y", "z"]])
+        self.assertEqual([values(on.read(topic)) for topic in topics], [["a", "b"], ["a", "b"], ["a"], ["a", "z"], ["a", "x", "y", "z"]])
         self.assertEqual(on.produce("regrown", ["c"]), [2])
+
+    def test_any_name_is_mirrored_unless_it_is_excluded_and_one_broker_of_the_source_is_enough_to_start(self):
+        source, on = self.enterContext(Site()), self.enterContext(Site()).broker()
+        etcd = source.etcd()
+        source.bookie(etcd, "b")
+        role = f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1"
+        first = source.serve(f"{role} --bind 127.0.0.1 --broker-port 0 --http-port 0 --kafka-port 0")
+        source.broker(role)
+        for topic in ("orders-partition-1", "internal"):
+            source.create(topic)
+            source.produce(topic, ["a"])
+        migrate(on, f"start --from kafka://{first.told['kafka']} --exclude 'int.*'")
+        catch_up(on)
+        first.terminate()
+        first.wait()
+        source.produce("orders-partition-1", ["b"])
+        wait_for(lambda: on.bounds("orders-partition-1") == (0, 2))
+        self.assertEqual([row["topic"] for row in migrate(on, "status")["topics"]], ["orders-partition-1"])
 
     def test_a_topic_that_is_no_longer_selected_keeps_the_mirror_from_finishing_and_a_deleted_one_returns(self):
         source, on = (self.enterContext(Site()).broker() for _ in range(2))

@@ -9,6 +9,7 @@ mod content;
 mod dice;
 mod history;
 mod plan;
+mod recovery;
 mod run;
 mod scale;
 mod scenario;
@@ -71,6 +72,13 @@ enum Command {
         #[arg(long, default_value = "off")]
         log: Targets,
     },
+    /// Runs one seed with backups during faults, and restores each of them.
+    Recover {
+        seed: u64,
+        /// The log lines to print, for example `info`.
+        #[arg(long, default_value = "off")]
+        log: Targets,
+    },
     /// Runs a large cluster through a few events, and prints the load on the metadata store.
     Scale {
         /// The number of brokers and of namespaces. There are three times as many bookies.
@@ -95,6 +103,7 @@ fn main() -> ExitCode {
         Command::Scale { brokers, topics, log } => run::run_large(brokers.into(), topics, log),
         Command::Replicate { seed, log } => run::run_two_sites(seed, log, two_sites::replication::run),
         Command::Mirror { seed, log } => run::run_two_sites(seed, log, two_sites::mirror::run),
+        Command::Recover { seed, log } => run::run_recovery(seed, log),
         Command::Shrink { seed } => search::shrink(seed),
     }
 }

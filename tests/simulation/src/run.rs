@@ -17,7 +17,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::clients::{Context, Phase};
 use crate::cluster::{Cluster, Site};
 use crate::history::History;
-use crate::plan::{Action, Plan, StepId};
+use crate::plan::{Action, Plan, StepId, StorePlan};
 use crate::world::{self, Host, World, now, running_host};
 use crate::{scale, scenario, system_calls};
 
@@ -83,6 +83,24 @@ pub(crate) fn run_two_sites<F: Future<Output = String> + Send + 'static>(
             resting_producers: Semaphore::new(0),
         };
         let figures = scenario([home, Arc::new(far)]).await;
+        println!("{PASSED} seconds={} {figures}", now().as_secs());
+    });
+    ExitCode::SUCCESS
+}
+
+/// Runs the scenario of backups and restores with the machines and the faults of a seed's plan, and prints its figures.
+pub(crate) fn run_recovery(seed: u64, log: Targets) -> ExitCode {
+    let mut plan = Plan::generate(seed);
+    // The brokers serve AMQP only if the plan has a queue. The scenario creates none of the plan's topics.
+    plan.topics[0].is_queue = true;
+    let latency = Duration::from_millis(5);
+    plan.cluster.store.get_or_insert(StorePlan {
+        latency,
+        cache_bytes: 16 << 20,
+        upload_bytes_per_second: 0,
+    });
+    simulate(seed, &Arc::new(plan), log, Duration::ZERO, move |context| async move {
+        let figures = crate::recovery::run(context).await;
         println!("{PASSED} seconds={} {figures}", now().as_secs());
     });
     ExitCode::SUCCESS

@@ -40,7 +40,7 @@ fn a_larger_cluster_keeps_its_messages_and_rereplicates_them_after_it_loses_a_ra
     assert!(last_phase.starts_with("| every topic is written and read |"), "{last_phase}");
 }
 
-fn run_two_sites(scenario: &str) {
+fn run_scenario(scenario: &str) {
     let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { 200 } else { 5 };
     for seed in 0..seeds {
         let result = summary(&[scenario, &seed.to_string()]);
@@ -50,10 +50,15 @@ fn run_two_sites(scenario: &str) {
 
 #[test]
 fn two_clusters_replicate_each_message_once_under_faults() {
-    run_two_sites("replicate");
+    run_scenario("replicate");
 }
 
 #[test]
 fn a_kafka_mirror_keeps_the_offsets_of_records_and_groups_under_faults() {
-    run_two_sites("mirror");
+    run_scenario("mirror");
+}
+
+#[test]
+fn a_backup_during_faults_has_whole_transactions_and_loses_no_message_of_a_pipeline() {
+    run_scenario("recover");
 }

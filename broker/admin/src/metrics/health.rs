@@ -32,6 +32,12 @@ struct ErrorLabels {
     cause: String,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct UnreadLabels {
+    namespace: String,
+    policy: &'static str,
+}
+
 #[derive(Debug)]
 struct LatencyHistogram(Latencies);
 
@@ -92,6 +98,15 @@ pub(super) fn register(registry: &mut Registry, service: &BrokerService, probe: 
         errors.get_or_create(&ErrorLabels { protocol, cause }).inc_by(count);
     }
     registry.register("magnetar_errors", "Errors that were sent to clients", errors);
+    let unread = Family::<UnreadLabels, Counter>::default();
+    for ((namespace, policy), count) in meters.unread() {
+        unread.get_or_create(&UnreadLabels { namespace, policy }).inc_by(count);
+    }
+    registry.register(
+        "magnetar_removed_unread",
+        "Messages that a policy has removed before they were read",
+        unread,
+    );
     let dropped = Counter::<u64>::default();
     dropped.inc_by(meters.dropped_traces.load(Ordering::Relaxed));
     registry.register(

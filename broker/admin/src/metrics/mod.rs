@@ -69,12 +69,14 @@ async fn register_broker(registry: &mut Registry, service: &Arc<BrokerService>) 
     for monitoring in service.protocols.iter().filter_map(|protocol| protocol.monitoring()) {
         protocols::add(registry, monitoring.summary_metrics());
     }
-    let (probe, storage, ()) = tokio::join!(
+    let (probe, storage, backups, ()) = tokio::join!(
         health::probe(service),
         storage::metrics(service),
+        object_stores::backup_metrics(service),
         transactions::register(registry, service)
     );
     protocols::add(registry, storage);
+    protocols::add(registry, backups);
     protocols::add(registry, accounts::metrics(&service.accounts));
     health::register(registry, service, probe);
     service.tier.iter().for_each(|tier| object_stores::register(registry, tier));

@@ -1,11 +1,19 @@
-//! Exports the metrics of the broker's object stores.
+//! Exports the metrics of the broker's object stores and of the cluster's backups.
 
+use std::time::Duration;
+
+use magnetar_broker_core::backup::{self, ScheduleStatus};
+use magnetar_broker_core::jobs::within;
+use magnetar_broker_core::protocol::Metric;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::offload::Tier;
 use magnetar_common::topic_name::decode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -56,4 +64,29 @@ pub(super) fn register(registry: &mut Registry, tier: &Tier) {
         "1 for a ledger whose objects a reader has found missing or damaged",
         unreadable,
     );
+}
+
+/// Returns the age of the last good backup. Only the leader does, and only while the metadata store responds.
+pub(super) async fn backup_metrics(service: &BrokerService) -> Vec<Metric> {
+    if service.tier.is_none() || !service.is_leader() {
+        return Vec::new();
+    }
+    let status = within(&service.clock, STATUS_TIMEOUT, backup::schedule_status(service)).await;
+    let Some(Ok(ScheduleStatus { schedule, last_good_ms })) = status else { return Vec::new() };
+    let mut metrics = Vec::new();
+    if let Some(since_ms) = last_good_ms.or(schedule.as_ref().map(|schedule| schedule.since_ms)) {
+        metrics.push(Metric {
+            name: "magnetar_backup_age_seconds",
+            help: "Time since the last complete backup of the cluster began or, without one, since backups were scheduled",
+            values: vec![(Vec::new(), service.clock.unix_ms().saturating_sub(since_ms) / 1_000)],
+        });
+    }
+    if let Some(schedule) = schedule {
+        metrics.push(Metric {
+            name: "magnetar_backup_interval_seconds",
+            help: "Interval between scheduled backups",
+            values: vec![(Vec::new(), schedule.interval_seconds)],
+        });
+    }
+    metrics
 }

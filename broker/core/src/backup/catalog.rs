@@ -1,6 +1,6 @@
 //! Names, writes and reads the objects that describe backups. Each ends with the CRC32C of its name and its content.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::definitions::Definitions;
 use super::job::{BackupError, CONCURRENCY, Job};
+use super::surroundings::Surroundings;
 
 pub(super) const MANIFESTS: &str = "backups/manifests/";
 pub(super) const PARTS: &str = "backups/parts/";
@@ -47,9 +48,38 @@ pub struct Manifest {
     pub new_bytes: u64,
     /// A ledger id above all those in the backup.
     pub(super) ledger_ids_below: u64,
-    /// The restored policies that this cluster cannot follow. Only the result of a restore has any.
+    /// What the operator should know about the job. It is not stored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) warnings: Vec<String>,
+    /// The topics that the backup lacks. In the result of a restore, also those that could not be restored whole.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<Problem>,
+}
+
+/// The reason why a job has left a topic out.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Problem {
+    pub topic: String,
+    pub reason: String,
+}
+
+impl Problem {
+    pub(super) fn new(topic: &TopicName, reason: impl ToString) -> Self {
+        Problem { topic: topic.to_string(), reason: reason.to_string() }
+    }
+}
+
+/// The notice that clusters read their ledgers from a backup.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct RestoreNotice {
+    pub(super) cluster: String,
+    /// The instance ids of those clusters. An earlier release has not recorded them, which an empty id stands for.
+    #[serde(default = "unknown_instance")]
+    pub(super) instances: BTreeSet<String>,
+}
+
+fn unknown_instance() -> BTreeSet<String> {
+    BTreeSet::from([String::new()])
 }
 
 #[derive(Serialize, Deserialize)]
@@ -59,6 +89,8 @@ pub(super) struct Contents {
     pub(super) groups: BTreeMap<String, Vec<Vec<Value>>>,
     /// The name of each topic, by the number of its image.
     pub(super) topics: BTreeMap<usize, String>,
+    #[serde(default)]
+    pub(super) surroundings: Surroundings,
 }
 
 impl Contents {
@@ -75,6 +107,10 @@ pub(super) fn contents_name(id: &str) -> String {
 
 pub(super) fn image_name(id: &str, number: usize) -> String {
     format!("{PARTS}{id}/{number}")
+}
+
+pub(super) fn draft_name(id: &str, number: usize) -> String {
+    format!("{PARTS}{id}/draft-{number}")
 }
 
 /// Returns the complete backups in the job's store, oldest first.
@@ -95,28 +131,21 @@ impl Job {
         Ok(ids)
     }
 
-    /// Returns the manifest of the backup with this id. `latest` selects the newest one that is `preferred`, or else the newest one.
-    pub(super) async fn find(
-        &self,
-        id: &str,
-        preferred: impl Fn(&Manifest) -> bool,
-    ) -> Result<Manifest, BackupError> {
-        let mut newest = None;
-        for known in
-            self.ids(MANIFESTS).await?.into_iter().rev().filter(|known| id == "latest" || known == id)
-        {
-            let manifest = self.manifest(&known).await?;
-            if preferred(&manifest) {
-                return Ok(manifest);
-            }
-            newest.get_or_insert(manifest);
+    /// Returns the ids that `id` can mean, newest first. `latest` means any backup.
+    pub(super) async fn candidates(&self, id: &str) -> Result<Vec<String>, BackupError> {
+        let mut ids = self.ids(MANIFESTS).await?;
+        ids.retain(|known| id == "latest" || known == id);
+        ids.reverse();
+        if ids.is_empty() {
+            let store = &self.store.info.name;
+            return Err(BackupError::Refused(format!(
+                "store {store} has no backup {id:?}; see `magnetar backup list`"
+            )));
         }
-        let missing =
-            || format!("store {} has no backup {id:?}; see `magnetar backup list`", self.store.info.name);
-        newest.ok_or_else(|| BackupError::Refused(missing()))
+        Ok(ids)
     }
 
-    async fn manifest(&self, id: &str) -> Result<Manifest, BackupError> {
+    pub(super) async fn manifest(&self, id: &str) -> Result<Manifest, BackupError> {
         let manifest: Value =
             self.read_json(&format!("{MANIFESTS}{id}")).await.map_err(|error| match error {
                 BackupError::Refused(reason) => BackupError::Refused(format!(
@@ -131,8 +160,11 @@ impl Job {
     }
 
     pub(super) async fn image(&self, id: &str, number: usize) -> Result<TopicImage, BackupError> {
-        let name = image_name(id, number);
-        TopicImage::decode(self.read(&name).await?).map_err(|error| damaged(&name, error))
+        self.read_image(&image_name(id, number)).await
+    }
+
+    pub(super) async fn read_image(&self, name: &str) -> Result<TopicImage, BackupError> {
+        TopicImage::decode(self.read(name).await?).map_err(|error| damaged(name, error))
     }
 
     pub(super) async fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, BackupError> {

@@ -29,7 +29,7 @@ const FORMAT: u32 = 1;
 
 /// Returns the keys under which records are stored as `<tenant>/<namespace>/…`, in the order in which they are written. A
 /// topic appears only after its policies and schemas.
-fn of_namespaces() -> impl Iterator<Item = &'static str> {
+pub(super) fn of_namespaces() -> impl Iterator<Item = &'static str> {
     let of_protocols = Area::ALL.into_iter().filter(|area| area.is_backed_up()).map(Area::root);
     [TOPIC_POLICIES, SCHEMAS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS]
         .into_iter()
@@ -47,7 +47,7 @@ type Properties = BTreeMap<String, String>;
 pub struct Definitions {
     format: u32,
     /// The name of the cluster that the records refer to.
-    cluster: String,
+    pub(super) cluster: String,
     /// The cluster's retention for namespaces that have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     default_retention: Option<Value>,
@@ -250,17 +250,6 @@ impl Definitions {
             records,
             topics: BTreeMap::new(),
         })
-    }
-
-    pub(super) fn keep_only(&mut self, namespace: &NamespaceName) -> Result<(), BackupError> {
-        let tenant = layout::tenant(namespace.tenant());
-        self.records.retain(|key, _| *key == tenant || namespace_of_key(key).as_ref() == Some(namespace));
-        let is_there = self.records.contains_key(&layout::namespace(namespace));
-        if is_there {
-            Ok(())
-        } else {
-            Err(BackupError::Refused(format!("the backup does not have namespace {namespace}")))
-        }
     }
 
     /// Checks all records, and then writes them, parents first.
@@ -505,7 +494,7 @@ pub(super) async fn restore_topic(
     service: &BrokerService,
     topic: &TopicName,
     image: &TopicImage,
-    source: Option<(&Tier, &Store)>,
+    source: Option<(&Tier, &Store, u64)>,
 ) -> Result<Restored, BackupError> {
     let mut checks = is_alive(service, &Target::Namespace(topic.namespace().clone())).await?;
     checks.push(Target::Topic(topic.clone()).is_unmarked());

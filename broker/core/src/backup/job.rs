@@ -3,15 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_log::managed_ledger::{ImageError, MlEnv};
+use magnetar_broker_log::managed_ledger::{ImageError, MlEnv, StoredState};
 use magnetar_broker_log::offload::{ObjectError, Store, Tier};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError};
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use super::definitions::namespaces;
 use crate::namespace::StoreError;
 use crate::service::BrokerService;
+use crate::unloaded::TopicRecords;
 
 /// The ephemeral key of the running job that changes a store. Pruning must not delete what a new backup reuses.
 const LOCK: &str = "/magnetar/backup-lock";
@@ -152,6 +155,36 @@ impl Job {
         };
         lease.revoke().await;
         outcome
+    }
+
+    /// Returns what the records of a topic show, or `None` if the topic does not exist.
+    pub(super) async fn stored_state(&self, topic: &TopicName) -> Result<Option<StoredState>, BackupError> {
+        let metadata = &self.service.metadata;
+        let read = || async {
+            let TopicRecords { ledgers: Some(record), cursors } = TopicRecords::read(metadata, topic).await?
+            else {
+                return Ok(None);
+            };
+            Ok(Some(
+                StoredState::read(metadata, &topic.managed_ledger_name(), &record.bytes, &cursors).await?,
+            ))
+        };
+        self.retrying(read).await
+    }
+
+    /// Lists the stored topics of one namespace, or of all tenants.
+    pub(super) async fn stored_topics(
+        &self,
+        only: Option<&NamespaceName>,
+    ) -> Result<Vec<TopicName>, BackupError> {
+        let service = &self.service;
+        let mut topics = Vec::new();
+        for namespace in self.retrying(|| namespaces(service, only)).await? {
+            topics.extend(
+                self.retrying(|| async { Ok(service.store.stored_topics(&namespace).await?) }).await?,
+            );
+        }
+        Ok(topics)
     }
 
     /// Repeats an idempotent step until it succeeds, is refused, or has failed for [`RETRY_TIME`].

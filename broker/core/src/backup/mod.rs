@@ -4,6 +4,7 @@
 //! backups/manifests/<id>        written last: a backup exists once its manifest does
 //! backups/parts/<id>/contents   the definitions, the groups' offsets and the names of the topics
 //! backups/parts/<id>/<number>   the image of each topic
+//! backups/parts/<id>/draft-…    an image that is needed only while the backup runs
 //! backups/ledgers/<topic>/…     the ledgers, which all backups of the store share
 //! backups/restored/<id>         a notice that a cluster reads its ledgers from this backup
 //! ```
@@ -14,16 +15,25 @@ mod catalog;
 mod copies;
 mod create;
 mod definitions;
+mod detach;
+mod hold;
 mod job;
+mod moment;
 mod peers;
 mod prune;
 mod restore;
+mod schedule;
+mod selection;
+mod surroundings;
 
-pub use catalog::{Manifest, list};
+pub use catalog::{Manifest, Problem, list};
 pub(crate) use copies::Copies;
 pub use create::create;
 pub use definitions::{Definitions, Imported, export, import};
+pub use detach::{Detached, detach};
 pub use job::{BackupError, Job, Progress, is_restoring};
 pub use peers::{PEER_PATH, PeerRequest, serve_peer};
 pub use prune::{Keep, Pruned, prune, verify};
 pub use restore::restore;
+pub use schedule::{Schedule, ScheduleStatus, ScheduledBackups, schedule_status, set_schedule};
+pub use selection::Selection;

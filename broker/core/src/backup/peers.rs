@@ -8,8 +8,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::copies;
+use super::copies::{self, CopyRequest};
+use super::hold::{self, HoldStep};
 use super::job::{BackupError, Job};
+use crate::namespace::Owner;
 use crate::protocol::Groups;
 use crate::service::BrokerService;
 
@@ -20,7 +22,8 @@ const REFUSED: u16 = 412;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub enum PeerRequest {
-    Copy { store: String, topic: String, image: String },
+    Copy(CopyRequest),
+    Hold { token: u64, step: HoldStep },
     ExportGroups { protocol: String, shard: u32, namespace: Option<String> },
     ImportGroups { protocol: String, shard: u32, offsets: Vec<Value> },
 }
@@ -31,10 +34,18 @@ pub(super) async fn call_owner<T: DeserializeOwned>(
     request: PeerRequest,
 ) -> Result<T, BackupError> {
     let owner = service.serving(topic).await.ok_or_else(|| BackupError::failed("no broker serves it"))?;
-    if owner == service.advertised {
+    call_broker(service, &owner, request).await
+}
+
+pub(super) async fn call_broker<T: DeserializeOwned>(
+    service: &Arc<BrokerService>,
+    owner: &Owner,
+    request: PeerRequest,
+) -> Result<T, BackupError> {
+    if *owner == service.advertised {
         return serde_json::from_value(serve_peer(service, request).await?).map_err(BackupError::failed);
     }
-    let answer = service.call_broker(&owner, Method::POST, PEER_PATH, json!(request).to_string()).await;
+    let answer = service.call_broker(owner, Method::POST, PEER_PATH, json!(request).to_string()).await;
     let answer = answer.map_err(BackupError::failed)?;
     match answer.status {
         404 | 405 => {
@@ -49,15 +60,15 @@ pub(super) async fn call_owner<T: DeserializeOwned>(
 pub async fn serve_peer(service: &Arc<BrokerService>, request: PeerRequest) -> Result<Value, BackupError> {
     let invalid = |error: magnetar_common::topic_name::InvalidName| BackupError::Refused(error.to_string());
     match request {
-        PeerRequest::Copy { store, topic, image } => {
-            if !image.starts_with(super::catalog::PARTS) {
+        PeerRequest::Copy(request) => {
+            if !request.image.starts_with(super::catalog::PARTS) {
                 return Err(BackupError::Refused("the image is not part of a backup".into()));
             }
-            Ok(json!(
-                copies::poll(Job::new(service, Some(&store))?, topic.parse().map_err(invalid)?, image)
-                    .await?
-            ))
+            let job = Job::new(service, Some(&request.store))?;
+            let topic = request.topic.parse().map_err(invalid)?;
+            Ok(json!(copies::poll(job, topic, request).await?))
         }
+        PeerRequest::Hold { token, step } => hold::serve(service, token, step).map(|()| Value::Null),
         PeerRequest::ExportGroups { protocol, shard, namespace } => {
             let namespace = namespace.map(|name| name.parse()).transpose().map_err(invalid)?;
             let offsets = groups_with(service, &protocol, shard)?.export(service, shard, namespace).await;

@@ -8,12 +8,14 @@ use magnetar_broker_log::managed_ledger::BACKUP_LEDGERS;
 use magnetar_common::topic_name::TopicName;
 use serde::Serialize;
 
-use super::catalog::{Contents, MANIFESTS, Manifest, PARTS, RESTORED, contents_name, list};
+use super::catalog::{Contents, MANIFESTS, Manifest, PARTS, RESTORED, contents_name};
 use super::job::{BackupError, CONCURRENCY, Job};
 
 /// The backups that pruning keeps. The rules apply separately to the backups of each cluster and of each namespace.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Keep {
+    /// The only backup that is deleted, whatever its age.
+    pub all_but: Option<String>,
     pub newest: usize,
     pub within: Duration,
     /// Whether to keep the backups that were restored, from which a cluster may still read.
@@ -33,7 +35,7 @@ pub struct Pruned {
 /// Reads every object of a backup and checks its checksums.
 #[magnetar_common::boxed]
 pub async fn verify(job: &Job, id: &str) -> Result<Manifest, BackupError> {
-    let manifest = job.find(id, |_| true).await?;
+    let manifest = job.manifest(&job.candidates(id).await?[0]).await?;
     let topics = job.read_json::<Contents>(&contents_name(&manifest.id)).await?.topics()?;
     job.progress.lock().topics = topics.len() as u64;
     let id = &manifest.id;
@@ -69,14 +71,34 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
     // The objects are listed first, so that a later upload is never taken for a leftover.
     let mut objects = job.store.list(PARTS).await?;
     objects.extend(job.store.list(BACKUP_LEDGERS).await?);
-    let (backups, restored) = (list(job).await?, job.ids(RESTORED).await?);
-    let since_ms = job.service.clock.unix_ms().saturating_sub(keep.within.as_millis() as u64);
+    let restored = job.ids(RESTORED).await?;
     let (mut pruned, mut needed, mut kept) = (Pruned::default(), BTreeSet::new(), BTreeSet::new());
+    let mut ids = job.ids(MANIFESTS).await?;
+    if let Some(id) = &keep.all_but {
+        let id = job.candidates(id).await?.swap_remove(0);
+        if keep.restored && restored.contains(&id) {
+            let reason = "the backup was restored, and a cluster may still read from it; run `magnetar backup detach` there, or pass --force";
+            return Err(BackupError::Refused(reason.into()));
+        }
+        // Its manifest is not read, so that a damaged backup can be deleted.
+        ids.retain(|other| *other != id);
+        pruned.deleted.push(id);
+    }
+    let read = |id: String| async move { job.manifest(&id).await };
+    let backups: Vec<Manifest> = stream::iter(ids).map(read).buffered(CONCURRENCY).try_collect().await?;
+    let since_ms = job.service.clock.unix_ms().saturating_sub(keep.within.as_millis() as u64);
     for (at, backup) in backups.iter().enumerate() {
         let is_alike =
             |other: &&Manifest| (&other.instance, &other.namespace) == (&backup.instance, &backup.namespace);
-        let is_old =
-            backups[at + 1..].iter().filter(is_alike).count() >= keep.newest && backup.started_ms <= since_ms;
+        let newer = Vec::from_iter(backups[at + 1..].iter().filter(is_alike));
+        // A backup that lacks topics does not take the place of the last complete one.
+        let is_last_complete = keep.newest > 0
+            && backup.problems.is_empty()
+            && newer.iter().all(|other| !other.problems.is_empty());
+        let is_old = keep.all_but.is_none()
+            && newer.len() >= keep.newest
+            && backup.started_ms <= since_ms
+            && !is_last_complete;
         if is_old && !(keep.restored && restored.contains(&backup.id)) {
             pruned.deleted.push(backup.id.clone());
             continue;

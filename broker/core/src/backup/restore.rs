@@ -1,85 +1,180 @@
-//! Restores a backup into a cluster whose namespaces of the same names have no topics.
+//! Restores a backup, or a part of it, where no topic of the same names exists. A topic that cannot be restored does not
+//! keep the others from it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::managed_ledger::Restored;
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
-use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
+use magnetar_common::topic_name::{Domain, TopicName, decode};
 use magnetar_proto_base::ids::LedgerId;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::catalog::{Contents, Manifest, RESTORED, contents_name};
+use super::catalog::{Contents, Manifest, Problem, RESTORED, RestoreNotice, contents_name};
 use super::definitions::{Definitions, Existing, namespace_of_key, restore_topic};
 use super::job::{BackupError, CONCURRENCY, Job, log_env};
+use super::moment::GroupOffsets;
 use super::peers::{PeerRequest, call_owner, groups_with};
+use super::selection::Selection;
 use crate::service::BrokerService;
 
 /// Maximum size of the offsets in one request, which stays below the limit of the admin API.
 const OFFSETS_BYTES_MAX: usize = 512 << 10;
 const WARNINGS_MAX: usize = 20;
 
-/// Restores a backup, or only one of its namespaces. Topics that an earlier attempt has restored are left as they are.
+/// Restores the selected part of a backup. Topics that an earlier attempt has restored are left as they are.
 #[magnetar_common::boxed]
-pub async fn restore(job: &Job, id: &str, only: Option<NamespaceName>) -> Result<Manifest, BackupError> {
-    job.exclusively("restore", Box::pin(restore_locked(job, id, only.as_ref()))).await
+pub async fn restore(job: &Job, id: &str, selection: Selection) -> Result<Manifest, BackupError> {
+    job.exclusively("restore", Box::pin(restore_locked(job, id, &selection))).await
 }
 
-async fn restore_locked(job: &Job, id: &str, only: Option<&NamespaceName>) -> Result<Manifest, BackupError> {
-    let (service, instance, name) = (&job.service, job.instance().await?, only.map(NamespaceName::as_str));
-    // A scheduled job may have backed this cluster up while it was still empty.
-    let covers_request = |backup: &Manifest| {
-        backup.namespace.as_deref().is_none_or(|namespace| Some(namespace) == name)
-            && (backup.topics > 0 || backup.instance != instance)
-    };
-    let mut manifest = job.find(id, covers_request).await?;
-    let mut contents: Contents = job.read_json(&contents_name(&manifest.id)).await?;
-    let mut topics = contents.topics()?;
-    if let Some(only) = only {
-        topics.retain(|(_, topic)| topic.namespace() == only);
-        contents.definitions.keep_only(only)?;
-        contents
-            .groups
-            .values_mut()
-            .flatten()
-            .for_each(|shard| shard.retain(|offsets| offsets["namespace"] == only.as_str()));
+/// Returns the newest backup that `id` can mean, and that has the selection.
+async fn choose(job: &Job, id: &str, selection: &Selection) -> Result<(Manifest, Contents), BackupError> {
+    let instance = job.instance().await?;
+    let source = selection.source().map(|namespace| namespace.as_str());
+    let mut second_choice = None;
+    for known in job.candidates(id).await? {
+        let manifest = job.manifest(&known).await?;
+        let scope = manifest.namespace.as_deref();
+        if scope.zip(source).is_some_and(|(scope, source)| scope != source) {
+            continue;
+        }
+        // A scheduled job may have backed this cluster up while it was still empty.
+        let is_preferred =
+            (scope.is_none() || source.is_some()) && (manifest.topics > 0 || manifest.instance != instance);
+        if !is_preferred && second_choice.is_some() {
+            continue;
+        }
+        let contents: Contents = job.read_json(&contents_name(&known)).await?;
+        if selection.is_in(&contents.definitions, &contents.topics()?) {
+            if is_preferred {
+                return Ok((manifest, contents));
+            }
+            second_choice = Some((manifest, contents));
+        }
     }
+    let subject = if id == "latest" { "no backup has" } else { "the backup does not have" };
+    second_choice.ok_or_else(|| BackupError::Refused(format!("{subject} {selection}")))
+}
+
+async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Manifest, BackupError> {
+    let service = &job.service;
+    let (mut manifest, mut contents) = choose(job, id, selection).await?;
+    let renamed = |(number, topic): (usize, TopicName)| Some((number, selection.topic_after(&topic)?));
+    let topics = Vec::from_iter(contents.topics()?.into_iter().filter_map(renamed));
+    selection.select_records(&mut contents.definitions);
     job.progress.lock().topics = topics.len() as u64;
-    if only.is_some() && manifest.namespace.is_none() {
-        (manifest.namespace, manifest.topics) = (name.map(str::to_owned), topics.len() as u64);
+    manifest.topics = topics.len() as u64;
+    manifest.namespace = selection.target().map(ToString::to_string).or(manifest.namespace);
+    manifest
+        .problems
+        .retain(|problem| problem.topic.parse().is_ok_and(|topic| selection.topic_after(&topic).is_some()));
+    for problem in &mut manifest.problems {
+        problem.reason = format!("the backup lacks it: {}", problem.reason);
     }
-    let is_resumed = check_target(job, &manifest.id, &contents, &topics).await?;
-    job.write_json(&format!("{RESTORED}{}", manifest.id), &json!({ "cluster": service.config.cluster }))
-        .await?;
+    let is_resumed = check_target(job, &manifest.id, &contents, &topics, selection).await?;
+    if let Err(error) = leave_notice(job, &manifest.id).await {
+        let warning =
+            format!("the store has no notice of this restore, so pruning may delete the backup: {error}");
+        manifest.warnings.push(warning);
+    }
     let ledgers = log_env(service)?.ledgers;
     ledgers.skip_ids_up_to(LedgerId(manifest.ledger_ids_below)).await.map_err(BackupError::failed)?;
     // The policies come first, because a topic that is loaded without its retention deletes its messages.
+    let keeps_records = is_resumed || matches!(selection, Selection::Topic { .. });
     contents
         .definitions
-        .write(service, if is_resumed { Existing::Keep } else { Existing::ReplaceNamespaces })
+        .write(service, if keeps_records { Existing::Keep } else { Existing::ReplaceNamespaces })
         .await?;
-    manifest.warnings = unmet_policies(service, &contents.definitions).await?;
-    let id = &manifest.id;
+    manifest.warnings.extend(contents.surroundings.write(service, selection).await?);
+    manifest.warnings.extend(unmet_policies(service, &contents.definitions).await?);
+    manifest.warnings.extend(expired_topics(service, &topics, manifest.started_ms).await?);
+    let backup = &manifest;
     let restore = |(number, topic): (usize, TopicName)| async move {
-        let attempt = || async {
-            restore_topic(service, &topic, &job.image(id, number).await?, Some((&job.tier, &job.store))).await
-        };
-        let restored = job.retrying(attempt).await.map_err(|error| error.about(&topic))?;
+        let outcome = job.retrying(|| restore_one(job, backup, number, &topic)).await;
         job.progress.lock().topics_done += 1;
-        Ok::<_, BackupError>((restored == Restored::NameTaken).then_some(topic))
+        match outcome {
+            Ok(()) => Ok(None),
+            Err(BackupError::Refused(reason)) => Ok(Some(Problem::new(&topic, reason))),
+            Err(error) => Err(error.about(&topic)),
+        }
     };
-    let taken: Vec<_> = stream::iter(topics).map(restore).buffer_unordered(CONCURRENCY).try_collect().await?;
-    import_groups(job, contents).await?;
-    match &Vec::from_iter(taken.into_iter().flatten())[..] {
-        [] => Ok(manifest),
-        taken @ [first, ..] => Err(BackupError::Refused(format!(
-            "{} topics were not restored, because clients created them meanwhile, such as {first}; stop the clients, \
-             delete the namespace, and run the restore again",
-            taken.len()
+    let problems: Vec<_> = stream::iter(topics).map(restore).buffered(CONCURRENCY).try_collect().await?;
+    manifest.problems.extend(problems.into_iter().flatten());
+    import_groups(job, contents.groups, selection).await?;
+    Ok(manifest)
+}
+
+/// Restores a topic. It is refused if the topic's messages are not all readable afterwards.
+async fn restore_one(
+    job: &Job,
+    backup: &Manifest,
+    number: usize,
+    topic: &TopicName,
+) -> Result<(), BackupError> {
+    let image = job.image(&backup.id, number).await?;
+    let missing = image.missing_ledgers(&topic.managed_ledger_name(), &job.store).await?;
+    let source = Some((&*job.tier, &*job.store, backup.started_ms));
+    if restore_topic(&job.service, topic, &image, source).await? == Restored::NameTaken {
+        let reason = "a client has created it meanwhile; stop the clients, delete the topic, and run the restore again";
+        return Err(BackupError::Refused(reason.into()));
+    }
+    match &missing[..] {
+        [] => Ok(()),
+        [first, ..] => Err(BackupError::Refused(format!(
+            "the objects of {} of its ledgers are missing or damaged, and its readers wait at ledger {first}; put the objects \
+             back, or use `magnetar admin topics give-up-ledger`",
+            missing.len()
         ))),
     }
+}
+
+/// Records in the store that this cluster reads from the backup.
+async fn leave_notice(job: &Job, id: &str) -> Result<(), BackupError> {
+    let name = format!("{RESTORED}{id}");
+    let is_known = job.ids(RESTORED).await?.iter().any(|known| known == id);
+    let mut notice = if is_known { job.read_json(&name).await? } else { RestoreNotice::default() };
+    notice.cluster.clone_from(&job.service.config.cluster);
+    notice.instances.insert(job.instance().await?);
+    job.write_json(&name, &notice).await
+}
+
+/// Describes the topics whose messages would have expired if the time since the backup counted.
+async fn expired_topics(
+    service: &BrokerService,
+    topics: &[(usize, TopicName)],
+    backup_ms: u64,
+) -> Result<Vec<String>, BackupError> {
+    let age = Duration::from_millis(service.clock.unix_ms().saturating_sub(backup_ms));
+    let (mut by_retention, mut by_ttl) = (Vec::new(), Vec::new());
+    for topic in BTreeSet::from_iter(topics.iter().map(|(_, topic)| topic.without_partition())) {
+        let policies = service.policies.of(&topic).await?;
+        if policies.retention_limits().and_then(|limits| limits.time).is_some_and(|time| time < age) {
+            by_retention.push(topic.clone());
+        }
+        if policies.expiry().is_some_and(|time| time < age) {
+            by_ttl.push(topic);
+        }
+    }
+    let consequences = [
+        (by_retention, "retention", "their messages get the time that they had left at the backup"),
+        (
+            by_ttl,
+            "message TTL",
+            "their subscriptions skip the restored messages unless you raise it before clients connect",
+        ),
+    ];
+    let describe = |(topics, policy, consequence): (Vec<TopicName>, &str, &str)| {
+        let first = topics.first()?;
+        Some(format!(
+            "the backup is older than the {policy} of {} topics, such as {first}; {consequence}",
+            topics.len()
+        ))
+    };
+    Ok(consequences.into_iter().filter_map(describe).collect())
 }
 
 /// Describes the first policies that need more than this cluster has.
@@ -117,11 +212,11 @@ async fn check_target(
     id: &str,
     contents: &Contents,
     topics: &[(usize, TopicName)],
+    selection: &Selection,
 ) -> Result<bool, BackupError> {
     let (service, mut existing, mut partitioned) = (&job.service, BTreeSet::new(), Vec::new());
-    for namespace in
-        BTreeSet::from_iter(contents.definitions.records.keys().filter_map(|key| namespace_of_key(key)))
-    {
+    let namespaces = contents.definitions.records.keys().filter_map(|key| namespace_of_key(key));
+    for namespace in BTreeSet::from_iter(namespaces.chain(selection.target().cloned())) {
         existing.extend(service.store.stored_topics(&namespace).await?);
         partitioned.extend(
             service
@@ -140,11 +235,16 @@ async fn check_target(
                 .map(|topic| (layout::scalable_topic(&topic), topic)),
         );
     }
+    existing.retain(|topic| selection.conflicts_with(topic));
+    partitioned.retain(|(_, topic)| selection.conflicts_with(topic));
     let in_use = |topic: &TopicName| {
-        BackupError::Refused(format!(
-            "{topic} exists and does not come from this backup; restore into an empty cluster, or delete namespace {} first",
-            topic.namespace()
-        ))
+        let advice = match selection {
+            Selection::All => {
+                format!("restore into an empty cluster, or delete namespace {} first", topic.namespace())
+            }
+            _ => "delete it first, or restore under another name with --as".into(),
+        };
+        BackupError::Refused(format!("{topic} exists and does not come from this backup; {advice}"))
     };
     let present = Vec::from_iter(topics.iter().filter(|(_, topic)| existing.remove(topic)).cloned());
     // Such a topic may have no stored partition or segment yet. It would hide a restored topic of the same name.
@@ -154,21 +254,33 @@ async fn check_target(
     }
     let check = |(number, topic): (usize, TopicName)| async move {
         let name = topic.managed_ledger_name();
-        let is_restored = job.image(id, number).await?.is_restored(&service.metadata, &name).await?;
-        if is_restored { Ok(()) } else { Err(in_use(&topic)) }
+        let image = match job.image(id, number).await {
+            // The damage is reported with the result.
+            Err(BackupError::Refused(_)) => return Ok(()),
+            image => image?,
+        };
+        if image.is_restored(&service.metadata, &name).await? { Ok(()) } else { Err(in_use(&topic)) }
     };
     let is_resumed = !present.is_empty();
     stream::iter(present).map(check).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
     Ok(is_resumed)
 }
 
-async fn import_groups(job: &Job, contents: Contents) -> Result<(), BackupError> {
+async fn import_groups(job: &Job, exported: GroupOffsets, selection: &Selection) -> Result<(), BackupError> {
     let service = &job.service;
-    for (protocol, shards) in contents.groups {
-        for (shard, mut left) in (0..).zip(shards).filter(|(_, offsets)| !offsets.is_empty()) {
+    for (protocol, shards) in exported {
+        // A group with another name may belong to another shard.
+        let mut by_topic = BTreeMap::<TopicName, Vec<Value>>::new();
+        for offsets in shards.into_iter().flatten().filter_map(|offsets| selection.offsets_after(offsets)) {
+            let topic = groups_with(service, &protocol, 0)?
+                .state_topic_of(offsets["group"].as_str().unwrap_or_default());
+            by_topic.entry(topic).or_default().push(offsets);
+        }
+        for (topic, mut left) in by_topic {
+            let topic = &topic;
+            let shard = topic.partition().unwrap_or(0);
             let groups = groups_with(service, &protocol, shard)?;
             job.retrying(|| async { Ok(groups.create_shards(service).await?) }).await?;
-            let topic = &groups.shards()[shard as usize];
             while !left.is_empty() {
                 let mut bytes = 0;
                 let fitting = left.iter().rev().take_while(|offsets| {

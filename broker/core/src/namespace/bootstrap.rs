@@ -1,10 +1,13 @@
 //! Writes the initial records of a new cluster, so that clients can publish without a setup step.
 
+use std::collections::BTreeMap;
+
 use magnetar_common::bundles::Bundles;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_common::topic_name::NamespaceName;
 
+use super::broker_settings::{INSTALLED_DEFAULTS, NEW_DEFAULTS};
 use super::error::StoreError;
 use super::membership::check_name;
 use super::policies::{ClusterData, Policies, TenantInfo};
@@ -56,6 +59,7 @@ async fn first_records(
     let policies =
         Policies { replication_clusters: clusters, bundles: Bundles::even(bundles), ..Policies::default() };
     let mut ops = vec![put(&layout::cluster(cluster), data, Expect::Missing)?];
+    ops.extend(put_if_missing(metadata, INSTALLED_DEFAULTS, &BTreeMap::from(NEW_DEFAULTS)).await?);
     for name in TENANTS {
         ops.extend(put_if_missing(metadata, &layout::tenant(name), &tenant).await?);
     }

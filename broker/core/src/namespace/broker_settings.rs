@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::try_join;
 use magnetar_broker_topic::dispatch::Limits;
+use magnetar_broker_topic::policies::UNREAD_MEGABYTES_DEFAULT;
 use magnetar_common::layout;
 use magnetar_common::topic_name::NamespaceName;
 use serde::de::DeserializeOwned;
@@ -17,6 +19,16 @@ use super::store::NamespaceStore;
 
 /// The name of the setting that limits a broker's concurrent lookups.
 pub const LOOKUPS: &str = "maxConcurrentLookupRequest";
+
+/// The names of the settings for how long a topic without a subscription and a retention policy keeps its messages.
+pub const UNREAD_TIME: &str = "unreadRetentionTimeInMinutes";
+const UNREAD_SIZE: &str = "unreadRetentionSizeInMB";
+
+/// The key of the defaults with which the cluster was installed. An upgraded cluster has none, and keeps its behaviour.
+pub(super) const INSTALLED_DEFAULTS: &str = "/magnetar/installed-defaults";
+
+/// The settings whose defaults differ in a new installation.
+pub(super) const NEW_DEFAULTS: [(&str, &str); 1] = [(UNREAD_TIME, "10080")];
 
 /// The type of a setting's value.
 #[derive(Clone, Copy)]
@@ -72,11 +84,13 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("subscribeThrottlingRatePerConsumer", Kind::Number, "clusterSubscribeRate/subscribeThrottlingRatePerConsumer"),
     ("subscriptionExpirationTimeMinutes", Kind::Number, "subscription_expiration_time_minutes"),
     ("ttlDurationDefaultInSeconds", Kind::Number, "message_ttl_in_seconds"),
+    (UNREAD_SIZE, Kind::Number, "unread_retention/retentionSizeInMB"),
+    (UNREAD_TIME, Kind::Number, "unread_retention/retentionTimeInMinutes"),
 ];
 
-/// The policies that limit a tenant or discard its messages. Their broker-level defaults do not apply to the
-/// system tenant.
-const LIMITS: [&str; 14] = [
+/// The policies that limit a tenant, or that discard or keep its messages. Their broker-level defaults do not apply to
+/// the system tenant.
+const LIMITS: [&str; 15] = [
     "backlog_quota_map",
     "clusterSubscribeRate",
     "max_consumers_per_subscription",
@@ -91,6 +105,7 @@ const LIMITS: [&str; 14] = [
     "subscriptionDispatchRate",
     "subscription_expiration_time_minutes",
     "topicDispatchRate",
+    "unread_retention",
 ];
 
 /// Returns the value that applies while a setting is unset.
@@ -98,6 +113,7 @@ fn default_text(name: &str, kind: Kind) -> String {
     let limits = Limits::default();
     match (name, kind) {
         (LOOKUPS, _) => "50000".into(),
+        (UNREAD_SIZE, _) => UNREAD_MEGABYTES_DEFAULT.to_string(),
         ("allowAutoSubscriptionCreation" | "allowAutoTopicCreation", _) => "true".into(),
         ("brokerDeleteInactiveTopicsEnabled" | "isAllowAutoUpdateSchemaEnabled", _) => "true".into(),
         ("backlogQuotaDefaultLimitBytes" | "backlogQuotaDefaultLimitSecond", _) => "-1".into(),
@@ -246,9 +262,11 @@ impl NamespaceStore {
         if let Some((_, settings)) = cached.filter(|(at, _)| *at == changes) {
             return Ok(settings);
         }
-        let stored: Option<BTreeMap<String, String>> =
-            self.records.get(layout::DYNAMIC_CONFIGURATION).await?;
-        let mut texts = (*self.started_with).clone();
+        let read = |key| self.records.get::<BTreeMap<String, String>>(key);
+        let (installed, stored) =
+            try_join(read(INSTALLED_DEFAULTS), read(layout::DYNAMIC_CONFIGURATION)).await?;
+        let mut texts = installed.unwrap_or_default();
+        texts.extend((*self.started_with).clone());
         texts.extend(stored.unwrap_or_default());
         let settings = Arc::new(BrokerSettings { texts });
         let mut cached = self.settings.lock();

@@ -43,7 +43,7 @@ mod written;
 
 pub use bookie_affinity::BookieAffinityGroup;
 pub use bootstrap::{SYSTEM_TENANT, bootstrap};
-pub use broker_settings::{BrokerSettings, LOOKUPS};
+pub use broker_settings::{BrokerSettings, LOOKUPS, UNREAD_TIME};
 pub use error::{LoadError, StoreError};
 pub use heartbeat::{heartbeat_of, is_heartbeat};
 pub use loading::{LoadTopic, Purpose};

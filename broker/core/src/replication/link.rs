@@ -97,6 +97,8 @@ struct Outlet {
     producer: ForeignProducer,
     /// The remote version of each local schema version that was sent.
     schemas: BTreeMap<Bytes, Option<Bytes>>,
+    /// The local schema version before which all were offered to the remote topic.
+    schemas_offered: u64,
     /// The producer's connection lives as long as its cluster's client.
     _remote: Arc<Remote>,
 }
@@ -310,17 +312,18 @@ impl Link {
             }
             Marker::Update { subscription, places } => {
                 // A position behind the marker itself was never given out by this topic.
-                if let Some(position) =
-                    places.get(&self.service.config.cluster).filter(|position| **position < stored_at)
-                {
-                    self.move_subscription(&subscription, *position).await?;
+                let position =
+                    places.get(&self.service.config.cluster).filter(|position| **position < stored_at);
+                if position.is_some() || places.is_empty() {
+                    self.move_subscription(&subscription, position.copied()).await?;
                 }
             }
         }
         Ok(())
     }
 
-    async fn move_subscription(&self, name: &str, position: Position) -> Result<(), Stall> {
+    /// Creates a replicated subscription if it is missing, and moves it to `position` if that is known.
+    async fn move_subscription(&self, name: &str, position: Option<Position>) -> Result<(), Stall> {
         if is_internal_cursor(name)
             || replication::is_replicator(name)
             || check_subscription_name(name).is_err()
@@ -329,9 +332,11 @@ impl Link {
         }
         let moved = async {
             match self.topic.copy_subscription(name, StartPosition::Earliest, BTreeMap::new()).await {
+                Err(TopicError::Exists(_)) if position.is_none() => return Ok(()),
                 Ok(()) | Err(TopicError::Exists(_)) => self.topic.replicated(name, Some(true)).await?,
                 Err(error) => return Err(error),
             };
+            let Some(position) = position else { return Ok(()) };
             self.shared.snapshots.lock().on_moved(name, position);
             self.topic.acknowledge_for(name, cumulative(position)).await
         };
@@ -386,7 +391,7 @@ impl Link {
                 if outlet.schemas.len() >= SCHEMAS_MAX {
                     outlet.schemas.clear();
                 }
-                let remote = self.in_time(Box::pin(self.register_schema(&outlet.producer, &local))).await?;
+                let remote = self.in_time(Box::pin(self.register_schema(outlet, &local))).await?;
                 outlet.schemas.insert(local.clone(), remote);
             }
             metadata.schema_version.clone_from(&outlet.schemas[&local]);
@@ -438,6 +443,7 @@ impl Link {
         let (service, flight) = (&self.service, Arc::clone(flight));
         let remote = service.replication.remotes.get(service, &self.cluster).await?;
         remote.prepare(service, &self.name).await?;
+        remote.offer_policies(service, &self.name).await?;
         let listener = move |event| {
             flight.window.lock().on_event(event);
             flight.changed.notify_one();
@@ -450,17 +456,25 @@ impl Link {
             return Err(stall("this broker no longer owns the topic"));
         }
         self.report(|status| status.connection = Some((producer.address(), service.clock.unix_ms())));
-        Ok(Outlet { producer, schemas: BTreeMap::new(), _remote: remote })
+        Ok(Outlet { producer, schemas: BTreeMap::new(), schemas_offered: 0, _remote: remote })
     }
 
     /// Returns the remote version of a local schema. A version that this topic does not know is left out.
     async fn register_schema(
         &self,
-        producer: &ForeignProducer,
+        Outlet { producer, schemas_offered: offered, .. }: &mut Outlet,
         local: &[u8],
     ) -> Result<Option<Bytes>, Stall> {
         let Ok(version) = local.try_into().map(u64::from_be_bytes) else { return Ok(None) };
         let Some(record) = self.service.schemas.version(&self.name, version).await? else { return Ok(None) };
+        // The remote topic may accept the versions only in the order in which this topic has accepted them.
+        for (earlier, record) in self.service.schemas.all(&self.name).await? {
+            if (*offered..version).contains(&earlier) {
+                // The remote topic may refuse a version that no message will need.
+                _ = producer.schema_version(record.schema).await;
+            }
+        }
+        *offered = version.max(*offered);
         Ok(producer.schema_version(record.schema).await?)
     }
 }

@@ -24,7 +24,8 @@ pub(super) enum Marker {
         id: String,
         position: Position,
     },
-    /// Says that a subscription has acknowledged everything up to these positions.
+    /// Says that a subscription has acknowledged everything up to these positions. Without any, it says that the
+    /// subscription exists.
     Update {
         subscription: String,
         places: Places,

@@ -6,23 +6,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
+use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_common::identity::{Credentials, CredentialsFrom};
 use magnetar_common::net::tls::{TlsClient, TlsClientConfig, TlsIdentity, system_authorities};
+use magnetar_common::text::printable;
 use magnetar_common::topic_name::TopicName;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::link::{Stall, stall};
 use crate::client::ForeignCluster;
+use crate::jobs::within;
 use crate::namespace::ClusterData;
 use crate::service::BrokerService;
-use crate::service::peers::{PeerClient, topic_path};
+use crate::service::peers::{PeerAnswer, PeerClient, topic_path};
 
 /// Time after which a change of a cluster's record takes effect for new connections.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(2);
 /// The publish budget divided by this number is what one connection to another cluster has in flight.
 const BUDGET_DIVISOR: usize = 16;
 const EXISTS: u16 = 409;
+const POLICY_TIMEOUT: Duration = Duration::from_secs(5);
+
+static POLICY_FAILURES: FailureLog = FailureLog::new("copy the retention of topics to other clusters");
 
 /// The clients by the names of their clusters, each with the time at which its record was read.
 #[derive(Default)]
@@ -141,25 +147,61 @@ impl Remote {
         }
     }
 
+    /// Gives the remote topic this topic's own retention and compaction threshold, unless it has its own. The link works
+    /// without them, because it may lack the permission, and Apache Pulsar may have no policies of topics.
+    pub(super) async fn offer_policies(
+        &self,
+        service: &BrokerService,
+        topic: &TopicName,
+    ) -> Result<(), Stall> {
+        let own = service.policies.own(topic).await?;
+        // The threshold comes first. The retention of a compacted topic alone would remove the newest value of a key.
+        for (property, path) in
+            [("compaction_threshold", "compactionThreshold"), ("retention_policies", "retention")]
+        {
+            let Some(value) = own.get(property) else { continue };
+            let path = format!("{}/{path}", topic_path(&topic.without_partition()));
+            let offer = async {
+                let known = self.request(Method::GET, &path, String::new()).await?;
+                if known.is_success() && !matches!(&known.body[..], b"" | b"null") {
+                    return Ok(());
+                }
+                let answer = self.request(Method::POST, &path, value.to_string()).await?;
+                if answer.is_success() {
+                    Ok(())
+                } else {
+                    Err(String::from_utf8_lossy(&answer.body).into_owned())
+                }
+            };
+            let outcome = within(&service.clock, POLICY_TIMEOUT, offer).await;
+            if let Err(reason) = outcome.unwrap_or_else(|| Err("the remote cluster does not respond".into()))
+            {
+                POLICY_FAILURES.failed(service.clock.now(), topic.as_str(), &printable(&reason));
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// A conflict counts as success, because the link of another partition may have been faster.
     async fn call(&self, method: Method, path: String, body: String) -> Result<(), Stall> {
-        let failed = |reason: &dyn std::fmt::Display| {
-            stall(format_args!("could not create the remote topic or its partitions: {reason}"))
+        let reason = match self.request(method, &path, body).await {
+            Ok(answer) if answer.is_success() || answer.status == EXISTS => return Ok(()),
+            Ok(answer) => String::from_utf8_lossy(&answer.body).into_owned(),
+            Err(reason) => reason,
         };
+        Err(stall(format_args!("could not create the remote topic or its partitions: {reason}")))
+    }
+
+    async fn request(&self, method: Method, path: &str, body: String) -> Result<PeerAnswer, String> {
         let base =
             if uses_tls(&self.record) { &self.record.service_url_tls } else { &self.record.service_url };
         let base = base.as_deref().and_then(|urls| urls.split(',').next());
-        let url = format!(
-            "{}{path}",
-            base.ok_or_else(|| failed(&"the cluster's record has no URL of its REST API"))?
-                .trim_end_matches('/')
-        );
-        let answer =
-            self.brokers.peers.call_url(url, method, body.into()).await.map_err(|error| failed(&error))?;
-        if answer.is_success() || answer.status == EXISTS {
-            Ok(())
-        } else {
-            Err(failed(&String::from_utf8_lossy(&answer.body)))
-        }
+        let base = base.ok_or("the cluster's record has no URL of its REST API")?.trim_end_matches('/');
+        self.brokers
+            .peers
+            .call_url(format!("{base}{path}"), method, body.into())
+            .await
+            .map_err(|error| error.to_string())
     }
 }

@@ -31,6 +31,8 @@ pub(super) struct Snapshots {
     is_ticking: bool,
     /// The local position up to which the other clusters know each subscription's progress.
     known: BTreeMap<String, Position>,
+    /// The subscriptions that the other clusters have been told to create.
+    announced: BTreeSet<String>,
     /// The markers that each cluster's link has not taken yet.
     requests: BTreeMap<String, String>,
     updates: BTreeMap<String, BTreeMap<String, Places>>,
@@ -76,6 +78,7 @@ impl Snapshots {
                 Snapshot { at: now, local: None, places: Places::new() },
             );
         }
+        self.announce(topic);
         let mut is_behind = false;
         for (name, first) in &topic.subscriptions {
             let passed = self.complete.partition_point(|snapshot| snapshot.local < Some(*first));
@@ -91,6 +94,19 @@ impl Snapshots {
         }
         self.is_ticking = is_wanted || is_behind || self.round.is_some() || !self.is_quiet;
         !self.requests.is_empty() || !self.updates.is_empty()
+    }
+
+    /// Sends an update without positions for each new subscription. The other clusters create the subscription, so that it
+    /// keeps their copies of the messages before the first snapshot. Apache Pulsar ignores such an update.
+    fn announce(&mut self, topic: &Replication) {
+        self.announced.retain(|known| topic.subscriptions.iter().any(|(name, _)| name == known));
+        for (name, _) in &topic.subscriptions {
+            if self.announced.insert(name.clone()) && !self.known.contains_key(name) {
+                for cluster in &self.clusters {
+                    self.updates.entry(cluster.clone()).or_default().entry(name.clone()).or_default();
+                }
+            }
+        }
     }
 
     /// Returns whether [`Self::tick`] must be called again although nothing else happens.
@@ -112,6 +128,7 @@ impl Snapshots {
     /// Takes note that a link may have lost the markers that it had taken. Returns whether ticks must start again.
     pub(super) fn on_failure(&mut self) -> bool {
         self.known.clear();
+        self.announced.clear();
         self.round.is_none() && !std::mem::replace(&mut self.is_ticking, true)
     }
 

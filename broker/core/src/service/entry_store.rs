@@ -11,7 +11,7 @@ use magnetar_broker_topic::replication::{LinkStatus, Replicators};
 use magnetar_broker_topic::transactions::{
     Claim, Coordinators, Participant, Status, TransactionError, TransactionId, TransactionInfo,
 };
-use magnetar_broker_topic::{DeadLetterWriter, Origin};
+use magnetar_broker_topic::{DeadLetterWriter, GroupOffsets, Origin};
 use magnetar_common::topic_name::{TopicName, encode};
 use magnetar_proto_base::checksum::crc32c;
 use magnetar_proto_pulsar::message::summarize_entry;
@@ -24,13 +24,13 @@ use crate::client::{BatchWriter, ClientError, EntrySchema, Producer, ProducerEve
 use crate::namespace::Purpose;
 use crate::transactions;
 
-/// The subscription that retains the entries of a dead-letter topic. Without a subscription they would be
-/// deleted immediately.
+/// The subscription that retains the entries of a dead-letter topic. Without a subscription they would
+/// expire.
 const DEAD_LETTER_SUBSCRIPTION: &str = "dead-letters";
 
 const STOPPING: &str = "the broker is stopping";
 
-/// The link from this broker's topics to other topics, to transaction coordinators and to replicators. It is created
+/// The link from this broker's topics to other topics, to coordinators and to replicators. It is created
 /// before the service, because topics need it when they are loaded.
 #[derive(Default)]
 pub struct EntryStore {
@@ -76,6 +76,21 @@ impl Replicators for EntryStore {
     fn status(&self, topic: &str, cluster: &str) -> LinkStatus {
         let found = self.service.get().and_then(Weak::upgrade).zip(topic.parse().ok());
         found.and_then(|(service, topic)| service.replication.status(&topic, cluster)).unwrap_or_default()
+    }
+}
+
+impl GroupOffsets for EntryStore {
+    fn slowest(&self, topic: &str) -> BoxFuture<'static, Result<Option<u64>, String>> {
+        let found = self.service.get().and_then(Weak::upgrade).zip(topic.parse().ok());
+        async move {
+            let (service, topic) = found.ok_or(STOPPING)?;
+            super::group_offsets::slowest(&service, &topic).await
+        }
+        .boxed()
+    }
+
+    fn fastest_reported(&self, topic: &str) -> Option<u64> {
+        self.service.get()?.upgrade()?.group_lag.fastest(&topic.parse().ok()?)
     }
 }
 

@@ -105,6 +105,18 @@ impl Reports {
         }
     }
 
+    /// Returns the highest offset that is reported for a topic.
+    pub(super) fn fastest(&self, topic: &TopicName) -> Option<u64> {
+        let reports = self.0.lock();
+        reports
+            .get(topic)?
+            .by_broker
+            .values()
+            .flat_map(|(_, groups)| groups)
+            .map(|committed| committed.0)
+            .max()
+    }
+
     fn expire(&self, now: Duration) {
         self.0.lock().retain(|_, reported| {
             reported.by_broker.retain(|_, (expires, _)| *expires > now);

@@ -11,6 +11,7 @@ mod census;
 mod connections;
 mod entry_store;
 pub mod group_lag;
+pub mod group_offsets;
 pub mod group_rates;
 pub mod history;
 pub mod idle;
@@ -119,6 +120,7 @@ pub struct BrokerService {
     /// The broker's object stores, if it has any.
     pub tier: Option<Arc<magnetar_broker_log::offload::Tier>>,
     pub(crate) backup_copies: crate::backup::Copies,
+    pub backup_hold: Arc<magnetar_broker_topic::BackupHold>,
     /// The brokers' shares of the resource groups' rate limits. Only the leader uses this field.
     shares: Mutex<Shares>,
     /// The memory budget for messages that were received but are not yet durable. All topics without a
@@ -182,6 +184,7 @@ impl BrokerService {
             ledgers: None,
             tier: None,
             backup_copies: Default::default(),
+            backup_hold: Arc::default(),
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock))
                 .with_limits(store.clone(), accounts.clone()),
             topics: TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership)),

@@ -19,6 +19,9 @@ use crate::service::BrokerService;
 /// Maximum time for which a request waits until the participants have confirmed an outcome.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Interval between the checks of a request that waits during a backup's pause.
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
 /// A handle to a coordinator that runs on this broker.
 pub struct Local {
     service: Arc<BrokerService>,
@@ -76,6 +79,42 @@ impl Local {
             result => table.outbox().answer(reply, result),
         };
         self.coordinator.ask(answer).await?
+    }
+
+    /// Runs a request that decides an outcome. A commit waits while a backup has paused commits.
+    async fn decide<T: Send + 'static>(
+        &self,
+        outcome: Outcome,
+        request: impl FnOnce(&mut Table) -> Result<T, TransactionError> + Clone + Send + 'static,
+    ) -> Result<T, TransactionError> {
+        loop {
+            let request = request.clone();
+            let attempt = self.call(move |table| {
+                if outcome == Outcome::Committed && table.is_paused() {
+                    Ok(None)
+                } else {
+                    request(table).map(Some)
+                }
+            });
+            if let Some(result) = attempt.await? {
+                return Ok(result);
+            }
+            self.service.clock.sleep(PAUSE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Pauses commits, and waits until the groups have the offsets of the earlier ones. Topics ask for outcomes themselves.
+    async fn pause_commits(&self, token: u64, time: Duration) -> Result<(), TransactionError> {
+        loop {
+            let must_wait = self.call(move |table| {
+                table.pause_commits(token, time);
+                Ok(table.is_paused() && table.has_commits_for_groups())
+            });
+            if !must_wait.await? {
+                return Ok(());
+            }
+            self.service.clock.sleep(PAUSE_POLL_INTERVAL).await;
+        }
     }
 
     /// Waits for a completion, if there is one. Returns false after the timeout.
@@ -139,7 +178,7 @@ impl Local {
         let end = move |table: &mut Table| {
             table.end(number, role.as_deref(), outcome).map(|()| table.completion_of(number))
         };
-        self.wait(self.call(end).await?).await;
+        self.wait(self.decide(outcome, end).await?).await;
         Ok(())
     }
 
@@ -183,7 +222,8 @@ impl Local {
         protocol: Protocol,
         origin: Origin,
     ) -> Result<ProducerEpoch, TransactionError> {
-        self.call(move |table| table.end_for_producer(&name, producer, outcome, protocol, origin)).await
+        self.decide(outcome, move |table| table.end_for_producer(&name, producer, outcome, protocol, origin))
+            .await
     }
 
     pub async fn describe_producer(&self, name: String) -> Result<ProducerDescription, TransactionError> {
@@ -238,6 +278,12 @@ impl Local {
             Request::Begin { role, timeout_ms } => self.begin(role, timeout_ms).await.map(Response::Begun),
             Request::End { number, role, outcome } => {
                 self.end(number, role, outcome).await.map(|()| Response::Done)
+            }
+            Request::PauseCommits { token, time } => {
+                self.pause_commits(token, time).await.map(|()| Response::Done)
+            }
+            Request::ResumeCommits { token } => {
+                self.call(move |table| table.resume_commits(token).map(|()| Response::Done)).await
             }
             Request::Overview => Ok(Response::Overview(self.overview().await?.1)),
             Request::Abort(number) => {

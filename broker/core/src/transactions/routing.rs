@@ -56,6 +56,15 @@ pub enum Request {
         role: Option<String>,
         outcome: Outcome,
     },
+    /// Makes commits wait for at most this time, so that a backup sees each transaction wholly or not at all.
+    PauseCommits {
+        token: u64,
+        time: Duration,
+    },
+    /// Fails unless the pause has lasted until now.
+    ResumeCommits {
+        token: u64,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -79,6 +79,8 @@ pub(super) struct Table {
     /// The participant records that were read from the log. Empty after [`Self::finish_restore`].
     restored_parts: BTreeMap<(u64, u32), Vec<Participant>>,
     pub(super) totals: Overview,
+    /// The token of the backup for which no commit is decided, and the time at which that pause lapses.
+    pause: Option<(u64, Duration)>,
     /// The queue of durable decisions. It holds each transaction at most once.
     decided: mpsc::UnboundedSender<Completion>,
     completions: Completions,
@@ -355,6 +357,10 @@ impl Table {
 
     /// Writes the outcome of an open transaction, and sends it to the participants once it is durable.
     pub(super) fn decide(&mut self, number: u64, verdict: Verdict) {
+        assert!(
+            verdict.outcome == Outcome::Aborted || !self.is_paused(),
+            "a backup relies on the pause of commits"
+        );
         let transaction = self.transactions.get_mut(&number).expect("only a known transaction is decided");
         assert!(transaction.header.verdict.replace(verdict).is_none(), "a transaction has only one outcome");
         self.expiries.remove(&(transaction.header.began_ms + transaction.header.timeout_ms, number));
@@ -378,6 +384,38 @@ impl Table {
         let decided = self.decided.clone();
         // The send fails if the coordinator is stopping. Its successor then completes the transaction.
         self.out.answers.push(Box::new(move || drop(decided.send(completion))));
+    }
+
+    pub(super) fn pause_commits(&mut self, token: u64, time: Duration) {
+        if self.pause.is_none_or(|(known, _)| known != token) {
+            self.pause = Some((token, self.out.now + time));
+        }
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.pause.is_some_and(|(_, end)| self.out.now < end)
+    }
+
+    /// Ends a pause. Fails unless this coordinator has decided no commit since the pause began.
+    pub(super) fn resume_commits(&mut self, token: u64) -> Result<(), TransactionError> {
+        let was_paused = self.is_paused();
+        if self.pause.take_if(|(known, _)| *known == token).is_none() || !was_paused {
+            return Err(TransactionError::NotAllowed("the pause of commits has ended too early".into()));
+        }
+        // The write fails if another broker has run this coordinator meanwhile.
+        self.save_term();
+        Ok(())
+    }
+
+    /// Returns whether a group may not have applied the offsets of a committed transaction yet.
+    pub(super) fn has_commits_for_groups(&self) -> bool {
+        self.transactions.values().any(|transaction| {
+            transaction.header.verdict.is_some_and(|verdict| verdict.outcome == Outcome::Committed)
+                && transaction
+                    .participants
+                    .iter()
+                    .any(|participant| matches!(participant, Participant::Group { .. }))
+        })
     }
 
     /// Returns a channel that fires when a decided transaction has completed, or `None` if it already has.
@@ -473,6 +511,7 @@ impl StateMachine for Table {
             sweep_at: now,
             restored_parts: BTreeMap::new(),
             totals: Overview::default(),
+            pause: None,
             decided,
             completions: Arc::new(Mutex::new(Some(completions))),
             out: Outbox::default(),

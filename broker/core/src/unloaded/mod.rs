@@ -31,7 +31,8 @@ use serde_json::{Map, Value};
 use claims::Claims;
 pub use figures::{Figures, Unloaded};
 use namespaces::Namespaces;
-use records::{Pages, TopicRecords};
+use records::Pages;
+pub(crate) use records::TopicRecords;
 use stored_topic::{Due, RecordError, StoredTopic};
 
 use crate::jobs::Job;

@@ -14,14 +14,14 @@ const PAGE_SIZE: usize = 200;
 /// The metadata records of one topic. Cursors that cannot be decoded are omitted, and are reported when the
 /// topic is loaded.
 #[derive(Debug, Default)]
-pub(super) struct TopicRecords {
+pub(crate) struct TopicRecords {
     /// The managed ledger's record, or `None` if only the cursors of a partly deleted topic remain.
-    pub(super) ledgers: Option<Value>,
-    pub(super) cursors: Vec<StoredCursor>,
+    pub(crate) ledgers: Option<Value>,
+    pub(crate) cursors: Vec<StoredCursor>,
 }
 
 impl TopicRecords {
-    pub(super) async fn read(metadata: &SharedMetadata, topic: &TopicName) -> Result<Self, MetadataError> {
+    pub(crate) async fn read(metadata: &SharedMetadata, topic: &TopicName) -> Result<Self, MetadataError> {
         let key = layout::managed_ledger(&topic.managed_ledger_name());
         let ledgers = metadata.get(&key).await?;
         let prefix = format!("{key}/");

@@ -167,7 +167,8 @@ impl StoredTopic {
             return None;
         }
         let last_may_go = self.slowest_subscription().is_some() || limits.is_some();
-        let log = self.ledgers.next_trim_of(slowest, policies.retention, last_may_go, now_ms);
+        let retention = policies.log_retention(self.subscriptions().any(|(name, _)| !is_replicator(name)));
+        let log = self.ledgers.next_trim_of(slowest, retention, last_may_go, now_ms);
         let Some((mark, summary)) = self.compaction() else { return log };
         let replaced = summary.replaces_log_at_ms.filter(|_| {
             let slowest = slowest.map_or(mark, |slowest| slowest.min(mark));

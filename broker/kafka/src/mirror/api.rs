@@ -169,7 +169,12 @@ async fn source_of(kafka: &Kafka, namespace: &NamespaceName) -> Result<Source, F
         )
     };
     let record = kafka.service.metadata.get(&record_key(namespace)).await?.ok_or_else(missing)?;
-    Ok(Source::new(kafka.service.environment.clone(), serde_json::from_slice(&record.bytes)?))
+    let source = Source::new(kafka.service.environment.clone(), serde_json::from_slice(&record.bytes)?);
+    let running = kafka.state.mirrors.running.lock().get(namespace).cloned();
+    if let Some(mirror) = running.filter(|mirror| mirror.source.settings == source.settings) {
+        *source.brokers.lock() = mirror.source.brokers.lock().clone();
+    }
+    Ok(source)
 }
 
 /// Writes the mirror's record, or replaces it. Returns the plan.

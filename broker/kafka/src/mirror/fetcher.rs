@@ -112,7 +112,12 @@ impl Fetcher {
         let source_end = u64::try_from(data.high_watermark).ok();
         let was_verified = partition.fetch_offset() == partition.end;
         let outcome = partition.apply(&self.kafka, (&self.source, &self.leader), &slot.name, data).await;
+        let skipped = std::mem::take(&mut partition.skipped);
+        if skipped > 0 {
+            tracing::warn!(topic = %slot.name, skipped, "the source has deleted offsets before the mirror copied them");
+        }
         self.mirror.report(&slot.name, |progress| {
+            progress.skipped += skipped;
             (progress.end, progress.source_end) =
                 (Some(partition.end), source_end.unwrap_or(progress.source_end));
             // The cause of a stall may lie behind the record that is compared first.

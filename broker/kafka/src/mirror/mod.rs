@@ -100,6 +100,9 @@ struct Progress {
     /// The source's end at the last Fetch.
     source_end: u64,
     stalled_because: Option<String>,
+    /// Number of offsets that the source has deleted before this broker could copy them.
+    #[serde(default)]
+    skipped: u64,
 }
 
 impl Progress {

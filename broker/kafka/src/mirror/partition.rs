@@ -6,6 +6,7 @@ use std::time::Duration;
 use magnetar_broker_core::namespace::Purpose;
 use magnetar_broker_topic::{Converter, Copies, IndexReader, Read, TopicError};
 use magnetar_common::topic_name::TopicName;
+use magnetar_proto_kafka::batch::Header;
 use magnetar_proto_kafka::client::PartitionData;
 use magnetar_proto_kafka::{Code, fetched};
 
@@ -26,12 +27,17 @@ pub(super) struct Partition {
     converter: Converter,
     /// The offset after the last durable record.
     pub(super) end: u64,
+    /// Number of offsets that the source has deleted before they were copied, and that are not reported yet.
+    pub(super) skipped: u64,
     /// The last copied record, until it has been compared with the source's.
     unverified: Option<Placed>,
 }
 
 pub(super) fn key_of(partition: &TopicName) -> Key {
-    (partition.without_partition().local().to_owned(), partition.partition().unwrap_or(0).cast_signed())
+    (
+        super::topics::source_name(&partition.without_partition()),
+        partition.partition().unwrap_or(0).cast_signed(),
+    )
 }
 
 fn diverged(what: std::fmt::Arguments<'_>) -> Stall {
@@ -55,7 +61,7 @@ impl Partition {
             }
             distance = distance.saturating_mul(2);
         }
-        Ok(Partition { reader, converter, end: bounds.end, unverified })
+        Ok(Partition { reader, converter, end: bounds.end, skipped: 0, unverified })
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -112,13 +118,14 @@ impl Partition {
             let stored = if records::can_be_stored_whole(&found, self.end) {
                 vec![(first, found.batch)]
             } else {
+                let is_append_time = Header::read_stored(&found.batch)?.is_append_time;
                 let unpacked = self.converter.run(found, records::of_batch).await?;
                 if unpacked.is_empty() {
                     return Err(stall(format_args!(
                         "the batch at offset {first} is damaged, or too large to decompress"
                     )));
                 }
-                records::pack(unpacked.into_iter().filter(|(offset, _)| *offset >= self.end))
+                records::pack(unpacked.into_iter().filter(|(offset, _)| *offset >= self.end), is_append_time)
             };
             bytes += stored.iter().map(|(_, batch)| batch.len()).sum::<usize>();
             copies.batches.extend(stored);
@@ -141,11 +148,10 @@ impl Partition {
         } else if self.end == 0 {
             self.store(kafka, Copies { offsets: start..start, batches: Vec::new() }).await
         } else {
-            Err(diverged(format_args!(
-                "the source has deleted the offsets {} to {} before they were copied",
-                self.end,
-                start - 1
-            )))
+            let first = self.end;
+            let stored = self.store(kafka, Copies { offsets: first..start, batches: Vec::new() }).await;
+            self.skipped += self.end - first;
+            stored
         }
     }
 

@@ -37,8 +37,9 @@ pub(super) fn of_batch(found: &Committed, expansion: &mut Expansion) -> Vec<Plac
     of_entry(&Entry { format: Format::Kafka, index: found.first, ..entry }, expansion)
 }
 
-/// Returns uncompressed batches of consecutive records, each with its first offset.
-pub(super) fn pack(records: impl IntoIterator<Item = Placed>) -> Vec<(u64, Bytes)> {
+/// Returns uncompressed batches of consecutive records, each with its first offset. If `is_append_time` is set, the records
+/// share a timestamp of the type LogAppendTime.
+pub(super) fn pack(records: impl IntoIterator<Item = Placed>, is_append_time: bool) -> Vec<(u64, Bytes)> {
     let (mut records, mut batches) = (records.into_iter().peekable(), Vec::new());
     while let Some((first, record)) = records.next() {
         let mut bytes = record.bytes_max();
@@ -49,7 +50,11 @@ pub(super) fn pack(records: impl IntoIterator<Item = Placed>) -> Vec<(u64, Bytes
             bytes += record.bytes_max();
             run.push(Record { offset_delta: run.len() as u32, ..record });
         }
-        batches.push((first, batch::build(&run, run.len() as u32 - 1)));
+        let built = batch::build(&run, run.len() as u32 - 1);
+        batches.push((
+            first,
+            if is_append_time { batch::with_append_time(&built, run[0].timestamp) } else { built },
+        ));
     }
     batches
 }
@@ -75,7 +80,7 @@ mod tests {
             end: first + u64::from(batch::verify(&batch).unwrap().count),
             batch,
         };
-        let packed = Vec::from_iter(pack(records.clone()).into_iter().map(whole));
+        let packed = Vec::from_iter(pack(records.clone(), false).into_iter().map(whole));
         assert_eq!(
             Vec::from_iter(packed.iter().map(|found| found.first..found.end)),
             [101..103, 105..106, 106..107]
@@ -84,5 +89,9 @@ mod tests {
             Vec::from_iter(packed.iter().flat_map(|found| of_batch(found, &mut Expansion::largest()))),
             records
         );
+        for (_, batch) in pack(records, true) {
+            let header = batch::verify(&batch).unwrap();
+            assert_eq!((header.is_append_time, header.max_timestamp), (true, 5));
+        }
     }
 }

@@ -45,6 +45,9 @@ pub(super) struct Settings {
     pub(super) bootstrap_servers: Vec<String>,
     /// The regular expression that the whole name of a mirrored topic matches. Without one, all topics are mirrored.
     topics: Option<String>,
+    /// The regular expression that the whole name of a topic matches if it is left out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exclude: Option<String>,
     #[serde(default)]
     tls: bool,
     tls_ca: Option<PathBuf>,
@@ -72,17 +75,24 @@ enum Mechanism {
 impl Settings {
     /// Returns a function that says whether a topic's name is selected.
     pub(super) fn selector(&self) -> Result<impl Fn(&str) -> bool + use<>, Stall> {
-        let pattern = self.topics.as_ref().map(|pattern| Regex::new(&format!("^(?:{pattern})$")));
-        let pattern = pattern.transpose().map_err(|error| {
-            // The last line has the cause. The others draw the pattern.
-            let text = error.to_string();
-            stall(format_args!(
-                "--topics is not a valid regular expression ({})",
-                text.lines().last().unwrap_or_default()
-            ))
-        })?;
-        Ok(move |name: &str| pattern.as_ref().is_none_or(|pattern| pattern.is_match(name)))
+        let included = whole_name(self.topics.as_deref(), "--topics")?;
+        let excluded = whole_name(self.exclude.as_deref(), "--exclude")?;
+        Ok(move |name: &str| {
+            included.as_ref().is_none_or(|pattern| pattern.is_match(name))
+                && !excluded.as_ref().is_some_and(|pattern| pattern.is_match(name))
+        })
     }
+}
+
+fn whole_name(pattern: Option<&str>, flag: &str) -> Result<Option<Regex>, Stall> {
+    pattern.map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose().map_err(|error| {
+        // The last line has the cause. The others draw the pattern.
+        let text = error.to_string();
+        stall(format_args!(
+            "{flag} is not a valid regular expression ({})",
+            text.lines().last().unwrap_or_default()
+        ))
+    })
 }
 
 pub(super) struct Source {
@@ -90,6 +100,8 @@ pub(super) struct Source {
     environment: Environment,
     /// At most one idle connection to each broker.
     idle: Mutex<BTreeMap<String, Connection>>,
+    /// The addresses of the brokers that the source has named last.
+    pub(super) brokers: Mutex<Vec<String>>,
 }
 
 /// The source's brokers, and its topics that the mirror selects.
@@ -205,7 +217,7 @@ impl Connection {
 
 impl Source {
     pub(super) fn new(environment: Environment, settings: Settings) -> Source {
-        Source { settings, environment, idle: Mutex::default() }
+        Source { settings, environment, idle: Mutex::default(), brokers: Mutex::default() }
     }
 
     async fn connect(&self, address: &str) -> Result<Connection, Stall> {
@@ -251,13 +263,20 @@ impl Source {
         in_time(&self.environment.clock, call).await.map_err(failed)
     }
 
-    /// Sends a request to the first bootstrap server that responds.
+    /// Sends a request to the first broker that responds, among the bootstrap servers and those that the source has named.
     pub(super) async fn call_any<R: Request>(&self, request: &R) -> Result<R::Response, Stall> {
-        let mut addresses = Vec::from_iter(&self.settings.bootstrap_servers);
-        addresses.sort_by_cached_key(|address| !self.idle.lock().contains_key(*address));
+        let mut addresses = self.settings.bootstrap_servers.clone();
+        addresses.extend(
+            self.brokers
+                .lock()
+                .iter()
+                .filter(|known| !self.settings.bootstrap_servers.contains(known))
+                .cloned(),
+        );
+        addresses.sort_by_cached_key(|address| !self.idle.lock().contains_key(address));
         let mut failure = stall("the mirror names no broker of its source");
         for address in addresses {
-            match self.call(address, request).await {
+            match self.call(&address, request).await {
                 Ok(response) => return Ok(response),
                 Err(reason) => failure = reason,
             }
@@ -294,7 +313,11 @@ impl Source {
                 topics.insert(name, SourceTopic { id: id_of(topic.topic_id), leaders });
             }
         }
-        Ok(Layout { brokers: brokers.into_values().collect(), topics })
+        let brokers = Vec::from_iter(brokers.into_values());
+        if !brokers.is_empty() {
+            self.brokers.lock().clone_from(&brokers);
+        }
+        Ok(Layout { brokers, topics })
     }
 
     /// Returns the first offsets or the ends of partitions that one broker leads. An end includes open transactions.

@@ -106,13 +106,13 @@ async fn deselected(
 ) -> Result<Vec<TopicStatus>, Stall> {
     let (mirrored, selects) = (topics::mirrored(kafka, namespace).await?, source.settings.selector()?);
     let line = |topic: &TopicName| TopicStatus {
-        topic: topic.local().to_owned(),
+        topic: topics::source_name(topic),
         problem: Some(
             "it is a mirror that --topics no longer selects; select it again, or delete it here".into(),
         ),
         ..TopicStatus::default()
     };
-    Ok(mirrored.iter().filter(|topic| !selects(topic.local())).map(line).collect())
+    Ok(mirrored.iter().filter(|topic| !selects(&topics::source_name(topic))).map(line).collect())
 }
 
 /// Compares the ends of all partitions on both sides.
@@ -166,6 +166,12 @@ pub(super) async fn status(
                 .or(obstacle)
                 .map(|reason| format!("partition {number}: {reason}"));
             row.problem = row.problem.or(problem);
+            if progress.skipped > 0 {
+                let skipped = progress.skipped;
+                row.notes.push(format!(
+                    "the source has deleted {skipped} offsets of partition {number} before they were copied"
+                ));
+            }
             row.source_end += source_end.unwrap_or(0);
             row.lag += source_end.unwrap_or(0).abs_diff(progress.end.unwrap_or(0));
         }

@@ -18,6 +18,7 @@ use serde_json::{Map, Value, json};
 use super::source::{Layout, Source, SourceTopic, check};
 use super::{Mirror, Stall, stall};
 use crate::configs::{SOURCE_DEFAULT, SOURCE_TOPIC, TOPIC};
+use crate::groups::{parse_topic, short_topic_name};
 use crate::settings::{self, Configs};
 use crate::state::Kafka;
 use crate::topics::create_topic;
@@ -34,11 +35,15 @@ const TOPICS_PER_REQUEST: usize = 200;
 const NOT_COPIED: [&str; 4] = ["remote.", "local.retention.", "leader.replication.", "follower.replication."];
 
 pub(super) fn local_name(namespace: &NamespaceName, name: &str) -> Result<TopicName, Stall> {
-    let topic = TopicName::new(Domain::Persistent, namespace.clone(), name)?;
-    if topic.partition().is_some() {
-        return Err(stall("a name that ends with -partition-N is reserved for partitions"));
+    if name.contains('/') {
+        return Err(stall("a name of Kafka has no slash"));
     }
-    Ok(topic)
+    Ok(parse_topic(namespace, name)?)
+}
+
+/// Returns the name that a mirrored topic has in its source.
+pub(super) fn source_name(topic: &TopicName) -> String {
+    short_topic_name(topic.namespace(), topic)
 }
 
 fn source_id(own: &Map<String, Value>, name: &str) -> Option<u128> {
@@ -84,7 +89,7 @@ pub(super) async fn local(
         Some(_) => Local::Mirror { partitions },
         None if source_id(&own, PROMOTED_FROM) == Some(source.id) => Local::Promoted,
         None => Local::Blocked(stall(
-            "a topic of this name exists here, and is not a mirror; delete it, or leave it out with --topics",
+            "a topic of this name exists here, and is not a mirror; delete it, or leave it out with --exclude",
         )),
     })
 }

@@ -1,6 +1,7 @@
 //! Exports the committed offsets of groups for a backup, and stores them again after a restore.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_kafka::Code;
@@ -22,6 +23,9 @@ struct GroupOffsets {
     namespace: String,
     topic: String,
     offsets: Vec<Offset>,
+    /// Whether the topic was restored under another name, and so has another id than the offsets name.
+    #[serde(default, skip_serializing)]
+    is_renamed: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -56,10 +60,27 @@ impl Kafka {
     /// Stores exported offsets. They count as committed now, so that they do not expire at once.
     pub(crate) async fn import_offsets(&self, shard: u32, values: Vec<Value>) -> Result<(), Code> {
         let now_ms = self.service.clock.unix_ms();
-        let parse = |value| serde_json::from_value::<GroupOffsets>(value).ok()?.parse(now_ms);
-        let groups: Option<Vec<_>> = values.into_iter().map(parse).collect();
-        let groups = groups.filter(|groups| groups.iter().all(|(name, _)| name.shard() == shard));
-        self.coordinator(shard).await?.restore_offsets(groups.ok_or(Code::InvalidRequest)?).await
+        let mut groups = Vec::new();
+        for value in values {
+            let mut exported: GroupOffsets =
+                serde_json::from_value(value).map_err(|_| Code::InvalidRequest)?;
+            if exported.is_renamed {
+                let topic = exported.topic.parse().map_err(|_| Code::InvalidRequest)?;
+                let described =
+                    self.describe(&topic, Duration::ZERO).await.map_err(|_| Code::CoordinatorNotAvailable)?;
+                let Some(described) = described else { continue };
+                for offset in &mut exported.offsets {
+                    offset.topic_id = format!("{:x}", described.id);
+                }
+            }
+            groups.push(
+                exported
+                    .parse(now_ms)
+                    .filter(|(name, _)| name.shard() == shard)
+                    .ok_or(Code::InvalidRequest)?,
+            );
+        }
+        self.coordinator(shard).await?.restore_offsets(groups).await
     }
 }
 
@@ -77,6 +98,7 @@ impl GroupOffsets {
             namespace: topic.namespace().to_string(),
             topic: topic.to_string(),
             offsets: offsets.iter().map(offset).collect(),
+            is_renamed: false,
         }
     }
 

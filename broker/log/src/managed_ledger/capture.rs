@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 
 use super::config::MlEnv;
 use super::error::MlError;
-use super::image::{AttachedLedger, BACKUP_LEDGERS, CursorImage, ImageError, TopicImage};
+use super::image::{AttachedLedger, BACKUP_LEDGERS, CursorImage, ImageError, LEDGERS_AT_A_TIME, TopicImage};
 use super::info::Record;
 use super::ledger_list::LedgerState;
 use super::reader::MlReader;
@@ -27,6 +29,27 @@ pub struct Capture {
     cursors: Vec<CursorImage>,
     reader: MlReader,
     _token: Arc<()>,
+}
+
+/// Verified objects that can take the place of a backup's objects in a restored topic.
+pub struct OwnCopy {
+    incarnation: Option<u64>,
+    ledger: LedgerId,
+    context: OffloadContext,
+    pub bytes: u64,
+}
+
+impl OwnCopy {
+    /// Makes the topic read the ledger from the copy. The change is durable with the next write of the record.
+    pub fn apply(self, ml: &mut ManagedLedger) {
+        assert_eq!(
+            ml.info.record().incarnation,
+            self.incarnation,
+            "a copy belongs to the topic that was captured"
+        );
+        ml.info.replace_borrowed(self.ledger, self.context);
+        ml.update_view();
+    }
 }
 
 /// The copying of one topic's ledgers into a backup.
@@ -108,6 +131,39 @@ impl Capture {
         self.record.properties.extend(value.map(|value| (key.to_owned(), value)));
     }
 
+    pub fn properties(&self) -> &BTreeMap<String, String> {
+        &self.record.properties
+    }
+
+    /// Returns an image that is only good for [`TopicImage::take_subscriptions`].
+    pub fn into_cursors(self) -> TopicImage {
+        let record = Record { incarnation: self.record.incarnation, ..Record::default() };
+        TopicImage { record: record.encode(), cursors: self.cursors }
+    }
+
+    /// Leaves out the ledger that was open, which a later capture would upload again.
+    pub fn drop_open_ledger(&mut self) {
+        if let Some(open) = self.open.take() {
+            self.record.list.remove(open);
+        }
+    }
+
+    /// Copies the next ledger that the topic reads from a backup into `store`. Returns `None` if none is left.
+    #[magnetar_common::boxed]
+    pub async fn copy_borrowed(&mut self, tier: &Tier, store: &Store) -> Result<Option<OwnCopy>, ImageError> {
+        let found = self.record.list.iter().find(|(_, info)| info.offload.as_ref().is_some_and(is_borrowed));
+        let Some((ledger, shape)) = found.map(|(id, info)| (id, Shape::of(info))) else { return Ok(None) };
+        self.record.list.remove(ledger);
+        // The name is new each time, because the objects of an earlier restore may be waiting for their deletion.
+        let uuid = (topic_hash(&self.name, self.record.incarnation.as_slice()), self.env.random.next_u64());
+        let object =
+            ObjectRef { bucket: Some(store.info.bucket.clone()), folder: String::new(), uuid, ledger };
+        tier.upload(&self.name, &Source::Log(self.reader.clone()), &object, shape, None).await?;
+        tier.verify(&object, shape).await?;
+        let context = object.only_copy(&store.info, self.env.clock.unix_ms());
+        Ok(Some(OwnCopy { incarnation: self.record.incarnation, ledger, context, bytes: shape.bytes }))
+    }
+
     /// Uploads the ledgers that the store's backups do not have yet, and returns the topic's image. Calls `progress` with
     /// the size of each ledger, and with whether it was uploaded.
     #[magnetar_common::boxed]
@@ -138,6 +194,7 @@ impl Capture {
             }
         }
         let list = self.record.list.clone();
+        let mut objects = Vec::new();
         for (id, info) in list.shared(..) {
             let LedgerState::Closed { entries: 1.., closed_at_ms, .. } = info.state else {
                 self.record.list.remove(*id);
@@ -151,10 +208,15 @@ impl Capture {
             let object = borrowed
                 .filter(|object| object.bucket.as_ref() == Some(&store.info.bucket) && copier.has(object))
                 .unwrap_or_else(|| copier.object(*id, shape, version));
-            copier.ensure(&object, shape, Source::Log(self.reader.clone())).await?;
             let copied = self.record.list.get_mut(*id).expect("the list was copied above");
             copied.offload = Some(object.only_copy(&store.info, now_ms));
+            objects.push((object, shape));
         }
+        let (copier, reader) = (&copier, &self.reader);
+        let ensure = |(object, shape): (ObjectRef, Shape)| async move {
+            copier.ensure(&object, shape, Source::Log(reader.clone())).await
+        };
+        stream::iter(objects).map(ensure).buffer_unordered(LEDGERS_AT_A_TIME).try_collect::<()>().await?;
         Ok(TopicImage { record: self.record.encode(), cursors: self.cursors })
     }
 }

@@ -1,9 +1,11 @@
 //! Defines the image of a topic in a backup: its record, whose ledgers are all objects of the backup, and its cursors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
-use magnetar_common::metadata::MetadataError;
+use futures::{StreamExt, stream};
+use magnetar_common::metadata::{MetadataError, SharedMetadata};
 use magnetar_ledger::LedgerError;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_pulsar::managed_ledger::OffloadContext;
@@ -11,12 +13,17 @@ use prost::Message;
 
 use super::error::MlError;
 use super::info::Record;
+use super::ledger_list::LedgerState;
 use super::mark_delete::MarkDelete;
-use crate::cursor::{Cursor, CursorError, encode_snapshot};
-use crate::offload::{ObjectError, ObjectRef, Shape, Store, Tier};
+use super::pages::Pages;
+use crate::cursor::{Cursor, CursorError, StoredCursor, encode_snapshot};
+use crate::offload::{ObjectError, ObjectRef, Shape, Store, Tier, is_borrowed};
 
 /// The folder of the ledgers of all backups in a store. Backups share the ledgers that they have in common.
 pub const BACKUP_LEDGERS: &str = "backups/ledgers/";
+
+/// Number of a topic's ledgers that are uploaded or verified at a time. Small ledgers would otherwise wait for the store.
+pub(super) const LEDGERS_AT_A_TIME: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
@@ -84,6 +91,45 @@ pub(super) fn in_store(ledger: LedgerId, context: &OffloadContext, store: &Store
     Some(ObjectRef { bucket: Some(store.info.bucket.clone()), ..ObjectRef::of(ledger, context)? })
 }
 
+fn state_at_start() -> Bytes {
+    encode_snapshot(&Cursor::new(MarkDelete::before(LedgerId(0))).snapshot())
+}
+
+/// What the metadata records of a topic tell a backup, without a load of the topic.
+pub struct StoredState {
+    /// A number that changes with the topic's messages and positions. It is `None` while the records do not show those.
+    pub digest: Option<u64>,
+    pub properties: BTreeMap<String, String>,
+    /// Whether the topic reads a ledger from a backup.
+    pub has_borrowed_ledgers: bool,
+}
+
+impl StoredState {
+    pub async fn read(
+        metadata: &SharedMetadata,
+        name: &str,
+        record: &[u8],
+        cursors: &[StoredCursor],
+    ) -> Result<Self, ImageError> {
+        let (Record { list, properties, incarnation, .. }, _) = Pages::read(metadata, name, record).await?;
+        let mut hasher = DefaultHasher::new();
+        let mut is_complete = true;
+        incarnation.hash(&mut hasher);
+        for (id, info) in list.iter() {
+            is_complete &= matches!(info.state, LedgerState::Closed { .. });
+            (id.0, info.entries()).hash(&mut hasher);
+        }
+        for cursor in cursors {
+            let state = cursor.state(&list)?.map(|state| encode_snapshot(&state.snapshot()));
+            is_complete &= state.is_some();
+            (&cursor.name, cursor.properties(), state).hash(&mut hasher);
+        }
+        let has_borrowed_ledgers =
+            list.iter().any(|(_, info)| info.offload.as_ref().is_some_and(is_borrowed));
+        Ok(StoredState { digest: is_complete.then(|| hasher.finish()), properties, has_borrowed_ledgers })
+    }
+}
+
 impl TopicImage {
     /// Returns the image of a topic without messages. Each subscription has a name and properties.
     pub fn empty(
@@ -91,11 +137,47 @@ impl TopicImage {
         properties: BTreeMap<String, String>,
         subscriptions: BTreeMap<String, BTreeMap<String, String>>,
     ) -> Self {
-        let state = encode_snapshot(&Cursor::new(MarkDelete::before(LedgerId(0))).snapshot());
+        let state = state_at_start();
         let cursor =
             |(name, properties)| CursorImage { name, state: state.clone(), properties, attached: None };
         let record = Record { properties, incarnation: Some(incarnation), ..Record::default() }.encode();
         TopicImage { record, cursors: subscriptions.into_iter().map(cursor).collect() }
+    }
+
+    /// Replaces the subscriptions' positions with those of an earlier image of the topic. A subscription that the earlier
+    /// image lacks starts at the oldest message. `is_internal` selects the cursors that belong to the log.
+    pub fn take_subscriptions(
+        &mut self,
+        name: &str,
+        earlier: Option<TopicImage>,
+        is_internal: fn(&str) -> bool,
+    ) -> Result<(), MlError> {
+        let mut earlier_cursors = BTreeMap::new();
+        if let Some(earlier) = earlier
+            && Record::decode(name, &earlier.record)?.incarnation
+                == Record::decode(name, &self.record)?.incarnation
+        {
+            earlier_cursors.extend(earlier.cursors.into_iter().map(|cursor| (cursor.name, cursor.state)));
+        }
+        for cursor in self.cursors.iter_mut().filter(|cursor| !is_internal(&cursor.name)) {
+            cursor.state = earlier_cursors.remove(&cursor.name).unwrap_or_else(state_at_start);
+        }
+        Ok(())
+    }
+
+    /// Returns the ledgers whose objects are missing or too short, without reading them.
+    pub async fn missing_ledgers(&self, name: &str, store: &Store) -> Result<Vec<LedgerId>, ImageError> {
+        let objects = self.objects(name, store)?;
+        let mut sizes = BTreeMap::new();
+        for folder in BTreeSet::from_iter(objects.iter().map(|(object, _)| &object.folder)) {
+            sizes.extend(store.list(folder).await?);
+        }
+        let is_missing = |(object, shape): &&(ObjectRef, Shape)| {
+            sizes.get(&object.data()).is_none_or(|size| *size < shape.bytes)
+                || !sizes.contains_key(&object.index())
+                || sizes.contains_key(&object.damage_notice())
+        };
+        Ok(objects.iter().filter(is_missing).map(|(object, _)| object.ledger).collect())
     }
 
     /// Returns the names of the objects of the topic's ledgers.
@@ -116,16 +198,24 @@ impl TopicImage {
         progress: impl Fn(u64),
     ) -> Result<(), ImageError> {
         let mut outcome = Ok(());
-        for (object, shape) in self.objects(name, store)? {
-            match tier.verify(&object, shape).await {
+        let mut damaged = Vec::new();
+        let check = |(object, shape): (ObjectRef, Shape)| async move {
+            (tier.verify(&object, shape).await, object, shape)
+        };
+        let mut checks = stream::iter(self.objects(name, store)?).map(check).buffered(LEDGERS_AT_A_TIME);
+        while let Some((checked, object, shape)) = checks.next().await {
+            match checked {
                 Ok(()) => progress(shape.bytes),
                 Err(error @ ObjectError::Unavailable(_)) => return Err(error.into()),
                 Err(damage) => {
-                    // The store may be read-only, and the damage is the error to report.
-                    _ = store.put(&object.damage_notice(), Vec::new(), Vec::new()).await;
+                    damaged.push(object);
                     outcome = outcome.and(Err(damage.into()));
                 }
             }
+        }
+        for object in damaged {
+            // The store may be read-only, and the damage is the error to report.
+            _ = store.put(&object.damage_notice(), Vec::new(), Vec::new()).await;
         }
         outcome
     }

@@ -143,6 +143,15 @@ impl InfoStore {
         self.change(|_| {})
     }
 
+    /// Replaces the objects of a backup with the topic's own copy of them.
+    pub(super) fn replace_borrowed(&mut self, id: LedgerId, context: OffloadContext) {
+        match self.record.list.get_mut(id).filter(|info| info.offload.as_ref().is_some_and(is_borrowed)) {
+            Some(info) => info.offload = Some(context),
+            None => self.dead.push((id, context)),
+        }
+        self.change(|_| {});
+    }
+
     /// Returns the ledgers among `ledgers` that are on the bookies, and the objects that the topic owns for them.
     fn copies_of(&self, ledgers: &[LedgerId]) -> (Vec<LedgerId>, Vec<(LedgerId, OffloadContext)>) {
         let listed = || ledgers.iter().filter_map(|id| Some((*id, self.record.list.get(*id)?)));

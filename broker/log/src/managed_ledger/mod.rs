@@ -44,13 +44,13 @@ pub mod test_store;
 #[cfg(test)]
 mod tests;
 
-pub use capture::Capture;
+pub use capture::{Capture, OwnCopy};
 pub(crate) use checked_put::CheckedPut;
 pub use config::{MlConfig, MlEnv, Quorums, Retention};
 pub(crate) use deleting::transact_deleting;
 pub use error::{AppendErrorKind, AppendRefused, MlError};
 pub use housekeeping::{LogHoles, MlStats};
-pub use image::{BACKUP_LEDGERS, ImageError, TopicImage};
+pub use image::{BACKUP_LEDGERS, ImageError, StoredState, TopicImage};
 pub use indexing::Indexes;
 pub use info::{Unused, parse_position};
 pub use ledger_list::{LedgerInfo, LedgerList, LedgerState};
@@ -59,7 +59,7 @@ pub use offloading::OffloadStatus;
 pub use open::{Conditions, Found, exists};
 pub use pages::PAGES;
 pub use reader::MlReader;
-pub use restore::Restored;
+pub use restore::{RETENTION_PAUSE_PROPERTY, Restored};
 pub use shell::{ManagedLedger, MlEvent};
 pub use stored::StoredLedgers;
 

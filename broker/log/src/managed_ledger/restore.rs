@@ -18,6 +18,10 @@ use crate::offload::{ObjectError, Store, Tier};
 /// The property of a restored managed ledger that identifies its image.
 const ORIGIN_PROPERTY: &str = "magnetar.restored-from";
 
+/// The property of a restored managed ledger that stores the times of its backup and of its restore, as `ms ms`. The time
+/// between them does not count against the retention.
+pub const RETENTION_PAUSE_PROPERTY: &str = "magnetar.retention-pause";
+
 /// Maximum size of the entries that are written to a restored ledger at a time.
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -32,8 +36,8 @@ pub enum Restored {
 }
 
 impl TopicImage {
-    /// Creates the managed ledger `name`, unless it exists. `source` has the image's objects, if it has any. `checks` are
-    /// part of the final transaction. After an error, the call can be repeated.
+    /// Creates the managed ledger `name`, unless it exists. `source` has the image's objects, if it has any, and the time
+    /// of its backup in ms since 1970. `checks` are part of the final transaction. After an error, the call can be repeated.
     ///
     /// The caller must first make sure that new ledgers get higher ids than those of the image.
     #[magnetar_common::boxed]
@@ -42,7 +46,7 @@ impl TopicImage {
         env: &MlEnv,
         config: &MlConfig,
         name: &str,
-        source: Option<(&Tier, &Store)>,
+        source: Option<(&Tier, &Store, u64)>,
         checks: Vec<Op>,
     ) -> Result<Restored, ImageError> {
         let mut record = Record { owner: env.random.next_u64(), ..Record::decode(name, &self.record)? };
@@ -60,7 +64,12 @@ impl TopicImage {
         for cursor in leftovers {
             CursorStore::remove(env, config, name, cursor).await?;
         }
-        let source = || source.ok_or(ObjectError::NoStore);
+        if let Some((.., backup_ms)) = source.filter(|_| !record.list.is_empty()) {
+            record
+                .properties
+                .insert(RETENTION_PAUSE_PROPERTY.into(), format!("{backup_ms} {}", env.clock.unix_ms()));
+        }
+        let source = || source.map(|(tier, store, _)| (tier, store)).ok_or(ObjectError::NoStore);
         for id in Vec::from_iter(record.list.iter().map(|(id, _)| id)) {
             let (store, info) = (source()?.1, record.list.get_mut(id).expect("the ledger was just listed"));
             let object = info.offload.as_ref().and_then(|context| in_store(id, context, store));

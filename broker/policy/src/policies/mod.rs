@@ -25,7 +25,7 @@ pub use dead_letter::{DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, DeadLetterPolici
 pub use grants::{Action, GRANTS, Grants, has_any_grant};
 pub use kind::Kind;
 pub use rate::Rate;
-pub use read::pulsar_retention;
+pub use read::{UNREAD_MEGABYTES_DEFAULT, pulsar_retention};
 pub use replication::{REPLICATOR_PREFIX, Replication};
 pub use source::{Fixed, PolicyError, PolicySource};
 pub use table::{POLICIES, Policy, TopicPolicies};

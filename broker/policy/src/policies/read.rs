@@ -140,6 +140,24 @@ pub(super) fn retention(records: &Records<'_>, property: &str) -> Retention {
     exact_retention(records.topic, read(records.topic), read(records.namespace).unwrap_or(Retention::NONE))
 }
 
+pub(super) fn is_set(records: &Records<'_>, property: &str) -> bool {
+    [records.topic, records.namespace]
+        .iter()
+        .any(|record| record.get(property).is_some_and(|value| !value.is_null()))
+}
+
+/// A time of 0 turns the retention off. A size that is missing or 0 selects the default.
+pub(super) fn unread_retention(records: &Records<'_>, property: &str) -> Option<Retention> {
+    let mut retention = pulsar_retention(records.namespace.get(property)?);
+    if retention.size_bytes == Some(0) {
+        retention.size_bytes = Some(UNREAD_MEGABYTES_DEFAULT << 20);
+    }
+    (retention.time != Some(Duration::ZERO)).then_some(retention)
+}
+
+/// The default size up to which a topic without a subscription keeps its messages.
+pub const UNREAD_MEGABYTES_DEFAULT: u64 = 10 << 10;
+
 /// Reads Pulsar's retention policy. A negative limit is no limit.
 pub fn pulsar_retention(policy: &Value) -> Retention {
     let number = |name: &str| policy.get(name).and_then(whole).unwrap_or(0);

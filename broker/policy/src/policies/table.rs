@@ -21,6 +21,9 @@ use super::read::{self, Records};
 use super::replication::{self, Replication};
 use super::values::{AgeQuota, Inactive, QuotaAction, ResourceGroup, StorageQuota};
 
+/// The property in which the brokers' settings pass the retention of unread messages. No record stores it.
+const UNREAD_RETENTION: &str = "unread_retention";
+
 /// The storage property, value type and admin API paths of one policy.
 pub struct Policy {
     /// The policy's property name, which is the same in namespace and topic records.
@@ -78,6 +81,10 @@ macro_rules! policies {
 policies! {
     read by topics {
         retention: Retention = retention("retention_policies"), Retention, "retention", "retention";
+        /// Whether the topic, its namespace or the brokers set a retention, even one that keeps nothing.
+        has_retention: bool = is_set("retention_policies");
+        /// The retention that applies while a topic without a retention policy has no subscription.
+        unread_retention: Option<Retention> = unread_retention(UNREAD_RETENTION);
         /// The message TTL. An older entry is acknowledged for every subscription and never delivered.
         message_ttl: Option<Duration> = seconds("message_ttl_in_seconds"), Count, "messageTTL", "messageTTL";
         storage_quota: Option<StorageQuota> = storage_quota("backlog_quota_map");
@@ -238,6 +245,14 @@ impl TopicPolicies {
         self.compaction_threshold.is_some() || self.cleanup.compaction.is_some()
     }
 
+    /// Returns the retention of the entries that no durable cursor needs. A replicator's subscription does not count.
+    pub fn log_retention(&self, has_subscription: bool) -> Retention {
+        match self.unread_retention {
+            Some(unread) if !self.has_retention && !has_subscription => unread,
+            _ => self.retention,
+        }
+    }
+
     /// Returns the retention policy if it has a limit at which individual entries expire. Without retention,
     /// acknowledged entries are deleted with their whole ledger.
     pub fn retention_limits(&self) -> Option<Retention> {
@@ -315,6 +330,7 @@ mod tests {
         }));
         let expected = TopicPolicies {
             retention: Retention { time: Some(Duration::from_secs(600)), size_bytes: None },
+            has_retention: true,
             message_ttl: Some(Duration::from_secs(5)),
             storage_quota: Some(StorageQuota { bytes: 7, action: QuotaAction::HoldProducers }),
             age_quota: Some(AgeQuota { age: Duration::from_secs(60), action: QuotaAction::Evict }),

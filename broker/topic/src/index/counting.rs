@@ -235,7 +235,12 @@ impl Base {
         // Ignore an outdated saved state. A broker version that does not maintain it may have deleted batches
         // that followed it.
         let (saved_at, mut producers) = saved::read(ml).filter(|(at, _)| *at >= first).unwrap_or_default();
-        index.snapshot_at = newest_snapshot(LedgerView::at(ml, u64::MAX)).await?;
+        // The saved state takes the place of the ledgers that only an object store has.
+        let released_end = saved::released_end(ml).filter(|end| saved_at >= *end);
+        let first = released_end.unwrap_or(first);
+        let last = LedgerView::at(ml, u64::MAX)
+            .filter(|(_, indexes)| released_end.is_none_or(|end| indexes.end > end));
+        index.snapshot_at = newest_snapshot(last).await?;
         if let Some(at) = index.snapshot_at {
             let from = if at >= first { at } else { saved_at };
             index.since_snapshot = replay(behind(ml, from), from, &mut producers).await?;

@@ -33,10 +33,11 @@ use idempotence::Producers;
 pub use idempotence::SequenceError;
 pub use isolation::Isolation;
 pub(crate) use locator::{EntryIndex, Locator};
-pub use reader::{IndexReader, Read};
+pub use reader::{BackgroundReads, IndexReader, Read};
 
 use super::rates::Counter;
 use super::stats::{IndexStats, TopicStats};
+use super::upkeep::Groups;
 
 /// The topic property that stores the start index. Messages below it cannot be read.
 const START_PROPERTY: &str = "magnetar.start-index";
@@ -88,6 +89,7 @@ pub(super) struct Index {
     /// Reference counter of the index readers, each of which holds a clone.
     readers: Arc<()>,
     outgoing: Counter,
+    pub(super) groups: Groups,
 }
 
 impl Index {
@@ -109,6 +111,7 @@ impl Index {
             since_snapshot: (0, 0),
             readers: Arc::default(),
             outgoing,
+            groups: Groups::default(),
         }
     }
 
@@ -120,11 +123,17 @@ impl Index {
         self.bounds.borrow().start
     }
 
-    /// Returns whether the state of the idempotent producers has been recovered, which every append needs.
     pub(super) fn range(&self) -> (u64, u64) {
         (self.start(), self.end)
     }
 
+    /// Returns the first index that is read from the log.
+    pub(super) fn first_in_log(&self, list: &LedgerList) -> u64 {
+        let stored = list.iter().find_map(|(_, info)| info.indexes).map_or(self.end, |indexes| indexes.first);
+        stored.max(self.log_start).max(self.deleted_before)
+    }
+
+    /// Returns whether the state of the idempotent producers has been recovered, which every append needs.
     pub(super) fn can_append(&self) -> bool {
         self.producers.is_some()
     }
@@ -242,9 +251,7 @@ impl Index {
     /// Publishes the current bounds, and wakes the readers if they changed. Runs after each batch of events.
     /// A compacted topic is readable from index 0 unless its start was moved.
     pub(super) fn settle(&mut self, list: &LedgerList, is_compacted: bool) {
-        let stored = list.iter().find_map(|(_, info)| info.indexes).map_or(self.end, |indexes| indexes.first);
-        let start =
-            if is_compacted { 0 } else { stored.max(self.log_start) }.max(self.deleted_before).min(self.end);
+        let start = if is_compacted { self.deleted_before } else { self.first_in_log(list) }.min(self.end);
         let stable = self.unstable_from.map_or(self.end, |first| first.clamp(start, self.end));
         let now = Bounds { start, stable, end: self.end };
         assert!(self.bounds.borrow().end <= now.end, "the end index that readers see must never decrease");

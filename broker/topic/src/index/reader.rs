@@ -1,10 +1,12 @@
 //! Reads messages by index without a cursor, from the tail cache, a ledger or the compacted ledger.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use magnetar_broker_log::managed_ledger::Indexes;
+use futures::future::{MaybeDone, OptionFuture, RemoteHandle, maybe_done};
+use magnetar_broker_log::managed_ledger::{Indexes, LedgerInfo};
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::entry::parse;
 use magnetar_proto_base::ids::Position;
@@ -18,6 +20,7 @@ use crate::compaction::Compacted;
 use crate::converter::Converter;
 use crate::error::TopicError;
 use crate::handle::Handle;
+use crate::transactions::PositionSet;
 
 /// A reader of a topic by message index. While it exists, the topic stays loaded and its newest entries stay
 /// cached.
@@ -29,7 +32,61 @@ pub struct IndexReader {
     recent: Vec<IndexedPosition>,
     /// The topic's converter, fetched on first use.
     converter: Option<Converter>,
+    /// The read from an object store that runs in the background, with its first index.
+    cold: Option<(u64, MaybeDone<RemoteHandle<LedgerRead>>)>,
     _place: Arc<()>,
+}
+
+/// The entries that were read from a ledger, and the positions from which later reads can continue.
+type LedgerRead = Result<(Vec<Entry>, Vec<IndexedPosition>), TopicError>;
+
+/// Time after which a caller that does not watch [`IndexReader::changed`] asks for a background read again.
+const COLD_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The treatment of a ledger that only an object store has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cold {
+    Await,
+    ReadInBackground,
+    Postpone,
+}
+
+/// Reads for a consumer of many partitions, which a slow object store must not keep from the other ones.
+pub trait BackgroundReads {
+    /// Works like [`IndexReader::read`], but returns [`Read::Wait`] while a ledger is read from an object store. Such a read
+    /// starts only if `may_start` is set, and [`IndexReader::changed`] resolves when it has ended.
+    fn read_ready(
+        &mut self,
+        from: u64,
+        bytes_max: usize,
+        isolation: Isolation,
+        may_start: bool,
+    ) -> impl Future<Output = Result<Read, TopicError>> + Send;
+
+    fn has_background_read(&self) -> bool;
+
+    fn cancel_background_read(&mut self);
+}
+
+impl BackgroundReads for IndexReader {
+    async fn read_ready(
+        &mut self,
+        from: u64,
+        bytes_max: usize,
+        isolation: Isolation,
+        may_start: bool,
+    ) -> Result<Read, TopicError> {
+        let cold = if may_start { Cold::ReadInBackground } else { Cold::Postpone };
+        self.read_with(from, bytes_max, isolation, true, cold).await
+    }
+
+    fn has_background_read(&self) -> bool {
+        self.cold.is_some()
+    }
+
+    fn cancel_background_read(&mut self) {
+        self.cold = None;
+    }
 }
 
 /// The result of a read by index.
@@ -69,6 +126,8 @@ impl ReadLimit {
 enum Plan {
     Done(Read),
     Ledger(LedgerView, Indexes, ReadLimit),
+    /// Read a ledger that only an object store has. The time is that of the plan.
+    Offloaded(LedgerView, Indexes, ReadLimit, Duration),
     /// Read from the compacted ledger, up to the index at which the log starts.
     Compacted(Compacted, u64, ReadLimit),
 }
@@ -87,6 +146,7 @@ impl Handle {
             bounds,
             recent: Vec::new(),
             converter: None,
+            cold: None,
             _place: place.await?,
         })
     }
@@ -109,9 +169,16 @@ impl IndexReader {
         (!self.topic.is_closed()).then_some(bounds)
     }
 
-    /// Resolves when [`Self::bounds`] would return a new value. Cancel-safe.
+    /// Resolves when [`Self::bounds`] would return a new value, or when a background read ends. Cancel-safe.
     pub async fn changed(&mut self) {
-        if self.bounds.changed().await.is_err() {
+        let running =
+            self.cold.as_mut().map(|(_, read)| read).filter(|read| matches!(read, MaybeDone::Future(_)));
+        let has_closed = tokio::select! {
+            biased;
+            changed = self.bounds.changed() => changed.is_err(),
+            Some(()) = OptionFuture::from(running) => false,
+        };
+        if has_closed {
             self.topic.closed().await;
         }
     }
@@ -146,13 +213,24 @@ impl IndexReader {
         Ok(self.converter.insert(converter))
     }
 
-    #[magnetar_common::boxed]
     pub(super) async fn read_as(
+        &mut self,
+        from: u64,
+        bytes_max: usize,
+        isolation: Isolation,
+        is_delivery: bool,
+    ) -> Result<Read, TopicError> {
+        self.read_with(from, bytes_max, isolation, is_delivery, Cold::Await).await
+    }
+
+    #[magnetar_common::boxed]
+    async fn read_with(
         &mut self,
         mut from: u64,
         bytes_max: usize,
         isolation: Isolation,
         is_delivery: bool,
+        cold: Cold,
     ) -> Result<Read, TopicError> {
         let (entries, amount, visible) = loop {
             let plan = self.topic.run_sync(move |topic| {
@@ -160,14 +238,39 @@ impl IndexReader {
                 Ok((topic.plan(from, bytes_max.max(1), is_delivery, &visible)?, visible))
             });
             let (plan, visible) = plan.await?;
+            if matches!(plan, Plan::Ledger(..) | Plan::Done(Read::Entries(_))) {
+                self.cold = None;
+            }
             from = match plan {
                 Plan::Done(Read::Gap(end)) => end,
                 Plan::Done(read) => return Ok(read),
-                Plan::Ledger(view, indexes, amount) => {
-                    let mut entries = self.read_ledger(&view, indexes, from, amount).await?;
-                    if indexes.is_stamped {
-                        self.skip_aborted_run(&view, &visible, &mut entries).await?;
+                Plan::Offloaded(view, indexes, amount, now) if cold != Cold::Await => {
+                    self.cold.take_if(|(first, _)| *first != from);
+                    if self.cold.is_none() && cold == Cold::ReadInBackground {
+                        let read = read_ledger(
+                            view,
+                            indexes,
+                            from,
+                            amount,
+                            visible.aborted.clone(),
+                            self.recent.clone(),
+                        );
+                        let (task, outcome) = read.remote_handle();
+                        tokio::spawn(task);
+                        self.cold = Some((from, maybe_done(outcome)));
                     }
+                    let Some(read) = self.take_background_read() else {
+                        return Ok(Read::Wait(now + COLD_RETRY_DELAY));
+                    };
+                    let entries;
+                    (entries, self.recent) = read?;
+                    break (entries, amount, visible);
+                }
+                Plan::Ledger(view, indexes, amount) | Plan::Offloaded(view, indexes, amount, _) => {
+                    let recent = std::mem::take(&mut self.recent);
+                    let entries;
+                    (entries, self.recent) =
+                        read_ledger(view, indexes, from, amount, visible.aborted.clone(), recent).await?;
                     break (entries, amount, visible);
                 }
                 Plan::Compacted(compacted, end, amount) => {
@@ -195,43 +298,41 @@ impl IndexReader {
         Ok(Read::Entries(entries))
     }
 
-    /// Adds the last entry of a run of aborted entries if `entries` end within that run, so that a consumer passes
-    /// the run in one read however long it is.
-    async fn skip_aborted_run(
-        &mut self,
-        view: &LedgerView,
-        visible: &Visible,
-        entries: &mut Vec<Entry>,
-    ) -> Result<(), TopicError> {
-        let run_end = |last: &Entry| {
-            visible.aborted.as_ref()?.run_end(last.position).filter(|end| *end > last.position)
-        };
-        let Some(end) = entries.last().and_then(run_end) else { return Ok(()) };
+    fn take_background_read(&mut self) -> Option<LedgerRead> {
+        let (_, read) = self.cold.as_mut()?;
+        read.now_or_never()?;
+        Pin::new(&mut self.cold.take()?.1).take_output()
+    }
+}
+
+/// Reads from index `from`. `recent` holds the positions that the previous read has returned.
+async fn read_ledger(
+    view: LedgerView,
+    indexes: Indexes,
+    from: u64,
+    amount: ReadLimit,
+    aborted: Option<Arc<PositionSet>>,
+    recent: Vec<IndexedPosition>,
+) -> LedgerRead {
+    let before = recent.partition_point(|point| point.index <= from);
+    let known = recent[..before].last().copied().filter(|point| point.position.ledger_id == view.id);
+    let point = match known {
+        Some(point) if point.index == from || before < recent.len() => point,
+        _ if from == indexes.first => IndexedPosition { position: view.position(0), index: from },
+        known => view.find(from, indexes, known).await?,
+    };
+    let mut entries = view.read(point, amount.entries(), amount.bytes).await?;
+    // If the entries end within a run of aborted ones, its last entry lets a consumer pass the run in one read.
+    let run_end = |last: &Entry| aborted.as_ref()?.run_end(last.position).filter(|end| *end > last.position);
+    if let Some(end) = entries.last().and_then(run_end).filter(|_| indexes.is_stamped) {
         let (position, stored) = view.read_stored(end, 1, 1).await?.swap_remove(0);
         let last = parse(position, stored);
-        self.recent = vec![IndexedPosition::after(&last)];
+        let recent = vec![IndexedPosition::after(&last)];
         entries.push(last);
-        Ok(())
+        return Ok((entries, recent));
     }
-
-    async fn read_ledger(
-        &mut self,
-        view: &LedgerView,
-        indexes: Indexes,
-        from: u64,
-        amount: ReadLimit,
-    ) -> Result<Vec<Entry>, TopicError> {
-        let before = self.recent.partition_point(|point| point.index <= from);
-        let known = self.recent[..before].last().copied().filter(|point| point.position.ledger_id == view.id);
-        let point = match known {
-            Some(point) if point.index == from || before < self.recent.len() => point,
-            _ if from == indexes.first => IndexedPosition { position: view.position(0), index: from },
-            known => view.find(from, indexes, known).await?,
-        };
-        let entries = view.read(point, amount.entries(), amount.bytes).await?;
-        self.recent = [point].into_iter().chain(entries.iter().map(IndexedPosition::after)).collect();
-        Ok(entries)
-    }
+    let recent = [point].into_iter().chain(entries.iter().map(IndexedPosition::after)).collect();
+    Ok((entries, recent))
 }
 
 /// Returns the total number of messages and bytes in the entries.
@@ -302,7 +403,13 @@ impl Topic {
             return Ok(Plan::Done(Read::Entries(cached)));
         }
         Ok(match (LedgerView::at(self.base.log.stored()?, from).filter(|_| is_in_log), self.compacted()) {
-            (Some((view, indexes)), _) if from < indexes.end => Plan::Ledger(view, indexes, amount),
+            (Some((view, indexes)), _) if from < indexes.end => {
+                if self.base.log.ledgers().get(view.id).is_some_and(LedgerInfo::is_released) {
+                    Plan::Offloaded(view, indexes, amount, self.base.now())
+                } else {
+                    Plan::Ledger(view, indexes, amount)
+                }
+            }
             (None, Some(compacted)) => Plan::Compacted(compacted, self.log_from(from + 1)?, amount),
             _ => Plan::Done(Read::Gap(self.log_from(from + 1)?)),
         })

@@ -1,8 +1,9 @@
 //! Saves the most recent idempotent producers in the topic's metadata record, so that their state survives
-//! the deletion of the ledger with their last snapshot.
+//! the deletion of the ledger with their last snapshot, and never has to be read from an object store.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use magnetar_broker_log::managed_ledger::ManagedLedger;
+use magnetar_broker_log::offload::OffloadPolicy;
 use magnetar_proto_base::ids::LedgerId;
 use prost::Message;
 
@@ -20,7 +21,44 @@ pub(super) fn read(ml: &ManagedLedger) -> Option<(u64, Producers)> {
     Some((index.parse().ok()?, Producers::decode(&BASE64_STANDARD.decode(encoded).ok()?[..]).ok()?))
 }
 
+/// Returns the index after the ledgers that only an object store has.
+pub(super) fn released_end(ml: &ManagedLedger) -> Option<u64> {
+    ml.ledgers()
+        .iter()
+        .rev()
+        .find(|(_, info)| info.is_released())
+        .and_then(|(_, info)| Some(info.indexes?.end))
+}
+
 impl Base {
+    /// Returns the newest ledger that the bookies may give up to an object store, if the topic offloads at all.
+    fn last_offloadable(&self) -> Option<LedgerId> {
+        let ml = self.log.stored().ok()?;
+        let list = ml.ledgers();
+        let offloads = *self.policies.offload() != OffloadPolicy::MANUAL
+            || ml.offload_status().was_requested
+            || list.iter().any(|(_, info)| info.offload.is_some());
+        list.iter().rev().find(|(_, info)| offloads && info.entries().is_some()).map(|(id, _)| id)
+    }
+
+    /// Saves the idempotent producers while the bookies still have the closed ledgers, so that publishing can start
+    /// while the object store is down. It runs before each trim, which follows each load and each rollover.
+    pub(crate) async fn save_producers_for_offloading(&mut self) {
+        let Some(last) = self.index.as_ref().and_then(|_| self.last_offloadable()) else { return };
+        let is_local = self.log.ledgers().get(last).is_some_and(|info| !info.is_released());
+        // After a failure, a producer's state is read from the object store.
+        if is_local && self.can_recover_from_bookies() {
+            _ = Box::pin(self.recover_producers()).await;
+        }
+        _ = self.save_known_producers(last);
+    }
+
+    /// Returns whether the recovery of the producers reads no ledger from an object store.
+    fn can_recover_from_bookies(&self) -> bool {
+        let Ok(ml) = self.log.stored() else { return false };
+        released_end(ml).is_none_or(|end| read(ml).is_some_and(|(at, _)| at >= end))
+    }
+
     /// Ensures that the idempotent producers can be recovered without the ledgers up to `leaving`. The
     /// metadata record that drops those ledgers is written with this change or after it.
     pub(crate) async fn save_producers(&mut self, leaving: LedgerId) -> Result<(), TopicError> {
@@ -32,6 +70,8 @@ impl Base {
     /// recovered since the topic was loaded.
     pub(crate) fn save_known_producers(&mut self, leaving: LedgerId) -> Result<(), TopicError> {
         let now_ms = self.now_ms();
+        let offloadable = self.last_offloadable();
+        let leaving = offloadable.map_or(leaving, |last| last.max(leaving));
         let Some((index, producers)) =
             self.index.as_ref().and_then(|index| Some((index, index.producers.as_ref()?)))
         else {
@@ -47,12 +87,13 @@ impl Base {
                 "the topic's newest batches are not confirmed as durable yet".into(),
             ));
         }
-        if index.snapshot_at.is_some_and(|at| (kept_from..index.end).contains(&at)) {
+        if offloadable.is_none() && index.snapshot_at.is_some_and(|at| (kept_from..index.end).contains(&at)) {
             ml.set_property_in_background(PROPERTY, None);
         } else if read(ml).is_none_or(|(at, _)| at < kept_from) {
             let encoded = producers.most_recent(index.end, now_ms).encode_to_vec();
-            let text =
-                (!encoded.is_empty()).then(|| format!("{} {}", index.end, BASE64_STANDARD.encode(encoded)));
+            // An empty state spares the recovery a look at the offloaded ledgers.
+            let is_needed = !encoded.is_empty() || offloadable.is_some();
+            let text = is_needed.then(|| format!("{} {}", index.end, BASE64_STANDARD.encode(encoded)));
             ml.set_property_in_background(PROPERTY, text);
         }
         Ok(())

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_broker_message::Entry;
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -30,6 +31,8 @@ pub struct Meters {
     pub delivery_latency: Histogram,
     /// Number of errors that were sent to clients, by protocol and cause.
     errors: Mutex<BTreeMap<(&'static str, String), u64>>,
+    /// Number of messages that were removed unread, by namespace and kind of policy.
+    unread: Mutex<BTreeMap<(String, &'static str), u64>>,
     traces: OnceLock<tracing::Queue>,
     /// Number of entries and spans that were not exported, because the collector was slow or unavailable.
     pub dropped_traces: AtomicU64,
@@ -43,6 +46,16 @@ impl Meters {
 
     pub fn errors(&self) -> BTreeMap<(&'static str, String), u64> {
         self.errors.lock().clone()
+    }
+
+    pub(crate) fn count_unread(&self, topic: &str, policy: &'static str, messages: u64) {
+        if let Ok(topic) = topic.parse::<TopicName>() {
+            *self.unread.lock().entry((topic.namespace().to_string(), policy)).or_default() += messages;
+        }
+    }
+
+    pub fn unread(&self) -> BTreeMap<(String, &'static str), u64> {
+        self.unread.lock().clone()
     }
 
     /// Turns tracing on, and returns the steps of all entries from now on. Returns `None` if tracing is on already.

@@ -412,6 +412,9 @@ impl Subscription {
         if !self.read_compacted && self.has_expired(entry.position, entry.time_ms(), cx) {
             self.counters.expired.add(u64::from(entry.summary.num_messages), entry.bytes.len());
             self.counters.last_expire_ms = cx.now_ms;
+            if self.durability.is_some() {
+                cx.topic.count_unread("ttl", entry.summary.num_messages.into());
+            }
             self.ack_entry(position, cx);
             return Outcome::Handled;
         }

@@ -54,19 +54,22 @@ impl Subscriptions {
     }
 
     /// Acknowledges all entries up to `last` for every durable subscription that is not in `exempt`.
-    pub(crate) fn expire_up_to(&mut self, last: Position, exempt: &BTreeSet<Name>, base: &Base) {
+    pub(crate) fn expire_up_to(&mut self, last: Position, exempt: &BTreeSet<Name>, base: &Base) -> u64 {
+        let mut total = 0;
         let expiring = |s: &&mut Subscription| s.durability.is_some() && !exempt.contains(&s.name);
         for subscription in self.by_name.values_mut().filter(expiring) {
             let expired = subscription.skip_through(last, base.log.ledgers());
             if expired == 0 {
                 continue;
             }
+            total += expired;
             subscription.counters.expired.add(expired, 0);
             subscription.counters.last_expire_ms = base.now_ms();
             if let Some(durability) = &mut subscription.durability {
                 durability.changed(None, base.now());
             }
         }
+        total
     }
 
     /// Returns when the next subscription will have been unused for `age`, or is due for

@@ -320,6 +320,13 @@ impl Subscriptions {
         self.by_name.values().filter_map(|s| s.durability.as_ref()).map(Durability::durable_mark_delete).min()
     }
 
+    /// Returns whether a durable subscription exists that is not a replicator's.
+    pub(super) fn has_durable_reader(&self) -> bool {
+        self.by_name
+            .values()
+            .any(|found| found.durability.is_some() && !crate::replication::is_replicator(&found.name))
+    }
+
     /// Returns whether the durable cursors alone determine which entries are needed: at least one exists, and
     /// no non-durable subscription has a backlog.
     pub(super) fn durable_cursors_cover_all(&self, list: &LedgerList) -> bool {

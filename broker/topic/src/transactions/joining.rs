@@ -168,6 +168,12 @@ impl Topic {
             Ok(_) => Err(TransactionError::Busy),
             Err(error) => Err(error),
         };
+        if joined.is_ok()
+            && !joining.acks.is_empty()
+            && let Err(error) = self.base.note_transactional_acks().await
+        {
+            joined = Err(TransactionError::Unavailable(error.to_string()));
+        }
         for (key, acks, reply) in joining.acks {
             match &joined {
                 Ok(id) => self.subscriptions.ack_pending(key, acks, *id, reply, &mut self.base),

@@ -32,7 +32,7 @@ pub use contract::{
 };
 pub(crate) use positions::PositionSet;
 pub use report::{OpenTransaction, PendingAckStats, TransactionStats};
-pub(crate) use storage::CURSOR;
+pub(crate) use storage::{ACKS_PROPERTY, CURSOR, SINCE_PROPERTY};
 pub(crate) use table::{FirstEntry, Table};
 
 use self::joining::Joining;

@@ -28,7 +28,10 @@ pub(crate) const CURSOR: &str = "__magnetar_transactions";
 /// stamps are trusted, because earlier releases stored any stamp that a client sent.
 ///
 /// The property is written under the topic's fencing, so it also tells a new owner that the cursor must exist.
-const SINCE_PROPERTY: &str = "magnetar.transactions-since";
+pub(crate) const SINCE_PROPERTY: &str = "magnetar.transactions-since";
+
+/// The topic property that says that a transaction has acknowledged messages. Backups need it.
+pub(crate) const ACKS_PROPERTY: &str = "magnetar.transactional-acks";
 
 /// Number of entries after which a snapshot is due; `SNAPSHOT_BYTES` is the limit in bytes. They bound the replay.
 const SNAPSHOT_ENTRIES: u64 = 10_000;
@@ -140,6 +143,15 @@ impl Base {
         let (store, cursor) = self.create_transactions_cursor().await?;
         self.attach_storage(store, cursor, None);
         Ok(())
+    }
+
+    /// Durably marks the topic as one that transactions use, before the first acknowledgement in one.
+    pub(super) async fn note_transactional_acks(&mut self) -> Result<(), TopicError> {
+        let ml = self.log.stored_mut()?;
+        if crate::uses_transactions(ml.properties()) {
+            return Ok(());
+        }
+        ml.set_property(ACKS_PROPERTY, "1").await.map_err(|error| TopicError::Metadata(error.to_string()))
     }
 
     async fn create_transactions_cursor(&mut self) -> Result<(CursorStore, Cursor), TopicError> {

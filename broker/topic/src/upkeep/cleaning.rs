@@ -14,6 +14,7 @@
 
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_proto_base::ids::Position;
@@ -34,6 +35,9 @@ const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Timeout for the first retention review after a load, during which requests wait.
 const FIRST_REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Timeout for a review that may read from an object store. The next review expires whole ledgers without a read.
+const OFFLOADED_REVIEW_TIMEOUT: Duration = Duration::from_secs(30);
 
 static REVIEW_FAILURES: FailureLog = FailureLog::new("apply retention and compaction settings");
 
@@ -139,8 +143,17 @@ impl Topic {
 
     fn spawn_review(&self, review: Review) {
         let (events, generation) = (self.base.events.clone(), self.upkeep.cleaning.generation);
-        // The result is dropped if the topic has closed meanwhile.
-        tokio::spawn(async move { events.send(ReviewDone { generation, found: review.run().await }) });
+        let is_offloaded = review.log.list.iter().any(|(_, info)| info.is_released());
+        let timeout = is_offloaded.then(|| self.base.env.environment.clock.sleep(OFFLOADED_REVIEW_TIMEOUT));
+        tokio::spawn(async move {
+            let found = tokio::select! {
+                biased;
+                found = review.run() => found,
+                Some(()) = OptionFuture::from(timeout) => Err(TopicError::NotReady("the object store is slow".into())),
+            };
+            // The result is dropped if the topic has closed meanwhile.
+            events.send(ReviewDone { generation, found })
+        });
     }
 
     /// Schedules the next retention check, and performs it if it is due. Returns a review if one must run
@@ -246,7 +259,7 @@ impl Topic {
         let ml = self.base.log.stored().ok()?;
         let waits_for_compaction =
             !cleanup.expires_compacted && (policies.compacts() || self.compaction.is_some());
-        let review = Review {
+        let mut review = Review {
             log: self.base.age_search().ok()?,
             locator: Locator::new(ml),
             limits: policies.retention_limits().filter(|_| expires),
@@ -264,6 +277,13 @@ impl Topic {
         cleaning.oldest_ms.take_if(|_| expires && self.base.unstable_from.is_none());
         cleaning.dirty_since_ms.take_if(|_| compacts);
         cleaning.is_reviewing = true;
+        if let Some(boundary) =
+            review.expired_by_closing_time().filter(|boundary| Some(*boundary) > cleaning.expired)
+        {
+            cleaning.expired = Some(boundary);
+            review.expired = Some(boundary);
+            self.release();
+        }
         Some(review)
     }
 
@@ -370,7 +390,9 @@ impl Topic {
 
     /// Hides the entries that are known to have expired or to be replaced by the compacted ledger.
     fn release(&mut self) {
-        let (log, compacted) = self.releasable();
+        // While a backup holds the log, the next check releases these entries.
+        let (log, compacted) = if self.base.is_held_for_backup() { (None, None) } else { self.releasable() };
+        let start = self.base.unread_start(&self.subscriptions);
         let log_start = self.unwanted().and_then(|last| last.end_index);
         let expired = self.upkeep.cleaning.expired.filter(|_| self.base.policies.cleanup.expires_compacted);
         let is_compacted = self.compacted().is_some();
@@ -388,6 +410,7 @@ impl Topic {
             self.base.due.trim = true;
             self.subscriptions.wake();
         }
+        self.base.note_retention(start);
     }
 
     /// Returns the position after which the log is neither compacted nor expired.

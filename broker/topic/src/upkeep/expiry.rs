@@ -123,7 +123,8 @@ impl Upkeep {
         }
         if let Some(last) = found.expired.min(parts.base.readable_up_to()) {
             let exempt = parts.subscriptions.exempt(parts.base);
-            parts.subscriptions.expire_up_to(last, &exempt, parts.base);
+            let expired = parts.subscriptions.expire_up_to(last, &exempt, parts.base);
+            parts.base.count_unread("ttl", expired);
             parts.base.due.release = true;
         }
         self.oldest = found.oldest;

@@ -40,7 +40,8 @@ impl Upkeep {
             return Vec::new();
         }
         let newest = list.last_confirmed().map(|last| last.ledger_id).filter(|_| !self.is_read_by_all(parts));
-        let first_needed = parts.slowest_internal().map(|mark| list.next_after(mark));
+        let first_needed = parts.slowest_internal().into_iter().chain(parts.base.groups_mark()).min();
+        let first_needed = first_needed.map(|mark| list.next_after(mark));
         let last_of = |id| Position::new(id, EntryId(list.confirmed_count(id).saturating_sub(1)));
         consumed.retain(|id| Some(*id) != newest && first_needed.is_none_or(|first| first > last_of(*id)));
         parts.base.log.stored().map(|ml| ml.releasable(&consumed)).unwrap_or_default()

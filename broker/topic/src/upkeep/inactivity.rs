@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use magnetar_broker_log::managed_ledger::{Retention, Unused};
+use magnetar_broker_log::managed_ledger::{ManagedLedger, Retention, Unused};
 
 use super::age::millis;
 use super::{READER_GRACE_PERIOD, TopicParts, Upkeep};
@@ -72,6 +72,9 @@ pub(crate) fn with_grace_period(unused: Unused, age: Duration, now_ms: u64) -> u
     }
     unused.since_ms.max((now_ms + back_ms).saturating_sub(age_ms))
 }
+
+/// The properties that only describe the past of a topic's messages, and are no reason to keep it.
+const NOTES: [&str; 2] = [super::unread::PROPERTY, crate::transactions::ACKS_PROPERTY];
 
 impl Upkeep {
     /// Returns the next time at which the topic or one of its subscriptions may have been unused for long
@@ -174,7 +177,9 @@ impl Upkeep {
             return kept("it was used within its inactivity duration or retention time");
         }
         let list = base.log.ledgers();
-        let is_marked = || base.terminated || base.log.stored().is_ok_and(|ml| !ml.properties().is_empty());
+        let has_properties =
+            |ml: &ManagedLedger| ml.properties().keys().any(|key| !NOTES.contains(&key.as_str()));
+        let is_marked = || base.terminated || base.log.stored().is_ok_and(has_properties);
         let holds_nothing = || {
             // A topic that ever assigned offsets is kept, because the offsets that consumers have committed
             // must stay valid.

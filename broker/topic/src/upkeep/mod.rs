@@ -7,11 +7,13 @@ mod age;
 mod age_search;
 mod cleaning;
 mod expiry;
+mod groups;
 mod holes;
 mod inactivity;
 mod measure;
 mod quota;
 mod review;
+mod unread;
 
 use std::time::Duration;
 
@@ -23,10 +25,12 @@ pub(super) use age::{StorageTimes, millis};
 use cleaning::Cleaning;
 pub(super) use cleaning::ReviewDone;
 pub(super) use expiry::AgeCheckDone;
+pub use groups::GroupOffsets;
+pub(super) use groups::{Groups, GroupsAnswer};
 use inactivity::Inactivity;
 pub(super) use inactivity::with_grace_period;
 pub(super) use measure::measure;
-use quota::QuotaViolation;
+use quota::{EvictionLimit, QuotaViolation};
 
 use super::base::Base;
 use super::compaction::Compaction;
@@ -38,6 +42,9 @@ use super::subscription::Subscriptions;
 /// Minimum interval between timer-driven ledger trims. A trim that failed, for example because a bookie was
 /// unavailable, is retried after this time.
 const TRIM_INTERVAL: Duration = Duration::from_secs(20);
+
+/// Delay of a trim that a backup holds up.
+const HELD_TRIM_DELAY: Duration = Duration::from_secs(2);
 
 /// Minimum interval between checks of the backlog size against its quota.
 const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,13 +80,17 @@ pub(super) struct TopicParts<'a> {
 }
 
 impl TopicParts<'_> {
-    /// Returns the lowest durable mark-delete position of all cursors that prevent trimming, or `None` if
-    /// there is none.
+    /// Returns the place after which a durable cursor or a consumer group needs the log, or `None` if there is neither.
     pub(super) fn slowest_durable(&self) -> Option<MarkDelete> {
+        self.slowest_cursor().into_iter().chain(self.base.groups_mark()).min()
+    }
+
+    /// Returns the lowest durable mark-delete position of all cursors that prevent trimming.
+    fn slowest_cursor(&self) -> Option<MarkDelete> {
         self.subscriptions.slowest_durable().into_iter().chain(self.slowest_internal()).min()
     }
 
-    /// Works like [`Self::slowest_durable`] for the topic's own cursors.
+    /// Works like [`Self::slowest_cursor`] for the topic's own cursors.
     fn slowest_internal(&self) -> Option<MarkDelete> {
         let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
         // The whole log is also kept if the policies require compaction and its cursor could not be created
@@ -111,6 +122,7 @@ pub(super) struct Upkeep {
     quota_due: bool,
     quota_checked_at: Option<Duration>,
     breach: Option<QuotaViolation>,
+    eviction_limit: Option<EvictionLimit>,
     /// Position up to which the log must be deleted regardless of retention.
     truncate: Option<Position>,
     /// Whether that deletion proceeds even if the idempotent producers cannot be saved.
@@ -124,7 +136,7 @@ pub(super) struct Upkeep {
     found: Option<LedgerId>,
     inactivity: Inactivity,
     cleaning: Cleaning,
-    /// Earliest time of the next trim, set after the idempotent producers could not be saved.
+    /// Earliest time of the next trim, set while a backup runs or after the idempotent producers could not be saved.
     trim_not_before: Option<Duration>,
     holes: holes::Holes,
 }
@@ -153,6 +165,7 @@ impl Upkeep {
             inactivity,
             self.cleaning.deadline(),
             self.trim_not_before,
+            base.groups_deadline(),
         ];
         all.into_iter().flatten().min()
     }
@@ -234,6 +247,7 @@ impl Upkeep {
             parts.base.due.trim = true;
         }
         parts.base.due.trim |= self.trim_not_before.take_if(|at| *at <= now).is_some();
+        parts.base.due.trim |= parts.base.take_postponed_question();
         if self.age_check_at.is_some_and(|at| at <= now) {
             self.check_age(parts);
         }
@@ -255,6 +269,7 @@ impl Upkeep {
             || is_age_check_pending
             || is_due
             || is_compacting
+            || parts.base.is_asking_groups()
             || self.cleaning.is_busy(now)
             || !ml.is_at_rest();
         let is_at_rest = !is_busy && parts.subscriptions.is_settled();
@@ -270,8 +285,14 @@ impl Upkeep {
             release_cache(parts);
             self.quota_due |= parts.base.policies.storage_quota.is_some();
         }
-        if std::mem::take(&mut parts.base.due.trim) && self.prepare_trim(parts).await {
-            self.trim(parts);
+        if std::mem::take(&mut parts.base.due.trim) {
+            let retention = parts.base.policies.log_retention(parts.subscriptions.has_durable_reader());
+            if let Ok(ml) = parts.base.log.stored_mut() {
+                ml.set_retention(retention);
+            }
+            if self.prepare_trim(parts).await {
+                self.trim(parts);
+            }
         }
         self.plan(parts);
         self.check_inactivity(parts).await;
@@ -287,7 +308,7 @@ impl Upkeep {
             && let Ok(ml) = parts.base.log.stored()
         {
             let earliest = self.tidied_at.map_or(Duration::ZERO, |at| at + TRIM_INTERVAL);
-            let due = ml.tidy_deadline(parts.slowest_durable(), self.is_read_by_all(parts));
+            let due = ml.tidy_deadline(parts.slowest_cursor(), self.is_read_by_all(parts));
             let due = due.map(|due| due.max(earliest));
             let back = Some(self.reader_grace_end).filter(|_| self.waits_for_readers(parts.base));
             self.tidy_at = due.into_iter().chain(back).min();
@@ -311,6 +332,12 @@ impl Upkeep {
 
     /// Saves the idempotent producers before their ledgers are trimmed. Returns whether the trim may proceed.
     async fn prepare_trim(&mut self, parts: &mut TopicParts<'_>) -> bool {
+        if self.truncate.is_none() && parts.base.is_held_for_backup() {
+            self.trim_not_before = Some(parts.base.now() + HELD_TRIM_DELAY);
+            self.tidy_at = None;
+            return false;
+        }
+        parts.base.save_producers_for_offloading().await;
         let Some(ml) = parts.base.index.as_ref().and(parts.base.log.stored().ok()) else { return true };
         let truncated = self.truncate.map(|last| last.ledger_id);
         let consumed = self.consumed_ledgers(parts).pop();
@@ -334,10 +361,12 @@ impl Upkeep {
     fn trim(&mut self, parts: &mut TopicParts<'_>) {
         let (slowest, is_read_by_all) = (parts.slowest_durable(), self.is_read_by_all(parts));
         let waits = self.waits_for_readers(parts.base) && parts.base.log.ledgers().expired().is_none();
+        let slowest_cursor = parts.slowest_cursor();
+        let start = parts.base.unread_start(parts.subscriptions).filter(|_| self.truncate.is_none());
         let Ok(ml) = parts.base.log.stored_mut() else { return };
         match self.truncate {
             Some(up_to) => {
-                ml.trim_up_to(slowest, up_to);
+                ml.trim_up_to(slowest_cursor, up_to);
                 let first = ml.ledgers().iter().next().map(|(id, _)| id);
                 if first.is_none_or(|first| first > up_to.ledger_id) {
                     self.truncate = None;
@@ -352,7 +381,9 @@ impl Upkeep {
                 };
             }
         }
+        parts.base.note_retention(start);
         self.make_holes(parts);
+        parts.ask_groups_if_due(is_read_by_all);
         self.plan_due = true;
     }
 }

@@ -13,6 +13,16 @@ use crate::policies::QuotaAction;
 /// triggers another eviction.
 const EVICT_TO_PERCENT: u64 = 90;
 
+/// Time that consumers get for the entries that an open transaction has kept from them, before those are evicted.
+const TRANSACTION_GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+/// The last entry that may be evicted, because a transaction has kept the later ones from consumers.
+#[derive(Clone, Copy)]
+pub(super) struct EvictionLimit {
+    last: Option<Position>,
+    until: Duration,
+}
+
 /// A backlog quota that is currently exceeded, with the measured value and the limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum QuotaViolation {
@@ -63,7 +73,7 @@ impl Upkeep {
                 QuotaAction::Evict => {
                     let keep = quota.bytes / 100 * EVICT_TO_PERCENT;
                     if let Some(last) = ml.position_leaving(keep) {
-                        evict(last, parts);
+                        self.evict(last, parts);
                     }
                 }
                 action => {
@@ -100,10 +110,24 @@ impl Upkeep {
             parts.publishing.interrupt_all(&breach.error());
         }
     }
-}
 
-fn evict(last: Position, parts: &mut TopicParts<'_>) {
-    tracing::warn!(topic = %parts.base.name, up_to = %last, "the backlog exceeds its quota; evicting its oldest entries");
-    parts.subscriptions.expire_up_to(last, &BTreeSet::new(), parts.base);
-    parts.base.due.release = true;
+    /// Evicts the entries up to `wanted`, except for those that consumers have had no chance to receive.
+    fn evict(&mut self, wanted: Position, parts: &mut TopicParts<'_>) {
+        let now = parts.base.now();
+        let readable = parts.base.readable_up_to();
+        self.eviction_limit.take_if(|limit| limit.until <= now);
+        if readable < Some(wanted) && self.eviction_limit.is_none_or(|limit| limit.last == readable) {
+            self.eviction_limit =
+                Some(EvictionLimit { last: readable, until: now + TRANSACTION_GRACE_PERIOD });
+        }
+        self.quota_due |= self.eviction_limit.is_some();
+        let allowed = self.eviction_limit.map_or(readable, |limit| limit.last);
+        let Some(last) = allowed.min(Some(wanted)) else { return };
+        let evicted = parts.subscriptions.expire_up_to(last, &BTreeSet::new(), parts.base);
+        if evicted > 0 {
+            tracing::warn!(topic = %parts.base.name, up_to = %last, "the backlog exceeds its quota; evicting its oldest entries");
+            parts.base.count_unread("backlog_quota", evicted);
+            parts.base.due.release = true;
+        }
+    }
 }

@@ -48,6 +48,20 @@ pub(super) struct Findings {
 }
 
 impl Review {
+    /// Returns the last entry of the offloaded ledgers whose retention has ended as a whole. It needs no read, so those
+    /// ledgers expire on time while their object store is down.
+    pub(super) fn expired_by_closing_time(&self) -> Option<ExpiryBoundary> {
+        let list = &self.log.list;
+        let before_ms = (self.log.now_ms + 1).saturating_sub(millis(self.limits?.time?));
+        let old =
+            list.iter().take_while(|(id, _)| list.span(*id).1.is_some_and(|closed_ms| closed_ms < before_ms));
+        let boundaries = old.filter(|(_, info)| info.is_released()).filter_map(|(id, info)| {
+            let position = Position::new(id, EntryId(info.entries()?.checked_sub(1)?));
+            Some(ExpiryBoundary { position, end_index: info.indexes.map(|indexes| indexes.end) })
+        });
+        boundaries.filter(|boundary| self.up_to.covers(boundary.position) && self.compacted.is_none()).last()
+    }
+
     pub(super) async fn run(&self) -> Result<Findings, TopicError> {
         let mut found = Findings { expired: self.expired, ..Findings::default() };
         if let Some(limits) = self.limits {

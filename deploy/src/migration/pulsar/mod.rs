@@ -345,6 +345,10 @@ impl Source for PulsarSource {
         {
             return Ok(Attempt::Waiting(reason));
         }
+        for name in survey.topics.keys() {
+            policies::copy_of_topic(&self.source.rest, &self.target.rest, &topic_path(name)?)
+                .with_context(|| format!("cannot copy the retention of {name}"))?;
+        }
         policies::apply_deferred(&self.source_policies()?, &self.target.rest, &self.namespace_path(""))?;
         report.groups =
             survey.partitions().flat_map(|partition| partition.positions.keys().cloned()).collect();

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::{Map, Value, json};
 
-use crate::admin::Rest;
+use crate::admin::{Refused, Rest};
 
 /// The policies that a new namespace gets at once, because clients depend on them.
 const IMMEDIATE: [&str; 21] = [
@@ -72,7 +72,7 @@ pub(super) fn not_copied(policies: &Value) -> Vec<String> {
         .iter()
         .filter(|name| is_set(&policies[**name]))
         .map(|name| format!("the policy {name} is not copied"));
-    let always = "topic-level policies, the brokers' defaults, functions, scalable topics and non-persistent topics are not copied";
+    let always = "topic-level policies other than retention and compaction, the brokers' defaults, functions, scalable topics and non-persistent topics are not copied";
     left_out.chain([always.to_owned()]).collect()
 }
 
@@ -83,4 +83,17 @@ pub(super) fn apply_deferred(policies: &Value, target: &Rest, path: &str) -> Res
     }
     let (retention, suffix) = DEFERRED[0];
     if is_set(&policies[retention]) { Ok(()) } else { target.remove(format!("{path}/{suffix}")) }
+}
+
+/// Gives the topic at `path` the retention and the compaction threshold that it has of its own in the source.
+pub(super) fn copy_of_topic(source: &Rest, target: &Rest, path: &str) -> Result<()> {
+    for suffix in ["compactionThreshold", "retention"] {
+        let path = format!("{path}/{suffix}");
+        // A source without topic-level policies responds with 405.
+        let text = Refused::tolerate(405, source.text(&path))?.unwrap_or_default();
+        if !text.trim().is_empty() {
+            target.set(path, serde_json::from_str(&text)?)?;
+        }
+    }
+    Ok(())
 }

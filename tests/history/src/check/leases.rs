@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use super::model::Delivery;
 use super::{Model, Verdict, loss, storage};
-use crate::{Change, ClientId, Compaction, Duplicates, Event, Message, Position, Retention, Rule, Session, Violation};
+use crate::{
+    Change, ClientId, Compaction, Duplicates, Event, Message, Position, Retention, Rule, Session, Violation,
+};
 
 /// The time by which a consumer may learn later than the broker that its connection has ended.
 const NOTICE_DELAY: Duration = Duration::from_secs(5);
@@ -84,6 +86,9 @@ pub(super) fn repetitions_have_an_excuse(model: &Model<'_>) -> Verdict {
     Ok(())
 }
 
+/// The messages of a partition that were delivered and not settled, each with its holder and the time of its delivery.
+type Unsettled = BTreeMap<Position, (Message, Session, Duration)>;
+
 /// Requires that a sequential subscription delivers a message only together with, or after the end of, all earlier ones.
 pub(super) fn sequences_are_kept(model: &Model<'_>) -> Verdict {
     let mut dead_letters = BTreeSet::new();
@@ -92,8 +97,7 @@ pub(super) fn sequences_are_kept(model: &Model<'_>) -> Verdict {
             dead_letters.insert((subscription, message));
         }
     }
-    let mut unsettled: BTreeMap<(ClientId, u32), BTreeMap<Position, (Message, Session, Duration)>> =
-        BTreeMap::new();
+    let mut unsettled: BTreeMap<(ClientId, u32), Unsettled> = BTreeMap::new();
     for (at, event) in model.history {
         match *event {
             Event::Acked { session, message } if model.options(session.reader).is_sequential => {

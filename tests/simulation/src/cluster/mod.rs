@@ -142,6 +142,12 @@ impl Cluster {
         self.objects.objects.lock().keys().filter(|name| !name.starts_with("backups/")).cloned().collect()
     }
 
+    pub(crate) fn remove_first_object(&self, is_selected: impl Fn(&str) -> bool) {
+        let mut objects = self.objects.objects.lock();
+        let name = objects.keys().find(|name| is_selected(name)).expect("an object is selected").clone();
+        objects.remove(&name);
+    }
+
     /// Returns the number of tasks in each broker.
     pub(crate) fn broker_tasks(&self) -> Vec<usize> {
         self.brokers

@@ -9,13 +9,18 @@ use magnetar_test_history::{
 
 use super::{
     Action, CLOCK_SKEW_MAX, CompactionPlan, ConsumeMode, Plan, ProducerClient, ProducerPlan, PulsarProducer,
-    ReaderClient, Recovery, RetentionPlan, TopicKind, TopicPlan,
+    ReaderClient, Recovery, RetentionPlan, TopicId, TopicKind, TopicPlan,
 };
+
+/// The time for which a new cluster keeps the messages of a topic without a subscription.
+const UNREAD_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 impl Plan {
     pub(crate) fn workload(&self) -> Workload {
         Workload {
-            topics: self.topics.iter().map(topic).collect(),
+            topics: (0..self.topics.len())
+                .map(|id| topic(&self.topics[id], self.has_subscription(id)))
+                .collect(),
             producers: self.producers().map(|(step, producer)| (step, self.producer(producer))).collect(),
             readers: self
                 .steps
@@ -29,6 +34,12 @@ impl Plan {
                 .collect(),
             clock_skew_max: CLOCK_SKEW_MAX,
         }
+    }
+
+    fn has_subscription(&self, topic: TopicId) -> bool {
+        self.topics[topic].is_queue
+            || self.topics[topic].expires_subscriptions
+            || self.subscriptions().any(|(_, plan)| plan.topic == topic)
     }
 
     fn producer(&self, plan: &ProducerPlan) -> Producer {
@@ -102,7 +113,7 @@ impl Plan {
     }
 }
 
-fn topic(plan: &TopicPlan) -> Topic {
+fn topic(plan: &TopicPlan, has_subscription: bool) -> Topic {
     let compaction = match plan.compaction {
         CompactionPlan::None => Compaction::Never,
         CompactionPlan::Manual | CompactionPlan::Threshold(_) => Compaction::KeepsLog,
@@ -113,6 +124,7 @@ fn topic(plan: &TopicPlan) -> Topic {
     let retention = match plan.retention {
         RetentionPlan::Unlimited => Retention::Unlimited,
         RetentionPlan::None if matches!(compaction, Compaction::ReplacesLog { .. }) => Retention::Unlimited,
+        RetentionPlan::None if !has_subscription => Retention::AtLeast(UNREAD_RETENTION),
         RetentionPlan::None | RetentionPlan::KafkaBytes(_) => Retention::AtLeast(Duration::ZERO),
         RetentionPlan::OneMinute => finite(Duration::from_secs(60)),
         RetentionPlan::KafkaTime(time) => finite(time),

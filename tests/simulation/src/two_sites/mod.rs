@@ -14,10 +14,10 @@ use crate::dice::Dice;
 use crate::plan::{Action, Fault, Stage};
 use crate::world::{now, sleep, sleep_until};
 
-const TURBULENCE_TIME: Duration = Duration::from_secs(40);
+pub(crate) const TURBULENCE_TIME: Duration = Duration::from_secs(40);
 /// The time after which no request of the turbulence can take effect any more.
-const HEALING_TIME: Duration = Duration::from_secs(45);
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const HEALING_TIME: Duration = Duration::from_secs(45);
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Injects all faults, and then tells the clients to stop.
 async fn turbulence(home: &Context, far: &Context, dice: &Dice) {
@@ -25,7 +25,7 @@ async fn turbulence(home: &Context, far: &Context, dice: &Dice) {
     home.phase.send_replace(Phase::Healing);
 }
 
-async fn inject_faults(site: &Context) {
+pub(crate) async fn inject_faults(site: &Context) {
     let start = now();
     let faults = site.plan.steps_of(Stage::Turbulence).filter_map(|step| match &step.action {
         // The operator's host exists only once.

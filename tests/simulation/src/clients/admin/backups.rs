@@ -1,13 +1,19 @@
 //! Creates, verifies, prunes and restores backups.
 
+use std::time::Duration;
+
 use hyper::StatusCode;
 use magnetar_test_history::Rule;
 use serde_json::Value;
 
 use super::NO_BODY;
 use crate::clients::{Context, Retry};
+use crate::cluster::HTTP_PORT;
 use crate::dice::Dice;
 use crate::plan::TopicId;
+use crate::world::within;
+
+const JOB_TIMEOUT: Duration = Duration::from_secs(100);
 
 impl Context {
     /// Backs up the cluster or a topic's namespace, and requires that the newest backup can be read after pruning.
@@ -41,15 +47,19 @@ impl Context {
     async fn finished_job(&self, dice: &Dice, path: &str) -> Value {
         loop {
             match self.job(path).await {
-                Ok(result) => return result,
+                Ok(result) if result["problems"].is_null() => return result,
+                Ok(result) => Retry(result.to_string()).back_off(dice).await,
                 Err(error) => Retry(error).back_off(dice).await,
             }
         }
     }
 
-    /// Runs a job, and returns the result or the error in the last line of the response.
-    async fn job(&self, path: &str) -> Result<Value, String> {
-        let mut last = match self.admin("POST", path, NO_BODY).await.body {
+    /// Runs a job, and returns the result or the error in the last line of the response. The command line has no timeout
+    /// for a job, and a user would give it far more time than a request.
+    pub(crate) async fn job(&self, path: &str) -> Result<Value, String> {
+        let broker = self.cluster.any_broker(HTTP_PORT);
+        let response = within(JOB_TIMEOUT, self.exchange(&broker, "POST", path, NO_BODY)).await;
+        let mut last = match response.ok_or("the job timed out")?.map_err(|Retry(reason)| reason)?.body {
             Value::String(lines) => {
                 lines.lines().last().and_then(|line| line.parse().ok()).unwrap_or_default()
             }

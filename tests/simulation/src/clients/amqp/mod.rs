@@ -4,6 +4,7 @@
 //! exchange that is bound to a fanout exchange. Dead letters go to a second queue, directly or through a third.
 
 pub(crate) mod consumer;
+pub(crate) mod numbers;
 pub(crate) mod publisher;
 
 use bytes::BufMut;
@@ -29,6 +30,10 @@ struct Connection {
 impl Connection {
     /// Connects to any broker, and opens the virtual host and the channel.
     async fn open(context: &Context, topic: TopicId) -> Result<Self, Retry> {
+        Self::open_in(context, &context.plan.topics[topic].namespace).await
+    }
+
+    async fn open_in(context: &Context, namespace: &str) -> Result<Self, Retry> {
         use connection::AMQPMethod::{Open, StartOk, TuneOk};
         let socket = Socket::connect(context, &context.cluster.any_broker(AMQP_PORT)).await?;
         let mut connection = Self { socket };
@@ -51,7 +56,7 @@ impl Connection {
             frame_max: 0,
             heartbeat: 0,
         })));
-        let virtual_host = context.plan.topics[topic].namespace.as_str().into();
+        let virtual_host = namespace.into();
         connection.call(Method::Connection(Open(connection::Open { virtual_host }))).await?;
         connection.call(Method::Channel(channel::AMQPMethod::Open(Default::default()))).await?;
         Ok(connection)

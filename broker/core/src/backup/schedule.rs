@@ -1,0 +1,113 @@
+//! Creates and prunes backups of the whole cluster at an interval, and remembers when the last good one began.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_common::metadata::{Expect, MetadataError};
+use serde::{Deserialize, Serialize};
+
+use super::job::{BackupError, Job};
+use super::prune::Keep;
+use crate::jobs::{self, Scope};
+use crate::service::BrokerService;
+
+const SCHEDULE: &str = "/magnetar/backup-schedule";
+
+/// The key of the start of the last complete backup of the whole cluster, in ms since 1970.
+const LAST_GOOD: &str = "/magnetar/last-good-backup";
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Delay before a scheduled backup that has failed or lacks topics is repeated, unless the interval is shorter.
+const RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Schedule {
+    pub store: String,
+    pub interval_seconds: u64,
+    /// Number of backups to keep. Without it, none is pruned.
+    pub keep: Option<usize>,
+    /// The time at which the schedule was set, in ms since 1970.
+    pub since_ms: u64,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ScheduleStatus {
+    pub schedule: Option<Schedule>,
+    pub last_good_ms: Option<u64>,
+}
+
+pub async fn schedule_status(service: &BrokerService) -> Result<ScheduleStatus, BackupError> {
+    let (schedule, last_good_ms) =
+        futures::future::try_join(service.store.setting(SCHEDULE), service.store.setting(LAST_GOOD)).await?;
+    Ok(ScheduleStatus { schedule, last_good_ms })
+}
+
+/// Schedules backups into the job's store at an interval, of which some are kept. `None` ends the schedule.
+pub async fn set_schedule(job: &Job, plan: Option<(Duration, Option<usize>)>) -> Result<(), BackupError> {
+    let service = &job.service;
+    let Some((interval, keep)) = plan else {
+        return match service.metadata.delete(SCHEDULE, Expect::Any).await {
+            Ok(()) | Err(MetadataError::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        };
+    };
+    let store = job.store.info.name.clone();
+    let schedule =
+        Schedule { store, interval_seconds: interval.as_secs(), keep, since_ms: service.clock.unix_ms() };
+    let record = serde_json::to_vec(&schedule).map_err(BackupError::failed)?;
+    service.metadata.put(SCHEDULE, record.into(), Expect::Any).await?;
+    Ok(())
+}
+
+pub(super) async fn note_good_backup(service: &BrokerService, started_ms: u64) -> Result<(), BackupError> {
+    service.metadata.put(LAST_GOOD, started_ms.to_string().into(), Expect::Any).await?;
+    Ok(())
+}
+
+#[derive(Default)]
+pub struct ScheduledBackups {
+    not_before: Duration,
+}
+
+impl jobs::Job for ScheduledBackups {
+    const SCOPE: Scope = Scope::Leader;
+
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        CHECK_INTERVAL
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        // The next round reads the schedule again.
+        let Ok(ScheduleStatus { schedule: Some(schedule), last_good_ms }) = schedule_status(service).await
+        else {
+            return;
+        };
+        let interval = Duration::from_secs(schedule.interval_seconds);
+        let age = last_good_ms
+            .map(|started_ms| Duration::from_millis(service.clock.unix_ms().saturating_sub(started_ms)));
+        if age.is_some_and(|age| age < interval) || service.clock.now() < self.not_before {
+            return;
+        }
+        if let Err(error) = Box::pin(back_up(service, &schedule)).await {
+            tracing::warn!(%error, "a scheduled backup has failed");
+            self.not_before = service.clock.now() + RETRY_DELAY.min(interval);
+        }
+    }
+}
+
+async fn back_up(service: &Arc<BrokerService>, schedule: &Schedule) -> Result<(), BackupError> {
+    let job = Job::new(service, Some(&schedule.store))?;
+    let manifest = super::create(&job, None).await?;
+    tracing::info!(id = manifest.id, topics = manifest.topics, "created a scheduled backup");
+    if let Some(newest) = schedule.keep {
+        let keep = Keep { all_but: None, newest, within: Duration::ZERO, restored: true, is_dry_run: false };
+        super::prune(&job, keep).await?;
+    }
+    match manifest.problems.first() {
+        Some(problem) => Err(BackupError::Failed(format!("it lacks {}: {}", problem.topic, problem.reason))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,84 @@
+//! Counts the messages that a policy removes before anybody has read them, and reports them in a diagnosis.
+
+use std::time::Duration;
+
+use super::millis;
+use crate::Why;
+use crate::base::Base;
+use crate::subscription::Subscriptions;
+use crate::timestamp::iso8601;
+
+/// The topic property that stores the number of such messages and the time of the last removal, as `count ms`.
+pub(super) const PROPERTY: &str = "magnetar.removed-unread";
+
+/// Time for which a diagnosis mentions a removal.
+const REPORT_TIME: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// The start of a log. In an indexed topic it is an index, and in another topic it is the number of entries after it.
+#[derive(Clone, Copy)]
+pub(crate) enum LogStart {
+    Index(u64),
+    EntriesAfter(u64),
+}
+
+impl Base {
+    /// Returns the start of the log if no subscription can have read it. Compaction removes only replaced values.
+    pub(crate) fn unread_start(&self, subscriptions: &Subscriptions) -> Option<LogStart> {
+        if subscriptions.has_durable_reader() || self.policies.compacts() {
+            return None;
+        }
+        let list = self.log.ledgers();
+        Some(match &self.index {
+            Some(index) => LogStart::Index(index.first_in_log(list)),
+            None => LogStart::EntriesAfter(list.count_after(list.earliest())),
+        })
+    }
+
+    /// Records the messages that retention has removed since [`Self::unread_start`] returned `before`.
+    pub(crate) fn note_retention(&mut self, before: Option<LogStart>) {
+        let list = self.log.ledgers();
+        let removed = match (before, &self.index) {
+            (Some(LogStart::Index(first)), Some(index)) => {
+                let read =
+                    self.env.group_offsets.as_ref().and_then(|offsets| offsets.fastest_reported(&self.name));
+                index.first_in_log(list).saturating_sub(first.max(read.unwrap_or(0)))
+            }
+            (Some(LogStart::EntriesAfter(entries)), _) => {
+                entries.saturating_sub(list.count_after(list.earliest()))
+            }
+            _ => 0,
+        };
+        self.count_unread("retention", removed);
+        let total = self.removed_unread().map_or(0, |(count, _)| count) + removed;
+        let now_ms = self.now_ms();
+        if let (1.., Ok(ml)) = (removed, self.log.stored_mut()) {
+            ml.set_property_in_background(PROPERTY, Some(format!("{total} {now_ms}")));
+        }
+    }
+
+    /// Counts unread messages in the metrics, under the kind of policy that has removed them.
+    pub(crate) fn count_unread(&self, policy: &'static str, messages: u64) {
+        if let (1.., Some(meters)) = (messages, &self.meters) {
+            meters.count_unread(&self.name, policy, messages);
+        }
+    }
+
+    fn removed_unread(&self) -> Option<(u64, u64)> {
+        let (count, at_ms) = self.log.stored().ok()?.property(PROPERTY)?.split_once(' ')?;
+        Some((count.parse().ok()?, at_ms.parse().ok()?))
+    }
+
+    /// Completes a diagnosis with the messages that retention has lately removed unread.
+    pub(crate) fn explain_unread(&self, mut why: Why) -> Why {
+        if let Some((count, at_ms)) = self.removed_unread()
+            && self.now_ms() < at_ms + millis(REPORT_TIME)
+        {
+            why.evidence["removedUnread"] = count.into();
+            why.because += &format!(
+                "; retention has removed {count} messages that no subscription or group had read, the last at {}",
+                iso8601(at_ms)
+            );
+        }
+        why
+    }
+}

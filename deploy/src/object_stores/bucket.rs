@@ -1,0 +1,104 @@
+//! Holds the clients of one bucket, and replaces them when the file with their keys changes or the bucket asks for checksums.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use magnetar_common::clock::{Clock, SystemClock};
+use object_store::ObjectStore;
+use parking_lot::Mutex;
+
+use super::adapter::Secrets;
+use super::connect::client;
+use super::location::{Cloud, Credentials};
+
+/// The timeout of a large transfer, as a multiple of the configured one. Several parts of 8 MiB may share a slow line.
+const TRANSFER_TIMEOUT_FACTOR: u32 = 20;
+
+/// Minimum interval between two reads of the file with the keys.
+const KEYS_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Clone)]
+pub(super) struct Clients {
+    pub(super) quick: Arc<dyn ObjectStore>,
+    /// The client for requests that carry much data.
+    pub(super) patient: Arc<dyn ObjectStore>,
+    pub(super) secrets: Arc<Secrets>,
+}
+
+pub(super) struct Bucket {
+    pub(super) cloud: Cloud,
+    clock: SystemClock,
+    state: Mutex<State>,
+}
+
+struct State {
+    clients: Clients,
+    sends_checksums: bool,
+    /// The content of the file from which the clients have their keys.
+    keys: Option<Vec<u8>>,
+    keys_read_at: Duration,
+}
+
+fn build(cloud: &Cloud, sends_checksums: bool) -> Result<Clients> {
+    let mut secrets = Secrets::default();
+    let mut with_timeout = |timeout| client(cloud, timeout, sends_checksums, &mut secrets);
+    let built = with_timeout(cloud.timeout)
+        .and_then(|quick| Ok((quick, with_timeout(cloud.timeout.saturating_mul(TRANSFER_TIMEOUT_FACTOR))?)));
+    let (quick, patient) = built.map_err(|error| anyhow!(secrets.hidden(&format!("{error:#}"))))?;
+    Ok(Clients { quick, patient, secrets: Arc::new(secrets) })
+}
+
+fn read_keys(cloud: &Cloud) -> Option<Vec<u8>> {
+    let Credentials::File(path) = &cloud.credentials else { return None };
+    std::fs::read(path).ok()
+}
+
+impl Bucket {
+    pub(super) fn connect(cloud: Cloud) -> Result<Bucket> {
+        let clock = SystemClock::default();
+        let keys = read_keys(&cloud);
+        let sends_checksums = cloud.sends_checksums;
+        let state = State {
+            clients: build(&cloud, sends_checksums)?,
+            sends_checksums,
+            keys,
+            keys_read_at: clock.now(),
+        };
+        Ok(Bucket { cloud, clock, state: Mutex::new(state) })
+    }
+
+    /// Returns the clients with the present keys. It may read files, so it runs on the stores' own threads.
+    pub(super) fn clients(&self) -> Clients {
+        let mut state = self.state.lock();
+        let now = self.clock.now();
+        if now >= state.keys_read_at + KEYS_INTERVAL {
+            state.keys_read_at = now;
+            let keys = read_keys(&self.cloud);
+            if keys.is_some() && keys != state.keys {
+                state.keys = keys;
+                self.rebuild(&mut state);
+            }
+        }
+        state.clients.clone()
+    }
+
+    /// Turns checksums on if an error asks for them, as that of a bucket with Object Lock does.
+    pub(super) fn learn_from(&self, error: &str) {
+        let error = error.to_lowercase();
+        let mut state = self.state.lock();
+        if !state.sends_checksums && (error.contains("content-md5") || error.contains("x-amz-checksum")) {
+            state.sends_checksums = true;
+            self.rebuild(&mut state);
+        }
+    }
+
+    fn rebuild(&self, state: &mut State) {
+        match build(&self.cloud, state.sends_checksums) {
+            Ok(clients) => state.clients = clients,
+            Err(error) => {
+                tracing::warn!(%error, "cannot use the new keys of an object store; keeping the old ones")
+            }
+        }
+    }
+}

@@ -1,0 +1,72 @@
+"""Messages that nobody has read are kept, and a policy that removes them says so."""
+
+import unittest
+
+import confluent_kafka as rdkafka
+import records
+from stage import SOON, TOPICS, Stage, metric, receive, wait_for
+
+VALUES = [f"value {number}" for number in range(30)]
+
+
+class Unread(unittest.TestCase):
+    def setUp(self):
+        self.on = on = self.enterContext(Stage())
+        etcd = on.etcd()
+        on.bookie(etcd, "b")
+        line = f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --kafka-port 0 --ledger-entries-max 10"
+        self.brokers = [on.broker(line).process, on.serve(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0")]
+
+    def stored(self, topic):
+        return self.on.admin(f"topics stats-internal {topic}")["numberOfEntries"]
+
+    def removed(self, policy):
+        texts = [self.on.connect(broker).text("/metrics/summary") for broker in self.brokers]
+        return metric("".join(texts), f'magnetar_removed_unread_total{{namespace="public/default",policy="{policy}"')
+
+    def test_a_topic_without_a_subscription_keeps_its_messages_until_the_setting_is_off(self):
+        on = self.on
+        on.admin("topics create-subscription consumed -s s")
+        for topic in ("unread", "consumed"):
+            on.send(topic, VALUES)
+        on.admin("topics clear-backlog consumed -s s")
+        wait_for(lambda: self.stored("consumed") < len(VALUES))
+        self.assertEqual(on.payloads("unread"), VALUES)
+        self.assertNotIn("unreadRetention", on.attempt("doctor").stdout)
+        on.admin("brokers update-dynamic-config -c unreadRetentionTimeInMinutes -v 0")
+        wait_for(lambda: self.stored("unread") < len(VALUES))
+        self.assertIn("unreadRetention", on.attempt("doctor").stdout)
+        removed = self.removed("retention")
+        self.assertGreaterEqual(removed, 20)
+        on.admin("topics unload unread")
+        self.assertIn(f"retention has removed {removed:.0f} messages", on.admin("topics why unread")["because"])
+
+    def test_a_kafka_group_holds_what_it_has_not_committed(self):
+        on = self.on
+        on.admin("topics create-subscription t -s queue")
+        records.produce(on, "t", VALUES)
+        group = records.consumer(on, "g")
+        self.addCleanup(group.close)
+        group.commit(offsets=[rdkafka.TopicPartition("t", 0, 15)], asynchronous=False)
+        on.admin("topics clear-backlog t -s queue")
+        self.assertLessEqual(wait_for(lambda: records.watermarks(on, "t")[0]), 15)
+        group.commit(offsets=[rdkafka.TopicPartition("t", 0, 25)], asynchronous=False)
+        wait_for(lambda: 15 < records.watermarks(on, "t")[0] <= 25)
+
+    def test_eviction_spares_what_an_open_transaction_keeps_from_a_consumer(self):
+        on = self.on
+        consumer = on.client.subscribe("t", "s")
+        on.admin("topics create-subscription t -s absent")
+        on.send("t", ["before"])
+        consumer.acknowledge(receive(consumer, 1)[0])
+        producer = rdkafka.Producer(records.settings(on) | {"transactional.id": "t"})
+        producer.init_transactions(SOON)
+        producer.begin_transaction()
+        producer.produce("t", b"transfer")
+        producer.flush(SOON)
+        on.send("t", ["x" * 1000] * 40)
+        on.text(f"{TOPICS}/t/backlogQuota", {"limitSize": 10_000, "policy": "consumer_backlog_eviction"})
+        wait_for(lambda: self.removed("backlog_quota"))
+        producer.commit_transaction(SOON)
+        self.assertEqual(receive(consumer, 1)[0].data(), b"transfer")
+        wait_for(lambda: on.backlog("t", "absent") < 15)
