@@ -59,9 +59,18 @@ impl Rocket {
         namespace: &NamespaceName,
         group: &str,
     ) -> Outcome<Arc<Settings>> {
+        Ok(self.stored_settings(namespace, group).await?.unwrap_or_default())
+    }
+
+    /// Returns the settings of a group that an administrator has created.
+    pub(crate) async fn stored_settings(
+        &self,
+        namespace: &NamespaceName,
+        group: &str,
+    ) -> Outcome<Option<Arc<Settings>>> {
         let records = &self.service.records;
         self.within(LOAD_TIMEOUT, records.loaded()).await;
-        Ok(records.get(&key_of::<Settings>(namespace, group))?.unwrap_or_default())
+        Ok(records.get(&key_of::<Settings>(namespace, group))?)
     }
 
     /// Returns the number of retries of a group's messages, which a dead-letter policy of their topic can lower.

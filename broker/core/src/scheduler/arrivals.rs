@@ -154,7 +154,7 @@ impl Known {
     #[magnetar_common::boxed]
     async fn search(&mut self, topic: &Handle, since_ms: u64) -> Result<(), TopicError> {
         let mut reader = topic.index_reader().await?;
-        let first = reader.first_since(since_ms).await?.map_or(self.searched_from, |(index, _)| index);
+        let first = topic.index_stored_since(since_ms).await?;
         let start = first.max(self.began_at.saturating_sub(SEARCHED_MAX));
         let mut next = start;
         while next < self.searched_from {

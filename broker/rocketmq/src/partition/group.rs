@@ -278,7 +278,13 @@ impl Group {
     async fn reset(&self, rocket: &Rocket, partition: &Partition, unix_ms: Option<u64>) -> Outcome<u64> {
         let offset = partition.offset_at(unix_ms.unwrap_or(u64::MAX)).await?;
         let _turn = self.storing.lock().await;
-        self.move_subscription(rocket, partition, offset, true).await?;
+        self.move_subscription(rocket, partition, offset, false).await?;
+        // A popping group may hold or have acknowledged later messages, although its offset stays.
+        self.progress.lock().stored = None;
+        self.detach();
+        partition.topic.reset_to_index(&self.name, offset).await?;
+        let stored = partition.topic.subscription_index(&self.name).await?;
+        self.progress.lock().stored = stored;
         self.progress.lock().move_to(offset);
         self.changed.notify_waiters();
         Ok(offset)

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use magnetar_broker_message::{Entry, Expansion};
 use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_broker_topic::dispatch::MessageId;
@@ -37,6 +37,7 @@ const EXAMINED_MAX: usize = 10_000;
 const OFFSETS_MAX: usize = 50_000;
 /// The lease of a message that is about to be rejected.
 const REJECTING_TIME: Duration = Duration::from_secs(5);
+const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A group's attachment to the engine. Dropping it leaves the leases in force.
 pub(super) struct Engine {
@@ -172,6 +173,7 @@ impl Group {
             topic: partition.name.without_partition(),
             group: self.name.clone(),
             converter: partition.converter.clone(),
+            latest: Arc::default(),
         };
         let options = QueueOptions {
             priority_max: 0,
@@ -265,10 +267,7 @@ impl Group {
 
     pub(super) async fn acknowledge(&self, partition: &Partition, offset: u64) -> Outcome {
         if let Some(id) = self.id_at(partition, offset).await? {
-            partition
-                .topic
-                .acknowledge_for(&self.name, Acks { cumulative: false, entries: vec![id.into()] })
-                .await?;
+            partition.topic.acknowledge_delivered(&self.name, id).await?;
         }
         if let Some(engine) = &*self.engine.lock() {
             engine.popped.lock().remove(&offset);
@@ -292,13 +291,42 @@ impl Group {
         Ok(self.reply_of(&engine, is_extended).await?.then_some(message))
     }
 
-    /// Sends a message to the dead letters. It stays in its queue until it is stored there.
+    /// Sends a message to the dead letters, and waits until it has durably left its queue. An ordered consumer goes on to
+    /// the next message after that.
     pub(super) async fn give_up(&self, rocket: &Rocket, partition: &Partition, offset: u64) -> Outcome {
-        if let Some(message) = self.hide(rocket, partition, offset, None, REJECTING_TIME).await? {
-            self.engine(rocket, partition, None).await?.settle(vec![message], Settlement::Reject);
-        }
-        Ok(())
+        let message = match self.hide(rocket, partition, offset, None, REJECTING_TIME).await? {
+            Some(message) => {
+                self.engine(rocket, partition, None).await?.settle(vec![message], Settlement::Reject);
+                message
+            }
+            None => return Ok(()),
+        };
+        let has_left = async {
+            let is_left = |parts: &Vec<u64>| {
+                message.part.is_none_or(|part| parts.is_empty() || has_part(parts, part.index))
+            };
+            while partition
+                .topic
+                .unacknowledged(&self.name, vec![message.position])
+                .await?
+                .iter()
+                .flatten()
+                .any(is_left)
+            {
+                rocket.service.clock.sleep(LEAVING_POLL_INTERVAL).await;
+            }
+            partition
+                .topic
+                .acknowledge_for(&self.name, Acks { cumulative: false, entries: vec![message.into()] })
+                .await
+        };
+        let left = rocket.within(REJECTING_TIME, has_left).await;
+        Ok(left.ok_or_else(|| Kind::Unavailable.because("the dead letter is not stored yet"))??)
     }
+}
+
+fn has_part(parts: &[u64], index: u32) -> bool {
+    parts.get(index as usize / 64).is_some_and(|word| word >> (index % 64) & 1 == 1)
 }
 
 /// Stores a group's dead letters.
@@ -308,6 +336,8 @@ struct DeadLetters {
     topic: TopicName,
     group: String,
     converter: Converter,
+    /// Resolves when the latest dead letter is done. Each waits for the one before it, so that they keep their order.
+    latest: Arc<Mutex<Option<oneshot::Receiver<()>>>>,
 }
 
 impl DeadLetterTarget for DeadLetters {
@@ -318,8 +348,12 @@ impl DeadLetterTarget for DeadLetters {
         _: Exit,
         attempts: u32,
     ) -> BoxFuture<'static, Result<(), String>> {
-        let DeadLetters { rocket, topic, group, converter } = self.clone();
+        let DeadLetters { rocket, topic, group, converter, latest } = self.clone();
+        let (turn, done) = oneshot::channel();
+        let previous = latest.lock().replace(done);
         let store = async move {
+            let _turn = turn;
+            OptionFuture::from(previous).await;
             let mut messages = converter.run(entry, entries::decode).await?;
             // A batch that cannot be decoded has one message, which stands for each of its parts.
             let index = id.part.map_or(0, |part| part.index as usize).min(messages.len().saturating_sub(1));

@@ -297,10 +297,7 @@ impl Partition {
     }
 
     pub(super) async fn offset_at(&self, unix_ms: u64) -> Outcome<u64> {
-        let mut reader = self.topic.index_reader().await?;
-        let found = reader.first_since(unix_ms.min(i64::MAX.cast_unsigned())).await?;
-        let end = self.bounds().end;
-        Ok(found.map_or(end, |(offset, _)| offset.min(end)))
+        Ok(self.topic.index_stored_since(unix_ms).await?.min(self.bounds().end))
     }
 
     pub(super) async fn search(&self, search: &Search) -> Outcome<Vec<Found>> {

@@ -15,6 +15,7 @@ use super::request::{Request, success};
 use super::routes::READ_AND_WRITE;
 use super::statistics::by_queue;
 use crate::calls::GroupWork;
+use crate::clients::group_name;
 use crate::failure::{Kind, Outcome};
 use crate::groups::Settings;
 use crate::names;
@@ -175,8 +176,18 @@ impl Request<'_> {
             return Err(Kind::Unsupported.because("a group can be reset to a time, and not to an offset"));
         }
         let (unix_ms, only) = (self.unsigned("timestamp")?, self.unsigned("queueId")?);
+        let partitions = self.rocket.describe(&topic).await?.all_partitions();
+        // A mistyped name would get a subscription, which keeps messages for ever.
+        let mut exists = self.rocket.stored_settings(&self.client.namespace, group).await?.is_some();
+        for partition in &partitions {
+            exists = exists || self.rocket.service.store.has_subscription(partition, group).await?;
+        }
+        if !exists && self.rocket.members(group_name(&self.client.namespace, group)).await?.is_empty() {
+            return Err(Kind::NoGroup
+                .because(format_args!("group {group:?} does not exist; create it with updateSubGroup")));
+        }
         let mut offsets = Vec::new();
-        for partition in self.rocket.describe(&topic).await?.all_partitions() {
+        for partition in partitions {
             if only.is_none_or(|only| only == u64::from(partition.partition().unwrap_or(0))) {
                 let offset =
                     self.rocket.ask_for(&partition, group, GroupWork::Reset { unix_ms }).await?.offset()?;

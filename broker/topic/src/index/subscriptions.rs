@@ -11,8 +11,9 @@ use tokio::sync::oneshot;
 
 use super::{EntryIndex, IndexReader, Locator, Read};
 use crate::delivery::after;
+use crate::dispatch::MessageId;
 use crate::request::{Acked, Acks, SeekTarget, StartPosition};
-use crate::subscription::Way;
+use crate::subscription::{Subscriptions, Way};
 use crate::{AckError, AckWaiter, Handle, TopicError};
 
 fn not_indexed() -> TopicError {
@@ -70,11 +71,29 @@ impl Handle {
         Ok(locator.locate(position, earlier).await?.end_index)
     }
 
-    /// Returns a time that changes whenever the subscription is reset, or `None` if there is no such subscription.
+    /// Returns the index of the first message that was stored at or after `unix_ms`, or the end index if there is none.
+    /// Unlike a search by timestamp, it ignores the times that producers have given their messages.
     #[magnetar_common::boxed]
-    pub async fn subscription_set_at_ms(&self, subscription: &str) -> Result<Option<u64>, TopicError> {
-        let name = subscription.to_owned();
-        self.run_sync(move |topic| Ok(topic.subscriptions.set_at_ms(&name))).await
+    pub async fn index_stored_since(&self, unix_ms: u64) -> Result<u64, TopicError> {
+        let snapshot = self.run_sync(|topic| {
+            let locator = Locator::new(topic.base.log.stored()?).ok_or_else(not_indexed)?;
+            Ok((topic.base.age_search()?, locator, topic.index()?.range()))
+        });
+        let (search, locator, (start, end)) = snapshot.await?;
+        let list = locator.ledgers();
+        let oldest = list.next_after(list.earliest());
+        let Some((found, _)) = search.first_since(oldest, unix_ms).await? else { return Ok(end) };
+        match list.previous(found).filter(|_| found > oldest) {
+            Some(previous) => Ok(locator.locate(previous, None).await?.end_index.clamp(start, end)),
+            None => Ok(start),
+        }
+    }
+
+    /// Moves a subscription to the message at `index`, and forgets all its leases and its later acknowledgements.
+    #[magnetar_common::boxed]
+    pub async fn reset_to_index(&self, subscription: &str, index: u64) -> Result<(), TopicError> {
+        let (start, _) = self.index_reader().await?.start_at(index).await?;
+        self.reset_cursor(subscription, SeekTarget::Id(start)).await
     }
 
     /// Returns, for each position and timestamp of an entry, whether the message TTL keeps it from the subscription. The
@@ -104,9 +123,33 @@ impl Handle {
 
     /// Acknowledges entries, and returns when that is durable. Unlike a skip, it shares the cursor's write with others.
     pub async fn acknowledge_for(&self, subscription: &str, acks: Acks) -> Result<(), TopicError> {
+        self.acknowledge_with(subscription, |_, _| acks).await
+    }
+
+    /// Works like [`Self::acknowledge_for`], but ignores a message that the subscription has not delivered since it was
+    /// created or reset. Its receipt is then from before the reset, or from a deleted topic of the same name.
+    pub async fn acknowledge_delivered(
+        &self,
+        subscription: &str,
+        message: MessageId,
+    ) -> Result<(), TopicError> {
+        let choose = move |subscriptions: &Subscriptions, name: &str| {
+            let entries =
+                Vec::from_iter(subscriptions.may_have_delivered(name, message).then(|| message.into()));
+            Acks { cumulative: false, entries }
+        };
+        self.acknowledge_with(subscription, choose).await
+    }
+
+    async fn acknowledge_with(
+        &self,
+        subscription: &str,
+        choose: impl FnOnce(&Subscriptions, &str) -> Acks + Send + 'static,
+    ) -> Result<(), TopicError> {
         let (name, (sender, outcome)) = (subscription.to_owned(), oneshot::channel());
         let waiter = AckWaiter::with_callback(move |outcome| drop(sender.send(outcome)));
         self.run_sync(move |topic| {
+            let acks = choose(&topic.subscriptions, &name);
             topic.subscriptions.acknowledge_without_consumer(&name, acks, waiter, &topic.base.context(None))
         })
         .await?;

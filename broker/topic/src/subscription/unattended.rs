@@ -8,6 +8,7 @@ use super::durability::AckWaiter;
 use super::subscribing::cursor_at;
 use super::{Context, Subscriptions};
 use crate::base::Base;
+use crate::dispatch::MessageId;
 use crate::error::TopicError;
 use crate::request::{Acks, StartPosition};
 
@@ -41,8 +42,8 @@ impl Subscriptions {
         entries.iter().map(has_expired).collect()
     }
 
-    pub(crate) fn set_at_ms(&self, name: &str) -> Option<u64> {
-        self.by_name.get(name).map(|subscription| subscription.set_at_ms)
+    pub(crate) fn may_have_delivered(&self, name: &str, message: MessageId) -> bool {
+        self.by_name.get(name).is_none_or(|subscription| subscription.may_have_delivered(message))
     }
 
     pub(crate) fn unacknowledged(

@@ -197,3 +197,33 @@ async fn only_the_first_decision_about_a_half_message_counts() {
     assert!(format!("{errors:?}").contains("ContradictingOutcome"), "{errors:?}");
     script.site.stop().await;
 }
+
+#[tokio::test]
+async fn a_reset_replays_what_a_popping_group_holds_or_has_acknowledged_and_voids_its_receipts() {
+    let mut script = Script::start().await;
+    for body in ["held", "done"] {
+        script.send(body, "").await;
+    }
+    let all = [("held".to_owned(), 0), ("done".to_owned(), 0)];
+    assert_eq!(script.pop("*").await, all);
+    script.call(Command::new(request::ACKNOWLEDGE).with("offset", 1), ACME).await;
+    let reset = |group: &str| Command::new(request::RESET_OFFSETS).with("group", group).with("timestamp", 0);
+    assert_ne!(script.call(reset("mistyped"), ACME).await.code, response::SUCCESS);
+    assert_eq!(script.call(reset("g"), ACME).await.code, response::SUCCESS);
+    script.call(Command::new(request::HIDE).with("offset", 0).with("invisibleTime", 1_000_000), ACME).await;
+    script.call(Command::new(request::ACKNOWLEDGE).with("offset", 0), ACME).await;
+    assert_eq!(script.pop("*").await, all);
+    script.site.stop().await;
+}
+
+#[tokio::test]
+async fn a_search_by_time_goes_by_the_time_of_storage_and_not_by_the_born_time() {
+    let mut script = Script::start().await;
+    script.send("earlier", "").await;
+    script.site.pass_seconds(60).await;
+    let since_ms = script.site.broker.service().clock.unix_ms();
+    script.call(Command::new(request::SEND).with("bornTimestamp", 1).with_body("born long ago"), ACME).await;
+    let found = script.call(Command::new(request::OFFSET_BY_TIME).with("timestamp", since_ms), ACME).await;
+    assert_eq!(found.field("offset"), Some("1"));
+    script.site.stop().await;
+}

@@ -135,6 +135,15 @@ impl Subscription {
         }
     }
 
+    /// Returns false if the message was surely not pulled since the subscription was created or reset. After a load that is
+    /// unknown, because a crash forgets the latest leases.
+    pub(in crate::subscription) fn may_have_delivered(&self, message: MessageId) -> bool {
+        let was_loaded = self.set_at_ms == 0;
+        was_loaded
+            || self.dispatcher.attempts().of(message) > 0
+            || self.history.as_ref().is_some_and(|history| history.deadlines.of(message).is_some())
+    }
+
     pub(super) fn extend(
         &mut self,
         message: MessageId,
@@ -145,7 +154,7 @@ impl Subscription {
         let pool = self.dispatcher.pool();
         let is_leased = pool.pending.holder(message) == Some(lease_holder(NO_HOLDER));
         let latest_attempt = pool.attempts.of(message).saturating_add(is_leased.into());
-        if attempt.is_some_and(|attempt| attempt < latest_attempt) {
+        if attempt.is_some_and(|attempt| attempt < latest_attempt) || !self.may_have_delivered(message) {
             return false;
         }
         if !is_leased && (pool.blocked || !self.lend_again(NO_HOLDER, message, cx)) {

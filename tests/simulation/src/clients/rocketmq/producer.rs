@@ -98,6 +98,8 @@ impl Producer<'_> {
         extra.into_iter().for_each(|(name, value)| properties.set(name, value));
         Command::new(request::SEND)
             .with("producerGroup", self.group())
+            // Nothing may depend on the time that a producer claims.
+            .with("bornTimestamp", 1)
             .with("properties", properties.encode())
             .with_body(content.value())
     }
