@@ -323,10 +323,11 @@ pub trait CursorHoles {
 
 impl CursorHoles for Cursor {
     fn backlog(&self, ledgers: &LedgerList) -> u64 {
+        // A ledger that was deleted from the middle lies before all others once the earlier ones are deleted too.
         let in_deleted: u64 = self
             .acked
             .ledgers()
-            .filter(|(id, ..)| is_deleted(*id, ledgers))
+            .filter(|(id, ..)| ledgers.get(*id).is_none())
             .map(|(_, entries, _)| entries.len())
             .sum();
         ledgers.count_after(self.mark).saturating_sub(self.acked.len() - in_deleted)
@@ -354,4 +355,32 @@ fn is_deleted(id: LedgerId, ledgers: &LedgerList) -> bool {
 /// compacted ledger.
 fn exists(position: Position, ledgers: &LedgerList) -> bool {
     ledgers.is_before_all(position.ledger_id) || ledgers.holds(position)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::managed_ledger::{LedgerInfo, LedgerState};
+
+    fn list_of(ids: &[u64]) -> LedgerList {
+        let closed = LedgerInfo::new(LedgerState::Closed { entries: 2, size: 20, closed_at_ms: 1 });
+        LedgerList::new(ids.iter().map(|id| (LedgerId(*id), closed.clone())).collect())
+    }
+
+    #[test]
+    fn the_backlog_stays_the_same_in_whichever_order_consumed_ledgers_are_deleted() {
+        let all = list_of(&[1, 2, 3, 4]);
+        let mut cursor = Cursor::new(all.earliest());
+        for ledger in [2, 4] {
+            for entry in 0..2 {
+                cursor.ack(Position::new(LedgerId(ledger), EntryId(entry)), &all);
+            }
+        }
+        // The first ledger is consumed after the second is gone, so the mark does not pass the second.
+        let with_hole = list_of(&[1, 3, 4]);
+        cursor.ack_cumulative(Position::new(LedgerId(1), EntryId(1)), None, &with_hole);
+        for left in [&[1, 3, 4][..], &[3, 4], &[1, 3], &[3]] {
+            assert_eq!(cursor.backlog(&list_of(left)), 2, "the ledgers {left:?} are left");
+        }
+    }
 }
