@@ -92,6 +92,7 @@ class Cluster(unittest.TestCase):
                     scraped = self.on.text(path) + answer.read().decode() + of_bookie
                 # Only a standalone or a broker with an object store has the others, and the tests of the alerts cover them.
                 expected = named_metrics() - {"magnetar_object_store_failing", "magnetar_offload_unreadable_ledger"}
+                expected -= {"magnetar_backup_age_seconds", "magnetar_backup_interval_seconds"}
                 expected -= {"magnetar_disk_free_bytes", "magnetar_disk_size_bytes"}
                 return [name for name in expected if not re.search(f"^{name}[{{ ]", scraped, re.M)]
 

@@ -136,15 +136,24 @@ async fn heal(context: &Context) -> Option<()> {
 
 async fn drain_subscriptions(context: &Context) -> Option<()> {
     for (reader, subscription) in context.plan.subscriptions() {
-        let drained = async {
-            while !context.is_drained(subscription.topic, reader).await {
-                sleep(POLL_INTERVAL).await;
-            }
-            if subscription.rocketmq.is_some() {
-                rocketmq::consumer::read_retries_and_dead_letters(context, reader, subscription).await;
-            }
-        };
-        phase(context, &format!("the backlog of subscription {reader}"), drained).await?;
+        // A consumer with one permit can be slow, so the subscription gets the time of a phase to halve its backlog.
+        let mut backlog = u64::MAX;
+        while backlog > 0 {
+            let halved = async {
+                loop {
+                    let left = context.subscription_backlog(subscription.topic, reader).await;
+                    if left <= backlog / 2 {
+                        return left;
+                    }
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            backlog = phase(context, &format!("half the backlog of subscription {reader}"), halved).await?;
+        }
+        if subscription.rocketmq.is_some() {
+            let read = rocketmq::consumer::read_retries_and_dead_letters(context, reader, subscription);
+            phase(context, &format!("the retries of subscription {reader}"), read).await?;
+        }
         context.history.record(Event::Drained { reader, holding: None });
     }
     for (reader, queue) in context.plan.queues() {

@@ -73,28 +73,26 @@ async fn wait_until_nothing_is_left(context: &Context) -> Option<()> {
 async fn expect_no_tasks(context: &Context, tasks_at_start: usize) {
     sleep(TASK_LINGER_MAX).await;
 
-    let loaded = context.cluster.loaded_topics();
-    // Periodic work starts short tasks, so the lowest of several counts is taken.
-    let mut lowest = vec![usize::MAX; loaded.len()];
+    // Periodic work starts short tasks, and the balancer may move a topic, so the lowest of several counts is taken.
+    let mut lowest = vec![usize::MAX; context.cluster.broker_tasks().len()];
     for _ in 0..TASK_COUNTS {
         // Brokers keep their connections to each other open, and use them for periodic requests.
         context.cluster.reset_connections_between_brokers();
         sleep(TASK_COUNT_INTERVAL).await;
-        lowest
-            .iter_mut()
-            .zip(context.cluster.broker_tasks())
-            .for_each(|(lowest, tasks)| *lowest = tasks.min(*lowest));
+        let loaded = context.cluster.loaded_topics();
+        for (broker, tasks) in context.cluster.broker_tasks().into_iter().enumerate() {
+            let topics = &loaded[broker];
+            let expected = tasks_at_start
+                + PEER_POOL_TASKS
+                + TASKS_PER_BOOKIE * context.plan.cluster.bookies
+                + TASKS_PER_TOPIC * topics.len()
+                + topics.iter().filter(|topic| topic.contains(TRANSACTIONS_TOPIC)).count();
+            lowest[broker] = lowest[broker].min(tasks.saturating_sub(expected));
+        }
     }
-    for (broker, (tasks, topics)) in lowest.into_iter().zip(loaded).enumerate() {
-        let expected = tasks_at_start
-            + PEER_POOL_TASKS
-            + TASKS_PER_BOOKIE * context.plan.cluster.bookies
-            + TASKS_PER_TOPIC * topics.len()
-            + topics.iter().filter(|topic| topic.contains(TRANSACTIONS_TOPIC)).count();
-
-        if tasks > expected {
-            let details =
-                format!("broker {broker} has {tasks} tasks, but needs at most {expected} without tenants");
+    for (broker, excess) in lowest.into_iter().enumerate() {
+        if excess > 0 {
+            let details = format!("broker {broker} has {excess} more tasks than it needs without tenants");
             context.history.wrong(Rule::DeletedIsGone, details);
         }
     }

@@ -74,8 +74,8 @@ impl Context {
         }
     }
 
-    /// Returns whether the subscription has no backlog on any partition or on its dead-letter topic.
-    pub(crate) async fn is_drained(&self, topic: TopicId, step: StepId) -> bool {
+    /// Returns the subscription's backlog on all partitions and on its dead-letter topic, or `u64::MAX` if it is unknown.
+    pub(crate) async fn subscription_backlog(&self, topic: TopicId, step: StepId) -> u64 {
         let plan = &self.plan.topics[topic];
         let scalable = format!("scalable/{}", plan.path());
         let mut paths = if plan.kind == TopicKind::NonPersistent {
@@ -88,13 +88,13 @@ impl Context {
         paths.extend(
             plan.has_dead_letters.then(|| format!("persistent/{}", dead_letters::topic_path(plan, step))),
         );
+        let mut total: u64 = 0;
         for path in paths {
             let stats = self.admin("GET", &format!("{path}/stats"), NO_BODY).await.body;
-            if stats["subscriptions"][subscription_name(step)]["msgBacklog"] != 0 {
-                return false;
-            }
+            let backlog = stats["subscriptions"][subscription_name(step)]["msgBacklog"].as_u64();
+            total = total.saturating_add(backlog.unwrap_or(u64::MAX));
         }
-        true
+        total
     }
 
     /// Returns whether the topic's namespace has no delayed or undecided message of RocketMQ.
