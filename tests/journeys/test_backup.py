@@ -181,6 +181,11 @@ class Backups(unittest.TestCase):
         first = backup(on, "create")["id"]
         on.admin("topics delete-partitioned-topic invoices --force")
         backup(on, "create")
+        # A client has created the topic again, with fewer partitions.
+        records.create(on, "invoices")
+        self.assertIn("another number of partitions", on.attempt(f"backup restore {first} --topic invoices").stderr)
+        on.admin("topics delete-partitioned-topic invoices --force")
+        self.assertEqual(on.attempt("backup restore latest --topic invoices --as public/absent/t").returncode, 1)
         self.assertEqual(backup(on, "restore latest --topic invoices")["id"], first)
         self.assertIn("--as", on.attempt("backup restore latest --topic payments").stderr)
         backup(on, "restore latest --topic invoices --as copy")

@@ -48,7 +48,7 @@ pub struct Manifest {
     pub new_bytes: u64,
     /// A ledger id above all those in the backup.
     pub(super) ledger_ids_below: u64,
-    /// What the operator should know about the job. It is not stored.
+    /// The warnings of this job for the operator. They are not stored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) warnings: Vec<String>,
     /// The topics that the backup lacks. In the result of a restore, also those that could not be restored whole.

@@ -20,7 +20,7 @@ use super::job::{BackupError, CONCURRENCY, log_env};
 use crate::config::BrokerConfig;
 use crate::namespace::{
     BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, SCHEMAS, SYSTEM_TENANT, SchemaRecord,
-    TOPIC_POLICIES, Target, TenantInfo, check_depth,
+    TOPIC_POLICIES, Target, TenantInfo, check_depth, schemas_key, topic_policies_key,
 };
 use crate::records::{Area, is_part};
 use crate::service::BrokerService;
@@ -36,7 +36,7 @@ pub(super) fn of_namespaces() -> impl Iterator<Item = &'static str> {
         .chain(of_protocols)
 }
 
-const RETENTION: &str = "retention_policies";
+pub(super) const RETENTION: &str = "retention_policies";
 
 const PAGE_SIZE: usize = 200;
 
@@ -204,6 +204,34 @@ async fn default_retention(service: &BrokerService) -> Result<Option<Value>, Bac
 }
 
 impl Definitions {
+    /// Returns what a topic's name has in the cluster that would take the place of these definitions, if anything.
+    pub(super) async fn contradiction(
+        &self,
+        service: &BrokerService,
+        topic: &TopicName,
+    ) -> Result<Option<&'static str>, BackupError> {
+        let own_records = [
+            (layout::partitioned_topic(topic), "another number of partitions"),
+            (topic_policies_key(topic), "other policies"),
+        ];
+        for (key, difference) in own_records {
+            let mut stored = BTreeMap::new();
+            add_record(service, key.clone(), &mut stored).await?;
+            if stored.get(&key).is_some_and(|record| Some(record) != self.records.get(&key)) {
+                return Ok(Some(difference));
+            }
+        }
+        // Versions that were added after the backup do no harm.
+        let mut schemas = BTreeMap::new();
+        add_records(service, &schemas_key(topic), &mut schemas).await?;
+        for (key, stored) in &schemas {
+            if self.records.get(key).is_some_and(|record| record != stored) {
+                return Ok(Some("another schema"));
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns each property of the records of namespaces and of topics' policies, with its record's key.
     pub fn policies(&self) -> impl Iterator<Item = (&str, &str, &Value)> {
         let has_policies = |key: &str| {

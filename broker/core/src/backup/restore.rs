@@ -14,7 +14,8 @@ use magnetar_proto_base::ids::LedgerId;
 use serde_json::Value;
 
 use super::catalog::{Contents, Manifest, Problem, RESTORED, RestoreNotice, contents_name};
-use super::definitions::{Definitions, Existing, namespace_of_key, restore_topic};
+use super::definitions::{Definitions, Existing, namespace_of_key, namespaces, restore_topic};
+use super::hold;
 use super::job::{BackupError, CONCURRENCY, Job, log_env};
 use super::moment::GroupOffsets;
 use super::peers::{PeerRequest, call_owner, groups_with};
@@ -102,9 +103,20 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
             Err(error) => Err(error.about(&topic)),
         }
     };
-    let problems: Vec<_> = stream::iter(topics).map(restore).buffered(CONCURRENCY).try_collect().await?;
+    let mut offsets = contents.groups.values().flatten().flatten();
+    let has_groups = offsets.any(|offsets| selection.offsets_after(offsets.clone()).is_some());
+    let restore_all = Box::pin(async {
+        let problems: Vec<_> = stream::iter(topics).map(restore).buffered(CONCURRENCY).try_collect().await?;
+        import_groups(job, contents.groups, selection).await?;
+        Ok(problems)
+    });
+    // Until a group's offsets are back, nothing else holds the messages that it has not read.
+    let problems = if has_groups && hold::is_supported(service).await? {
+        hold::without_trimming(service, restore_all).await?
+    } else {
+        restore_all.await?
+    };
     manifest.problems.extend(problems.into_iter().flatten());
-    import_groups(job, contents.groups, selection).await?;
     Ok(manifest)
 }
 
@@ -215,8 +227,14 @@ async fn check_target(
     selection: &Selection,
 ) -> Result<bool, BackupError> {
     let (service, mut existing, mut partitioned) = (&job.service, BTreeSet::new(), Vec::new());
-    let namespaces = contents.definitions.records.keys().filter_map(|key| namespace_of_key(key));
-    for namespace in BTreeSet::from_iter(namespaces.chain(selection.target().cloned())) {
+    if let Selection::Topic { to, .. } = selection
+        && !contents.definitions.records.contains_key(&layout::namespace(to.namespace()))
+    {
+        // This fails if the namespace does not exist.
+        namespaces(service, Some(to.namespace())).await?;
+    }
+    let restored = contents.definitions.records.keys().filter_map(|key| namespace_of_key(key));
+    for namespace in BTreeSet::from_iter(restored.chain(selection.target().cloned())) {
         existing.extend(service.store.stored_topics(&namespace).await?);
         partitioned.extend(
             service
@@ -262,6 +280,15 @@ async fn check_target(
         if image.is_restored(&service.metadata, &name).await? { Ok(()) } else { Err(in_use(&topic)) }
     };
     let is_resumed = !present.is_empty();
+    if let Selection::Topic { to, .. } = selection
+        && !is_resumed
+        && let Some(difference) = contents.definitions.contradiction(service, to).await?
+    {
+        return Err(BackupError::Refused(format!(
+            "{to} has {difference} than in the backup; delete the topic and its schema first, or restore under another \
+             name with --as"
+        )));
+    }
     stream::iter(present).map(check).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
     Ok(is_resumed)
 }

@@ -6,9 +6,10 @@ use std::fmt;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-use super::definitions::{Definitions, namespace_of_key, of_namespaces};
+use super::definitions::{Definitions, RETENTION, namespace_of_key, of_namespaces};
+use crate::namespace::internal_topics::is_internal;
 use crate::namespace::{SYSTEM_TENANT, TOPIC_POLICIES, schemas_key, topic_policies_key};
 use crate::records::{Area, topic_routing_key};
 
@@ -108,7 +109,7 @@ impl Selection {
                 Some(topic.partition().map_or_else(|| to.clone(), |number| to.with_partition(number)))
             }
             // The brokers' own topics hold messages back for other topics, and would release them into the original ones.
-            _ if self.renames() && topic.local().starts_with("__") => None,
+            _ if self.renames() && is_internal(topic) => None,
             _ => {
                 TopicName::of_scheme(topic.scheme(), self.namespace_after(topic.namespace())?, topic.local())
                     .ok()
@@ -167,6 +168,8 @@ impl Selection {
     }
 
     pub(super) fn select_records(&self, definitions: &mut Definitions) {
+        let of_source = self.source().and_then(|source| definitions.records.get(&layout::namespace(source)));
+        let inherited_retention = of_source.map(|record| record[RETENTION].clone()).unwrap_or_default();
         let mut selected = BTreeMap::new();
         for (key, mut record) in std::mem::take(&mut definitions.records) {
             let Some(key) = self.key_after(&key) else { continue };
@@ -185,6 +188,19 @@ impl Selection {
                 }
             }
             selected.insert(key, record);
+        }
+        // A topic's copy must not inherit the clusters of its new namespace, nor lose the retention of its old one.
+        if let Selection::Topic { from, to } = self
+            && from != to
+        {
+            let record = selected.entry(topic_policies_key(to)).or_insert_with(|| Map::new().into());
+            if let Some(record) = record.as_object_mut() {
+                record.insert("replication_clusters".into(), vec![definitions.cluster.clone()].into());
+                let has_retention = record.get(RETENTION).is_some_and(|retention| !retention.is_null());
+                if from.namespace() != to.namespace() && !has_retention && !inherited_retention.is_null() {
+                    record.insert(RETENTION.into(), inherited_retention);
+                }
+            }
         }
         definitions.records = selected;
     }
@@ -240,12 +256,24 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_of_a_topic_stays_in_its_cluster_and_keeps_the_retention_of_its_old_namespace() {
+        let retention = json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 });
+        let records = json!({ layout::namespace(topic("a/b/t").namespace()): { RETENTION: retention } });
+        let mut definitions: Definitions =
+            serde_json::from_value(json!({ "format": 1, "cluster": "east", "records": records })).unwrap();
+        Selection::parse(None, Some("a/b/t"), Some("a/c/t")).unwrap().select_records(&mut definitions);
+        let expected = json!({ "replication_clusters": ["east"], RETENTION: retention });
+        assert_eq!(definitions.records[&topic_policies_key(&topic("a/c/t"))], expected);
+    }
+
+    #[test]
     fn a_renamed_namespace_takes_its_groups_and_leaves_its_held_messages() {
         let selection = Selection::parse(Some("a/b"), None, Some("x/y")).unwrap();
         let offsets =
             selection.offsets_after(json!({ "group": "a/b/g", "topic": "persistent://a/b/t" })).unwrap();
         assert_eq!([&offsets["group"], &offsets["topic"]], ["x/y/g", "persistent://x/y/t"]);
-        assert_eq!(selection.topic_after(&topic("a/b/__held")), None);
+        assert_eq!(selection.topic_after(&topic("a/b/__rocketmq_delayed")), None);
+        assert_eq!(selection.topic_after(&topic("a/b/__orders")), Some(topic("x/y/__orders")));
         assert_eq!(selection.key_after(&topic_policies_key(&topic("a/bc/t"))), None);
         assert_eq!(selection.key_after(&layout::tenant("a")), None);
     }
