@@ -86,8 +86,10 @@ impl Arrivals {
         // Each entry has no receipt if the topic has it already.
         let mut receipts = Vec::new();
         let mut refusal = None;
+        // A commit that was repeated while the target refused it has left two held entries with one id.
+        let mut in_this_release = BTreeSet::new();
         for (entry, id) in release.entries.into_iter().zip(release.ids) {
-            if id.is_some_and(|id| known.ids.contains(&id)) {
+            if id.is_some_and(|id| known.ids.contains(&id) || !in_this_release.insert(id)) {
                 receipts.push((id, None));
                 continue;
             }
