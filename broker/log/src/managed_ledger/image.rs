@@ -95,7 +95,7 @@ fn state_at_start() -> Bytes {
     encode_snapshot(&Cursor::new(MarkDelete::before(LedgerId(0))).snapshot())
 }
 
-/// What the metadata records of a topic tell a backup, without a load of the topic.
+/// The facts that a backup reads from the metadata records of a topic, without loading the topic.
 pub struct StoredState {
     /// A number that changes with the topic's messages and positions. It is `None` while the records do not show those.
     pub digest: Option<u64>,
