@@ -214,10 +214,11 @@ impl Definitions {
             (layout::partitioned_topic(topic), "another number of partitions"),
             (topic_policies_key(topic), "other policies"),
         ];
+        let mut stored = BTreeMap::new();
         for (key, difference) in own_records {
-            let mut stored = BTreeMap::new();
             add_record(service, key.clone(), &mut stored).await?;
-            if stored.get(&key).is_some_and(|record| Some(record) != self.records.get(&key)) {
+            // A partitioned topic that exists keeps its policies, even if it has none.
+            if !stored.is_empty() && stored.get(&key) != self.records.get(&key) {
                 return Ok(Some(difference));
             }
         }

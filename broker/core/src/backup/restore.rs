@@ -103,8 +103,7 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
             Err(error) => Err(error.about(&topic)),
         }
     };
-    let mut offsets = contents.groups.values().flatten().flatten();
-    let has_groups = offsets.any(|offsets| selection.offsets_after(offsets.clone()).is_some());
+    let has_groups = has_offsets(&contents.groups, selection);
     let restore_all = Box::pin(async {
         let problems: Vec<_> = stream::iter(topics).map(restore).buffered(CONCURRENCY).try_collect().await?;
         import_groups(job, contents.groups, selection).await?;
@@ -118,6 +117,15 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
     };
     manifest.problems.extend(problems.into_iter().flatten());
     Ok(manifest)
+}
+
+fn has_offsets(groups: &GroupOffsets, selection: &Selection) -> bool {
+    for shard in groups.values().flatten() {
+        if shard.iter().any(|offsets| selection.offsets_after(offsets.clone()).is_some()) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Restores a topic. It is refused if the topic's messages are not all readable afterwards.

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::definitions::{Definitions, RETENTION, namespace_of_key, of_namespaces};
 use crate::namespace::internal_topics::is_internal;
+use crate::namespace::topic_list::is_system;
 use crate::namespace::{SYSTEM_TENANT, TOPIC_POLICIES, schemas_key, topic_policies_key};
 use crate::records::{Area, topic_routing_key};
 
@@ -63,6 +64,12 @@ impl Selection {
         };
         if selection.target().is_some_and(|namespace| namespace.tenant() == SYSTEM_TENANT) {
             return Err("nothing can be restored into the brokers' own tenant".into());
+        }
+        if let Selection::Topic { from, to } = &selection
+            && from != to
+            && is_system(to)
+        {
+            return Err(format!("{to} is the name of a system topic; choose another name"));
         }
         Ok(selection)
     }
@@ -253,6 +260,14 @@ mod tests {
         assert_eq!(selection.key_after(&schema("a/b/t")), Some(schema("a/b/copy")));
         assert_eq!(selection.key_after(&schema("a/b/t2")), None);
         assert_eq!(selection.key_after(&topic_routing_key(&topic("a/b/t"))), None);
+    }
+
+    #[test]
+    fn a_copy_cannot_take_the_name_of_a_system_topic() {
+        for name in ["__change_events", "__rocketmq_delayed", "a/c/__transaction_buffer_snapshot"] {
+            assert!(Selection::parse(None, Some("a/b/t"), Some(name)).is_err(), "{name}");
+        }
+        assert!(Selection::parse(None, Some("a/b/t"), Some("__copy")).is_ok());
     }
 
     #[test]
