@@ -185,3 +185,37 @@ impl Known {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use futures::future::ok;
+    use magnetar_broker_topic::testing::World;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_id_is_stored_once_within_a_release_and_across_releases() {
+        let world = World::start().await;
+        let topic = world.topic().await;
+        let account = world.env.accounts.of_tenant("public");
+        let arrivals = Arrivals::default();
+        let stored = RefCell::new(Vec::new());
+        let append = |entry: Bytes| {
+            stored.borrow_mut().push(entry);
+            ok::<_, ClientError>(ok(()))
+        };
+        for ids in [[1, 2, 1], [2, 3, 3]] {
+            let release = Release {
+                entries: Vec::from_iter(ids.map(|id: u64| Bytes::from(id.to_string()))),
+                ids: Vec::from_iter(ids.map(Some)),
+                since_ms: 0,
+                may_be_repeated: false,
+            };
+            let count = arrivals.store(&topic, &account, Duration::ZERO, release, &append).await.unwrap();
+            assert_eq!(count, ids.len());
+        }
+        assert_eq!(*stored.borrow(), ["1", "2", "3"]);
+    }
+}
