@@ -26,8 +26,10 @@ impl FormatVersion {
     pub const ACCEPTED_LOSSES: Self = Self(2);
     /// Adds parts of records, in which AMQP's bindings are stored apart from their queues and exchanges.
     pub const RECORD_PARTS: Self = Self(3);
+    /// Adds stored users, access rules, client quotas and RabbitMQ's policies, which an older broker would not enforce.
+    pub const ACCESS_RULES: Self = Self(4);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self::RECORD_PARTS;
+    pub const NEWEST: Self = Self::ACCESS_RULES;
 
     /// Returns the version as a number.
     pub const fn number(self) -> u32 {

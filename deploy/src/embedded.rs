@@ -169,6 +169,7 @@ fn config(directory: &Path) -> standalone::Config {
         otlp_endpoint: None,
         object_stores: Default::default(),
         auth: None,
+        logins: Default::default(),
     }
 }
 

@@ -3,9 +3,11 @@
 //! All server roles use this module. Credentials are verified elsewhere.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use magnetar_common::Environment;
+use magnetar_common::identity::sign_on::SignOnConfig;
 use magnetar_common::identity::{AuthConfig, Authenticator, CredentialsFrom, Rejected};
 use magnetar_common::net::Link;
 use magnetar_common::net::tls::{Certificate, TlsClientConfig, TlsConfig};
@@ -18,6 +20,15 @@ pub(crate) struct Security {
     /// TLS settings for outgoing connections to other brokers and bookies.
     pub(crate) peer_tls: Option<TlsClientConfig>,
     pub(crate) auth: Option<AuthConfig>,
+}
+
+/// The authentication settings that only a broker has.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Logins {
+    /// The file with the password of the first administrator.
+    pub(crate) admin_password: Option<PathBuf>,
+    pub(crate) groups_claim: Option<String>,
+    pub(crate) sign_on: Option<SignOnConfig>,
 }
 
 impl Security {

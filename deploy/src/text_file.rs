@@ -13,3 +13,10 @@ pub(crate) fn read(path: impl AsRef<Path>) -> io::Result<String> {
         io::Error::new(ErrorKind::InvalidData, "unsupported text encoding; save the file as UTF-8")
     })
 }
+
+/// Returns the first line of a file that holds a password or another secret.
+pub(crate) fn first_line(path: impl AsRef<Path>) -> io::Result<String> {
+    let text = read(path)?;
+    let line = text.lines().next().filter(|line| !line.is_empty());
+    line.map(str::to_owned).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "its first line is empty"))
+}

@@ -5,6 +5,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use magnetar_broker_core::access::Denied;
+use magnetar_broker_core::access::users::UserError;
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::partitions::ChangeError;
@@ -13,6 +14,7 @@ use magnetar_broker_core::service::{ListError, TooManySearches};
 use magnetar_broker_core::session::Ended;
 use magnetar_broker_topic::TopicError;
 use magnetar_common::identity::Rejected;
+use magnetar_common::identity::sign_on::SignOnError;
 use magnetar_common::topic_name::InvalidName;
 use serde_json::json;
 
@@ -142,6 +144,25 @@ impl From<Denied> for AdminError {
             Denied::Forbidden { .. } => Self::new(StatusCode::FORBIDDEN, error.to_string()),
             Denied::Unknown(error) => error.into(),
         }
+    }
+}
+
+impl From<UserError> for AdminError {
+    fn from(error: UserError) -> Self {
+        match error {
+            UserError::Forbidden(reason) => Self::new(StatusCode::FORBIDDEN, reason),
+            UserError::Store(error) => error.into(),
+        }
+    }
+}
+
+impl From<SignOnError> for AdminError {
+    fn from(error: SignOnError) -> Self {
+        let status = match error {
+            SignOnError::Refused(_) => StatusCode::UNAUTHORIZED,
+            SignOnError::Unavailable(_) => StatusCode::BAD_GATEWAY,
+        };
+        Self::new(status, error.to_string())
     }
 }
 

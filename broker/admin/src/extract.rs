@@ -221,6 +221,16 @@ impl Body {
             .map_err(|error| AdminError::bad_request(format!("invalid request body: {error}")))
     }
 
+    /// Works like [`Self::json`], for a body with a secret. The parser's own error could quote it.
+    pub(super) fn secret_json<T: DeserializeOwned>(&self, expected: &str) -> AdminResult<T> {
+        serde_json::from_slice(&self.0).map_err(|error| {
+            let (line, column) = (error.line(), error.column());
+            AdminError::bad_request(format!(
+                "invalid request body at line {line}, column {column}; expected {expected}"
+            ))
+        })
+    }
+
     /// Parses the body as JSON. Returns `None` for an empty body and for `null`.
     pub(super) fn optional_json<T: DeserializeOwned>(&self) -> AdminResult<Option<T>> {
         if self.0.iter().all(u8::is_ascii_whitespace) {

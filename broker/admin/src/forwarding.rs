@@ -18,6 +18,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use magnetar_broker_core::access::ORIGINAL_DETAILS;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::{ORIGINAL_PRINCIPAL, REDIRECTS_MAX, redirected};
 use magnetar_common::net::Link;
@@ -31,8 +32,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Headers that are not forwarded: hop-by-hop headers (RFC 9110, 7.6.1) and those that are regenerated for
 /// the next hop.
-const HOP_BY_HOP_HEADERS: [&str; 13] = [
+const HOP_BY_HOP_HEADERS: [&str; 14] = [
     SCRIPT_HEADER,
+    ORIGINAL_DETAILS,
     ORIGINAL_PRINCIPAL,
     "authorization",
     "connection",

@@ -11,7 +11,10 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use magnetar_broker_core::access::{Login, Permission, Scope, Subscriptions, audit};
+use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::{
+    Login, ORIGINAL_DETAILS, Object, Permission, Scope, Subscriptions, audit,
+};
 use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::namespace::recording;
 use magnetar_broker_core::service::BrokerService;
@@ -71,6 +74,7 @@ async fn authorize_and_run(
     // A person who publishes from the console is audited, unlike an application.
     let is_routine = match requirement {
         Requirement::Publish => !head.headers.contains_key(cross_site::SCRIPT_HEADER),
+        Requirement::Schema(operation) => operation == Operation::Read,
         other => matches!(other, Requirement::Login | Requirement::Lookup | Requirement::Broker),
     };
     let permit = admitted.as_ref().map(|admitted| &admitted.permit);
@@ -150,7 +154,8 @@ async fn admit(
         Login { credentials: token.unwrap_or_else(|| Credentials::of_headers(&head.headers)), original };
     let connection = head.extensions.get::<LatestSession>().cloned().unwrap_or_default();
     let earlier = connection.0.lock().clone();
-    let session = Session::login_after(earlier.as_ref(), service, login, link).await?;
+    let details = head.headers.get(ORIGINAL_DETAILS).map(HeaderValue::as_bytes);
+    let session = Session::login_after(earlier.as_ref(), service, login, details, link).await?;
     *connection.0.lock() = Some(session.clone());
     let permission = match permission(requirement, route, head).await {
         Ok(permission) => permission,
@@ -200,10 +205,13 @@ async fn permission(
         return Ok(Some(Permission::Lookup(Scope::Topic(topic))));
     }
     Ok(Some(match requirement {
-        Requirement::Public | Requirement::Login => return Ok(None),
+        Requirement::Public | Requirement::Login | Requirement::AnyAdmin => return Ok(None),
         Requirement::Metrics => Permission::Metrics,
         Requirement::Superuser | Requirement::Broker => Permission::Superuser,
         Requirement::TenantAdmin => Permission::Administer(head.extract::<Tenant>().await?.0),
+        Requirement::Schema(operation) => {
+            Object::Schema(head.extract::<Topic>().await?.0).permission(operation)
+        }
         Requirement::List => Permission::Lookup(Scope::Namespace(head.extract::<Namespace>().await?.0)),
         Requirement::Lookup => match scope(route, head).await? {
             // Every authenticated role may find the transaction coordinators.

@@ -8,6 +8,7 @@
 //! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
 //! paths.
 
+mod access;
 mod anti_affinity;
 mod applied;
 mod backlog;
@@ -19,6 +20,7 @@ mod brokers;
 pub mod browse;
 mod bundles;
 mod clusters;
+mod connections;
 pub mod console;
 mod cross_site;
 mod dead_letters;
@@ -171,6 +173,8 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(namespace_topics::routes())
         .merge(policies::namespace_routes())
         .merge(permissions::namespace_routes())
+        .merge(access::routes())
+        .merge(connections::routes())
         .merge(schemas::routes())
         .nest("/persistent", topic_routes())
         .nest("/non-persistent", topic_routes())

@@ -53,7 +53,11 @@ async fn create(
 }
 
 async fn remove(service: Service, Namespace(name): Namespace, params: Params) -> AdminResult<NoContent> {
-    service.delete(&Target::Namespace(name), params.flag("force")).await?;
+    let is_forced = params.flag("force");
+    if !is_forced {
+        service.check_has_no_users(&name).await?;
+    }
+    service.delete(&Target::Namespace(name), is_forced).await?;
     Ok(NoContent)
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use axum::http::Method;
 use axum::{Extension, Json};
+use magnetar_broker_core::access::rules::Operation::{Read, Write};
 use magnetar_broker_topic::policies::POLICIES;
 use serde_json::{Value, json};
 
@@ -155,7 +156,13 @@ fn permission(requirement: Requirement) -> &'static str {
         Requirement::Produce | Requirement::Publish => "This needs the produce permission.",
         Requirement::Consume => "This needs the consume permission.",
         Requirement::ConsumeAll => "This needs the consume permission for all subscriptions.",
+        Requirement::Schema(Read) => {
+            "This needs the produce or the consume permission, or a rule for the schema."
+        }
+        Requirement::Schema(Write) => "This needs the produce permission, or a rule for the schema.",
+        Requirement::Schema(_) => "This needs an administrator of the tenant, or a rule for the schema.",
         Requirement::TenantAdmin => "This needs an administrator of the tenant.",
+        Requirement::AnyAdmin => "This concerns only the tenants that the caller administers.",
         Requirement::Superuser | Requirement::Broker => "This needs a superuser.",
     }
 }

@@ -17,9 +17,9 @@ use super::routes::Requirement::TenantAdmin;
 use super::routes::{delete, get, post};
 use super::{Routes, Service};
 
-const NAMESPACE_GRANTS: &str = "namespace_auth";
-const TOPIC_GRANTS: &str = "destination_auth";
-const SUBSCRIPTION_GRANTS: &str = "subscription_auth_roles";
+pub(super) const NAMESPACE_GRANTS: &str = "namespace_auth";
+pub(super) const TOPIC_GRANTS: &str = "destination_auth";
+pub(super) const SUBSCRIPTION_GRANTS: &str = "subscription_auth_roles";
 
 pub(super) fn namespace_routes() -> Routes {
     let path = "/namespaces/{tenant}/{namespace}/permissions";

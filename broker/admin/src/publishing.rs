@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use axum::Json;
+use axum::{Extension, Json};
 use bytes::Bytes;
+use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::client::{BatchWriter, ClientError, EntrySchema, ProducerOptions, Stored};
 use magnetar_broker_core::namespace::version_bytes;
 use magnetar_broker_core::service::BrokerService;
@@ -159,21 +160,28 @@ impl MessageResult {
     }
 }
 
-async fn to_topic(service: Service, Topic(topic): Topic, body: Body) -> AdminResult<Json<Published>> {
-    publish(&service, &topic, None, body.json()?).await
+async fn to_topic(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Topic(topic): Topic,
+    body: Body,
+) -> AdminResult<Json<Published>> {
+    publish(&service, &caller, &topic, None, body.json()?).await
 }
 
 async fn to_partition(
     service: Service,
+    Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
     Last(partition): Last<u32>,
     body: Body,
 ) -> AdminResult<Json<Published>> {
-    publish(&service, &topic, Some(partition), body.json()?).await
+    publish(&service, &caller, &topic, Some(partition), body.json()?).await
 }
 
 async fn publish(
     service: &Arc<BrokerService>,
+    caller: &Caller,
     topic: &TopicName,
     partition: Option<u32>,
     mut batch: Messages,
@@ -195,7 +203,7 @@ async fn publish(
         )));
     }
     service.check_plaintext_allowed(topic).await?;
-    let (version, of) = schema(service, topic, &batch).await?;
+    let (version, of) = schema(service, caller, topic, &batch).await?;
     let messages = std::mem::take(&mut batch.messages);
     // All messages are encoded before the first is stored.
     let mut entries = Vec::with_capacity(messages.len());
@@ -229,6 +237,7 @@ async fn publish(
 /// messages and the type into which their text is encoded.
 async fn schema(
     service: &BrokerService,
+    caller: &Caller,
     topic: &TopicName,
     batch: &Messages,
 ) -> AdminResult<(Option<u64>, Type)> {
@@ -249,6 +258,7 @@ async fn schema(
     if !ENCODABLE_TYPES.contains(&schema.r#type()) {
         return Err(unsupported_type(schema.r#type()));
     }
+    service.check_producer_schema(caller, topic, &schema).await?;
     Ok((Some(service.register_schema(topic, &schema).await?), schema.r#type()))
 }
 

@@ -8,6 +8,7 @@ use axum::Router;
 use axum::handler::Handler;
 use axum::http::Method;
 use axum::routing::MethodRouter;
+use magnetar_broker_core::access::rules;
 use magnetar_broker_core::service::BrokerService;
 
 type State = Arc<BrokerService>;
@@ -31,6 +32,10 @@ pub(super) enum Requirement {
     /// Consume permission for all subscriptions.
     ConsumeAll,
     TenantAdmin,
+    /// Permission for an operation on a topic's schema. The permissions for the topic count unless a rule decides.
+    Schema(rules::Operation),
+    /// Any authenticated role may call the handler, which confines it to the tenants that it administers.
+    AnyAdmin,
     Superuser,
     /// Superuser permission, for routine broker-to-broker requests. These are not written to the audit log.
     Broker,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use bytes::Bytes;
 
+use magnetar_broker_core::access::rules::Operation;
 use magnetar_broker_core::namespace::{PolicyCache, SchemaRecord};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::schemas::Rule;
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, Last, Params, Topic};
-use super::routes::Requirement::{Lookup, Produce, TenantAdmin};
+use super::routes::Requirement::{Schema, TenantAdmin};
 use super::routes::{get, post};
 use super::{Routes, Service, targets};
 
@@ -47,15 +48,16 @@ const TYPES: [&str; 23] = [
 ];
 
 pub(super) fn routes() -> Routes {
+    let [read, write, delete] = [Operation::Read, Operation::Write, Operation::Delete].map(Schema);
     Routes::new()
         .route(
             "/schemas/{tenant}/{namespace}/{topic}/schema",
-            get(Lookup, latest).post(Produce, add).delete(TenantAdmin, remove).query(&["force"]),
+            get(read, latest).post(write, add).delete(delete, remove).query(&["force"]),
         )
-        .route("/schemas/{tenant}/{namespace}/{topic}/schema/{version}", get(Lookup, version))
-        .route("/schemas/{tenant}/{namespace}/{topic}/schemas", get(Lookup, all))
-        .route("/schemas/{tenant}/{namespace}/{topic}/metadata", get(Lookup, metadata))
-        .route("/schemas/{tenant}/{namespace}/{topic}/version", post(Lookup, version_of))
+        .route("/schemas/{tenant}/{namespace}/{topic}/schema/{version}", get(read, version))
+        .route("/schemas/{tenant}/{namespace}/{topic}/schemas", get(read, all))
+        .route("/schemas/{tenant}/{namespace}/{topic}/metadata", get(read, metadata))
+        .route("/schemas/{tenant}/{namespace}/{topic}/version", post(read, version_of))
         .route("/schemas/{tenant}/{namespace}/{topic}/compatibility", post(TenantAdmin, compatibility))
 }
 

@@ -29,8 +29,9 @@ mod registration;
 mod replies;
 mod topology;
 
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 
 use magnetar_broker_core::calls::Tunnels;
 use magnetar_broker_core::jobs;
@@ -38,6 +39,7 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_common::shutdown::{Gate, Signal};
 use magnetar_common::topic_name::NamespaceName;
+use parking_lot::Mutex;
 
 pub use self::management::MANAGEMENT_ROUTES;
 pub use self::registration::{AmqpPorts, AmqpProtocol};
@@ -65,6 +67,8 @@ struct State {
     unroutable: AtomicU64,
     /// Counts the open client connections.
     connections: Gate,
+    /// Each connection to a virtual host holds one strong reference.
+    connections_by_host: Mutex<HashMap<NamespaceName, Weak<()>>>,
     /// Ends all tasks of this crate when the broker shuts down.
     stopped: Signal,
 }

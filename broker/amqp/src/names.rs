@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use magnetar_broker_core::access::{Caller, home_of};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 
 use crate::exception::{Code, Exception};
@@ -12,23 +13,35 @@ pub(crate) const SUBSCRIPTION: &str = "amqp";
 /// The prefix of the names that only the broker may create.
 pub(crate) const RESERVED_PREFIX: &str = "amq.";
 
-/// Returns `public/default` for `/`, `public/NAME` for `NAME`, and `TENANT/NAME` for itself. A leading slash is ignored.
-pub(crate) fn namespace_of(virtual_host: &str) -> Option<NamespaceName> {
-    let default = NamespaceName::default_namespace();
+/// Returns the namespace that the caller knows as the virtual host `/`.
+pub(crate) fn home_namespace(caller: &Caller) -> NamespaceName {
+    home_of(caller).cloned().unwrap_or_else(NamespaceName::default_namespace)
+}
+
+/// Returns `home` for `/`, the namespace `NAME` of the same tenant for `NAME`, and `TENANT/NAME` for itself. A leading
+/// slash is ignored.
+pub(crate) fn namespace_of(virtual_host: &str, home: &NamespaceName) -> Option<NamespaceName> {
     match virtual_host.strip_prefix('/').unwrap_or(virtual_host) {
-        "" => Some(default),
+        "" => Some(home.clone()),
         name if name.contains('/') => name.parse().ok(),
-        name => NamespaceName::new(default.tenant(), name).ok(),
+        name => NamespaceName::new(home.tenant(), name).ok(),
     }
 }
 
 /// Returns the shortest name that [`namespace_of`] maps to the namespace.
-pub(crate) fn virtual_host_of(namespace: &NamespaceName) -> &str {
-    match namespace.as_str().strip_prefix("public/") {
-        Some("default") => "/",
-        Some(local) => local,
-        None => namespace.as_str(),
+pub(crate) fn virtual_host_from<'a>(namespace: &'a NamespaceName, home: &NamespaceName) -> &'a str {
+    if namespace == home {
+        "/"
+    } else if namespace.tenant() == home.tenant() {
+        namespace.local()
+    } else {
+        namespace.as_str()
     }
+}
+
+/// Returns the name of a virtual host for a client without a home namespace. Errors and metrics use it.
+pub(crate) fn virtual_host_of(namespace: &NamespaceName) -> &str {
+    virtual_host_from(namespace, &NamespaceName::default_namespace())
 }
 
 /// Returns a phrase such as `queue 'q' in vhost '/'`.
@@ -109,10 +122,18 @@ mod tests {
 
     #[test]
     fn a_virtual_host_maps_to_a_namespace_and_back() {
-        for (host, namespace) in [("/", "public/default"), ("shop", "public/shop"), ("acme/eu", "acme/eu")] {
-            let found = namespace_of(host).unwrap();
-            assert_eq!((found.as_str(), virtual_host_of(&found)), (namespace, host));
+        for (home, host, namespace) in [
+            ("public/default", "/", "public/default"),
+            ("public/default", "shop", "public/shop"),
+            ("public/default", "acme/eu", "acme/eu"),
+            ("acme/eu", "/", "acme/eu"),
+            ("acme/eu", "us", "acme/us"),
+            ("acme/eu", "public/default", "public/default"),
+        ] {
+            let home = home.parse().unwrap();
+            let found = namespace_of(host, &home).unwrap();
+            assert_eq!((found.as_str(), virtual_host_from(&found, &home)), (namespace, host));
         }
-        assert_eq!(namespace_of("a b"), None);
+        assert_eq!(namespace_of("a b", &NamespaceName::default_namespace()), None);
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use magnetar_broker_core::access::user_of;
 use magnetar_proto_amqp::properties::{Properties, Property};
 use magnetar_proto_amqp::{Table, Value};
 
@@ -45,6 +46,7 @@ impl Host {
         &self,
         exchange: &str,
         routing_key: &str,
+        properties: &Properties,
         headers: &Table,
     ) -> Result<Route, Exception> {
         let found = self.amqp.state.topology.exchange(&self.namespace, exchange);
@@ -53,7 +55,7 @@ impl Host {
             let described = names::describe("exchange", exchange, &self.namespace);
             return Err(Code::AccessRefused.because(format_args!("cannot publish to internal {described}")));
         }
-        Ok(self.amqp.route(&self.namespace, found, routing_key, headers).await)
+        Ok(self.amqp.route(&self.namespace, found, routing_key, properties, headers).await)
     }
 
     /// Prepares a message. `user` is the name under which the client has logged in, and `reply_address` is that of its
@@ -68,7 +70,7 @@ impl Host {
         names::check_short("a routing key", &message.routing_key)?;
         let mut properties = Properties::decode(message.properties.clone())?;
         let mut headers = properties.headers()?;
-        let user = self.caller.principal().unwrap_or(user);
+        let user = user_of(&self.caller).or(self.caller.principal()).unwrap_or(user);
         if let Some(claimed) =
             properties.string(Property::UserId).filter(|claimed| *claimed != user.as_bytes())
         {
@@ -92,7 +94,7 @@ impl Host {
             return refuse("invalid message: the headers CC and BCC must be arrays".into());
         }
         let Route { queues, delay_ms } =
-            self.route(&message.exchange, &message.routing_key, &headers).await?;
+            self.route(&message.exchange, &message.routing_key, &properties, &headers).await?;
         if properties.string(Property::ReplyTo) == Some(replies::PSEUDO_QUEUE.as_bytes()) {
             let Some(address) = reply_address else {
                 return refuse("fast reply consumer does not exist".into());

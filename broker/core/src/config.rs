@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{MlConfig, Quorums};
+use magnetar_common::identity::sign_on::SignOnConfig;
 use magnetar_common::identity::{AuthConfig, CredentialsFrom};
 use magnetar_common::memory::{self, fitting};
 use magnetar_common::net::tls::{TlsClientConfig, TlsConfig};
@@ -61,6 +62,10 @@ pub struct BrokerConfig {
     pub tls: Option<TlsPorts>,
     /// The authentication and authorization settings. With `None`, every client has all permissions.
     pub auth: Option<AuthConfig>,
+    /// The claim of a token that lists further roles of its holder.
+    pub groups_claim: Option<String>,
+    /// The console's client of an identity provider, if visitors can sign in there.
+    pub sign_on: Option<SignOnConfig>,
     /// The TLS settings for connections to other brokers. If set, this broker never connects to them without
     /// TLS.
     pub peer_tls: Option<TlsClientConfig>,
@@ -126,6 +131,8 @@ impl Default for BrokerConfig {
             http_port: 8080,
             tls: None,
             auth: None,
+            groups_claim: None,
+            sign_on: None,
             peer_tls: None,
             peer_credentials: CredentialsFrom::Nowhere,
             advertise: None,

@@ -129,7 +129,7 @@ impl Context {
         let age_max =
             DESCRIPTION_AGE_MAX.min(self.service.clock.now().saturating_sub(coordinator.purged_at()));
         let (topic, _) =
-            self.partition_within(name, requested.partition_index, Operation::Consume, age_max).await?;
+            self.partition_within(name, requested.partition_index, Operation::Read, age_max).await?;
         let metadata = requested.committed_metadata.as_ref().map_or("", Text::as_str);
         if metadata.len() > METADATA_BYTES_MAX {
             return Err(Code::OffsetMetadataTooLarge.into());
@@ -212,7 +212,7 @@ impl Context {
         requested: Option<RequestedPartitions>,
         requires_stable: bool,
     ) -> Result<Vec<OffsetFetchResponseTopics>, KafkaError> {
-        let (coordinator, group) = self.coordinator(group).await?;
+        let (coordinator, group) = self.coordinator(group, Operation::Describe).await?;
         let (offsets, mut unstable) = coordinator.offsets(group.clone()).await?;
         unstable.retain(|_| requires_stable);
         if !unstable.is_empty() {
@@ -272,24 +272,23 @@ impl Context {
         _: &Header,
     ) -> OffsetDeleteResponseData {
         let delete = async {
-            let (coordinator, group) = self.coordinator(non_empty(&request.group_id)?).await?;
+            let (coordinator, group) =
+                self.coordinator(non_empty(&request.group_id)?, Operation::Delete).await?;
             let mut topics = Vec::new();
             for topic in &request.topics {
                 let numbers = || topic.partitions.iter().map(|partition| partition.partition_index);
-                let codes = match self
-                    .described(topic.name.as_str(), Operation::Consume, DESCRIPTION_AGE_MAX)
-                    .await
-                {
-                    Ok(found) => {
-                        coordinator
-                            .delete_offsets(
-                                group.clone(),
-                                numbers().map(|number| (found.name.clone(), number)).collect(),
-                            )
-                            .await?
-                    }
-                    Err(error) => vec![code(error); topic.partitions.len()],
-                };
+                let codes =
+                    match self.described(topic.name.as_str(), Operation::Read, DESCRIPTION_AGE_MAX).await {
+                        Ok(found) => {
+                            coordinator
+                                .delete_offsets(
+                                    group.clone(),
+                                    numbers().map(|number| (found.name.clone(), number)).collect(),
+                                )
+                                .await?
+                        }
+                        Err(error) => vec![code(error); topic.partitions.len()],
+                    };
                 let partitions =
                     numbers().zip(codes).map(|(partition_index, code)| OffsetDeleteResponsePartition {
                         partition_index,

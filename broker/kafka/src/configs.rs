@@ -133,7 +133,9 @@ impl Context {
         match kind {
             TOPIC => {
                 let (own, inherited) = self
-                    .policies_of(&self.described(name, Operation::Describe, DESCRIPTION_AGE_MAX).await?.name)
+                    .policies_of(
+                        &self.described(name, Operation::DescribeConfigs, DESCRIPTION_AGE_MAX).await?.name,
+                    )
                     .await?;
                 let EffectiveConfigs { own, inherited } = settings::effective_configs(&own, inherited);
                 let mut rows = rows(&own);
@@ -244,7 +246,7 @@ impl Context {
                      settings, see `magnetar admin brokers`",
                 ));
             }
-            let topic = self.described(name, Operation::Administer, Duration::ZERO).await?.name;
+            let topic = self.described(name, Operation::AlterConfigs, Duration::ZERO).await?.name;
             let (mut own, inherited) = self.policies_of(&topic).await?;
             let change = |own: &mut Map<String, Value>| {
                 settings::change(own, inherited, |configs| {

@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use magnetar_broker_core::service;
 use magnetar_broker_core::session::{Evicted, Intake, Payer, UNCHARGED_BYTES};
 use magnetar_broker_core::transactions::Origin;
+use magnetar_broker_topic::ConnectionId;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::net::{Link, Stream, vectored};
 use magnetar_common::shutdown::Signal;
@@ -25,6 +26,7 @@ use super::context::{Context, Operation};
 use super::fetch::FetchState;
 use super::login::Authentication;
 use super::produce::ProduceState;
+use super::quotas::{ClientQuotas, Direction};
 use super::{KafkaHandler, REQUEST_ITEMS_MAX};
 
 /// Maximum frame size before authentication. Fits the longest token.
@@ -97,6 +99,7 @@ pub(crate) async fn serve(handler: Arc<KafkaHandler>, stream: Stream, link: Link
     let (service, closed) = (Arc::clone(&handler.service), Signal::new());
     let id = service.connections.next_id();
     let _registered = service.connections.register(id, Closer(closed.clone()));
+    let listed = service.list_connection(id, crate::KafkaProtocol::NAME, &link);
     let evicted = closed.clone();
     let mut connection = Connection {
         producing: ProduceState::new(link.peer.clone()),
@@ -110,7 +113,9 @@ pub(crate) async fn serve(handler: Arc<KafkaHandler>, stream: Stream, link: Link
         ),
         link: link.clone(),
         handler,
-        stream,
+        stream: listed.metered_stream(stream),
+        unnamed: Some(id),
+        quotas: ClientQuotas::default(),
         buffer: BytesMut::new(),
         intake: Intake::new(&service.request_memory, move || evicted.give()),
         large_frame_bytes: None,
@@ -139,6 +144,9 @@ struct Connection {
     handler: Arc<KafkaHandler>,
     link: Link,
     stream: Stream,
+    /// The connection's id, until a request has named its client.
+    unnamed: Option<ConnectionId>,
+    quotas: ClientQuotas,
     buffer: BytesMut,
     intake: Intake,
     /// The size of the incomplete frame in the buffer, including its length prefix, if the frame is large
@@ -252,19 +260,23 @@ impl Connection {
     }
 
     async fn on_frame(&mut self, mut frame: Bytes) -> Result<(), CloseReason> {
-        if let Some(mechanism) = self.authentication.take_bare_mechanism() {
-            return self.authentication.on_bare_message(mechanism, &frame, &mut self.out).await;
+        if let Some(handshake) = self.authentication.take_bare_handshake() {
+            return self.authentication.on_bare_message(handshake, &frame, &mut self.out).await;
         }
         let (header, versions) = match Header::read(&mut frame) {
             Err(RequestError::LaterApiVersions(header)) => (header, Code::UnsupportedVersion),
             header => (header?, Code::None),
         };
+        if let Some(id) = self.unnamed.take() {
+            self.handler.service.clients.set_client(id, header.client_id.as_str());
+        }
         if header.api == Api::Produce {
             let context = self.authentication.context().await?;
+            let pause = self.quotas.spend(&context, &header.client_id, Direction::Produce, frame.len());
             let transactional_id = produce::transactional_id(&frame, header.version);
             let request = produce::read(frame, header.version, REQUEST_ITEMS_MAX)?;
-            self.producing.produce(&context, header, transactional_id, request).await;
-            return Ok(());
+            self.producing.produce(&context, header, transactional_id, request, pause).await;
+            return if pause.is_zero() { Ok(()) } else { Box::pin(self.pause(pause)).await };
         }
         self.finish_produce_requests().await?;
         match header.api {
@@ -274,14 +286,28 @@ impl Connection {
             Api::Fetch => {
                 let context = self.authentication.context().await?;
                 let slices = self.fetching.fetch(&context, &header, frame).await?;
-                self.write(&slices).await
+                let bytes = slices.iter().map(Bytes::len).sum();
+                self.write(&slices).await?;
+                drop(slices);
+                let pause = self.quotas.spend(&context, &header.client_id, Direction::Fetch, bytes);
+                if pause.is_zero() { Ok(()) } else { Box::pin(self.pause(pause)).await }
             }
             _ => {
                 let context = self.authentication.context().await?;
                 let _deferred = self.authentication.defer_close();
-                Box::pin(context.handle_request(&header, frame, &mut self.out)).await
+                Box::pin(context.handle_request(&header, frame, &mut self.out)).await?;
+                // A user that changes its own password ends its session, and must still get the response.
+                if header.api == Api::AlterUserScramCredentials { self.flush().await } else { Ok(()) }
             }
         }
+    }
+
+    /// Sends the open responses, and handles no request until `time` has passed.
+    async fn pause(&mut self, time: Duration) -> Result<(), CloseReason> {
+        let over = self.handler.service.clock.sleep(time);
+        self.finish_produce_requests().await?;
+        over.await;
+        Ok(())
     }
 
     /// Sends the responses to all earlier Produce requests.
@@ -360,7 +386,7 @@ async fn payer(context: &Context, mut head: Bytes) -> Payer {
     let header = Header::read(&mut head).ok().filter(|header| header.api == Api::Produce);
     let name = header.and_then(|header| produce::first_topic(head, header.version));
     if let Some(topic) = name.and_then(|name| context.topic(name.as_str()).ok())
-        && context.check_topic(&topic, Operation::Produce).await.is_ok()
+        && context.check_topic(&topic, Operation::Write).await.is_ok()
     {
         return context.service.payer_of_message(&topic).await;
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use magnetar_broker_core::access::Object;
 use magnetar_proto_kafka::frame::Header;
 use magnetar_proto_kafka::messages::consumer_group_describe_request::ConsumerGroupDescribeRequestData;
 use magnetar_proto_kafka::messages::consumer_group_describe_response::{
@@ -208,7 +209,7 @@ impl Context {
     async fn subscribed(&self, subscription: &Subscription) -> Result<Vec<SubscribedTopic>, KafkaError> {
         let mut topics = Vec::new();
         for name in &subscription.names {
-            topics.extend(self.resolve(name, Operation::Consume, DESCRIPTION_AGE_MAX).await?);
+            topics.extend(self.resolve(name, Operation::Read, DESCRIPTION_AGE_MAX).await?);
         }
         if !subscription.pattern.is_empty() {
             let invalid = |reason: String| KafkaError::new(Code::InvalidRegularExpression, reason);
@@ -250,7 +251,17 @@ impl Context {
                 members: group.members.into_iter().map(member).collect(),
                 ..Default::default()
             });
-            groups.push(DescribedGroup { group_id, error_code, error_message, ..known.unwrap_or_default() });
+            let object = Object::Group(self.namespace.clone(), group_id.to_string());
+            let authorized_operations = self
+                .authorized_operations(object, request.include_authorized_operations && known.is_ok())
+                .await;
+            groups.push(DescribedGroup {
+                group_id,
+                error_code,
+                error_message,
+                authorized_operations,
+                ..known.unwrap_or_default()
+            });
         }
         ConsumerGroupDescribeResponseData { groups, ..Default::default() }
     }

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::access::{Denied, Permission, Scope, Subscriptions, audit};
+pub(super) use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::{Denied, Object, Permission, audit};
+use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::namespace::{LoadError, Purpose, recording};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::{Session, Unsent};
@@ -42,26 +44,6 @@ pub(super) struct Context {
     pub(super) namespace: NamespaceName,
 }
 
-/// The operation that a request performs on a topic. Determines the required permission.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Operation {
-    Describe,
-    Produce,
-    Consume,
-    Administer,
-}
-
-impl Operation {
-    fn permission(self, topic: TopicName) -> Permission {
-        match self {
-            Operation::Describe => Permission::Lookup(Scope::Topic(topic)),
-            Operation::Produce => Permission::Produce(Scope::Topic(topic)),
-            Operation::Consume => Permission::Consume(Scope::Topic(topic), Subscriptions::None),
-            Operation::Administer => Permission::Administer(topic.namespace().tenant().into()),
-        }
-    }
-}
-
 /// A loaded partition that a connection has permission to use.
 pub(super) struct OpenPartition {
     pub(super) topic: TopicName,
@@ -95,7 +77,7 @@ impl Context {
         topic: &TopicName,
         operation: Operation,
     ) -> Result<(), KafkaError> {
-        if matches!(operation, Operation::Produce | Operation::Administer)
+        if !matches!(operation, Operation::Describe | Operation::DescribeConfigs | Operation::Read)
             && (*topic.namespace() == groups_namespace() || is_state_topic(topic))
         {
             return Err(KafkaError::new(
@@ -104,7 +86,38 @@ impl Context {
                  administer it",
             ));
         }
-        self.check(operation.permission(topic.clone()), Code::TopicAuthorizationFailed).await
+        // As in Kafka, the permission to create or delete in the whole cluster covers every topic.
+        if matches!(operation, Operation::Create | Operation::Delete)
+            && !is_internal(topic)
+            && self.allows(Object::Namespace(topic.namespace().clone()), operation).await?
+        {
+            return Ok(());
+        }
+        self.check(Object::Topic(topic.clone()).permission(operation), Code::TopicAuthorizationFailed).await
+    }
+
+    /// Returns whether the client may perform an operation. Unlike [`Self::check`], this does not count as a refusal.
+    pub(super) async fn allows(&self, object: Object, operation: Operation) -> Result<bool, KafkaError> {
+        let permission = object.permission(operation);
+        let allowed = self.service.access.allows(self.session.caller(), &permission).await;
+        allowed.map_err(|error| KafkaError::new(RETRIABLE, error))
+    }
+
+    /// Returns whether the client has any permission in the connection's namespace, and counts it for that tenant if so.
+    pub(super) async fn may_enter(&self) -> Result<bool, KafkaError> {
+        match self.check(Permission::Enter(self.namespace.clone()), Code::ClusterAuthorizationFailed).await {
+            Err(error) if error.code == Code::ClusterAuthorizationFailed => Ok(false),
+            checked => checked.map(|()| true),
+        }
+    }
+
+    /// Returns the connection's namespace, which stands for Kafka's cluster.
+    pub(super) fn cluster(&self) -> Object {
+        Object::Namespace(self.namespace.clone())
+    }
+
+    pub(super) async fn check_cluster(&self, operation: Operation) -> Result<(), KafkaError> {
+        self.check(self.cluster().permission(operation), Code::ClusterAuthorizationFailed).await
     }
 
     /// Returns the description of an existing topic, which may be up to `age_max` old. The permission is
@@ -163,7 +176,7 @@ impl Context {
         let open = async {
             let checked = self.service.policies.changes().count();
             let (_, topic) = self.partition(name, number, operation).await?;
-            let purpose = if operation == Operation::Produce { Purpose::Publish } else { Purpose::Read };
+            let purpose = if operation == Operation::Write { Purpose::Publish } else { Purpose::Read };
             let handle = self.service.topics.get_or_load_for(&topic, false, purpose).await?;
             self.check_owned(&topic)?;
             enter(OpenPartition { topic, handle, checked }).await
@@ -190,30 +203,32 @@ impl Context {
         operation: Operation,
     ) -> Result<bool, KafkaError> {
         let topic = &opened.topic;
-        let rechecked =
-            self.session.recheck(&mut opened.checked, || operation.permission(topic.without_partition()));
+        let permission = || Object::Topic(topic.without_partition()).permission(operation);
+        let rechecked = self.session.recheck(&mut opened.checked, permission);
         rechecked.await.map_err(|denied| KafkaError::new(Code::TopicAuthorizationFailed, denied))
     }
 
-    /// Validates a group id, checks the caller's permission, and returns the group's full name. A group needs
-    /// the same permission as a subscription of that name in its namespace.
-    pub(super) async fn group(&self, name: &str) -> Result<GroupName, KafkaError> {
+    /// Validates a group id, checks the caller's permission, and returns the group's full name.
+    pub(super) async fn group(&self, name: &str, operation: Operation) -> Result<GroupName, KafkaError> {
         if name.len() > GROUP_BYTES_MAX {
             return Err(KafkaError::new(
                 Code::InvalidGroupId,
                 "a group id must not be longer than 1024 bytes",
             ));
         }
-        let permission =
-            Permission::Consume(Scope::Namespace(self.namespace.clone()), Subscriptions::Named(name.into()));
+        let permission = Object::Group(self.namespace.clone(), name.into()).permission(operation);
         let checked = self.check(permission, Code::GroupAuthorizationFailed).await;
         checked.map_err(|error| error.with_retriable_code(Code::CoordinatorNotAvailable))?;
         Ok(GroupName { namespace: self.namespace.clone(), local: name.into() })
     }
 
     /// Returns the coordinator and the full name of a group. Fails unless this broker coordinates the group.
-    pub(super) async fn coordinator(&self, name: &str) -> Result<(Coordinator, GroupName), KafkaError> {
-        let group = self.group(name).await?;
+    pub(super) async fn coordinator(
+        &self,
+        name: &str,
+        operation: Operation,
+    ) -> Result<(Coordinator, GroupName), KafkaError> {
+        let group = self.group(name, operation).await?;
         let coordinator = self.handler.kafka.coordinator(group.shard()).await?;
         let quota = self.service.publish_quota(&self.namespace).await;
         let quota = quota.map_err(|error| KafkaError::new(Code::CoordinatorLoadInProgress, error))?;
@@ -226,7 +241,7 @@ impl Context {
         &self,
         name: &str,
     ) -> Result<(Coordinator, GroupName), KafkaError> {
-        let (coordinator, group) = self.coordinator(name).await?;
+        let (coordinator, group) = self.coordinator(name, Operation::Read).await?;
         match self.handler.kafka.is_namespace_live(&self.namespace, coordinator.purged_at()).await {
             Ok(true) => Ok((coordinator, group)),
             Ok(false) => Err(KafkaError::new(

@@ -218,8 +218,7 @@ impl PartitionFetch {
         let enter = |opened: OpenPartition| async {
             Ok(Session { reader: opened.handle.index_reader().await?, opened, used_at: Duration::ZERO })
         };
-        match context.open(self.response.topic.as_str(), self.response.index, Operation::Consume, enter).await
-        {
+        match context.open(self.response.topic.as_str(), self.response.index, Operation::Read, enter).await {
             Ok(session) => self.session = Some(session),
             Err(error) => self.fail(&error),
         }
@@ -249,7 +248,7 @@ impl PartitionFetch {
         bytes_min: usize,
     ) -> Result<(), KafkaError> {
         let Some(session) = &mut self.session else { return Ok(()) };
-        context.recheck(&mut session.opened, Operation::Consume).await?;
+        context.recheck(&mut session.opened, Operation::Read).await?;
         let closed = || KafkaError::new(RETRIABLE, "the partition was closed on this broker");
         let mut bounds = session.reader.bounds().ok_or_else(closed)?;
         if self.next > bounds.end.cast_signed() {

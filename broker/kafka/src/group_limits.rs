@@ -132,7 +132,7 @@ impl Context {
     ) -> Result<Vec<(TopicName, Limits)>, KafkaError> {
         let mut limited = Vec::new();
         for topic in topics {
-            match self.check_topic(&topic, Operation::Consume).await {
+            match self.check_topic(&topic, Operation::Read).await {
                 Ok(()) => {}
                 Err(KafkaError { code: Code::TopicAuthorizationFailed, .. }) => continue,
                 Err(error) => return Err(retry(error.message)),

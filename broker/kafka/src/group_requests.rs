@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_core::access::Object;
 use magnetar_proto_kafka::frame::Header;
 use magnetar_proto_kafka::messages::delete_groups_request::DeleteGroupsRequestData;
 use magnetar_proto_kafka::messages::delete_groups_response::{
@@ -29,7 +30,7 @@ use magnetar_proto_kafka::messages::sync_group_request::SyncGroupRequestData;
 use magnetar_proto_kafka::messages::sync_group_response::SyncGroupResponseData;
 use magnetar_proto_kafka::{Code, Text, text};
 
-use super::context::Context;
+use super::context::{Context, Operation};
 use super::error::{KafkaError, error_fields};
 use crate::groups::{
     Coordinator, Description, GroupName, Join, JoinResponse, MemberDescription, MemberIdentity, SyncRequest,
@@ -198,7 +199,8 @@ impl Context {
                 .collect(),
         };
         let synced = async {
-            let (coordinator, group) = self.coordinator(non_empty(&request.group_id)?).await?;
+            let (coordinator, group) =
+                self.coordinator(non_empty(&request.group_id)?, Operation::Read).await?;
             Ok::<_, KafkaError>(coordinator.sync(group, sync).await?)
         };
         match synced.await {
@@ -217,7 +219,7 @@ impl Context {
     }
 
     pub(super) async fn heartbeat(&self, request: HeartbeatRequestData, _: &Header) -> HeartbeatResponseData {
-        let found = async { self.coordinator(non_empty(&request.group_id)?).await };
+        let found = async { self.coordinator(non_empty(&request.group_id)?, Operation::Read).await };
         let outcome = match found.await {
             Ok((coordinator, group)) => {
                 let identity =
@@ -259,7 +261,8 @@ impl Context {
             vec![LeavingMember { member_id: request.member_id, ..Default::default() }]
         };
         let left = async {
-            let (coordinator, group) = self.coordinator(non_empty(&request.group_id)?).await?;
+            let (coordinator, group) =
+                self.coordinator(non_empty(&request.group_id)?, Operation::Read).await?;
             let named = members
                 .iter()
                 .map(|member| identity(&member.member_id, member.group_instance_id.as_ref(), -1))
@@ -288,7 +291,7 @@ impl Context {
     /// Describes a group. Returns GROUP_ID_NOT_FOUND unless the group uses the protocol that `is_classic`
     /// selects.
     pub(super) async fn description(&self, name: &str, is_classic: bool) -> Result<Description, KafkaError> {
-        let (coordinator, group) = self.coordinator(name).await?;
+        let (coordinator, group) = self.coordinator(name, Operation::Describe).await?;
         match coordinator.describe(group).await? {
             description if description.is_classic == is_classic => Ok(description),
             _ => Err(KafkaError::new(
@@ -318,10 +321,18 @@ impl Context {
         let mut groups = Vec::new();
         for group_id in distinct(request.groups) {
             let found = self.description(group_id.as_str(), true).await;
-            let ((error_code, message), dead) = (
-                error_fields(&found),
-                DescribedGroup { group_id, group_state: text("Dead"), ..Default::default() },
-            );
+            let (error_code, message) = error_fields(&found);
+            let is_described = found.as_ref().err().is_none_or(|error| error.code == Code::GroupIdNotFound);
+            let object = Object::Group(self.namespace.clone(), group_id.to_string());
+            let authorized_operations = self
+                .authorized_operations(object, request.include_authorized_operations && is_described)
+                .await;
+            let dead = DescribedGroup {
+                group_id,
+                group_state: text("Dead"),
+                authorized_operations,
+                ..Default::default()
+            };
             groups.push(match found {
                 Ok(group) => DescribedGroup {
                     group_state: text(group.state),
@@ -370,6 +381,8 @@ impl Context {
             group_type: text(if group.is_classic { "classic" } else { "consumer" }),
             ..Default::default()
         };
+        let unavailable = |_| Code::CoordinatorNotAvailable;
+        let sees_all = self.allows(self.cluster(), Operation::Describe).await.map_err(unavailable)?;
         let mut groups = Vec::new();
         for coordinator in self.handler.kafka.all_coordinators().await?.0 {
             let namespace = self.namespace.clone();
@@ -378,10 +391,9 @@ impl Context {
                 .await
                 .map_err(|_| Code::CoordinatorNotAvailable)?
             {
-                match self.group(group.group_id.as_str()).await {
-                    Ok(_) => groups.push(group),
-                    Err(KafkaError { code: Code::GroupAuthorizationFailed, .. }) => {}
-                    Err(error) => return Err(error.code),
+                let object = Object::Group(self.namespace.clone(), group.group_id.to_string());
+                if sees_all || self.allows(object, Operation::Describe).await.map_err(unavailable)? {
+                    groups.push(group);
                 }
             }
         }
@@ -396,7 +408,7 @@ impl Context {
         let mut results = Vec::new();
         for group_id in request.groups_names {
             let delete = async {
-                let (coordinator, group) = self.coordinator(group_id.as_str()).await?;
+                let (coordinator, group) = self.coordinator(group_id.as_str(), Operation::Delete).await?;
                 Ok(coordinator.delete(group).await?)
             };
             let error_code = error_fields(&self.audited("DeleteGroups", group_id.as_str(), delete).await).0;

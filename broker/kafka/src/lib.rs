@@ -8,6 +8,7 @@
 //! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
 //! paths.
 
+mod access;
 mod commits;
 mod config;
 mod configs;
@@ -25,6 +26,7 @@ mod mirror;
 mod nodes;
 mod offsets;
 mod produce;
+mod quotas;
 mod registration;
 mod requests;
 mod sasl;
@@ -53,13 +55,14 @@ pub(crate) struct KafkaHandler {
     kafka: Kafka,
     config: KafkaConfig,
     node: Node,
+    quotas: Arc<quotas::Quotas>,
     /// Unused producer ids from this broker's current block.
     producer_ids: tokio::sync::Mutex<Range<i64>>,
 }
 
 impl KafkaHandler {
-    fn new(kafka: Kafka, config: KafkaConfig, node: Node) -> Arc<Self> {
+    fn new(kafka: Kafka, config: KafkaConfig, node: Node, quotas: Arc<quotas::Quotas>) -> Arc<Self> {
         let service = Arc::clone(&kafka.service);
-        Arc::new(KafkaHandler { service, kafka, config, node, producer_ids: Default::default() })
+        Arc::new(KafkaHandler { service, kafka, config, node, quotas, producer_ids: Default::default() })
     }
 }

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_broker_core::access::Login;
+use magnetar_broker_core::access::scram::Exchange;
+use magnetar_broker_core::access::{Login, home_of, user_of};
 use magnetar_broker_core::session::{Renewal, Session};
 use magnetar_broker_core::transactions::Origin;
 use magnetar_common::identity::Rejected;
 use magnetar_common::net::Link;
 use magnetar_common::shutdown::{Gate, GateGuard, Signal};
+use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_kafka::frame::Header;
 use magnetar_proto_kafka::messages::sasl_authenticate_request::SaslAuthenticateRequestData;
 use magnetar_proto_kafka::messages::sasl_authenticate_response::SaslAuthenticateResponseData;
@@ -40,11 +42,13 @@ pub(super) struct Authentication {
     context: Option<Arc<Context>>,
 }
 
-struct Handshake {
+pub(super) struct Handshake {
     mechanism: Mechanism,
     /// Whether the SASL message arrives as a frame without a request header, as it does after SaslHandshake
     /// version 0.
     is_bare: bool,
+    /// The SCRAM login that waits for the client's second message.
+    exchange: Option<Box<Exchange>>,
 }
 
 enum LoginError {
@@ -100,19 +104,20 @@ impl Authentication {
         self.uninterruptible.enter()
     }
 
-    /// Returns the mechanism if the next frame is a bare SASL message.
-    pub(super) fn take_bare_mechanism(&mut self) -> Option<Mechanism> {
-        self.handshake.take_if(|handshake| handshake.is_bare).map(|handshake| handshake.mechanism)
+    /// Returns the handshake if the next frame is a bare SASL message.
+    pub(super) fn take_bare_handshake(&mut self) -> Option<Handshake> {
+        self.handshake.take_if(|handshake| handshake.is_bare)
     }
 
     pub(super) async fn on_bare_message(
         &mut self,
-        mechanism: Mechanism,
+        handshake: Handshake,
         message: &[u8],
         out: &mut BytesMut,
     ) -> Result<(), CloseReason> {
-        self.on_message(mechanism, message).await?;
-        out.put_u32(0);
+        let reply = self.on_message(handshake, message).await?;
+        out.put_u32(reply.len() as u32);
+        out.put_slice(reply.as_bytes());
         Ok(())
     }
 
@@ -124,7 +129,11 @@ impl Authentication {
     ) -> Result<(), CloseReason> {
         let wanted = SaslHandshakeRequestData::read(&mut body, header.version)?.mechanism;
         let found = MECHANISMS.iter().find(|(name, _)| *name == wanted.as_str());
-        self.handshake = found.map(|&(_, mechanism)| Handshake { mechanism, is_bare: header.version == 0 });
+        self.handshake = found.map(|&(_, mechanism)| Handshake {
+            mechanism,
+            is_bare: header.version == 0,
+            exchange: None,
+        });
         let response = SaslHandshakeResponseData {
             error_code: if found.is_some() { Code::None } else { Code::UnsupportedSaslMechanism }.code(),
             mechanisms: MECHANISMS.map(|(name, _)| text(name)).into(),
@@ -141,8 +150,8 @@ impl Authentication {
     ) -> Result<(), CloseReason> {
         let message = SaslAuthenticateRequestData::read(&mut body, header.version)?.auth_bytes;
         let outcome = match self.handshake.take() {
-            Some(handshake) => match self.on_message(handshake.mechanism, &message).await {
-                Ok(()) => Ok(()),
+            Some(handshake) => match self.on_message(handshake, &message).await {
+                Ok(reply) => Ok(reply),
                 Err(LoginError::Rejected(reason)) => {
                     Err(KafkaError::new(Code::SaslAuthenticationFailed, reason))
                 }
@@ -161,32 +170,71 @@ impl Authentication {
         let response = SaslAuthenticateResponseData {
             error_code,
             error_message,
+            auth_bytes: outcome.clone().unwrap_or_default().into(),
             // A lifetime of 0 means that the session does not expire.
             session_lifetime_ms: time_left
                 .map_or(0, |left| left.as_millis().clamp(1, LIFETIME_MS_MAX) as i64),
             ..Default::default()
         };
         header.answer(out, |out, version| response.write(out, version))?;
-        outcome.map_err(|error| CloseReason::Rejected(error.message))
+        outcome.map(drop).map_err(|error| CloseReason::Rejected(error.message))
     }
 
-    async fn on_message(&mut self, mechanism: Mechanism, message: &[u8]) -> Result<(), LoginError> {
-        let login = mechanism.read(message).map_err(|error| LoginError::Rejected(error.to_string()))?;
-        self.login(login).await
+    /// Handles a SASL message, and returns the reply.
+    #[magnetar_common::boxed]
+    async fn on_message(&mut self, mut handshake: Handshake, message: &[u8]) -> Result<String, LoginError> {
+        let service = Arc::clone(&self.handler.service);
+        match (handshake.mechanism, handshake.exchange.take()) {
+            (Mechanism::Direct(form), _) => {
+                let login = form.read(message).map_err(|error| LoginError::Rejected(error.to_string()))?;
+                self.login(login).await.map(|()| String::new())
+            }
+            (Mechanism::Scram(hash), None) => {
+                let exchange = Exchange::begin(&service, hash, message, &self.link).await?;
+                let challenge = exchange.challenge.clone();
+                self.handshake = Some(Handshake { exchange: Some(Box::new(exchange)), ..handshake });
+                Ok(challenge)
+            }
+            (Mechanism::Scram(_), Some(exchange)) => {
+                let (known, reply) = exchange.finish(&service, message, &self.link).await?;
+                match &self.context {
+                    Some(context) if user_of(context.session.caller()) == Some(&known.user.name) => {}
+                    Some(_) => {
+                        return Err(LoginError::Rejected(
+                            "renewed credentials must name the same user".into(),
+                        ));
+                    }
+                    None => self.start(Session::of_user(None, &service, &known, &self.link)?, None),
+                }
+                self.link.admitted.give();
+                Ok(reply)
+            }
+        }
     }
 
     /// Logs the client in or, if it already has a session, renews the session's credentials.
     async fn login(&mut self, SaslLogin { credentials, namespace }: SaslLogin) -> Result<(), LoginError> {
         let login = Login { credentials, original: None };
-        let namespace = namespace.unwrap_or_else(|| self.handler.config.namespace.clone());
         if let Some(context) = &self.context {
-            if context.namespace != namespace {
+            if context.namespace != self.namespace_of(&context.session, namespace) {
                 return Err(LoginError::Rejected("renewed credentials must name the same namespace".into()));
             }
             return Ok(context.session.renew(login).await?);
         }
+        let session = Session::login(&self.handler.service, login, &self.link).await?;
+        self.start(session, namespace);
+        Ok(())
+    }
+
+    /// Returns the namespace that the login has named, or else the user's home, or else the broker's default.
+    fn namespace_of(&self, session: &Session, named: Option<NamespaceName>) -> NamespaceName {
+        named.unwrap_or_else(|| home_of(session.caller()).unwrap_or(&self.handler.config.namespace).clone())
+    }
+
+    fn start(&mut self, session: Session, named: Option<NamespaceName>) {
         let service = Arc::clone(&self.handler.service);
-        let session = Session::login(&service, login, &self.link).await?;
+        let namespace = self.namespace_of(&session, named);
+        service.clients.set_session(self.origin.connection, &session, Some(&namespace));
         if service.access.is_on() {
             tokio::spawn(close_at_end(session.clone(), self.uninterruptible.clone(), self.closed.clone()));
         }
@@ -201,7 +249,6 @@ impl Authentication {
             session,
             namespace,
         }));
-        Ok(())
     }
 
     /// Sets the size of the response that is being written. It is not charged before the login.

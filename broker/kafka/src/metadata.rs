@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::access::{Permission, Scope};
+use magnetar_broker_core::access::Object;
 use magnetar_broker_core::namespace::topic_list::is_system;
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_core::transactions;
@@ -24,6 +24,7 @@ use magnetar_proto_kafka::messages::metadata_response::{
 };
 use magnetar_proto_kafka::{Code, Text, id_of, text, uuid};
 
+use super::access::OPERATIONS_OMITTED;
 use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
 use super::error::{KafkaError, error_fields};
 use super::nodes::{Endpoint, distinct};
@@ -62,7 +63,19 @@ impl Context {
             described.flat_map(|topic| (0..topic.partitions()).filter_map(|number| topic.partition(number))),
         );
         let (mut owners, nodes) = (self.owners(partitions).await.into_iter(), self.nodes());
-        let topic = |(name, id, described): TopicLookup| {
+        let mut operations = Vec::new();
+        for (.., described) in &found {
+            operations.push(match described {
+                Ok(topic) => {
+                    let object = Object::Topic(topic.name.clone());
+                    self.authorized_operations(object, request.include_topic_authorized_operations).await
+                }
+                Err(_) => OPERATIONS_OMITTED,
+            });
+        }
+        let cluster_authorized_operations =
+            self.authorized_operations(self.cluster(), request.include_cluster_authorized_operations).await;
+        let topic = |((name, id, described), topic_authorized_operations): (TopicLookup, i32)| {
             let partition = |partition_index| {
                 let leader = owners.next().flatten().and_then(|owner| Some(nodes.get(&*owner)?.id));
                 MetadataResponsePartition {
@@ -82,6 +95,7 @@ impl Context {
                 name: name.or((header.version < 12).then(Text::default)),
                 topic_id: uuid(described.as_ref().map_or(id, |topic| topic.id)),
                 partitions: (0..described.map_or(0, |topic| topic.partitions())).map(partition).collect(),
+                topic_authorized_operations,
                 ..Default::default()
             }
         };
@@ -92,7 +106,8 @@ impl Context {
             ..Default::default()
         };
         MetadataResponseData {
-            topics: found.into_iter().map(topic).collect(),
+            topics: found.into_iter().zip(operations).map(topic).collect(),
+            cluster_authorized_operations,
             brokers: distinct(nodes.values()).map(broker).collect(),
             cluster_id: Some(text(&self.service.config.cluster)),
             // Every broker accepts the requests that Kafka sends to its controller.
@@ -130,18 +145,10 @@ impl Context {
         }
     }
 
-    /// Returns all topics in the connection's namespace, or an empty list if the caller has no permission to
-    /// list them.
+    /// Returns the topics in the connection's namespace that the client may describe.
     pub(super) async fn all_topics(&self) -> Result<Vec<TopicDescription>, KafkaError> {
-        match self
-            .check(
-                Permission::Lookup(Scope::Namespace(self.namespace.clone())),
-                Code::TopicAuthorizationFailed,
-            )
-            .await
-        {
-            Err(error) if error.code == Code::TopicAuthorizationFailed => return Ok(Vec::new()),
-            checked => checked?,
+        if !self.may_enter().await? {
+            return Ok(Vec::new());
         }
         let names = |all: &[TopicName]| {
             let topics = all.iter().filter(|topic| topic.partition().unwrap_or(0) == 0);
@@ -152,6 +159,9 @@ impl Context {
             String::from_utf8_lossy(&names).lines().filter_map(|name| name.parse::<TopicName>().ok()),
         );
         let describe = |topic: TopicName| async move {
+            if !self.allows(Object::Topic(topic.clone()), Operation::Describe).await? {
+                return Ok(None);
+            }
             // Pulsar's system topics are hidden, but a Kafka client may create a topic with such a name. Such
             // a topic has `configs`, which only Kafka requests store.
             if is_system(&topic) {
@@ -160,10 +170,10 @@ impl Context {
                     return Ok(None);
                 }
             }
-            self.handler.kafka.describe(&topic, DESCRIPTION_AGE_MAX).await
+            Ok::<_, KafkaError>(self.handler.kafka.describe(&topic, DESCRIPTION_AGE_MAX).await?)
         };
         let all: Vec<_> = stream::iter(names).map(describe).buffered(TOPICS_AT_A_TIME).collect().await;
-        Ok(all.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?)
+        all.into_iter().filter_map(Result::transpose).collect()
     }
 
     pub(super) async fn describe_cluster(
@@ -187,6 +197,9 @@ impl Context {
             .code(),
             cluster_id: text(&self.service.config.cluster),
             controller_id: self.handler.node.id,
+            cluster_authorized_operations: self
+                .authorized_operations(self.cluster(), request.include_cluster_authorized_operations)
+                .await,
             brokers: distinct(self.nodes().values()).cloned().map(broker).collect(),
             ..Default::default()
         }
@@ -236,12 +249,12 @@ impl Context {
         const KEY_TYPE_TRANSACTION: i8 = 1;
         let (topic, prepared) = match kind {
             KEY_TYPE_GROUP => (
-                shard_topic(self.group(key).await?.shard()),
+                shard_topic(self.group(key, Operation::Describe).await?.shard()),
                 self.handler.kafka.prepare_state_topic(crate::groups::STATE_TOPIC).await,
             ),
             KEY_TYPE_TRANSACTION => {
                 let state = transactions::STATE_TOPIC;
-                let shard = state.shard_of(&self.transactional_name(key).await?);
+                let shard = state.shard_of(&self.transactional_name(key, Operation::Describe).await?);
                 // This is the only response of a starting producer that can carry the reason.
                 transactions::check_cluster(&self.service)?;
                 (state.shard_topic(shard), self.handler.kafka.prepare_state_topic(state).await)

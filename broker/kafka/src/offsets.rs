@@ -75,8 +75,7 @@ impl Context {
         time: i64,
         isolation: Isolation,
     ) -> Result<(i64, i64), KafkaError> {
-        let operation =
-            if time >= 0 || time == LARGEST_TIME { Operation::Consume } else { Operation::Describe };
+        let operation = if time >= 0 || time == LARGEST_TIME { Operation::Read } else { Operation::Describe };
         let mut reader = self
             .open(name, number, operation, |opened| async move { Ok(opened.handle.index_reader().await?) })
             .await?;
@@ -104,7 +103,7 @@ impl Context {
             let mut partitions = Vec::new();
             for requested in topic.partitions {
                 let (name, partition_index) = (topic.name.as_str(), requested.partition_index);
-                let delete = self.open(name, partition_index, Operation::Administer, |opened| {
+                let delete = self.open(name, partition_index, Operation::Delete, |opened| {
                     self.delete_before(opened, requested.offset)
                 });
                 // NOT_LEADER_OR_FOLLOWER makes the client find the new leader and retry there.

@@ -64,6 +64,8 @@ struct Session {
 struct PendingRequest {
     header: Header,
     expects_response: bool,
+    /// The time for which a quota makes the connection pause after this request.
+    pause: Duration,
     deadline: Duration,
     first: u64,
     slots: Vec<PendingBatch>,
@@ -140,6 +142,7 @@ impl ProduceState {
         header: Header,
         transactional_id: Option<Text>,
         request: Produce,
+        pause: Duration,
     ) {
         self.now = context.service.clock.now();
         self.drain_events();
@@ -150,7 +153,7 @@ impl ProduceState {
         };
         let transaction = match transactional_id {
             Some(id) => Some(Transactional {
-                name: Box::pin(context.transactional_name(id.as_str())).await,
+                name: Box::pin(context.transactional_name(id.as_str(), Operation::Write)).await,
                 is_implicit: header.version >= IMPLICIT_ADD,
             }),
             None => None,
@@ -158,6 +161,7 @@ impl ProduceState {
         let mut pending = PendingRequest {
             header,
             expects_response: request.acks != 0,
+            pause,
             deadline: self.now + Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into()),
             first: self.next_batch,
             slots: Vec::with_capacity(request.partitions.len()),
@@ -222,7 +226,7 @@ impl ProduceState {
                         .await?;
                 Ok(Session { opened, id, producer, converter, settings, bounds, used_at: now })
             };
-            let session = context.open(key.0.as_str(), key.1, Operation::Produce, enter).await;
+            let session = context.open(key.0.as_str(), key.1, Operation::Write, enter).await;
             (key, session)
         };
         let numbered = Vec::from_iter(missing.into_iter().zip(self.next_session..));
@@ -250,7 +254,7 @@ impl ProduceState {
             "the session was opened for this request, and only `receive_events` and `on_tick` remove \
                  sessions",
         );
-        if context.recheck(&mut session.opened, Operation::Produce).await? {
+        if context.recheck(&mut session.opened, Operation::Write).await? {
             session.settings =
                 context.produce_settings(&session.opened.topic).await.unwrap_or(session.settings);
         }
@@ -388,7 +392,8 @@ impl ProduceState {
                 ..Default::default()
             };
             let responses = pending.slots.chunk_by(|one, next| one.key.0 == next.key.0).map(topic).collect();
-            let response = ProduceResponseData { responses, ..Default::default() };
+            let throttle_time_ms = pending.pause.as_millis() as i32;
+            let response = ProduceResponseData { responses, throttle_time_ms, ..Default::default() };
             pending.header.answer(out, |out, version| response.write(out, version))?;
         }
         Ok(!self.pending.is_empty())

@@ -12,6 +12,7 @@ use magnetar_broker_core::protocol::{
     ConnectionHandler, Deleted, Greeting, Group, Groups, GroupsError, HttpServices, Monitoring, Port,
     Protocol, Registration, TopicGroups, Transport,
 };
+use magnetar_broker_core::records::RecordType;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_broker_topic::transactions::{Decision, TransactionError};
@@ -22,6 +23,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_kafka::Code;
 
 use super::nodes::Node;
+use super::quotas::Quotas;
 use super::state::{Kafka, State, TopicDescription};
 use super::{KafkaConfig, KafkaHandler, KafkaPort, connection};
 use crate::groups::{CommittedOffset, Description, GroupName, Partition, SHARDS, STATE_TOPIC};
@@ -32,6 +34,7 @@ pub struct KafkaProtocol {
     pub(crate) state: Arc<State>,
     /// This broker's Kafka node id and addresses. Set by `register`.
     node: OnceLock<Node>,
+    quotas: Arc<Quotas>,
 }
 
 impl KafkaProtocol {
@@ -39,7 +42,7 @@ impl KafkaProtocol {
 
     /// Creates the protocol. Without a configuration it has no ports.
     pub fn new(config: Option<KafkaConfig>) -> Self {
-        KafkaProtocol { config, state: Arc::default(), node: OnceLock::new() }
+        KafkaProtocol { config, state: Arc::default(), node: OnceLock::new(), quotas: Arc::default() }
     }
 
     pub(crate) fn on(&self, service: &Arc<BrokerService>) -> Kafka {
@@ -110,12 +113,16 @@ impl Protocol for KafkaProtocol {
     fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler> {
         let config = self.config.clone().expect("the protocol has ports only if it is configured");
         let node = self.node.get().expect("a protocol is registered before it listens");
-        KafkaHandler::new(self.on(service), config, node.clone())
+        KafkaHandler::new(self.on(service), config, node.clone(), Arc::clone(&self.quotas))
     }
 
     fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
         let mirrors = crate::mirror::run(self.on(service), stop);
         futures::future::join(self.state.coordinators.keep_running(service, stop), mirrors).map(drop).boxed()
+    }
+
+    fn records(&self) -> Vec<RecordType> {
+        vec![self.quotas.record_type()]
     }
 
     fn greeting(&self) -> &dyn Greeting {

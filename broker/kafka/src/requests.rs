@@ -105,6 +105,20 @@ impl Context {
                 => Box::pin(self.describe_producers(r)).await;
             DescribeTransactions: describe_transactions_request::DescribeTransactionsRequestData,
                 |r| r.transactional_ids.len() => Box::pin(self.describe_transactions(r)).await;
+            DescribeAcls: describe_acls_request::DescribeAclsRequestData,
+                |r| 1 => Box::pin(self.describe_acls(r)).await;
+            CreateAcls: create_acls_request::CreateAclsRequestData,
+                |r| r.creations.len() => Box::pin(self.create_acls(r)).await;
+            DeleteAcls: delete_acls_request::DeleteAclsRequestData,
+                |r| r.filters.len() => Box::pin(self.delete_acls(r)).await;
+            DescribeUserScramCredentials: describe_user_scram_credentials_request::DescribeUserScramCredentialsRequestData,
+                |r| r.users.iter().flatten().count() => Box::pin(self.describe_credentials(r)).await;
+            AlterUserScramCredentials: alter_user_scram_credentials_request::AlterUserScramCredentialsRequestData,
+                |r| r.deletions.len() + r.upsertions.len() => Box::pin(self.alter_credentials(r)).await;
+            DescribeClientQuotas: describe_client_quotas_request::DescribeClientQuotasRequestData,
+                |r| r.components.len() => Box::pin(self.describe_quotas(r)).await;
+            AlterClientQuotas: alter_client_quotas_request::AlterClientQuotasRequestData,
+                |r| r.entries.len() => Box::pin(self.alter_quotas(r)).await;
             ListTransactions: list_transactions_request::ListTransactionsRequestData,
                 |r| r.state_filters.len() + r.producer_id_filters.len() => Box::pin(self.list_transactions(r)).await;
         }

@@ -1,19 +1,29 @@
 //! Parses a client's SASL message into credentials for the broker and the namespace that the client works in.
 //! No IO.
 
+use magnetar_broker_core::access::scram::Hash;
 use magnetar_common::identity::Credentials;
 use magnetar_common::topic_name::NamespaceName;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mechanism {
+    /// The client sends its credentials in one message.
+    Direct(Form),
+    Scram(Hash),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
     Plain,
     OauthBearer,
 }
 
-/// The supported SASL mechanisms. SCRAM is not offered, because it needs secrets that a file of password
-/// hashes does not contain.
-pub(super) const MECHANISMS: [(&str, Mechanism); 2] =
-    [("PLAIN", Mechanism::Plain), ("OAUTHBEARER", Mechanism::OauthBearer)];
+pub(super) const MECHANISMS: [(&str, Mechanism); 4] = [
+    ("PLAIN", Mechanism::Direct(Form::Plain)),
+    ("OAUTHBEARER", Mechanism::Direct(Form::OauthBearer)),
+    ("SCRAM-SHA-256", Mechanism::Scram(Hash::Sha256)),
+    ("SCRAM-SHA-512", Mechanism::Scram(Hash::Sha512)),
+];
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SaslLogin {
@@ -34,12 +44,12 @@ pub(super) enum InvalidSaslMessage {
     Namespace,
 }
 
-impl Mechanism {
+impl Form {
     pub(super) fn read(self, message: &[u8]) -> Result<SaslLogin, InvalidSaslMessage> {
         let message = std::str::from_utf8(message).map_err(|_| InvalidSaslMessage::NotUtf8)?;
         let (credentials, namespace) = match self {
-            Mechanism::Plain => plain(message).ok_or(InvalidSaslMessage::MissingPassword)?,
-            Mechanism::OauthBearer => {
+            Form::Plain => plain(message).ok_or(InvalidSaslMessage::MissingPassword)?,
+            Form::OauthBearer => {
                 let field = |name| message.split('\x01').find_map(|pair: &str| pair.strip_prefix(name));
                 let token = field("auth=")
                     .and_then(|value| value.split_once(' '))
@@ -77,28 +87,23 @@ mod tests {
     fn each_method_of_the_broker_can_be_given_with_and_without_a_namespace() {
         let (token, login) = (Credentials::Token("t".into()), Credentials::Basic("ada:p:w".into()));
         let cases = [
-            (Mechanism::Plain, "\0ada\0p:w", &login, None),
-            (Mechanism::Plain, "\0shop/eu\0ada:p:w", &login, Some("shop/eu")),
-            (Mechanism::Plain, "x\0any\0token:t", &token, None),
-            (Mechanism::Plain, "\0shop/eu\0certificate", &Credentials::Certificate, Some("shop/eu")),
-            (
-                Mechanism::OauthBearer,
-                "n,,\x01auth=Bearer t\x01namespace=shop/eu\x01\x01",
-                &token,
-                Some("shop/eu"),
-            ),
+            (Form::Plain, "\0ada\0p:w", &login, None),
+            (Form::Plain, "\0shop/eu\0ada:p:w", &login, Some("shop/eu")),
+            (Form::Plain, "x\0any\0token:t", &token, None),
+            (Form::Plain, "\0shop/eu\0certificate", &Credentials::Certificate, Some("shop/eu")),
+            (Form::OauthBearer, "n,,\x01auth=Bearer t\x01namespace=shop/eu\x01\x01", &token, Some("shop/eu")),
         ];
-        for (mechanism, message, credentials, namespace) in cases {
+        for (form, message, credentials, namespace) in cases {
             let expected = SaslLogin {
                 credentials: credentials.clone(),
                 namespace: namespace.map(|name| name.parse().unwrap()),
             };
-            assert_eq!(mechanism.read(message.as_bytes()), Ok(expected));
+            assert_eq!(form.read(message.as_bytes()), Ok(expected));
         }
         assert!(
             ["", "\0ada", "\0a/b/c\0token:t"]
                 .iter()
-                .all(|message| Mechanism::Plain.read(message.as_bytes()).is_err())
+                .all(|message| Form::Plain.read(message.as_bytes()).is_err())
         );
     }
 }

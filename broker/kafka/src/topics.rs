@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use magnetar_broker_core::access::{Object, Otherwise, Permission, Scope};
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::{BrokerService, partitions};
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
@@ -67,8 +68,8 @@ impl Context {
         create_topic(&self.service, topic, partitions, configs, json!({})).await
     }
 
-    /// Creates a topic on first use, if its namespace allows automatic creation. The caller must already have
-    /// checked the client's permission.
+    /// Creates a topic on first use, if its namespace allows automatic creation. Any of Pulsar's grants on the topic
+    /// permits that, and a rule must allow the creation itself.
     pub(super) async fn auto_create(&self, name: &str) -> Result<TopicDescription, KafkaError> {
         let topic = self.topic(name)?;
         let partitions =
@@ -76,6 +77,11 @@ impl Context {
                 0 => self.handler.config.partitions,
                 partitions => partitions,
             };
+        if !self.allows(Object::Namespace(topic.namespace().clone()), Operation::Create).await? {
+            let otherwise = Otherwise::granted(Permission::Lookup(Scope::Topic(topic.clone())));
+            let permission = Object::Topic(topic.clone()).needs(Operation::Create, otherwise);
+            self.check(permission, Code::TopicAuthorizationFailed).await?;
+        }
         self.create(&topic, partitions, &Configs::new()).await?;
         self.described(name, Operation::Describe, Duration::ZERO).await
     }
@@ -113,7 +119,7 @@ impl Context {
         validate_only: bool,
     ) -> Result<CreatableTopicResult, KafkaError> {
         let topic = self.topic(requested.name.as_str())?;
-        self.check_topic(&topic, Operation::Administer).await?;
+        self.check_topic(&topic, Operation::Create).await?;
         let partitions = match requested.num_partitions {
             -1 if requested.assignments.is_empty() => self.handler.config.partitions,
             -1 => self.check_count(requested.assignments.len() as i32)?,
@@ -187,10 +193,8 @@ impl Context {
         ) {
             let delete = async {
                 let topic = match &name {
-                    Some(name) => {
-                        self.described(name.as_str(), Operation::Administer, Duration::ZERO).await?
-                    }
-                    None => self.by_id(id, Operation::Administer).await?,
+                    Some(name) => self.described(name.as_str(), Operation::Delete, Duration::ZERO).await?,
+                    None => self.by_id(id, Operation::Delete).await?,
                 };
                 match topic.partitioned {
                     0 => self.service.delete_plain(&topic.name).await?,
@@ -242,7 +246,7 @@ impl Context {
     }
 
     async fn grow(&self, requested: &CreatePartitionsTopic, validate_only: bool) -> Result<(), KafkaError> {
-        let topic = self.described(requested.name.as_str(), Operation::Administer, Duration::ZERO).await?;
+        let topic = self.described(requested.name.as_str(), Operation::Alter, Duration::ZERO).await?;
         let invalid = |reason| Err(KafkaError::new(Code::InvalidPartitions, reason));
         match (topic.partitioned, self.check_count(requested.count)?) {
             (0, _) => invalid("cannot add partitions to a non-partitioned topic".into()),

@@ -1,17 +1,22 @@
 //! Identifies the client of a request, and checks its permissions.
 //!
-//! Every request carries its credentials: an access key with a signature, or a token. An access key that is not in the
-//! broker's file only names the namespace.
+//! Every request carries its credentials: an access key with a signature, or a token. The key is in the broker's file or
+//! belongs to a stored user. Any other access key names the namespace, or a stored user whose password is the token.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use futures::future::select_all;
-use magnetar_broker_core::access::{Caller, Denied, Login, Permission, Scope, Subscriptions};
+use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::users::KnownUser;
+use magnetar_broker_core::access::{
+    Caller, Denied, Login, Object, Otherwise, Permission, Scope, Subscriptions, home_of,
+};
 use magnetar_broker_core::session::{Ended, Renewal, Session};
-use magnetar_common::identity::{Credentials, check_role};
+use magnetar_broker_topic::ConnectionId;
+use magnetar_common::identity::{Credentials, check_role, tokens};
 use magnetar_common::net::Link;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -126,6 +131,8 @@ pub(crate) struct Claimed<'a> {
 pub(crate) struct Door {
     pub(crate) rocket: Rocket,
     pub(crate) link: Link,
+    connection: ConnectionId,
+    named: Once,
     /// The identities that are in use, with that of the latest request at the end. Official clients have only one.
     clients: watch::Sender<Vec<Arc<Client>>>,
 }
@@ -145,6 +152,8 @@ pub(crate) struct Client {
 
 enum Proof {
     Signature(Arc<Key>),
+    /// The signature of an access key of this stored user.
+    UserSignature(Arc<KnownUser>),
     /// A login with this token, or with the link alone if the token is empty.
     Login(String),
 }
@@ -158,8 +167,13 @@ enum Usage {
 }
 
 impl Door {
-    pub(crate) fn new(rocket: Rocket, link: Link) -> Door {
-        Door { rocket, link, clients: watch::Sender::default() }
+    pub(crate) fn new(rocket: Rocket, link: Link, connection: ConnectionId) -> Door {
+        Door { rocket, link, connection, named: Once::new(), clients: watch::Sender::default() }
+    }
+
+    /// Describes the client's library in the list of connections, if this is its first request.
+    pub(crate) fn name_client(&self, describe: impl FnOnce() -> String) {
+        self.named.call_once(|| self.rocket.service.clients.set_client(self.connection, &describe()));
     }
 
     pub(crate) fn latest(&self) -> Option<Arc<Client>> {
@@ -173,15 +187,28 @@ impl Door {
         is_signed: impl FnOnce(&[u8]) -> bool,
     ) -> Outcome<Arc<Client>> {
         let client = self.identify(claimed).await?;
-        if matches!(&client.proof, Proof::Signature(key) if !is_signed(key.secret.as_bytes())) {
-            return Err(Kind::Unauthenticated
-                .because("authentication failed: the signature does not match the access key"));
+        let is_latest = self.clients.borrow().last().is_some_and(|latest| Arc::ptr_eq(latest, &client));
+        if let Some(secret) = client.secret() {
+            let has_failed = !is_signed(secret.as_bytes());
+            if has_failed || !is_latest {
+                let access = &self.rocket.service.access;
+                Box::pin(access.throttle_login(claimed.access_key, &self.link, has_failed)).await?;
+            }
+            if has_failed {
+                return Err(Kind::Unauthenticated
+                    .because("authentication failed: the signature does not match the access key"));
+            }
         }
         if !self.link.admitted.is_given() {
             self.link.admitted.give();
         }
-        if !self.clients.borrow().last().is_some_and(|latest| Arc::ptr_eq(latest, &client)) {
+        if !is_latest {
             self.switch_to(&client)?;
+            self.rocket.service.clients.set_session(
+                self.connection,
+                &client.session,
+                Some(&client.namespace),
+            );
         }
         client.check_entry().await?;
         Ok(client)
@@ -213,6 +240,7 @@ impl Door {
             client.access_key == access_key
                 && match (&client.proof, &key) {
                     (Proof::Signature(known), Some(key)) => Arc::ptr_eq(known, key),
+                    (Proof::UserSignature(known), None) => !known.changed.is_given(),
                     (Proof::Login(known), None) => {
                         known == token && client.session.time_left().is_none_or(|left| !left.is_zero())
                     }
@@ -233,27 +261,43 @@ impl Door {
         let service = &self.rocket.service;
         let latest = self.latest();
         let earlier = latest.as_ref().map(|client| &client.session);
-        let (session, namespace, proof) = match key {
-            Some(key) => (
+        let mut owner = None;
+        if key.is_none() && token.is_empty() && service.access.is_on() {
+            owner = service.access.owner_of_key(access_key).await?;
+        }
+        let (session, namespace, proof) = match (key, owner) {
+            (Some(key), _) => (
                 Session::with_secret(earlier, service, &key.role, &self.link, key.removed.clone())?,
                 key.namespace.clone(),
                 Proof::Signature(key),
             ),
-            None => {
-                let namespace = if access_key.contains('/') {
-                    access_key.parse().map_err(|error| Kind::Invalid.because(error))?
-                } else {
-                    NamespaceName::default_namespace()
-                };
+            (None, Some(user)) => (
+                Session::of_user(earlier, service, &user, &self.link)?,
+                user.home.clone(),
+                Proof::UserSignature(user),
+            ),
+            (None, None) => {
+                let mut named = None;
+                if access_key.contains('/') {
+                    named = Some(access_key.parse().map_err(|error| Kind::Invalid.because(error))?);
+                }
                 let credentials = if token.is_empty() {
                     Credentials::None
+                } else if tokens::inspect(token).is_none()
+                    && service.access.stored_user(access_key).await?.is_some()
+                {
+                    Credentials::Basic(format!("{access_key}:{token}").into())
                 } else {
                     Credentials::of_method("token", token.as_bytes())
                 };
-                let session =
-                    Session::login_after(earlier, service, Login { credentials, original: None }, &self.link)
-                        .await?;
-                (session, namespace, Proof::Login(token.to_owned()))
+                let login = Login { credentials, original: None };
+                let session = Session::login_after(earlier, service, login, None, &self.link).await?;
+                let namespace = named.or_else(|| home_of(session.caller()).cloned());
+                (
+                    session,
+                    namespace.unwrap_or_else(NamespaceName::default_namespace),
+                    Proof::Login(token.to_owned()),
+                )
             }
         };
         Ok(Client {
@@ -285,6 +329,15 @@ impl Door {
 }
 
 impl Client {
+    /// Returns the secret with which the client must sign each request, if it has one.
+    fn secret(&self) -> Option<&str> {
+        match &self.proof {
+            Proof::Signature(key) => Some(&key.secret),
+            Proof::UserSignature(known) => Some(&known.user.credentials.access_keys[&self.access_key]),
+            Proof::Login(_) => None,
+        }
+    }
+
     /// Returns whether the other client differs at most in its token or secret.
     fn has_identity_of(&self, other: &Client) -> bool {
         self.access_key == other.access_key
@@ -301,7 +354,8 @@ impl Client {
     }
 
     pub(crate) async fn check_lookup(&self, topic: &TopicName) -> Outcome {
-        self.check(Permission::Lookup(Scope::Topic(topic.clone()))).await
+        self.check(or_group_of(topic, Operation::Describe, Permission::Lookup(Scope::Topic(topic.clone()))))
+            .await
     }
 
     pub(crate) async fn check_reader(&self, topic: &TopicName) -> Outcome {
@@ -358,7 +412,13 @@ impl Client {
             Usage::Enter => Permission::Enter(self.namespace.clone()),
             Usage::Produce(topic) => Permission::Produce(Scope::Topic(topic.clone())),
             Usage::Consume { topic, group } => {
-                Permission::Consume(Scope::Topic(topic.clone()), Subscriptions::Named(group.clone()))
+                let permission =
+                    Permission::Consume(Scope::Topic(topic.clone()), Subscriptions::Named(group.clone()));
+                if names::group_of_retries(topic) == Some(group) {
+                    or_group_of(topic, Operation::Read, permission)
+                } else {
+                    permission
+                }
             }
         };
         let checked = Box::pin(self.session.check(&permission)).await;
@@ -373,6 +433,16 @@ impl Client {
             }
         }
         Ok(())
+    }
+}
+
+/// Lets the permission for a group also cover that group's retry topic.
+fn or_group_of(topic: &TopicName, operation: Operation, on_topic: Permission) -> Permission {
+    match names::group_of_retries(&topic.without_partition()) {
+        Some(group) => {
+            Object::Group(topic.namespace().clone(), group.into()).needs(operation, Otherwise::like(on_topic))
+        }
+        None => on_topic,
     }
 }
 

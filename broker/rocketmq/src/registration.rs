@@ -264,8 +264,11 @@ impl ConnectionHandler for Rocket {
         async move {
             let (service, closer) = (&self.service, Closer::default());
             let _counted = self.state.connections.enter();
-            let _registered = service.connections.register(service.connections.next_id(), closer.clone());
-            let door = Arc::new(Door::new(Rocket::clone(&self), link));
+            let id = service.connections.next_id();
+            let _registered = service.connections.register(id, closer.clone());
+            let listed = service.list_connection(id, RocketMqProtocol::NAME, &link);
+            let stream = listed.metered_stream(stream);
+            let door = Arc::new(Door::new(Rocket::clone(&self), link, id));
             let serve = async {
                 let opened = tokio::select! {
                     biased;

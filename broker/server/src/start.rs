@@ -16,8 +16,8 @@ use magnetar_broker_core::namespace::{
 use magnetar_broker_core::protocol::Registration;
 use magnetar_broker_core::service::loader::Loader;
 use magnetar_broker_core::service::{
-    BrokerService, EntryStore, balancing, group_lag, group_rates, history, idle, object_sweep, policy_store,
-    tenant_limits,
+    BrokerService, EntryStore, balancing, clients, group_lag, group_rates, history, idle, object_sweep,
+    policy_store, tenant_limits,
 };
 use magnetar_broker_core::transactions;
 use magnetar_broker_core::{controller, unloaded};
@@ -30,6 +30,7 @@ use magnetar_broker_topic::meters::Meters;
 use magnetar_broker_topic::policies::PolicySource;
 use magnetar_broker_topic::{ProducerNames, ResourceGroups, TailBudget, TopicEnv, TopicLimits};
 use magnetar_common::format_version::{self, FormatVersion};
+use magnetar_common::identity::sign_on::SignOn;
 use magnetar_common::identity::{Authenticator, ConfigError};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::BindError;
@@ -114,8 +115,8 @@ pub struct Broker {
     registrations: BTreeMap<&'static str, Registration>,
     /// The task that notifies topics of policy changes.
     following: JoinHandle<()>,
-    /// The task that keeps the copies of the protocols' records current, if a protocol has any.
-    following_records: Option<JoinHandle<()>>,
+    /// The task that keeps the copies of the users, the rules and the protocols' records current.
+    following_records: JoinHandle<()>,
 }
 
 impl Broker {
@@ -134,6 +135,9 @@ impl Broker {
             .clone()
             .map(|auth| Authenticator::load(auth, Arc::clone(&environment.clock)))
             .transpose()?;
+        let sign_on =
+            config.sign_on.clone().map(|sign_on| SignOn::new(sign_on, Arc::clone(&environment.clock)));
+        let sign_on = sign_on.transpose()?;
         let peer_tls = config.peer_tls.clone().map(TlsClient::load).transpose()?;
         let protocols = protocols.into_all();
         let ports = Ports::bind(&config, &protocols, &*environment.network).await?;
@@ -201,6 +205,7 @@ impl Broker {
         );
         service.ledgers = Some(ledgers);
         service.tier = tier;
+        service.sign_on = sign_on;
         service.meters = meters;
         service.backup_hold = backup_hold;
         service.resource_groups = Arc::clone(&groups);
@@ -219,12 +224,12 @@ impl Broker {
         tokio::spawn(controller::follow_records(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(tenant_limits::follow(Arc::clone(&service), stop_accepting.clone()).await);
         tokio::spawn(service.stalled_readers.clone().run(Arc::clone(&service.clock), stop_accepting.clone()));
-        let record_types =
-            Vec::from_iter(ports.of_protocols.iter().flat_map(|(protocol, _)| protocol.records()));
-        let following_records = (!record_types.is_empty()).then(|| {
+        let mut record_types = service.access.record_types();
+        record_types.extend(ports.of_protocols.iter().flat_map(|(protocol, _)| protocol.records()));
+        let following_records = {
             let service = Arc::clone(&service);
             tokio::spawn(async move { service.records.follow(record_types, &service.clock).await })
-        });
+        };
         let mut accepting = Vec::new();
         for (protocol, bound) in ports.of_protocols {
             let handler = protocol.listen(&service);
@@ -254,6 +259,7 @@ impl Broker {
             jobs::spawn(&service, stop, object_sweep::SweepObjects);
             jobs::spawn(&service, stop, magnetar_broker_core::backup::ScheduledBackups::default());
         }
+        jobs::spawn(&service, stop, clients::SampleRates::default());
         jobs::spawn(&service, stop, history::RecordHistory::default());
         if service.serves(KafkaProtocol::NAME) || service.cluster.is_some() {
             jobs::spawn(&service, stop, group_lag::ReportOffsets::default());
@@ -360,9 +366,7 @@ impl Broker {
         let _ = tokio::time::timeout(HTTP_TIMEOUT, self.http_connections.empty()).await;
         // The accept loops stop on the signal that was sent above.
         futures::future::join_all(self.accepting).await;
-        if let Some(following) = self.following_records {
-            following.abort();
-        }
+        self.following_records.abort();
         if let Some(cluster) = &self.service.cluster {
             tokio::select! {
                 () = cluster.stop() => {}

@@ -1,6 +1,6 @@
 //! Keeps the released permissions.
 
-use magnetar_broker_core::access::{Caller, Login, Scope, Subscriptions};
+use magnetar_broker_core::access::{Caller, Login, Otherwise, Scope, Subscriptions};
 use magnetar_common::identity::Rejected;
 use magnetar_common::net::Link;
 
@@ -57,6 +57,11 @@ impl From<inner::Permission> for Permission {
             inner::Permission::Lookup(value) => Self::Lookup(value),
             inner::Permission::Produce(value) => Self::Produce(value),
             inner::Permission::Consume(value, other) => Self::Consume(value, other),
+            inner::Permission::Operate {
+                otherwise: Otherwise::Granted(similar) | Otherwise::Like(similar),
+                ..
+            } => (*similar).into(),
+            inner::Permission::Operate { object, .. } => Self::Administer(object.namespace().tenant().into()),
             inner::Permission::Replicate(topic) => {
                 Self::Consume(Scope::Topic(topic), Subscriptions::Named(inner::REPLICATION.into()))
             }

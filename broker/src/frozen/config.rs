@@ -116,6 +116,8 @@ impl From<BrokerConfig> for inner::BrokerConfig {
             http_port: released.http_port,
             tls: released.tls,
             auth: released.auth,
+            groups_claim: None,
+            sign_on: None,
             peer_tls: released.peer_tls,
             peer_credentials: released.peer_credentials,
             advertise: released.advertise,

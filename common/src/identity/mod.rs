@@ -12,6 +12,8 @@ pub mod keys;
 mod passwords;
 mod provider;
 mod published;
+#[doc(hidden)]
+pub mod sign_on;
 mod signatures;
 #[cfg(test)]
 mod tests;

@@ -15,8 +15,8 @@ use crate::net::tls::{TlsClientConfig, system_authorities};
 /// Timeout for all HTTP requests of one key set fetch together. It is short because clients wait for the
 /// fetch.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
-const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
-const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
+pub(super) const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
+pub(super) const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
 /// The result of a successful fetch.
 #[derive(Clone, Default)]
@@ -55,24 +55,8 @@ impl Provider {
     /// Validates the URL and creates the HTTP client. Fetches nothing yet, because an unavailable provider
     /// must not keep a broker from starting.
     pub(super) fn new(url: &str, clock: SharedClock) -> Result<Self, ConfigError> {
-        let wrong = |reason: &str| ConfigError::new("--auth-token-jwks", reason);
-        let url: Uri = url.parse().map_err(|_| wrong("the value is not a valid URL"))?;
-        if !is_secure(&url) {
-            return Err(wrong(
-                "the URL must begin with https://, because keys fetched over plain HTTP could be tampered \
-                 with",
-            ));
-        }
-        let agent = ureq::Agent::config_builder().max_redirects(0);
-        let agent = if url.scheme_str() == Some("https") {
-            let ca = system_authorities().ok_or_else(|| wrong("no system CA certificates were found; set SSL_CERT_FILE to a file with the provider's CA \
-                 certificate"))?;
-            let tls = TlsClientConfig { ca, identity: None }.for_https();
-            agent.tls_config(tls.map_err(|error| wrong(&error.to_string()))?)
-        } else {
-            agent.proxy(None)
-        };
-        Ok(Self { url, resolved: OnceLock::new(), agent: agent.build().into(), clock })
+        let (url, agent) = client_for(url, "--auth-token-jwks")?;
+        Ok(Self { url, resolved: OnceLock::new(), agent, clock })
     }
 
     pub(super) fn host(&self) -> &str {
@@ -135,8 +119,30 @@ impl Provider {
     }
 }
 
+/// Validates the URL of a provider, which is the value of `flag`, and returns it with an HTTP client for it.
+pub(super) fn client_for(url: &str, flag: &str) -> Result<(Uri, ureq::Agent), ConfigError> {
+    let wrong = |reason: &str| ConfigError::new(flag, reason);
+    let url: Uri = url.parse().map_err(|_| wrong("the value is not a valid URL"))?;
+    if !is_secure(&url) {
+        return Err(wrong(
+            "the URL must begin with https://, because keys fetched over plain HTTP could be tampered with",
+        ));
+    }
+    let agent = ureq::Agent::config_builder().max_redirects(0);
+    let agent = if url.scheme_str() == Some("https") {
+        let ca = system_authorities().ok_or_else(|| {
+            wrong("no system CA certificates were found; set SSL_CERT_FILE to a file with the provider's CA certificate")
+        })?;
+        let tls = TlsClientConfig { ca, identity: None }.for_https();
+        agent.tls_config(tls.map_err(|error| wrong(&error.to_string()))?)
+    } else {
+        agent.proxy(None)
+    };
+    Ok((url, agent.build().into()))
+}
+
 /// Returns whether keys may be fetched from `url`, which must use HTTPS unless it points to this machine.
-fn is_secure(url: &Uri) -> bool {
+pub(super) fn is_secure(url: &Uri) -> bool {
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|host| host.is_loopback());
     url.scheme_str() == Some("https") || (url.scheme_str() == Some("http") && is_local)

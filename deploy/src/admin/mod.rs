@@ -6,6 +6,7 @@
 
 mod call;
 mod convert;
+mod gathered;
 mod output;
 mod path;
 pub(crate) mod replicas;

@@ -3,11 +3,12 @@
 use magnetar_broker_admin::survey::Summary;
 use magnetar_broker_admin::upgrade::UpgradeStatus;
 use magnetar_broker_core::losses::{Census, Preview};
+use magnetar_broker_core::service::Gathered;
 use magnetar_common::text::printable;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{replicas, summary, upgrade};
+use super::{gathered, replicas, summary, upgrade};
 
 /// The output format of `magnetar admin`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -36,6 +37,10 @@ impl Output {
                     replicas::loss(&found)
                 } else if let Ok(found) = UpgradeStatus::deserialize(&value) {
                     upgrade::table(&found)
+                } else if let Ok(found) = Gathered::deserialize(&value) {
+                    gathered::connections(&found)
+                } else if let Ok(found) = Gathered::deserialize(&value) {
+                    gathered::refusals(&found)
                 } else {
                     table(&value)
                 }

@@ -3,8 +3,11 @@
 //! `magnetar broker` calls this module. It connects the broker to the cluster, waits, and stops it, without
 //! depending on the broker's internals.
 
+pub(crate) mod first_user;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -15,7 +18,7 @@ use magnetar_common::{Environment, cluster};
 
 use crate::bookie::address;
 use crate::metadata;
-use crate::security::Security;
+use crate::security::{Logins, Security};
 use crate::standalone::StopSignals;
 
 /// Timeout for a graceful shutdown, including the handover of bundles. It is below the 30 s after which
@@ -44,12 +47,14 @@ pub(crate) struct Config {
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) security: Security,
+    pub(crate) logins: Logins,
     pub(crate) own_credentials: CredentialsFrom,
 }
 
 /// A running broker.
 pub(crate) struct Role {
     broker: Broker,
+    ready_text: String,
     /// The time for which the broker may also wait for RocketMQ's producers when it shuts down.
     drain_timeout: Duration,
 }
@@ -102,6 +107,8 @@ impl Role {
             idle_topics: Some(config.idle_topics),
             tls: config.tls,
             auth: config.security.auth,
+            groups_claim: config.logins.groups_claim,
+            sign_on: config.logins.sign_on,
             peer_tls: config.security.peer_tls.clone(),
             peer_credentials: config.own_credentials,
             ..BrokerConfig::default()
@@ -118,12 +125,13 @@ impl Role {
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }
-        Ok(Self { broker, drain_timeout })
+        let ready_text = get_ready(&broker, "broker", config.logins.admin_password).await?;
+        Ok(Self { broker, ready_text, drain_timeout })
     }
 
-    /// Returns the ready line, from which scripts read the addresses to connect to.
-    pub(crate) fn ready_line(&self) -> String {
-        format!("magnetar broker ready {}", addresses(&self.broker))
+    /// Returns the text of [`get_ready`].
+    pub(crate) fn ready_text(&self) -> &str {
+        &self.ready_text
     }
 
     /// Serves until a stop signal arrives, then hands over the broker's bundles and shuts down.
@@ -140,8 +148,24 @@ impl Role {
     }
 }
 
+/// Creates the first administrator if it is configured and missing, and returns the text to print. Its first line is the
+/// ready line, from which scripts read the addresses to connect to.
+pub(crate) async fn get_ready(
+    broker: &Broker,
+    role: &str,
+    admin_password: Option<PathBuf>,
+) -> anyhow::Result<String> {
+    let mut text = format!("magnetar {role} ready {}", addresses(broker));
+    if let Some(file) = admin_password {
+        let logins =
+            first_user::create(broker, &file).await.context("cannot create the first administrator")?;
+        text.push_str(&logins);
+    }
+    Ok(text)
+}
+
 /// Formats a broker's advertised addresses for the ready line.
-pub(crate) fn addresses(running: &Broker) -> String {
+fn addresses(running: &Broker) -> String {
     let broker = running.service();
     let advertised = &broker.advertised;
     let mut line = format!("broker={} http={}", advertised.broker_url, advertised.http_url);

@@ -81,6 +81,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     security: super::security::Args,
     #[command(flatten)]
+    logins: super::security::LoginArgs,
+    #[command(flatten)]
     kafka: super::kafka::Args,
     #[command(flatten)]
     amqp: super::amqp::Args,
@@ -117,7 +119,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
-    let security = args.security.checked()?;
+    let (security, logins) = args.security.checked_with(args.logins)?;
     security.warn_if_open(args.bind);
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
@@ -129,6 +131,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             rocketmq: args.rocketmq.checked(tls.is_some(), security.auth.is_some())?,
         },
         tls,
+        logins,
         security,
         own_credentials: args.auth_own_token.map(CredentialsFrom::TokenFile).unwrap_or_default(),
         metadata: args.metadata.into(),
@@ -151,6 +154,6 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         // The broker has not reported that it is ready, so there are no bundles to hand over.
         () = signals.received() => return Ok(()),
     };
-    crate::output::ready(&role.ready_line());
+    crate::output::ready(role.ready_text());
     role.serve(signals).await
 }

@@ -2,13 +2,15 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use magnetar_broker_core::config::TlsPorts;
 use magnetar_common::identity::keys::{self, Algorithm};
+use magnetar_common::identity::sign_on::SignOnConfig;
 use magnetar_common::identity::{AuthConfig, Roles, TokenConfig};
 use magnetar_common::net::tls::{TlsClientConfig, TlsConfig, TlsIdentity};
 
-use crate::security::Security;
+use crate::broker::first_user;
+use crate::security::{Logins, Security};
 
 /// The TLS and authentication flags of a server.
 #[derive(Debug, clap::Args)]
@@ -79,6 +81,30 @@ pub(super) struct Args {
     anonymous_role: Option<String>,
 }
 
+/// The authentication flags of a broker that a bookie does not have.
+#[derive(Debug, clap::Args)]
+#[group(id = "logins")]
+#[command(next_help_heading = "TLS and authentication")]
+pub(super) struct LoginArgs {
+    /// Turn authentication on, make the role "admin" a superuser, and create the user "admin" unless it exists. Its
+    /// password is the first line of this file, which is written with a random password if it is missing
+    #[arg(long, value_name = "FILE")]
+    auth_admin_password: Option<PathBuf>,
+    /// Token claim that lists further roles of the client, such as groups or realm_access.roles [default: a token has
+    /// one role]
+    #[arg(long, value_name = "NAME")]
+    auth_token_groups_claim: Option<String>,
+    /// Id of the console's client at the OpenID provider that --auth-token-issuer names; enables single sign-on
+    #[arg(long, value_name = "ID")]
+    console_client_id: Option<String>,
+    /// File with the secret of the console's client [default: the client is public]
+    #[arg(long, value_name = "FILE")]
+    console_client_secret: Option<PathBuf>,
+    /// Scopes that the console asks the provider for, comma-separated
+    #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "openid")]
+    console_scopes: Vec<String>,
+}
+
 /// The additional ports that a broker opens when TLS is enabled.
 #[derive(Debug, clap::Args)]
 #[group(id = "tls-ports")]
@@ -100,6 +126,38 @@ impl Args {
     /// leave the server open to everyone. Clap's `requires` rules cannot do this, because they ignore values
     /// from the environment and the config file.
     pub(super) fn checked(self) -> Result<Security> {
+        self.checked_with_users(false)
+    }
+
+    /// Works like [`Self::checked`], for a broker.
+    pub(super) fn checked_with(mut self, logins: LoginArgs) -> Result<(Security, Logins)> {
+        ensure!(
+            logins.auth_token_groups_claim.is_none() || self.tokens()?.is_some(),
+            "--auth-token-groups-claim needs token authentication; set --auth-token-issuer or a token key"
+        );
+        let mut sign_on = None;
+        if let Some(client_id) = logins.console_client_id {
+            let issuer = self.auth_token_issuer.clone().filter(|issuer| issuer.contains("://"));
+            let issuer = issuer
+                .context("--console-client-id needs the URL of the OpenID provider as --auth-token-issuer")?;
+            let scope = logins.console_scopes.join(" ");
+            sign_on =
+                Some(SignOnConfig { issuer, client_id, client_secret: logins.console_client_secret, scope });
+        } else {
+            ensure!(
+                logins.console_client_secret.is_none(),
+                "--console-client-secret needs --console-client-id"
+            );
+        }
+        let admin_password = logins.auth_admin_password;
+        if admin_password.is_some() {
+            self.superusers.push(first_user::NAME.into());
+        }
+        let security = self.checked_with_users(admin_password.is_some())?;
+        Ok((security, Logins { admin_password, groups_claim: logins.auth_token_groups_claim, sign_on }))
+    }
+
+    fn checked_with_users(self, has_users: bool) -> Result<Security> {
         ensure!(
             self.tls_cert.is_some() == self.tls_key.is_some(),
             "--tls-cert and --tls-key must be given together"
@@ -109,7 +167,7 @@ impl Args {
             "--tls-required and --tls-client-ca need --tls-cert and --tls-key"
         );
         ensure!(!self.auth_tls || self.tls_client_ca.is_some(), "--auth-tls needs --tls-client-ca");
-        let auth = self.auth()?;
+        let auth = self.auth(has_users)?;
         let identity =
             self.tls_cert.zip(self.tls_key).map(|(certificate, key)| TlsIdentity { certificate, key });
         let served =
@@ -122,9 +180,9 @@ impl Args {
         })
     }
 
-    fn auth(&self) -> Result<Option<AuthConfig>> {
+    fn auth(&self, has_users: bool) -> Result<Option<AuthConfig>> {
         let tokens = self.tokens()?;
-        let is_on = tokens.is_some() || self.auth_passwords.is_some() || self.auth_tls;
+        let is_on = has_users || tokens.is_some() || self.auth_passwords.is_some() || self.auth_tls;
         let names_roles = self.anonymous_role.is_some()
             || [&self.superusers, &self.proxy_roles, &self.metrics_roles]
                 .iter()

@@ -58,6 +58,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     security: super::security::Args,
     #[command(flatten)]
+    logins: super::security::LoginArgs,
+    #[command(flatten)]
     kafka: super::kafka::Args,
     #[command(flatten)]
     amqp: super::amqp::Args,
@@ -80,7 +82,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
-    let security = args.security.checked()?;
+    let (security, logins) = args.security.checked_with(args.logins)?;
     security.warn_if_open(args.bind);
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
@@ -92,6 +94,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
             rocketmq: args.rocketmq.checked(tls.is_some(), security.auth.is_some())?,
         },
         tls,
+        logins,
         auth: security.auth,
         data_dir: args.data_dir,
         bind: args.bind,
@@ -107,6 +110,6 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         // The process has not reported that it is ready, so there are no requests to drain.
         () = signals.received() => return Ok(()),
     };
-    crate::output::ready(standalone.ready_line());
+    crate::output::ready(standalone.ready_text());
     standalone.serve(signals).await
 }

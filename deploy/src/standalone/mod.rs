@@ -31,6 +31,7 @@ use self::copied::RunningMarker;
 use self::data_dir::DataDir;
 pub(crate) use self::signals::StopSignals;
 use crate::bookie::recovery::Recovery;
+use crate::security::Logins;
 
 /// Timeout for the broker's shutdown, whose own steps are limited to 3.5 s in total. Together with
 /// `BOOKIES_STOP_MAX` it stays below the documented shutdown time of five seconds.
@@ -59,6 +60,7 @@ pub(crate) struct Config {
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) auth: Option<AuthConfig>,
+    pub(crate) logins: Logins,
 }
 
 /// A running standalone: metadata store, bookies and broker.
@@ -68,7 +70,7 @@ pub(crate) struct Standalone {
     /// The embedded store. `metadata` is the same store behind the generic interface.
     store: EmbeddedStore,
     metadata: SharedMetadata,
-    ready_line: String,
+    ready_text: String,
     /// The repair tasks of each bookie. Unfinished work resumes at the next start.
     recoveries: Vec<Recovery>,
     /// Holds the lock on the data directory until shutdown is complete.
@@ -129,6 +131,8 @@ impl Standalone {
             ack_quorum: write_quorum / 2 + 1,
             tls: config.tls,
             auth: config.auth,
+            groups_claim: config.logins.groups_claim,
+            sign_on: config.logins.sign_on,
             ..BrokerConfig::default()
         };
         let mut recoveries = Vec::new();
@@ -142,8 +146,9 @@ impl Standalone {
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }
-        let ready_line = format!("magnetar standalone ready {}", crate::broker::addresses(&broker));
-        Ok(Self { broker, bookies, store, metadata, ready_line, recoveries, data_dir, marker })
+        let ready_text =
+            crate::broker::get_ready(&broker, "standalone", config.logins.admin_password).await?;
+        Ok(Self { broker, bookies, store, metadata, ready_text, recoveries, data_dir, marker })
     }
 
     pub(crate) fn broker(&self) -> &Broker {
@@ -154,9 +159,9 @@ impl Standalone {
         &self.store
     }
 
-    /// Returns the ready line, from which scripts read the addresses to connect to.
-    pub(crate) fn ready_line(&self) -> &str {
-        &self.ready_line
+    /// Returns the text of [`crate::broker::get_ready`].
+    pub(crate) fn ready_text(&self) -> &str {
+        &self.ready_text
     }
 
     /// Serves until a stop signal arrives, then shuts down gracefully. Returns an error if a bookie becomes
@@ -193,7 +198,7 @@ impl Standalone {
 
     /// Shuts down the broker, then the bookies, then the metadata store.
     pub(crate) async fn stop(self) -> anyhow::Result<()> {
-        let Self { broker, bookies, store, metadata, ready_line: _, recoveries, data_dir, marker } = self;
+        let Self { broker, bookies, store, metadata, ready_text: _, recoveries, data_dir, marker } = self;
         // The embedded store drops their leases when it closes.
         drop(recoveries);
         if tokio::time::timeout(BROKER_STOP_MAX, broker.shutdown()).await.is_err() {

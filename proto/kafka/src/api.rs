@@ -43,6 +43,9 @@ apis! {
     EndTxn = 26, 0..=5;
     WriteTxnMarkers = 27, 1..=1;
     TxnOffsetCommit = 28, 0..=5;
+    DescribeAcls = 29, 1..=3;
+    CreateAcls = 30, 1..=3;
+    DeleteAcls = 31, 1..=3;
     DescribeConfigs = 32, 1..=4;
     AlterConfigs = 33, 0..=2;
     SaslAuthenticate = 36, 0..=2;
@@ -50,6 +53,10 @@ apis! {
     DeleteGroups = 42, 0..=2;
     IncrementalAlterConfigs = 44, 0..=1;
     OffsetDelete = 47, 0..=0;
+    DescribeClientQuotas = 48, 0..=1;
+    AlterClientQuotas = 49, 0..=1;
+    DescribeUserScramCredentials = 50, 0..=0;
+    AlterUserScramCredentials = 51, 0..=0;
     DescribeCluster = 60, 0..=2;
     DescribeProducers = 61, 0..=0;
     DescribeTransactions = 65, 0..=0;

@@ -99,6 +99,13 @@ pub(crate) fn check_body(api: Api, version: i16, body: &mut Bytes, meter: &mut M
         DescribeProducers: describe_producers_request::DescribeProducersRequestData;
         DescribeTransactions: describe_transactions_request::DescribeTransactionsRequestData;
         ListTransactions: list_transactions_request::ListTransactionsRequestData;
+        DescribeAcls: describe_acls_request::DescribeAclsRequestData;
+        CreateAcls: create_acls_request::CreateAclsRequestData;
+        DeleteAcls: delete_acls_request::DeleteAclsRequestData;
+        DescribeClientQuotas: describe_client_quotas_request::DescribeClientQuotasRequestData;
+        AlterClientQuotas: alter_client_quotas_request::AlterClientQuotasRequestData;
+        DescribeUserScramCredentials: describe_user_scram_credentials_request::DescribeUserScramCredentialsRequestData;
+        AlterUserScramCredentials: alter_user_scram_credentials_request::AlterUserScramCredentialsRequestData;
     }
 }
 

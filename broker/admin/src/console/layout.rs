@@ -6,19 +6,22 @@ use axum::http::StatusCode;
 use axum::response::Html;
 use axum::routing::{MethodRouter, get};
 use maud::{DOCTYPE, Markup, html};
+use serde_json::Value;
 
 use super::parts::field;
 use super::visit::{PageError, PageRequest};
 
 pub(super) type Content = Result<Markup, PageError>;
 
-const SECTIONS: [(&str, &str); 6] = [
+const SECTIONS: [(&str, &str); 8] = [
     ("", "Overview"),
     ("topics", "Topics"),
     ("queues", "Queues"),
     ("dead-letters", "Dead letters"),
     ("cluster", "Cluster"),
     ("tenants", "Tenants"),
+    ("connections", "Connections"),
+    ("users", "Access"),
 ];
 
 pub(super) fn page<F: Future<Output = Content> + Send + 'static>(
@@ -29,7 +32,7 @@ pub(super) fn page<F: Future<Output = Content> + Send + 'static>(
         let visit = PageRequest::new(rest, &request);
         let (status, main) = match content(visit.clone()).await {
             Ok(main) => (StatusCode::OK, main),
-            Err(page_error) => (page_error.status, error_page(&visit, &page_error)),
+            Err(page_error) => (page_error.status, error_page(&visit, &page_error).await),
         };
         (status, Html(frame(&visit, section, main).into_string()))
     })
@@ -66,7 +69,7 @@ fn frame(visit: &PageRequest, section: &str, main: Markup) -> Markup {
     }
 }
 
-fn error_page(visit: &PageRequest, page_error: &PageError) -> Markup {
+async fn error_page(visit: &PageRequest, page_error: &PageError) -> Markup {
     html! {
         @match page_error.status {
             StatusCode::UNAUTHORIZED => {
@@ -75,6 +78,9 @@ fn error_page(visit: &PageRequest, page_error: &PageError) -> Markup {
                 @if !visit.link.is_encrypted {
                     p.alert { "This connection to the broker does not use TLS, so others on the network can read \
                          what you enter." }
+                }
+                @if let Ok(sign_on) = visit.get::<Value>("/admin/v2/sign-on").await {
+                    form #sign-on .fields { button { "Sign in with " (sign_on["issuer"].as_str().unwrap_or_default()) } }
                 }
                 // The inputs have no names, so that credentials never end up in the URL if the script is not
                 // running.

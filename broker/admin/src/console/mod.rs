@@ -4,9 +4,11 @@
 //! access only to that router, so it cannot show more than the visitor may see. It makes no changes itself;
 //! its script calls the REST API.
 
+mod access;
 mod action;
 mod changes;
 mod cluster;
+mod connections;
 mod graphs;
 mod json;
 mod layout;
@@ -19,6 +21,7 @@ mod settings;
 mod timeline;
 mod topic;
 mod topics;
+mod users;
 mod visit;
 
 use axum::Router;
@@ -46,6 +49,11 @@ pub fn beside(rest: Router) -> Router {
         .route("/console/topics", page("Topics", topics::all))
         .route("/console/dead-letters", page("Dead letters", topics::dead_letter_topics))
         .route("/console/queues", page("Queues", queues::all))
+        .route("/console/connections", page("Connections", connections::all))
+        .route("/console/users", page("Access", users::all))
+        .route("/console/rules", page("Access", access::rules))
+        .route("/console/permissions", page("Access", access::permissions))
+        .route("/console/refusals", page("Access", access::refusals))
         .route("/console/topic", page("Topics", topic::show))
         .route("/console/schema", page("Topics", schema::show))
         .route("/console/settings", page("Topics", settings::show))

@@ -1,5 +1,7 @@
 //! Provides the HTML components that several console pages share.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use magnetar_common::text::{age, count, size};
 use magnetar_common::topic_name::TopicName;
 use maud::{Markup, html};
@@ -44,6 +46,20 @@ pub(super) fn table(label: &str, columns: &[&str], rows: Markup) -> Markup {
             }
         }
     }
+}
+
+pub(super) fn more(all: usize, shown_max: usize) -> Markup {
+    html! { @if all > shown_max { p.muted { (count((all - shown_max) as u64)) " more are not shown. Use the filter to find them." } } }
+}
+
+/// Renders a warning for each broker whose part of a list is missing.
+pub(super) fn unreachable(brokers: &[String]) -> Markup {
+    html! { @for broker in brokers { p.alert { "The broker " (broker) " does not respond, so this list may be incomplete." } } }
+}
+
+/// Renders a time in ms since the Unix epoch like [`time`].
+pub(super) fn unix_time(unix_ms: u64) -> Markup {
+    time(&humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string())
 }
 
 pub(super) const USAGE: [&str; 4] = ["Backlog", "Size", "In/s", "Out/s"];

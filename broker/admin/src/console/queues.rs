@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::layout::Content;
-use super::parts::{field, table};
+use super::parts::{field, more, table};
 use super::visit::PageRequest;
 
 const ROWS_MAX: usize = 100;
@@ -143,8 +143,4 @@ fn exchange_table(exchanges: &[Exchange], bindings: &[Binding], text: &str) -> M
 
 fn arguments(arguments: &Map<String, Value>) -> Markup {
     html! { @for (name, value) in arguments { " " span.chip.muted { (name) "=" (value) } } }
-}
-
-fn more(all: usize, shown_max: usize) -> Markup {
-    html! { @if all > shown_max { p.muted { (count((all - shown_max) as u64)) " more are not shown. Use the filter to find them." } } }
 }

@@ -6,6 +6,7 @@ use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
 use bytes::Bytes;
+use magnetar_broker_core::access::ORIGINAL_DETAILS;
 use magnetar_broker_core::service::peers::{ORIGINAL_PRINCIPAL, topic_path};
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::{TopicName, encode};
@@ -44,10 +45,9 @@ impl PageError {
 
 impl PageRequest {
     pub(super) fn new(rest: Router, request: &Request) -> PageRequest {
-        let credentials = request
-            .headers()
-            .iter()
-            .filter(|(name, _)| *name == header::AUTHORIZATION || *name == ORIGINAL_PRINCIPAL);
+        let credentials = request.headers().iter().filter(|(name, _)| {
+            *name == header::AUTHORIZATION || *name == ORIGINAL_PRINCIPAL || *name == ORIGINAL_DETAILS
+        });
         PageRequest {
             rest,
             credentials: credentials.map(|(name, value)| (name.clone(), value.clone())).collect(),
@@ -78,6 +78,12 @@ impl PageRequest {
             .map(|(name, value)| format!("{name}={}", encode(value)))
             .collect();
         format!("/console/{page}{}{}", if pairs.is_empty() { "" } else { "?" }, pairs.join("&"))
+    }
+
+    /// Returns the named parameters that the visitor has filled in, as the query of a REST call.
+    pub(super) fn query(&self, names: &[&str]) -> String {
+        let pair = |name: &&str| Some(format!("{name}={}", encode(self.parameter(name)?)));
+        Vec::from_iter(names.iter().filter_map(pair)).join("&")
     }
 
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, PageError> {

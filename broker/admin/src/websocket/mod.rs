@@ -19,9 +19,11 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 use hyper::upgrade::OnUpgrade;
-use magnetar_broker_core::service::BrokerService;
+use hyper_util::rt::TokioIo;
+use magnetar_broker_core::service::{BrokerService, Closer};
 use magnetar_broker_core::session::{Payer, Renewal};
 use magnetar_common::identity::Credentials;
+use magnetar_common::net::Link;
 use magnetar_common::net::http::Takeover;
 use magnetar_common::topic_name::TopicName;
 use serde::Deserialize;
@@ -68,6 +70,8 @@ struct Upgrade {
     connection: OnUpgrade,
     takeover: Takeover,
     admitted: Admitted,
+    link: Link,
+    user_agent: String,
 }
 
 fn has_word(headers: &HeaderMap, name: header::HeaderName, word: &str) -> bool {
@@ -88,6 +92,7 @@ impl FromRequestParts<Arc<BrokerService>> for Upgrade {
         let is_upgrade = has_word(&head.headers, header::UPGRADE, "websocket")
             && has_word(&head.headers, header::SEC_WEBSOCKET_VERSION, "13");
         let key = head.headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_upgrade);
+        let user_agent = head.headers.get(header::USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();
         let upgrade = |key: &HeaderValue, extensions: &mut axum::http::Extensions| {
             Some(Upgrade {
                 service: Arc::clone(service),
@@ -95,6 +100,8 @@ impl FromRequestParts<Arc<BrokerService>> for Upgrade {
                 connection: extensions.remove()?,
                 takeover: extensions.remove()?,
                 admitted: extensions.remove()?,
+                link: extensions.remove().unwrap_or_default(),
+                user_agent: String::from_utf8_lossy(user_agent).into_owned(),
             })
         };
         key.and_then(|key| upgrade(key, &mut head.extensions)).ok_or_else(|| {
@@ -121,14 +128,22 @@ impl Upgrade {
         payer: Payer,
         message_bytes_max: usize,
     ) -> Response {
-        let Upgrade { service, accept_key, connection, takeover, admitted } = self;
+        let Upgrade { service, accept_key, connection, takeover, admitted, link, user_agent } = self;
         let serve = async move {
             let Ok(connection) = connection.await else { return };
+            let id = service.connections.next_id();
+            let closer = Closer::default();
+            let _registered = service.connections.register(id, closer.clone());
+            let listed = service.list_connection(id, "websocket", &link);
+            service.clients.set_session(id, &admitted.session, Some(topic.0.namespace()));
+            service.clients.set_client(id, &user_agent);
+            let connection = listed.metered(TokioIo::new(connection));
             let mut socket =
                 Socket::new(&service, &admitted.session, connection, payer, message_bytes_max).await;
             let closed = tokio::select! {
                 biased;
                 ended = admitted.session.ended(Renewal::Unsupported) => Closed::Refused(ended.to_string()),
+                () = closer.closed.given() => Closed::Failed("the broker has closed the connection".into()),
                 () = topic.grown(&service) => Closed::Failed("the topic has more partitions now; connect again".into()),
                 Err(closed) = endpoint.serve(&mut socket) => closed,
             };

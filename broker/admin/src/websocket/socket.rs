@@ -8,6 +8,7 @@ use futures::{SinkExt, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::clients::Metered;
 use magnetar_broker_core::session::{Evicted, Payer, RequestCharge, Session, Unsent};
 use magnetar_broker_topic::Timer;
 use serde_json::Value;
@@ -66,7 +67,7 @@ pub(super) struct Received {
 
 pub(super) struct Socket {
     pub(super) service: Arc<BrokerService>,
-    stream: WebSocketStream<Charged<TokioIo<Upgraded>>>,
+    stream: WebSocketStream<Charged<Metered<TokioIo<Upgraded>>>>,
     unsent: Unsent,
     timer: Timer,
     /// The time of the client's last frame, and that of the next ping.
@@ -78,11 +79,11 @@ impl Socket {
     pub(super) async fn new(
         service: &Arc<BrokerService>,
         session: &Session,
-        connection: Upgraded,
+        connection: Metered<TokioIo<Upgraded>>,
         payer: Payer,
         bytes_max: usize,
     ) -> Self {
-        let connection = Charged::new(TokioIo::new(connection), service.request_memory.clone(), payer);
+        let connection = Charged::new(connection, service.request_memory.clone(), payer);
         let config =
             WebSocketConfig::default().read_buffer_size(BUFFER_BYTES).write_buffer_size(BUFFER_BYTES);
         let config = config.max_message_size(Some(bytes_max)).max_frame_size(Some(bytes_max));

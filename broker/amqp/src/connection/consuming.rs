@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_core::access::rules::Operation;
 use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
 use magnetar_broker_core::session::Permit;
 use magnetar_broker_topic::accounts::Purpose;
@@ -171,7 +172,7 @@ impl Connection {
         }
         let prefetch = u64::from(channel.consumer_prefetch);
         let is_unlimited = consume.no_ack || (prefetch == 0 && channel.channel_prefetch == 0);
-        let queue = self.named_queue(number, consume.queue.as_str()).await?;
+        let queue = self.named_queue(number, consume.queue.as_str(), Operation::Read).await?;
         let mut offset = stream_offset(&consume.arguments, host.amqp.service.clock.unix_ms())?;
         if queue.settings.kind == QueueKind::Stream {
             offset.get_or_insert(StreamOffset::Next);
@@ -249,7 +250,7 @@ impl Connection {
     }
 
     async fn get(&mut self, number: u16, get: basic::Get) -> Handled {
-        let queue = self.named_queue(number, get.queue.as_str()).await?;
+        let queue = self.named_queue(number, get.queue.as_str(), Operation::Read).await?;
         let permit = self.session.permit(vec![may_consume(&queue)]).await.map_err(Exception::from)?;
         self.while_serving(self.session.account().wait_for_room(Purpose::Responses)).await?;
         let (link, Reply::Message { delivery: Some(delivery), left }) =

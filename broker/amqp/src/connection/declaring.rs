@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_core::access::rules::Operation;
 use magnetar_broker_core::access::{Permission, Scope};
 use magnetar_proto_amqp::{Method, exchange, queue, table};
 
@@ -28,7 +29,9 @@ impl Connection {
         let (nowait, answer) = match method {
             M::Declare(declare) if declare.passive => {
                 self.while_serving(async {
-                    host.check_member().await.and(host.exchange(declare.exchange.as_str()).await)
+                    let name = declare.exchange.as_str();
+                    host.check(host.exchange_object(name).permission(Operation::Describe)).await?;
+                    host.exchange(name).await
                 })
                 .await??;
                 (declare.nowait, M::DeclareOk(Default::default()))
@@ -118,7 +121,7 @@ impl Connection {
                 (false, M::UnbindOk(Default::default()))
             }
             M::Purge(purge) => {
-                let queue = self.named_queue(number, purge.queue.as_str()).await?;
+                let queue = self.named_queue(number, purge.queue.as_str(), Operation::Read).await?;
                 host.check(may_consume(&queue)).await?;
                 let counts = self.ask(&queue, Request::Purge).await?.1.counts();
                 host.audit_queue("purge", &queue);
@@ -126,6 +129,7 @@ impl Connection {
             }
             M::Delete(delete) => {
                 let name = self.queue_name(number, delete.queue.as_str())?;
+                host.check_queue_name(&name, Operation::Delete).await?;
                 let mut counts = Counts::default();
                 if let Some(queue) = if_found(self.while_serving(host.queue(&name)).await?)? {
                     host.check_deleter(&queue).await?;
@@ -159,7 +163,7 @@ impl Connection {
             return Ok((name, Counts { consumers: 1, ..Counts::default() }));
         }
         if declare.passive {
-            let queue = self.named_queue(number, &name).await?;
+            let queue = self.named_queue(number, &name, Operation::Describe).await?;
             host.check(Permission::Lookup(Scope::Topic(queue.topic.clone()))).await?;
             return Ok((
                 queue.name().into(),
@@ -221,9 +225,19 @@ impl Connection {
         Ok((Destination::Queue(name), key))
     }
 
-    pub(super) async fn named_queue(&mut self, number: u16, name: &str) -> Handled<Arc<Queue>> {
+    /// Returns the queue for an operation. The caller must still check its permission for the queue itself.
+    pub(super) async fn named_queue(
+        &mut self,
+        number: u16,
+        name: &str,
+        operation: Operation,
+    ) -> Handled<Arc<Queue>> {
         let name = self.queue_name(number, name)?;
         let host = Arc::clone(&self.host);
-        Ok(self.while_serving(host.queue(&name)).await??)
+        let found = self.while_serving(host.queue(&name)).await?;
+        if found.is_err() {
+            host.check_queue_name(&name, operation).await?;
+        }
+        Ok(found?)
     }
 }

@@ -1,6 +1,7 @@
 //! Opens a connection: checks the protocol header, logs the client in, agrees on limits and selects the virtual host.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Buf;
@@ -41,6 +42,9 @@ pub(super) struct Opened {
     pub(super) accepts_cancel: bool,
     /// The permit for the virtual host. The connection ends when its role has no permission left there.
     _permit: Permit,
+    _counted: Arc<()>,
+    /// The name that the client has given its connection, or else the name of its library.
+    pub(super) client: String,
 }
 
 pub(super) async fn open(
@@ -172,7 +176,8 @@ async fn select_host(
     output.body_bytes_max = frame_bytes as usize - OVERHEAD_BYTES;
     let AMQPMethod::Open(open) = next_method(output).await? else { return Err(unexpected()) };
     let missing = || Code::NotAllowed.because(format_args!("vhost {} not found", open.virtual_host));
-    let namespace = names::namespace_of(open.virtual_host.as_str()).ok_or_else(missing)?;
+    let namespace = names::namespace_of(open.virtual_host.as_str(), &names::home_namespace(session.caller()));
+    let namespace = namespace.ok_or_else(missing)?;
     // The permission is checked first, so that a client cannot learn which virtual hosts exist.
     let permit =
         session.permit(vec![Permission::Enter(namespace.clone())]).await.map_err(|denied| match denied {
@@ -183,6 +188,17 @@ async fn select_host(
     amqp.check_virtual_host(&namespace)
         .await
         .map_err(|error| if error.code == Code::NotFound { missing() } else { error })?;
+    let caller = session.caller().clone();
+    let host = Host {
+        amqp: amqp.clone(),
+        namespace,
+        caller,
+        peer: link.peer.clone(),
+        connection: Some(amqp.new_id()),
+    };
+    let counted = host.count_connection()?;
+    let property = |name: &str| start.client_properties.inner().get(name).and_then(table::as_text);
+    let library = [property("product"), property("version")].map(Option::unwrap_or_default).join(" ");
     output.method(0, Method::Connection(AMQPMethod::OpenOk(Default::default())));
     let capabilities =
         start.client_properties.inner().get("capabilities").map(table::value_to_json).unwrap_or_default();
@@ -194,16 +210,8 @@ async fn select_host(
         heartbeat: (tuned.heartbeat > 0).then(|| Duration::from_secs(tuned.heartbeat.into())),
         accepts_cancel: capabilities["consumer_cancel_notify"] == true,
         _permit: permit,
+        _counted: counted,
+        client: property("connection_name").map_or(library, str::to_owned),
     };
-    let caller = session.caller().clone();
-    Ok((
-        Host {
-            amqp: amqp.clone(),
-            namespace,
-            caller,
-            peer: link.peer.clone(),
-            connection: Some(amqp.new_id()),
-        },
-        opened,
-    ))
+    Ok((host, opened))
 }

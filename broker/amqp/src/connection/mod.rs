@@ -99,8 +99,10 @@ struct Connection {
 pub(crate) async fn serve(amqp: Amqp, stream: Stream, link: Link, login_deadline: Duration) {
     let closer = Closer::default();
     let _counted = amqp.state.connections.enter();
-    let _registered = amqp.service.connections.register(amqp.service.connections.next_id(), closer.clone());
-    let mut output = Output::new(Socket::new(stream));
+    let id = amqp.service.connections.next_id();
+    let _registered = amqp.service.connections.register(id, closer.clone());
+    let listed = amqp.service.list_connection(id, crate::AmqpProtocol::NAME, &link);
+    let mut output = Output::new(Socket::new(listed.metered_stream(stream)));
     let opening = tokio::select! {
         biased;
         () = closer.aborted.given() => return,
@@ -108,7 +110,9 @@ pub(crate) async fn serve(amqp: Amqp, stream: Stream, link: Link, login_deadline
         opening = Box::pin(handshake::open(&amqp, &mut output, &link, login_deadline)) => opening,
     };
     let output = match opening {
-        Ok((session, host, opened)) => {
+        Ok((session, host, mut opened)) => {
+            amqp.service.clients.set_session(id, &session, Some(&host.namespace));
+            amqp.service.clients.set_client(id, &std::mem::take(&mut opened.client));
             let mut connection = Connection::new(session, host, opened, output, closer.clone());
             let failure = connection.run_while_permitted().await;
             log_end(&amqp, &link, &failure);
@@ -174,7 +178,7 @@ impl Connection {
             tokio::select! {
                 biased;
                 () = aborted.given() => Code::ConnectionForced.because("the broker needs the connection's memory, or is shutting down"),
-                () = closed.given() => Code::ConnectionForced.because("the broker is shutting down"),
+                () = closed.given() => Code::ConnectionForced.because("the broker is shutting down, or an administrator has closed the connection"),
                 ended = session.ended(Renewal::ByClient) => Code::ConnectionForced.because(ended),
             }
         };

@@ -14,7 +14,7 @@ use magnetar_proto_amqp::{Method, basic};
 use super::output::short;
 use super::{Connection, Handled};
 use crate::exception::{Code, Exception};
-use crate::host::{Host, may_produce};
+use crate::host::{Host, Publisher, may_produce};
 use crate::message::{MESSAGE_COST_BYTES, Message};
 use crate::publication::Publication;
 use crate::queue::Outcome;
@@ -22,6 +22,9 @@ use crate::topology::Queue;
 
 /// Size of a connection's messages without an outcome from which its frames are no longer read.
 const WINDOW_BYTES: usize = 4 << 20;
+
+/// Maximum number of exchanges for which a connection keeps its permission.
+const EXCHANGES_MAX: usize = 256;
 
 const NO_ROUTE: u16 = 312;
 
@@ -56,7 +59,9 @@ pub(super) struct Sent {
 
 pub(super) struct Publishing {
     /// The permissions to produce, by the id of the queue.
-    permits: BTreeMap<u64, Permit>,
+    permits: BTreeMap<(u64, Publisher), Permit>,
+    /// The permissions for the exchanges that the client has used lately.
+    exchanges: BTreeMap<String, (Publisher, Permit)>,
     /// The cost of the copies that have no outcome.
     window_bytes: usize,
     /// The bytes of incomplete messages on all channels, and their charge once they are large.
@@ -76,6 +81,7 @@ impl Publishing {
     pub(super) fn new(host: &Host) -> Self {
         Publishing {
             permits: BTreeMap::new(),
+            exchanges: BTreeMap::new(),
             window_bytes: 0,
             incoming_bytes: 0,
             charge: None,
@@ -99,7 +105,11 @@ impl Publishing {
     }
 
     pub(super) fn keep_permits(&mut self, is_needed: impl Fn(u64) -> bool) {
-        self.permits.retain(|queue, _| self.uncommitted_bytes > 0 || is_needed(*queue));
+        self.permits.retain(|(queue, _), _| self.uncommitted_bytes > 0 || is_needed(*queue));
+        // An active publisher keeps its permits, so that it does not depend on the metadata store.
+        if self.permits.is_empty() {
+            self.exchanges.clear();
+        }
     }
 
     /// Stops counting a message that is complete or was abandoned.
@@ -188,26 +198,41 @@ impl Connection {
     async fn payer(&mut self, number: u16) -> Payer {
         let host = Arc::clone(&self.host);
         let described = self.channel(number).incoming.as_ref().and_then(|incoming| {
-            let headers = Properties::decode(incoming.header.as_ref()?.1.clone()).ok()?.headers().ok()?;
-            Some((&incoming.method, headers))
+            let properties = Properties::decode(incoming.header.as_ref()?.1.clone()).ok()?;
+            Some((incoming.method.clone(), properties.headers().ok()?, properties))
         });
-        let mut first_queue = None;
-        if let Some((method, headers)) = described {
-            let route = host.route(method.exchange.as_str(), method.routing_key.as_str(), &headers).await;
-            first_queue = route.ok().and_then(|mut route| route.queues.pop());
+        if let Some((method, headers, properties)) = described
+            && let exchange = method.exchange.as_str()
+            && let Ok(publisher) = self.exchange_permit(exchange).await
+            && let Ok(route) = host.route(exchange, method.routing_key.as_str(), &properties, &headers).await
+            && let Some(queue) = route.queues.last()
+            && self.permit(queue, publisher).await.is_ok()
+        {
+            return host.amqp.service.payer_of_message(&queue.topic).await;
         }
-        match first_queue {
-            Some(queue) if self.permit(&queue).await.is_ok() => {
-                host.amqp.service.payer_of_message(&queue.topic).await
-            }
-            _ => Payer::new(None, &host.caller),
-        }
+        Payer::new(None, &host.caller)
     }
 
-    async fn permit(&mut self, queue: &Queue) -> Result<(), Exception> {
-        if !self.publishing.permits.contains_key(&queue.id()) {
-            let permit = Box::pin(self.session.permit(vec![may_produce(queue)])).await?;
-            self.publishing.permits.insert(queue.id(), permit);
+    async fn exchange_permit(&mut self, exchange: &str) -> Result<Publisher, Exception> {
+        if !self.host.amqp.service.access.is_on() {
+            return Ok(Publisher::ToQueues);
+        }
+        if let Some((publisher, _)) = self.publishing.exchanges.get(exchange) {
+            return Ok(*publisher);
+        }
+        let (publisher, permission) = Box::pin(self.host.publishing_to(exchange)).await?;
+        let permit = Box::pin(self.session.permit(vec![permission])).await?;
+        if self.publishing.exchanges.len() >= EXCHANGES_MAX {
+            self.publishing.exchanges.clear();
+        }
+        self.publishing.exchanges.insert(exchange.to_owned(), (publisher, permit));
+        Ok(publisher)
+    }
+
+    async fn permit(&mut self, queue: &Queue, publisher: Publisher) -> Result<(), Exception> {
+        if !self.publishing.permits.contains_key(&(queue.id(), publisher)) {
+            let permit = Box::pin(self.session.permit(vec![may_produce(queue, publisher)])).await?;
+            self.publishing.permits.insert((queue.id(), publisher), permit);
         }
         Ok(())
     }
@@ -220,10 +245,11 @@ impl Connection {
         charge: Option<Arc<RequestCharge>>,
     ) -> Handled {
         self.method = MethodId::PUBLISH;
+        let publisher = self.exchange_permit(&message.exchange).await?;
         let address = self.channels[&number].requester.as_ref().map(|(_, address)| &*address.text);
         let publication = self.host.prepare(message, &self.opened.user, address).await?;
         for queue in &publication.queues {
-            self.permit(queue).await?;
+            self.permit(queue, publisher).await?;
         }
         let channel = self.channel(number);
         if channel.transaction.is_some() {

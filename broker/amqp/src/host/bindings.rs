@@ -2,34 +2,47 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::access::{Permission, Scope};
+use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::{Object, Permission};
 
+use super::permissions::looking_up;
 use super::{Host, check_not_default, if_found};
 use crate::exception::{Code, Exception};
 use crate::names;
-use crate::topology::{Arguments, Binding, BindingRecord, Destination, ExchangeKind};
+use crate::topology::{Arguments, Binding, BindingRecord, Destination, ExchangeKind, weight_of};
 
 const MATCH_MODES: [&str; 4] = ["all", "any", "all-with-x", "any-with-x"];
 
 impl Host {
-    /// Returns the id of a binding's destination, if the caller may use it.
-    async fn destination_id(&self, destination: &Destination) -> Result<u64, Exception> {
+    /// Checks that the caller may bind to a destination, whether or not it exists.
+    async fn check_destination(&self, destination: &Destination) -> Result<(), Exception> {
         match destination {
             Destination::Queue(name) => {
-                let queue = self.queue(name).await?;
-                self.check(Permission::Lookup(Scope::Topic(queue.topic.clone()))).await?;
-                Ok(queue.id())
+                let Some(topic) = names::topic_of(&self.namespace, name) else { return Ok(()) };
+                self.check(Object::Topic(topic.clone()).needs(Operation::Write, looking_up(&topic))).await
             }
             Destination::Exchange(name) => {
                 check_not_default(name)?;
-                self.check_member().await?;
-                Ok(self.exchange(name).await?.record.id)
+                self.check_exchange(name, Operation::Write, Permission::Lookup(self.whole_namespace())).await
             }
         }
     }
 
+    async fn destination_id(&self, destination: &Destination) -> Result<u64, Exception> {
+        match destination {
+            Destination::Queue(name) => Ok(self.queue(name).await?.id()),
+            Destination::Exchange(name) => Ok(self.exchange(name).await?.record.id),
+        }
+    }
+
+    fn audit_binding(&self, action: &str, record: &BindingRecord) {
+        let Binding { source, key, .. } = &record.binding;
+        let (kind, name) = record.destination.kind_and_name();
+        self.audit(&format!("{action} exchange '{source}' with key '{key}' and"), kind, name);
+    }
+
     /// Adds a binding unless it exists. A new binding shows the messages of its source to the destination's consumers,
-    /// so the caller must be allowed to consume in the whole namespace.
+    /// so the caller must be allowed to read the source, or to consume in the whole namespace.
     pub(crate) async fn bind(
         &self,
         source: &str,
@@ -39,6 +52,8 @@ impl Host {
     ) -> Result<(), Exception> {
         check_not_default(source)?;
         names::check_short("a binding key", key)?;
+        self.check_destination(destination).await?;
+        self.check_name(self.exchange_object(source), Operation::Read).await?;
         let exchange = self.exchange(source).await?;
         let destination_id = self.destination_id(destination).await?;
         let is_valid_mode = |mode: &serde_json::Value| MATCH_MODES.iter().any(|known| mode == known);
@@ -47,14 +62,21 @@ impl Host {
                 Code::PreconditionFailed.because("x-match must be all, any, all-with-x or any-with-x")
             );
         }
+        if exchange.kind == ExchangeKind::ConsistentHash && weight_of(key).is_none() {
+            return Err(
+                Code::PreconditionFailed.because("the binding key must be a weight: a whole number from 1")
+            );
+        }
         let binding =
             Binding { source: source.into(), source_id: exchange.record.id, key: key.into(), arguments };
         let record = BindingRecord::new(destination.clone(), destination_id, binding);
         if self.amqp.state.topology.read(&self.namespace, |host| host.has_binding(&record)) {
             return Ok(());
         }
-        self.check_reader().await?;
-        self.amqp.add_binding(&self.namespace, &record).await
+        self.check(self.exchange_object(source).permission(Operation::Read)).await?;
+        self.amqp.add_binding(&self.namespace, &record).await?;
+        self.audit_binding("bind", &record);
+        Ok(())
     }
 
     /// Removes a binding. Returns whether it existed.
@@ -66,7 +88,8 @@ impl Host {
         arguments: &Arguments,
     ) -> Result<bool, Exception> {
         check_not_default(source)?;
-        self.check_reader().await?;
+        self.check_destination(destination).await?;
+        self.check(self.exchange_object(source).permission(Operation::Read)).await?;
         let Some(destination_id) = if_found(self.destination_id(destination).await)? else {
             return Ok(false);
         };
@@ -77,6 +100,7 @@ impl Host {
         let record = Arc::new(BindingRecord::new(destination.clone(), destination_id, binding));
         let existed = self.amqp.remove_binding(&self.namespace, &record).await?;
         if existed {
+            self.audit_binding("unbind", &record);
             self.amqp.delete_unused_sources(&self.namespace, vec![record]).await?;
         }
         Ok(existed)

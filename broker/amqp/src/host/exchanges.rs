@@ -1,9 +1,12 @@
 //! Declares and deletes exchanges.
 
+use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::{Permission, Subscriptions};
+
 use super::{Host, check_equivalent, check_not_default, check_not_reserved, if_found};
 use crate::exception::{Code, Exception};
 use crate::names;
-use crate::topology::{Exchange, ExchangeRecord, exchange_key};
+use crate::topology::{Exchange, ExchangeKind, ExchangeRecord, exchange_key};
 
 /// The arguments that change how an exchange behaves.
 const EFFECTIVE_ARGUMENTS: [&str; 2] = ["alternate-exchange", "x-delayed-type"];
@@ -14,13 +17,18 @@ impl Host {
         let wanted = Exchange::new(ExchangeRecord { id: self.amqp.new_id(), ..wanted })?;
         let received = &wanted.record;
         check_not_default(&received.name)?;
-        self.check_member().await?;
+        self.check(self.exchange_object(&received.name).permission(Operation::Create)).await?;
         if let Some(current) = self.amqp.state.topology.exchange(&self.namespace, &received.name) {
             return self.check_same_exchange(received, &current.record).map(|()| false);
         }
         check_not_reserved("exchange", &received.name)?;
-        if wanted.alternate.is_some() {
-            self.check_writer().await?;
+        if let Some(alternate) = &wanted.alternate {
+            self.check_exchange(&received.name, Operation::Read, Permission::Produce(self.whole_namespace()))
+                .await?;
+            self.check_target(alternate).await?;
+        }
+        if wanted.kind == ExchangeKind::ConsistentHash {
+            self.amqp.service.check_format_allows("an exchange of the type x-consistent-hash").await?;
         }
         let create = |record: &mut Option<ExchangeRecord>| {
             self.check_same_exchange(received, record.get_or_insert_with(|| received.clone()))
@@ -60,8 +68,12 @@ impl Host {
                 Code::AccessRefused.because(format_args!("deletion of system {described} not allowed"))
             );
         }
-        self.check_writer().await?;
-        self.check_reader().await?;
+        for grant in [
+            Permission::Produce(self.whole_namespace()),
+            Permission::Consume(self.whole_namespace(), Subscriptions::None),
+        ] {
+            self.check_exchange(name, Operation::Delete, grant).await?;
+        }
         let Some(exchange) = if_found(self.exchange(name).await)? else { return Ok(false) };
         let topology = &self.amqp.state.topology;
         if only_if_unused && topology.read(&self.namespace, |host| host.is_used(&exchange)) {

@@ -6,18 +6,20 @@
 mod binding_store;
 mod bindings;
 mod exchanges;
+mod permissions;
 mod queues;
+mod settings;
 mod store;
 
 use std::sync::Arc;
 
-use magnetar_broker_core::access::{Caller, Permission, Scope, Subscriptions, audit};
+use magnetar_broker_core::access::{Caller, Permission, Scope, audit};
 use magnetar_broker_core::namespace::SYSTEM_TENANT;
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::Value;
 
 pub(crate) use self::binding_store::SweepBindings;
-pub(crate) use self::queues::{may_consume, may_produce};
+pub(crate) use self::permissions::{Publisher, may_consume, may_produce};
 pub(crate) use self::store::MemoryLease;
 use crate::Amqp;
 use crate::exception::{Code, Exception};
@@ -46,14 +48,9 @@ impl Host {
         self.check(Permission::Lookup(Scope::Namespace(self.namespace.clone()))).await
     }
 
-    /// Checks that the caller may send messages to any queue.
-    async fn check_writer(&self) -> Result<(), Exception> {
-        self.check(Permission::Produce(Scope::Namespace(self.namespace.clone()))).await
-    }
-
-    /// Checks that the caller may see any message.
-    async fn check_reader(&self) -> Result<(), Exception> {
-        self.check(Permission::Consume(Scope::Namespace(self.namespace.clone()), Subscriptions::None)).await
+    /// Returns the name under which the caller knows the virtual host.
+    pub(crate) fn name(&self) -> &str {
+        names::virtual_host_from(&self.namespace, &names::home_namespace(&self.caller))
     }
 
     /// Returns an exchange. The metadata store has the last word on one that this broker does not know.

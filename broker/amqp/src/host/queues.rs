@@ -1,25 +1,18 @@
-//! Declares queues, and names the permissions for using them.
+//! Declares queues.
 
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use magnetar_broker_core::access::{Denied, Permission, Scope, Subscriptions};
+use magnetar_broker_core::access::Object;
+use magnetar_broker_core::access::rules::Operation;
 
+use super::permissions::{looking_up, may_consume, may_delete};
 use super::{Host, check_equivalent, check_not_reserved, locked};
 use crate::Amqp;
 use crate::exception::{Code, Exception};
 use crate::links;
-use crate::names::SUBSCRIPTION;
 use crate::queue::Request;
 use crate::topology::{Home, Queue, QueueKind, QueueRecord, Settings};
-
-pub(crate) fn may_produce(queue: &Queue) -> Permission {
-    Permission::Produce(Scope::Topic(queue.topic.clone()))
-}
-
-pub(crate) fn may_consume(queue: &Queue) -> Permission {
-    Permission::Consume(Scope::Topic(queue.topic.clone()), Subscriptions::Named(SUBSCRIPTION.into()))
-}
 
 impl Amqp {
     /// Returns a name that cannot be guessed.
@@ -42,7 +35,8 @@ impl Host {
             wanted.home = Home::Memory(self.amqp.service.advertised.http_url.clone());
         }
         let queue = Queue::new(&self.namespace, wanted)?;
-        self.check(Permission::Lookup(Scope::Topic(queue.topic.clone()))).await?;
+        self.check(Object::Topic(queue.topic.clone()).needs(Operation::Create, looking_up(&queue.topic)))
+            .await?;
         Ok(queue)
     }
 
@@ -54,10 +48,11 @@ impl Host {
             return check_same_queue(planned, &current).map(|()| current);
         }
         // The queue would pass its messages on to other queues.
-        if planned.settings.dead_letters.is_some() {
+        if let Some(target) = &planned.settings.dead_letters {
             self.check(may_consume(planned)).await?;
-            self.check_writer().await?;
+            self.check_target(&target.exchange).await?;
         }
+        self.check_queue_limit(planned)?;
         let mut received = planned.record.clone();
         let mut lease = None;
         if !planned.is_stored() {
@@ -108,14 +103,13 @@ impl Host {
         })
     }
 
-    /// Checks that the caller may create the topic of a queue. Only an administrator of the tenant may go beyond the
-    /// namespace's policies, because only an administrator could change them.
+    /// Checks that the caller may create the topic of a queue. Going beyond the namespace's policies needs the explicit
+    /// permission to create it, which administrators have.
     async fn check_new_topic(&self, planned: &Queue) -> Result<(), Exception> {
         let service = &self.amqp.service;
-        let administer = Permission::Administer(self.namespace.tenant().to_owned());
-        match service.access.check(&self.caller, &administer).await {
-            Err(Denied::Forbidden { .. }) => {}
-            checked => return Ok(checked?),
+        let creation = Object::Topic(planned.topic.clone()).permission(Operation::Create);
+        if service.access.allows(&self.caller, &creation).await? {
+            return Ok(());
         }
         let may_create = service.topics.allows_auto_creation(&planned.topic).await;
         let reason = if !may_create.map_err(|error| Code::InternalError.because(error))? {
@@ -149,7 +143,7 @@ impl Host {
 
     /// Checks that the caller may delete a queue, which discards its messages.
     pub(crate) async fn check_deleter(&self, queue: &Queue) -> Result<(), Exception> {
-        if queue.record.exclusive_to.is_some() { Ok(()) } else { self.check(may_consume(queue)).await }
+        if queue.record.exclusive_to.is_some() { Ok(()) } else { self.check(may_delete(queue)).await }
     }
 }
 

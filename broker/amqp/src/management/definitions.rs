@@ -6,14 +6,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::objects::{self, Described};
+use super::policies::{policy_views, push_parameters};
 use super::{Answer, Answered, Call, views};
 use crate::exception::Code;
 use crate::host::Host;
-use crate::topology::{Destination, Exchange, Queue};
+use crate::topology::{Destination, Exchange, PolicyKind, Queue};
 use crate::{RABBITMQ_VERSION, names};
-
-/// The prefixes of the keys of a policy that only tune RabbitMQ's storage or replication.
-const TUNING_PREFIXES: [&str; 4] = ["ha-", "queue-", "max-in-memory-", "target-group-size"];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -22,10 +20,6 @@ struct Definitions {
     exchanges: Vec<Described>,
     queues: Vec<Described>,
     bindings: Vec<Described>,
-    policies: Vec<Value>,
-    users: Vec<Value>,
-    permissions: Vec<Value>,
-    parameters: Vec<Value>,
 }
 
 impl Call {
@@ -48,7 +42,7 @@ impl Call {
         for host in &hosts {
             for queue in views::queues(host) {
                 if is_lasting(&queue) {
-                    listing.push(&views::queue(&queue)).await?;
+                    listing.push(&views::queue(&queue, &self.home)).await?;
                 }
             }
         }
@@ -65,6 +59,20 @@ impl Call {
             };
             views::push_bindings(&mut listing, host, &is_wanted).await?;
         }
+        listing.write(r#"],"policies":["#);
+        for view in hosts.iter().flat_map(|host| policy_views(host, PolicyKind::Regular)) {
+            listing.push(&view).await?;
+        }
+        listing.write(r#"],"parameters":["#);
+        for host in &hosts {
+            push_parameters(&mut listing, host).await?;
+        }
+        if host.is_none() {
+            listing.write(r#"],"users":["#);
+            self.push_users(&mut listing).await?;
+            listing.write(r#"],"permissions":["#);
+            self.push_permissions(&mut listing, &self.all_administered(None).await?, None).await?;
+        }
         listing.write("]}");
         Ok(Answer::Listed(listing))
     }
@@ -72,16 +80,7 @@ impl Call {
     /// Checks a whole file, and then declares what it lists. An import that fails halfway can be repeated.
     pub(super) async fn import(&self, only_host: Option<&str>) -> Answered {
         let definitions: Definitions = self.json()?;
-        let has_effect = |policy: &&Value| {
-            let keys = policy["definition"].as_object().into_iter().flat_map(|definition| definition.keys());
-            keys.into_iter().any(|key| !TUNING_PREFIXES.iter().any(|prefix| key.starts_with(prefix)))
-        };
-        if let Some(policy) =
-            definitions.policies.iter().find(has_effect).filter(|_| !self.flag("skip-policies"))
-        {
-            let reason = "changes how queues or exchanges behave, and Magnetar has no such policies. Turn it into their arguments, or add ?skip-policies=true";
-            return Err(Code::PreconditionFailed.because(format_args!("policy {} {reason}", policy["name"])));
-        }
+        let settings = Box::pin(self.plan_settings(only_host)).await?;
         let host_name =
             |described: &Described| only_host.or(described.vhost.as_deref()).unwrap_or("/").to_owned();
         let listed = definitions.vhosts.iter().filter(|_| only_host.is_none()).map(|host| host.name.clone());
@@ -92,8 +91,8 @@ impl Call {
             .chain(&definitions.bindings)
             .map(host_name);
         let mut hosts = BTreeMap::<String, Host>::new();
-        for name in BTreeSet::from_iter(listed.chain(used)) {
-            let namespace = names::namespace_of(&name);
+        for name in BTreeSet::from_iter(listed.chain(used).chain(settings.hosts())) {
+            let namespace = names::namespace_of(&name, &self.home);
             let namespace = namespace.ok_or_else(|| {
                 Code::PreconditionFailed
                     .because(format_args!("vhost '{name}' is not a valid name of a namespace"))
@@ -118,6 +117,8 @@ impl Call {
             self.create_virtual_host(name).await?;
             self.host(name).await?;
         }
+        // The policies come before the queues, so that no message arrives without its limits.
+        let skipped = Box::pin(self.apply_settings(settings)).await?;
         for exchange in definitions.exchanges.iter().filter(is_own) {
             objects::declare_exchange(&hosts[&host_name(exchange)], &exchange.name, exchange.clone()).await?;
         }
@@ -136,9 +137,6 @@ impl Call {
                     .await?;
             }
         }
-        let Definitions { policies, users, permissions, parameters, .. } = &definitions;
-        Ok(Answer::Json(json!({
-            "skipped": { "policies": policies.len(), "users": users.len(), "permissions": permissions.len(), "parameters": parameters.len() },
-        })))
+        Ok(Answer::Json(json!({ "skipped": skipped })))
     }
 }

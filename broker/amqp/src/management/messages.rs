@@ -93,6 +93,8 @@ fn describe(delivery: &Delivery, left: u64, wants_text: bool) -> Value {
 impl Call {
     pub(super) async fn publish(&self, host: &str, exchange: &str) -> Answered {
         let host = self.host(host).await?;
+        let (publisher, permission) = host.publishing_to(exchange).await?;
+        host.check(permission).await?;
         let Publish { properties, routing_key, payload, payload_encoding } = self.json()?;
         let body = if payload_encoding == "base64" {
             BASE64_STANDARD.decode(payload).map_err(invalid)?
@@ -109,7 +111,7 @@ impl Call {
             )
             .await?;
         for queue in &publication.queues {
-            host.check(may_produce(queue)).await?;
+            host.check(may_produce(queue, publisher)).await?;
         }
         let mut links = Links::new(&self.amqp);
         publication.queues.iter().for_each(|queue| links.publish(queue, publication.entry.clone(), None, ()));

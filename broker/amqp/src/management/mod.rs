@@ -3,17 +3,22 @@
 //! The broker's HTTP port authenticates each request and passes it here. Changes go through [`Host`], so they follow the
 //! same rules and permissions as those of an AMQP client.
 
+mod administration;
+mod connections;
 mod definitions;
+mod imported_settings;
 mod listing;
 mod messages;
 mod objects;
+mod policies;
+mod users;
 mod views;
 
 use axum::Json;
 use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use magnetar_broker_core::access::{Caller, Permission};
+use magnetar_broker_core::access::{Caller, Permission, Scope};
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::{NamespaceName, decode};
 use serde::de::DeserializeOwned;
@@ -21,7 +26,7 @@ use serde_json::{Value, json};
 
 use self::listing::Listing;
 use crate::exception::{Code, Exception};
-use crate::host::Host;
+use crate::host::{Host, if_found};
 use crate::topology::Destination;
 use crate::{Amqp, names};
 
@@ -38,6 +43,35 @@ pub const MANAGEMENT_ROUTES: &[(&str, &str)] = &[
     ("GET", "vhosts"),
     ("GET", "vhosts/{vhost}"),
     ("PUT", "vhosts/{vhost}"),
+    ("DELETE", "vhosts/{vhost}"),
+    ("GET", "users"),
+    ("GET", "users/{user}"),
+    ("PUT", "users/{user}"),
+    ("DELETE", "users/{user}"),
+    ("GET", "users/{user}/permissions"),
+    ("GET", "permissions"),
+    ("GET", "vhosts/{vhost}/permissions"),
+    ("GET", "permissions/{vhost}/{user}"),
+    ("PUT", "permissions/{vhost}/{user}"),
+    ("DELETE", "permissions/{vhost}/{user}"),
+    ("GET", "policies"),
+    ("GET", "policies/{vhost}"),
+    ("GET", "policies/{vhost}/{key}"),
+    ("PUT", "policies/{vhost}/{key}"),
+    ("DELETE", "policies/{vhost}/{key}"),
+    ("GET", "operator-policies"),
+    ("GET", "operator-policies/{vhost}"),
+    ("GET", "operator-policies/{vhost}/{key}"),
+    ("PUT", "operator-policies/{vhost}/{key}"),
+    ("DELETE", "operator-policies/{vhost}/{key}"),
+    ("GET", "vhost-limits"),
+    ("GET", "vhost-limits/{vhost}"),
+    ("PUT", "vhost-limits/{vhost}/{key}"),
+    ("DELETE", "vhost-limits/{vhost}/{key}"),
+    ("GET", "connections"),
+    ("GET", "vhosts/{vhost}/connections"),
+    ("GET", "connections/{connection}"),
+    ("DELETE", "connections/{connection}"),
     ("GET", "definitions"),
     ("POST", "definitions"),
     ("GET", "definitions/{vhost}"),
@@ -82,6 +116,8 @@ type Answered = Result<Answer, Exception>;
 struct Call {
     amqp: Amqp,
     caller: Caller,
+    /// The namespace that the caller knows as the virtual host `/`.
+    home: NamespaceName,
     peer: String,
     query: Vec<(String, String)>,
     body: Bytes,
@@ -95,7 +131,7 @@ pub(crate) async fn serve(amqp: Amqp, caller: Caller, request: Request<Bytes>) -
     // In a path, unlike in a query, a plus sign stands for itself.
     let parts = head.uri.path()[PREFIX.len()..].trim_end_matches('/').split('/');
     let parts = Vec::from_iter(parts.map(|part| decode(&part.replace('+', "%2B")).unwrap_or_default()));
-    let call = Call { amqp, caller, peer, query, body };
+    let call = Call { amqp, home: names::home_namespace(&caller), caller, peer, query, body };
     match call.route(head.method.as_str(), &Vec::from_iter(parts.iter().map(String::as_str))).await {
         Ok(Answer::Json(value)) => Json(value).into_response(),
         Ok(Answer::Listed(listing)) => listing.into_response(),
@@ -140,9 +176,7 @@ impl Call {
         };
         match (method, path) {
             ("GET", ["overview"]) => self.overview().await,
-            ("GET", ["whoami"]) => Ok(Answer::Json(
-                json!({ "name": self.caller.principal().unwrap_or("guest"), "tags": ["management"] }),
-            )),
+            ("GET", ["whoami"]) => self.whoami().await,
             ("GET", ["health", "checks", "alarms" | "local-alarms"]) => {
                 Ok(Answer::Json(json!({ "status": "ok" })))
             }
@@ -177,7 +211,11 @@ impl Call {
             }
             ("GET", ["exchanges", host, name]) => {
                 let host = self.member(host).await?;
-                Ok(Answer::Json(views::exchange(&host, &host.exchange(exchange_name(name)).await?.record)))
+                let exchange = host.exchange(exchange_name(name)).await?;
+                Ok(Answer::Json(views::with_policies(
+                    views::exchange(&host, &exchange.record),
+                    &exchange.policies,
+                )))
             }
             ("PUT", ["exchanges", host, name]) => {
                 objects::declare_exchange(&self.host(host).await?, name, self.json()?).await
@@ -209,7 +247,7 @@ impl Call {
             ("DELETE", ["bindings", host, "e", source, kind @ ("q" | "e"), name, key]) => {
                 self.unbind(host, source, &destination(kind, name), key).await
             }
-            _ => Err(unknown_route()),
+            _ => Box::pin(self.administer(method, path)).await,
         }
     }
 
@@ -254,10 +292,13 @@ impl Call {
         }
     }
 
+    fn named_host(&self, name: &str) -> Result<Host, Exception> {
+        let namespace = names::namespace_of(name, &self.home);
+        Ok(self.host_of(namespace.ok_or_else(|| Code::NotFound.because(format_args!("no vhost '{name}'")))?))
+    }
+
     async fn host(&self, name: &str) -> Result<Host, Exception> {
-        let namespace = names::namespace_of(name)
-            .ok_or_else(|| Code::NotFound.because(format_args!("no vhost '{name}'")))?;
-        let host = self.host_of(namespace);
+        let host = self.named_host(name)?;
         host.check(Permission::Enter(host.namespace.clone())).await?;
         self.amqp.check_virtual_host(&host.namespace).await?;
         Ok(host)
@@ -277,9 +318,11 @@ impl Call {
         }
         let mut hosts = Vec::new();
         for namespace in self.amqp.service.store.all_namespaces().await? {
-            match self.member(namespace.as_str()).await {
-                Err(Exception { code: Code::NotFound | Code::AccessRefused, .. }) => {}
-                host => hosts.push(host?),
+            let listing = Permission::Lookup(Scope::Namespace(namespace.clone()));
+            if self.amqp.service.access.allows(&self.caller, &listing).await?
+                && if_found(self.amqp.check_virtual_host(&namespace).await)?.is_some()
+            {
+                hosts.push(self.host_of(namespace));
             }
         }
         Ok(hosts)

@@ -94,7 +94,7 @@ impl Call {
                 "vhost '{name}' must be NAME or TENANT/NAME, with letters, digits and - = : . _"
             ))
         };
-        let host = self.host_of(names::namespace_of(name).ok_or_else(rule)?);
+        let host = self.host_of(names::namespace_of(name, &self.home).ok_or_else(rule)?);
         let service = &self.amqp.service;
         if service.store.namespace(&host.namespace).await?.is_some() {
             return host.check_member().await.map(|()| false);

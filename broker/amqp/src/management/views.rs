@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, stream};
 use magnetar_broker_core::access::{Permission, Scope};
-use magnetar_common::topic_name::encode;
+use magnetar_common::topic_name::{NamespaceName, encode};
 use regex::RegexBuilder;
 use serde_json::{Value, json};
 
@@ -12,9 +12,9 @@ use super::listing::Listing;
 use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
-use crate::names::{self, virtual_host_of};
+use crate::names;
 use crate::queue::Request;
-use crate::topology::{Arguments, Destination, Exchange, ExchangeRecord, Queue};
+use crate::topology::{Applied, Arguments, Destination, Exchange, ExchangeRecord, Queue};
 use crate::{RABBITMQ_VERSION, links};
 
 /// Number of queues that a listing asks for their counts at the same time.
@@ -25,22 +25,33 @@ const PAGE_SIZE_DEFAULT: usize = 100;
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn virtual_host(host: &Host) -> Value {
-    json!({ "name": virtual_host_of(&host.namespace) })
+    json!({ "name": host.name() })
 }
 
 pub(super) fn exchange(host: &Host, record: &ExchangeRecord) -> Value {
     json!({
-        "name": record.name, "vhost": virtual_host_of(&host.namespace), "type": record.kind, "durable": record.durable,
+        "name": record.name, "vhost": host.name(), "type": record.kind, "durable": record.durable,
         "auto_delete": record.auto_delete, "internal": record.internal, "arguments": record.arguments,
     })
 }
 
-pub(super) fn queue(queue: &Queue) -> Value {
+pub(super) fn queue(queue: &Queue, home: &NamespaceName) -> Value {
     let record = &queue.record;
     json!({
-        "name": record.name, "vhost": virtual_host_of(queue.namespace()), "type": queue.settings.kind.name(),
+        "name": record.name, "vhost": names::virtual_host_from(queue.namespace(), home), "type": queue.settings.kind.name(),
         "durable": record.durable, "auto_delete": record.auto_delete, "arguments": record.arguments,
     })
+}
+
+/// Adds the policies of a queue or an exchange to its description.
+pub(super) fn with_policies(mut described: Value, policies: &Applied) -> Value {
+    for (field, policy) in [("policy", &policies.regular), ("operator_policy", &policies.operator)] {
+        if let Some(policy) = policy {
+            described[field] = policy.record.name.as_str().into();
+        }
+    }
+    described["effective_policy_definition"] = policies.definition().into();
+    described
 }
 
 /// Returns the name by which a path identifies one of the bindings between a source and a destination.
@@ -56,7 +67,7 @@ pub(super) fn properties_key(key: &str, arguments: &Arguments) -> String {
 fn binding(host: &Host, source: &str, key: &str, destination: &Destination, arguments: &Arguments) -> Value {
     let (kind, name) = destination.kind_and_name();
     json!({
-        "source": source, "vhost": virtual_host_of(&host.namespace), "destination": name, "destination_type": kind,
+        "source": source, "vhost": host.name(), "destination": name, "destination_type": kind,
         "routing_key": key, "arguments": arguments, "properties_key": properties_key(key, arguments),
     })
 }
@@ -108,7 +119,7 @@ impl Call {
         let mut listing = self.listing(&hosts, "[");
         for host in &hosts {
             for found in exchanges(host) {
-                listing.push(&exchange(host, &found.record)).await?;
+                listing.push(&with_policies(exchange(host, &found.record), &found.policies)).await?;
             }
         }
         listing.write("]");
@@ -147,7 +158,7 @@ impl Call {
             .within(COUNT_TIMEOUT, links::ask(&self.amqp, found, Request::Count { is_use: false }))
             .await;
         let counts = asked.ok_or_else(|| links::timed_out(found))??.counts();
-        let mut described = queue(found);
+        let mut described = with_policies(queue(found, &self.home), &found.policies);
         let state = json!({
             "topic": found.is_stored().then(|| found.topic.as_str()),
         "state": "running", "exclusive": found.record.exclusive_to.is_some(), "consumers": counts.consumers,
@@ -192,11 +203,12 @@ impl Call {
         let page_size = page.map_or(usize::MAX, |_| number("page_size").unwrap_or(PAGE_SIZE_DEFAULT));
         let shown = found.into_iter().skip((page.unwrap_or(1) - 1).saturating_mul(page_size)).take(page_size);
         let describe = |one: Arc<Queue>| async move {
+            let described = || with_policies(queue(&one, &self.home), &one.policies);
             if self.flag("disable_stats") {
-                return queue(&one);
+                return described();
             }
             self.counted(&one).await.unwrap_or_else(|_| {
-                let mut down = queue(&one);
+                let mut down = described();
                 down["state"] = "down".into();
                 down
             })

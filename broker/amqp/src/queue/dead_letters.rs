@@ -145,8 +145,15 @@ impl Publisher {
         let letter = DeadLetter::new(original, decoded.recent_deaths, source.name(), *exit, target, now_ms);
         let route = match self.amqp.state.topology.exchange(source.namespace(), &letter.message.exchange) {
             Some(exchange) => {
+                let properties = letter.message.decoded_properties();
                 self.amqp
-                    .route(source.namespace(), exchange, &letter.message.routing_key, &letter.headers)
+                    .route(
+                        source.namespace(),
+                        exchange,
+                        &letter.message.routing_key,
+                        &properties,
+                        &letter.headers,
+                    )
                     .await
             }
             None => Route::default(),

@@ -73,6 +73,20 @@ pub(super) struct Holder {
     checkpoint: (u64, u64),
 }
 
+fn options_of(queue: &Queue, dead_letters: Option<DeadLetters>) -> QueueOptions {
+    let settings = &queue.settings;
+    QueueOptions {
+        priority_max: settings.priority_max,
+        message_ttl_ms: settings.message_ttl_ms,
+        limit: LengthLimit { messages: settings.length_max, bytes: settings.bytes_max },
+        drops_head: settings.overflow == Overflow::DropHead,
+        failed_attempts_max: settings.delivery_limit,
+        has_single_active_consumer: settings.has_single_active_consumer,
+        describe: message::traits,
+        dead_letters: dead_letters.map(|target| Arc::new(target) as _),
+    }
+}
+
 impl Engine {
     pub(super) async fn attach(
         amqp: &Amqp,
@@ -80,17 +94,7 @@ impl Engine {
         topic: &Handle,
         dead_letters: Option<DeadLetters>,
     ) -> Result<Engine, TopicError> {
-        let settings = &queue.settings;
-        let options = QueueOptions {
-            priority_max: settings.priority_max,
-            message_ttl_ms: settings.message_ttl_ms,
-            limit: LengthLimit { messages: settings.length_max, bytes: settings.bytes_max },
-            drops_head: settings.overflow == Overflow::DropHead,
-            failed_attempts_max: settings.delivery_limit,
-            has_single_active_consumer: settings.has_single_active_consumer,
-            describe: message::traits,
-            dead_letters: dead_letters.map(|target| Arc::new(target) as _),
-        };
+        let options = options_of(queue, dead_letters);
         let key = ConsumerKey { connection: amqp.service.new_client_id(), consumer_id: 0 };
         let events =
             InProcess::new(topic.clone(), key.connection).charged_to(amqp.account_of(queue.namespace()));
@@ -106,6 +110,11 @@ impl Engine {
             consumers: BTreeMap::new(),
             batch: None,
         })
+    }
+
+    pub(super) fn configure(&mut self, queue: &Queue, dead_letters: Option<DeadLetters>) {
+        self.commands.push(QueueCommand::Configure(Box::new(options_of(queue, dead_letters))));
+        self.flush();
     }
 
     pub(super) fn flush(&mut self) {

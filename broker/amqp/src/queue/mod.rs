@@ -39,6 +39,7 @@ enum Input {
     Leave(ClientId),
     /// The queue's record no longer exists.
     RecordDeleted,
+    PoliciesChanged,
     /// Asks for the counts. Unlike a client's request, it does not keep an idle queue loaded.
     Report(oneshot::Sender<Counts>),
 }
@@ -72,8 +73,16 @@ impl Drop for LocalLink {
 
 impl Registry {
     pub(crate) fn on_deleted(&self, namespace: &NamespaceName, id: u64) {
+        self.notify(namespace, id, Input::RecordDeleted);
+    }
+
+    pub(crate) fn on_policies_changed(&self, namespace: &NamespaceName, id: u64) {
+        self.notify(namespace, id, Input::PoliciesChanged);
+    }
+
+    fn notify(&self, namespace: &NamespaceName, id: u64, input: Input) {
         if let Some(inbox) = self.inboxes.lock().get(&(namespace.clone(), id)) {
-            let _ = inbox.send(Input::RecordDeleted);
+            let _ = inbox.send(input);
         }
     }
 

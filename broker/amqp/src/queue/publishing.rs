@@ -59,7 +59,10 @@ impl Task {
         let Some(client) = self.clients.get_mut(&id) else { return };
         client.unconfirmed += 1;
         let settings = &self.queue.settings;
-        if settings.has_length_limit() && settings.overflow != Overflow::DropHead {
+        // A policy may have removed the limit while earlier messages wait for it.
+        if (settings.has_length_limit() && settings.overflow != Overflow::DropHead)
+            || !self.admitting.is_empty()
+        {
             self.admitting.push_back((id, publish));
         } else {
             self.write(id, publish);
@@ -78,7 +81,7 @@ impl Task {
             let decoded = message::decode(&publish.entry, self.queue.name(), &mut Expansion::largest());
             let bytes = decoded.messages.iter().map(|message| message.body.len() as u64).sum();
             let amount = Amount { messages: 1, bytes };
-            if decoded.deliver_at_ms > now_ms {
+            if decoded.deliver_at_ms > now_ms || self.queue.settings.overflow == Overflow::DropHead {
                 self.write(client, publish);
             } else if credit > 0 && ready.messages == 0 {
                 // A message that a consumer is waiting for never stays in the queue.

@@ -90,8 +90,8 @@ pub(super) async fn run(amqp: Amqp, queue: Arc<Queue>, mut inbox: mpsc::Unbounde
 
 impl Task {
     async fn open(amqp: &Amqp, queue: &Arc<Queue>) -> Result<Task, Closed> {
-        // The queue is in the registry already, so a later deletion reaches its inbox.
-        amqp.state.topology.current(queue).ok_or(Closed::Missing)?;
+        // The queue is in the registry already, so a later deletion or change reaches its inbox.
+        let queue = &amqp.state.topology.current(queue).ok_or(Closed::Missing)?;
         let log = Log::open(amqp, queue).await?;
         let dead_letters = DeadLetters::start(amqp, queue, &log.topic).await?;
         let mut engine = None;
@@ -236,8 +236,24 @@ impl Task {
                 }
             }
             Input::RecordDeleted => return Err(Closed::Missing),
+            Input::PoliciesChanged => Box::pin(self.apply_policies()).await?,
             Input::Report(reply) => self.ask_status(Purpose::Report(reply)),
             Input::Command(id, command) => self.on_command(id, command).await?,
+        }
+        Ok(())
+    }
+
+    /// Takes over the queue's current settings. Its clients and the messages that they hold are not affected.
+    async fn apply_policies(&mut self) -> Result<(), Closed> {
+        let current = self.amqp.state.topology.current(&self.queue).ok_or(Closed::Missing)?;
+        let earlier = std::mem::replace(&mut self.queue, current);
+        if earlier.settings.dead_letters != self.queue.settings.dead_letters {
+            self.dead_letters = DeadLetters::start(&self.amqp, &self.queue, &self.log.topic).await?;
+        }
+        // As in RabbitMQ, the time until the queue expires begins again.
+        self.used_at = self.amqp.service.clock.now();
+        if let Some(engine) = &mut self.engine {
+            engine.configure(&self.queue, self.dead_letters.clone());
         }
         Ok(())
     }

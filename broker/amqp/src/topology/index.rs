@@ -7,11 +7,13 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, LazyLock};
 
-use magnetar_broker_core::records::{RecordType, Update};
+use magnetar_broker_core::records::{Record, RecordType, Update, key_of};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::RwLock;
 
+use super::limits::HostLimits;
+use super::policies::{OperatorPolicy, Policies, Policy, PolicyKind, PolicyRecord};
 use super::records::{
     Bindable, BindingRecord, Destination, Exchange, ExchangeRecord, PREDECLARED, Queue, QueueRecord,
     exchange_key, source_name,
@@ -30,7 +32,13 @@ static EMPTY: LazyLock<VirtualHost> = LazyLock::new(|| {
         exchanges
             .insert(name.to_owned(), Exchange::new(record).expect("the predeclared exchanges are valid"));
     }
-    VirtualHost { exchanges, queues: BTreeMap::new(), sources: BTreeMap::new(), records: 0 }
+    VirtualHost {
+        exchanges,
+        queues: BTreeMap::new(),
+        sources: BTreeMap::new(),
+        policies: Policies::default(),
+        records: 0,
+    }
 });
 
 #[derive(Default)]
@@ -45,6 +53,7 @@ pub(crate) struct VirtualHost {
     pub(crate) exchanges: BTreeMap<String, Arc<Exchange>>,
     pub(crate) queues: BTreeMap<String, Arc<Queue>>,
     sources: BTreeMap<String, Source>,
+    pub(crate) policies: Policies,
     records: usize,
 }
 
@@ -61,7 +70,8 @@ struct Indexed {
 
 /// Declares the records of AMQP, whose changes update the index.
 pub(crate) fn record_types(state: &Arc<State>) -> Vec<RecordType> {
-    let [for_exchanges, for_queues, for_bindings] = [(); 3].map(|()| Arc::clone(state));
+    let [for_exchanges, for_queues, for_bindings, for_policies, for_operator] =
+        [(); 5].map(|()| Arc::clone(state));
     vec![
         RecordType::observed(move |update| for_exchanges.topology.on_exchange(update)),
         RecordType::observed(move |update: Update<'_, QueueRecord>| {
@@ -73,12 +83,55 @@ pub(crate) fn record_types(state: &Arc<State>) -> Vec<RecordType> {
             Ok(())
         }),
         RecordType::observed(move |update| for_bindings.topology.on_binding(update)),
+        RecordType::observed(move |update: Update<'_, PolicyRecord>| {
+            on_policy(&for_policies, PolicyKind::Regular, &update, |record| record)
+        }),
+        RecordType::observed(move |update: Update<'_, OperatorPolicy>| {
+            on_policy(&for_operator, PolicyKind::Operator, &update, |record| &record.0)
+        }),
+        RecordType::of::<HostLimits>(),
     ]
 }
 
-/// Fails for a record that is stored under a key of another name. It may come from an imported file.
-fn check_key(own_key: &str, key: &str) -> Result<(), String> {
-    if own_key == key { Ok(()) } else { Err("its name does not fit its key".into()) }
+/// Applies the change of a policy to the exchanges and queues that it matches, or has matched.
+fn on_policy<T: Record>(
+    state: &State,
+    kind: PolicyKind,
+    update: &Update<'_, T>,
+    record_of: fn(&T) -> &PolicyRecord,
+) -> Result<(), String> {
+    let mut policy = None;
+    if let Some(record) = update.after.as_deref().map(record_of) {
+        update.check_key(&key_of::<T>(update.namespace, &record.name))?;
+        policy = Some(Policy::new(kind, record.clone())?);
+    }
+    let Some(record) = update.after.as_deref().or(update.before.as_deref()).map(record_of) else {
+        return Ok(());
+    };
+    let mut changed = Vec::new();
+    state.topology.change(update, |host| {
+        let earlier = host.policies.replace(kind, &record.name, policy.clone());
+        let is_affected =
+            |name: &str, kind| earlier.iter().chain(&policy).any(|policy| policy.matches(name, kind));
+        for (name, exchange) in host.exchanges.iter_mut().filter(|(name, _)| is_affected(name, None)) {
+            if let Ok(current) =
+                Exchange::with_policies(exchange.record.clone(), host.policies.applied_to(name, None))
+            {
+                *exchange = current;
+            }
+        }
+        for (name, queue) in &mut host.queues {
+            let kind = Some(queue.settings.kind);
+            if is_affected(name, kind) {
+                *queue = queue.with_policies(host.policies.applied_to(name, kind));
+                changed.push(queue.id());
+            }
+        }
+    });
+    for id in changed {
+        state.queues.on_policies_changed(update.namespace, id);
+    }
+    Ok(())
 }
 
 impl Topology {
@@ -154,13 +207,22 @@ impl Topology {
     fn on_exchange(&self, update: Update<'_, ExchangeRecord>) -> Result<(), String> {
         let mut exchange = None;
         if let Some(record) = &update.after {
-            check_key(&exchange_key(update.namespace, &record.name), update.key)?;
-            exchange = Some(Exchange::new(ExchangeRecord::clone(record)).map_err(|error| error.reason)?);
+            update.check_key(&exchange_key(update.namespace, &record.name))?;
+            let policies = self.read(update.namespace, |host| host.policies.applied_to(&record.name, None));
+            exchange = Some(
+                Exchange::with_policies(ExchangeRecord::clone(record), policies)
+                    .map_err(|error| error.reason)?,
+            );
         }
         let Some(name) = update.after.as_ref().or(update.before.as_ref()).map(|record| &record.name) else {
             return Ok(());
         };
-        self.change_bindable(&update, |host| match exchange.or_else(|| EMPTY.exchanges.get(name).cloned()) {
+        let predeclared = || {
+            let policies = self.read(update.namespace, |host| host.policies.applied_to(name, None));
+            Exchange::with_policies(EMPTY.exchanges.get(name)?.record.clone(), policies).ok()
+        };
+        let exchange = exchange.or_else(predeclared);
+        self.change_bindable(&update, |host| match exchange {
             Some(exchange) => _ = host.exchanges.insert(name.clone(), exchange),
             None => _ = host.exchanges.remove(name),
         });
@@ -172,8 +234,11 @@ impl Topology {
         if let Some(record) = &update.after {
             let valid =
                 Queue::new(update.namespace, QueueRecord::clone(record)).map_err(|error| error.reason)?;
-            check_key(&valid.key(), update.key)?;
-            queue = Some(valid);
+            update.check_key(&valid.key())?;
+            let policies = self.read(update.namespace, |host| {
+                host.policies.applied_to(valid.name(), Some(valid.settings.kind))
+            });
+            queue = Some(if policies.is_empty() { valid } else { valid.with_policies(policies) });
         }
         self.change_bindable(update, |host| {
             if let Some(record) = &update.before {
@@ -189,7 +254,7 @@ impl Topology {
     fn on_binding(&self, update: Update<'_, BindingRecord>) -> Result<(), String> {
         if let Some(record) = &update.after {
             record.binding.check().map_err(|error| error.reason)?;
-            check_key(&record.key(update.namespace), update.key)?;
+            update.check_key(&record.key(update.namespace))?;
         }
         self.change(&update, |host| {
             if let Some(record) = &update.before {
@@ -236,7 +301,7 @@ impl VirtualHost {
         self.sources.get(&source).is_some_and(|source| source.0.contains_key(&*place))
     }
 
-    fn has_destination(&self, record: &BindingRecord) -> bool {
+    pub(super) fn has_destination(&self, record: &BindingRecord) -> bool {
         let id = match &record.destination {
             Destination::Queue(name) => self.queues.get(name).map(|queue| queue.id()),
             Destination::Exchange(name) => self.exchanges.get(name).map(|exchange| exchange.record.id),
@@ -281,11 +346,11 @@ impl Source {
         &'a self,
         prefix: &'a str,
         after: Option<&str>,
-    ) -> impl Iterator<Item = (&'a str, &'a BindingRecord)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a str, &'a Arc<BindingRecord>)> + use<'a> {
         let start = after.map_or(Bound::Included(prefix), Bound::Excluded);
         let following = self.0.range::<str, _>((start, Bound::Unbounded));
         following
-            .map(|(place, indexed)| (&**place, &*indexed.record))
+            .map(|(place, indexed)| (&**place, &indexed.record))
             .take_while(move |(place, _)| place.starts_with(prefix))
     }
 }

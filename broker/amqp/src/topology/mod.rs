@@ -4,15 +4,23 @@
 //! and `host` changes them. This module must never touch a message's storage.
 
 mod arguments;
+mod hashing;
 mod index;
+mod limits;
 mod patterns;
+mod policies;
 mod records;
 mod routing;
 
 pub(crate) use self::arguments::{
     Arguments, DeadLetterTarget, Overflow, QueueKind, Settings, interval_seconds,
 };
+pub(crate) use self::hashing::weight_of;
 pub(crate) use self::index::{Topology, VirtualHost, record_types};
+pub(crate) use self::limits::HostLimits;
+pub(crate) use self::policies::{
+    Applied, ApplyTo, OperatorPolicy, Policy, PolicyKind, PolicyRecord, has_effect,
+};
 pub(crate) use self::records::{
     Bindable, Binding, BindingRecord, Destination, Exchange, ExchangeKind, ExchangeRecord, Home, Queue,
     QueueRecord, exchange_key, queue_key,

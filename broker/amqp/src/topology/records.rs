@@ -14,6 +14,8 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::arguments::{Arguments, QueueKind, Settings};
+use super::hashing::Hashed;
+use super::policies::Applied;
 use crate::exception::{Code, Exception};
 use crate::names;
 
@@ -272,6 +274,7 @@ pub(crate) enum ExchangeKind {
     Fanout,
     Topic,
     Headers,
+    ConsistentHash,
 }
 
 #[derive(Debug)]
@@ -281,11 +284,20 @@ pub(crate) struct Exchange {
     /// Whether the exchange delays each message by its `x-delay` header.
     pub(crate) is_delaying: bool,
     pub(crate) alternate: Option<String>,
+    pub(super) hashed: Hashed,
+    pub(crate) policies: Applied,
     pub(super) source_name: String,
 }
 
 impl Exchange {
     pub(crate) fn new(record: ExchangeRecord) -> Result<Arc<Exchange>, Exception> {
+        Exchange::with_policies(record, Applied::default())
+    }
+
+    pub(super) fn with_policies(
+        record: ExchangeRecord,
+        policies: Applied,
+    ) -> Result<Arc<Exchange>, Exception> {
         names::check_short("the name of an exchange", &record.name)?;
         let is_delaying = record.kind == DELAYED_KIND;
         let delayed_kind = record.arguments.get("x-delayed-type").and_then(|kind| kind.as_str());
@@ -294,6 +306,7 @@ impl Exchange {
             "fanout" => ExchangeKind::Fanout,
             "topic" => ExchangeKind::Topic,
             "headers" => ExchangeKind::Headers,
+            "x-consistent-hash" if !is_delaying => ExchangeKind::ConsistentHash,
             _ if is_delaying => {
                 return Err(Code::PreconditionFailed
                     .because("x-delayed-type must be direct, fanout, topic or headers"));
@@ -304,17 +317,24 @@ impl Exchange {
         };
         let alternate = match record.arguments.get("alternate-exchange").map(|name| name.as_str()) {
             Some(None) => return Err(Code::PreconditionFailed.because("alternate-exchange must be a string")),
-            name => name.flatten().map(str::to_owned),
+            name => name.flatten().map(str::to_owned).or_else(|| policies.alternate_exchange()),
         };
+        let mut hashed = Hashed::default();
+        if kind == ExchangeKind::ConsistentHash {
+            hashed =
+                Hashed::parse(&record.arguments).map_err(|rule| Code::PreconditionFailed.because(rule))?;
+        }
         let source_name = source_name(&record.name, record.id);
-        Ok(Arc::new(Exchange { record, kind, is_delaying, alternate, source_name }))
+        Ok(Arc::new(Exchange { record, kind, is_delaying, alternate, hashed, policies, source_name }))
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct Queue {
     pub(crate) record: QueueRecord,
+    /// The settings from the arguments and the policies.
     pub(crate) settings: Settings,
+    pub(crate) policies: Applied,
     /// The topic of the queue's name. Permissions refer to it even if the queue is in memory.
     pub(crate) topic: TopicName,
 }
@@ -340,7 +360,16 @@ impl Queue {
             return Err(Code::PreconditionFailed
                 .because(format_args!("invalid property '{property}' for {described}")));
         }
-        Ok(Arc::new(Queue { record, settings, topic }))
+        Ok(Arc::new(Queue { record, settings, policies: Applied::default(), topic }))
+    }
+
+    pub(super) fn with_policies(&self, policies: Applied) -> Arc<Queue> {
+        let arguments = policies.merged_into(self.record.arguments.clone(), self.settings.kind);
+        let settings = Settings::parse(&arguments).unwrap_or_else(|error| {
+            tracing::error!(topic = %self.topic, key = error.name, "a policy does not fit a queue; the queue keeps its settings");
+            self.settings.clone()
+        });
+        Arc::new(Queue { record: self.record.clone(), settings, policies, topic: self.topic.clone() })
     }
 
     pub(crate) fn id(&self) -> u64 {

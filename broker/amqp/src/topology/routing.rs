@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use magnetar_common::topic_name::NamespaceName;
+use magnetar_proto_amqp::properties::Properties;
 use magnetar_proto_amqp::{Table, Value, table};
 
 use super::arguments::Arguments;
+use super::hashing::score;
 use super::index::{END_OF_KEY, Source, VirtualHost};
 use super::patterns::Search;
 use super::records::{BindingRecord, Destination, Exchange, ExchangeKind, Queue};
@@ -28,7 +30,9 @@ pub(crate) struct Route {
 
 /// The progress of one message through the exchanges.
 struct Router<'a> {
+    routing_key: &'a str,
     keys: Vec<&'a str>,
+    properties: &'a Properties,
     headers: &'a Table,
     /// The headers as they are compared, once a headers exchange has needed them.
     compared_headers: Option<Arguments>,
@@ -51,6 +55,9 @@ struct Passage<'a> {
     /// The place of the last binding that was followed below the last prefix.
     after: Option<String>,
     has_matched: bool,
+    /// The hash of the message, and the binding with the highest score so far, if the exchange chooses one.
+    hash: u64,
+    best: Option<(f64, Arc<BindingRecord>)>,
 }
 
 impl Amqp {
@@ -60,9 +67,10 @@ impl Amqp {
         namespace: &NamespaceName,
         exchange: Arc<Exchange>,
         routing_key: &str,
+        properties: &Properties,
         headers: &Table,
     ) -> Route {
-        let mut router = Router::new(routing_key, headers);
+        let mut router = Router::new(routing_key, properties, headers);
         let mut passage = Passage::new(exchange);
         while !self.state.topology.read(namespace, |host| router.work(host, &mut passage)) {
             Box::pin(self.account_of(namespace).next_turn()).await;
@@ -85,12 +93,14 @@ impl Passage<'_> {
             prefixes: Vec::new(),
             after: None,
             has_matched: false,
+            hash: 0,
+            best: None,
         }
     }
 }
 
 impl<'a> Router<'a> {
-    fn new(routing_key: &'a str, headers: &'a Table) -> Self {
+    fn new(routing_key: &'a str, properties: &'a Properties, headers: &'a Table) -> Self {
         let mut keys = vec![routing_key];
         for name in ["CC", "BCC"] {
             if let Some(Value::FieldArray(further)) = headers.inner().get(name) {
@@ -101,7 +111,9 @@ impl<'a> Router<'a> {
         keys.sort_unstable();
         keys.dedup();
         Router {
+            routing_key,
             keys,
+            properties,
             headers,
             compared_headers: None,
             reached: BTreeSet::new(),
@@ -119,6 +131,9 @@ impl<'a> Router<'a> {
             self.lookups += 1;
             if self.step(host, passage) {
                 continue;
+            }
+            if let Some((_, chosen)) = passage.best.take() {
+                passage.has_matched = self.follow(host, &chosen);
             }
             self.is_delayed |= passage.exchange.is_delaying;
             let alternate = passage.exchange.alternate.as_ref().filter(|_| !passage.has_matched);
@@ -153,7 +168,11 @@ impl<'a> Router<'a> {
             match passage.exchange.kind {
                 ExchangeKind::Direct => passage.prefixes.push(format!("{key}{END_OF_KEY}")),
                 ExchangeKind::Topic => passage.search = Some(Search::new(key)),
-                ExchangeKind::Fanout | ExchangeKind::Headers => {
+                kind @ (ExchangeKind::Fanout | ExchangeKind::Headers | ExchangeKind::ConsistentHash) => {
+                    if kind == ExchangeKind::ConsistentHash {
+                        passage.hash =
+                            passage.exchange.hashed.of(self.routing_key, self.properties, self.headers);
+                    }
                     passage.prefixes.push(String::new());
                     passage.keys_started = self.keys.len();
                 }
@@ -167,7 +186,15 @@ impl<'a> Router<'a> {
         let Some(prefix) = passage.prefixes.last() else { return };
         for (place, record) in source.below(prefix, passage.after.as_deref()) {
             self.lookups += 1;
-            if passage.exchange.kind != ExchangeKind::Headers || self.has_headers(&record.binding.arguments) {
+            if passage.exchange.kind == ExchangeKind::ConsistentHash {
+                let score = score(passage.hash, record);
+                if passage.best.as_ref().is_none_or(|(best, _)| score > *best) && host.has_destination(record)
+                {
+                    passage.best = Some((score, Arc::clone(record)));
+                }
+            } else if passage.exchange.kind != ExchangeKind::Headers
+                || self.has_headers(&record.binding.arguments)
+            {
                 passage.has_matched |= self.follow(host, record);
             }
             if self.lookups >= SLICE_LOOKUPS {

@@ -25,7 +25,8 @@ const SIDE_BYTES_MAX: usize = 16 << 10;
 pub fn log(caller: &Caller, from: &str, call: &str, outcome: &str, written: &[Written]) {
     let (role, proxy) = (caller.principal(), caller.proxy());
     let [before, after] = before_and_after(written);
-    tracing::info!(target: AUDIT, role, proxy, from, call, %outcome, %before, %after);
+    let user = super::user_of(caller).filter(|user| Some(*user) != role);
+    tracing::info!(target: AUDIT, role, user, proxy, from, call, %outcome, %before, %after);
 }
 
 /// Returns the changed values before and after the writes, as two JSON objects keyed by metadata key, with

@@ -4,42 +4,46 @@
 //! open. This module must never depend on protocol commands or HTTP paths.
 
 pub mod audit;
+mod caller;
+mod decision;
+mod login;
 mod permission;
+mod refusals;
+pub mod rules;
+pub mod scram;
+mod throttle;
+pub mod users;
 
-use magnetar_common::identity::{Authenticator, Credentials, Identity, Rejected, Roles, check_role};
-use magnetar_common::net::Link;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-pub use self::permission::{Permission, REPLICATION, Scope, Subscriptions};
+use magnetar_common::clock::SharedClock;
+use magnetar_common::format_version::{self, FormatVersion};
+use magnetar_common::identity::Authenticator;
+use magnetar_common::metadata::MetadataError;
+use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto_pulsar::api;
+
+use self::caller::Party;
+pub(crate) use self::caller::original_details;
+pub use self::caller::{Caller, ORIGINAL_DETAILS, home_of, user_of};
+use self::decision::Judge;
+pub use self::decision::{Reason, Verdict};
+pub use self::login::Login;
+pub use self::permission::{Object, Otherwise, Permission, REPLICATION, Scope, Subscriptions};
+pub use self::refusals::{REFUSALS_PATH, Refusal};
+use self::rules::{Operation, RuleIndex};
+use self::users::{Directory, short_name};
+use crate::config::BrokerConfig;
+use crate::jobs::within;
 use crate::namespace::{PolicyCache, StoreError};
+use crate::records::RecordType;
+use crate::service::BrokerService;
 
-/// An authenticated client. Its role is empty if authentication is disabled.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Caller {
-    role: String,
-    /// The original principal: the role on whose behalf a proxy or another broker acts.
-    original: Option<String>,
-}
-
-impl Caller {
-    /// Returns the role that the request is made for: the original principal if there is one, otherwise the
-    /// caller's own role. Returns `None` if authentication is disabled.
-    pub fn principal(&self) -> Option<&str> {
-        Some(self.original.as_deref().unwrap_or(&self.role)).filter(|role| !role.is_empty())
-    }
-
-    /// Returns the role of the proxy or broker that forwarded the request, if it was forwarded.
-    pub fn proxy(&self) -> Option<&str> {
-        self.original.as_ref().map(|_| self.role.as_str())
-    }
-}
-
-/// The credentials that a client presents, before they are verified.
-#[derive(Clone, Debug)]
-pub struct Login {
-    pub credentials: Credentials,
-    /// The original principal: the role on whose behalf the client claims to act.
-    pub original: Option<String>,
-}
+/// Time for which a login or a check waits while a starting broker reads the users and the rules.
+const LOADING_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Denied {
@@ -54,16 +58,61 @@ pub enum Denied {
 pub struct Access {
     authenticator: Option<Authenticator>,
     tls_required: bool,
+    has_password_file: bool,
+    /// The claim of a verified token that lists further roles.
+    groups_claim: Option<String>,
     policies: PolicyCache,
+    clock: SharedClock,
+    users: Arc<Directory>,
+    rules: Arc<RuleIndex>,
+    /// Whether anything copies the users and the rules. A service that a program has assembled itself has none.
+    has_copies: AtomicBool,
+    /// Given once the copies are complete.
+    loaded: Signal,
+    throttle: throttle::Throttle,
+    refusals: refusals::Recent,
 }
 
 impl Access {
     pub(crate) fn new(
         authenticator: Option<Authenticator>,
-        tls_required: bool,
+        config: &BrokerConfig,
         policies: PolicyCache,
+        clock: SharedClock,
+        loaded: Signal,
     ) -> Self {
-        Self { authenticator, tls_required, policies }
+        let verifies_tokens = config.auth.as_ref().is_some_and(|auth| auth.tokens.is_some());
+        Self {
+            authenticator,
+            tls_required: config.tls.as_ref().is_some_and(|tls| tls.required),
+            has_password_file: config.auth.as_ref().is_none_or(|auth| auth.passwords.is_some()),
+            groups_claim: config.groups_claim.clone().filter(|_| verifies_tokens),
+            policies,
+            clock,
+            users: Arc::default(),
+            rules: Arc::default(),
+            has_copies: AtomicBool::new(false),
+            loaded,
+            throttle: Default::default(),
+            refusals: Default::default(),
+        }
+    }
+
+    /// Declares the records of users and rules. From now on, logins and checks wait until the record store has read them.
+    pub fn record_types(&self) -> Vec<RecordType> {
+        self.has_copies.store(true, Ordering::Relaxed);
+        let changes = self.policies.changes();
+        let mut types = self.rules.record_types(changes);
+        types.push(self.users.record_type(changes));
+        types
+    }
+
+    async fn wait_for_copies(&self) -> Result<(), StoreError> {
+        if self.loaded.is_given() || !self.has_copies.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let loaded = Box::pin(within(&self.clock, LOADING_TIMEOUT, self.loaded.given())).await;
+        loaded.ok_or_else(|| StoreError::Metadata("the broker has not read the users and rules yet".into()))
     }
 
     /// Returns whether authentication is enabled. If it is not, every client has all permissions.
@@ -71,55 +120,121 @@ impl Access {
         self.authenticator.is_some()
     }
 
-    /// Returns whether a superuser is acting for itself.
-    pub(crate) fn is_superuser(&self, caller: &Caller) -> bool {
-        let Some((authenticator, role)) = self.authenticator.as_ref().zip(caller.principal()) else {
-            return false;
-        };
-        authenticator.roles().superusers.iter().any(|superuser| superuser == role)
+    /// Returns whether the role for which a request is made is a superuser.
+    pub fn is_superuser(&self, caller: &Caller) -> bool {
+        self.is_superuser_party(caller.party())
     }
 
-    /// Authenticates a client and marks its link as admitted. Returns the caller and the expiry time of its
-    /// credentials, in ms since the Unix epoch. Cancel-safe.
-    pub async fn admit(&self, login: &Login, link: &Link) -> Result<(Caller, Option<u64>), Rejected> {
-        self.check_transport(link)?;
-        let Some(authenticator) = &self.authenticator else { return Ok((Caller::default(), None)) };
-        let Identity { role, expires_ms } = authenticator.authenticate(&login.credentials, link).await?;
-        let caller = Caller { role, original: login.original.clone().filter(|role| !role.is_empty()) };
-        check_proxy(&caller, authenticator.roles())?;
-        link.admitted.give();
-        Ok((caller, expires_ms))
-    }
-
-    /// Returns the caller for a role whose secret the protocol checks itself, as with a signed request. The protocol marks
-    /// the link as admitted once it has done so.
-    pub fn caller_with_role(&self, role: &str, link: &Link) -> Result<Caller, Rejected> {
-        self.check_transport(link)?;
-        let caller = Caller { role: role.to_owned(), original: None };
-        self.authenticator
-            .iter()
-            .try_for_each(|authenticator| check_proxy(&caller, authenticator.roles()))?;
-        Ok(caller)
-    }
-
-    fn check_transport(&self, link: &Link) -> Result<(), Rejected> {
-        if self.tls_required && !link.is_encrypted {
-            return Err(Rejected::Invalid("this broker requires TLS; use pulsar+ssl:// or https://"));
-        }
-        Ok(())
+    fn is_superuser_party(&self, party: &Party) -> bool {
+        let Some(authenticator) = &self.authenticator else { return false };
+        party.roles().any(|role| authenticator.roles().superusers.contains(role))
     }
 
     /// Checks that the caller has the permission. For a proxied request, both the proxy's role and the
     /// original principal need it. Cancel-safe.
     pub async fn check(&self, caller: &Caller, permission: &Permission) -> Result<(), Denied> {
         check_not_internal(caller, permission)?;
-        let Some(authenticator) = &self.authenticator else { return Ok(()) };
-        for role in caller.original.iter().chain([&caller.role]) {
-            if !permission.is_granted_to(role, authenticator.roles(), &self.policies).await? {
-                return Err(Denied::Forbidden { role: role.clone(), permission: permission.clone().into() });
+        let Some((party, verdict)) = self.first_refusal(caller, permission).await? else { return Ok(()) };
+        self.refusals.add(party, permission, &verdict, self.clock.unix_ms());
+        Err(Denied::Forbidden { role: party.role.clone(), permission: permission.clone().into() })
+    }
+
+    /// Works like [`Self::check`], for a question whose negative answer is no refusal, such as the filter of a list.
+    pub async fn allows(&self, caller: &Caller, permission: &Permission) -> Result<bool, StoreError> {
+        Ok(permission.internal_topic().is_none() && self.first_refusal(caller, permission).await?.is_none())
+    }
+
+    async fn first_refusal<'a>(
+        &self,
+        caller: &'a Caller,
+        permission: &Permission,
+    ) -> Result<Option<(&'a Party, Verdict)>, StoreError> {
+        if !self.is_on() {
+            return Ok(None);
+        }
+        for party in caller.original.iter().chain([&caller.direct]) {
+            let verdict = self.decide(party, permission).await?;
+            if !verdict.is_allowed() {
+                return Ok(Some((party, verdict)));
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Returns the decision for a role, which has further roles from its token and connects from `host`.
+    pub async fn explain(
+        &self,
+        role: &str,
+        groups: Vec<String>,
+        host: Option<std::net::IpAddr>,
+        permission: &Permission,
+    ) -> Result<Verdict, StoreError> {
+        if permission.internal_topic().is_some() {
+            return Ok(Verdict::Undecided);
+        }
+        self.decide(&Party { role: role.to_owned(), groups, host, ..Party::default() }, permission).await
+    }
+
+    async fn decide(&self, party: &Party, permission: &Permission) -> Result<Verdict, StoreError> {
+        let Some(authenticator) = &self.authenticator else {
+            return Ok(Verdict::Allowed(Reason::AuthenticationIsOff));
+        };
+        if self.is_superuser_party(party) {
+            return Ok(Verdict::Allowed(Reason::Superuser));
+        }
+        let Some(tenant) = permission.tenant() else {
+            let reads_metrics = party.roles().any(|role| authenticator.roles().metrics.contains(role));
+            return Ok(Verdict::allowed_if(
+                *permission == Permission::Metrics && reads_metrics,
+                Reason::Grant,
+            ));
+        };
+        self.wait_for_copies().await?;
+        let mut names = Vec::from_iter(party.roles().map(String::as_str));
+        names.extend(short_name(&party.role, tenant));
+        let is_administrator = |listed: &[String]| {
+            listed.iter().any(|role| names.contains(&role.as_str()))
+                || self.users.is_administrator(tenant, &party.role)
+        };
+        let Some(namespace) = permission.namespace() else {
+            let tenant = self.policies.store().tenant(tenant).await?;
+            let is_allowed = tenant.is_some_and(|tenant| is_administrator(&tenant.admin_roles));
+            return Ok(Verdict::allowed_if(is_allowed, Reason::Administrator));
+        };
+        let grants = self.policies.grants(namespace).await?;
+        if is_administrator(&grants.administrators) {
+            return Ok(Verdict::Allowed(Reason::Administrator));
+        }
+        self.rules.read(namespace, |rules| {
+            rules.check_readable()?;
+            Ok(Judge { names: &names, host: party.host, grants: &grants, rules }.decide(permission))
+        })
+    }
+}
+
+impl BrokerService {
+    /// Fails with `Invalid` while the cluster may still have a broker that would not enforce `feature`.
+    pub async fn check_format_allows(&self, feature: &str) -> Result<(), StoreError> {
+        match format_version::require(&self.metadata, FormatVersion::ACCESS_RULES, feature).await {
+            Err(MetadataError::Refused(reason)) => Err(StoreError::Invalid(reason)),
+            required => Ok(required?),
+        }
+    }
+
+    /// Checks that a producer may use a schema. A rule that denies writing still lets it use the stored versions.
+    #[magnetar_common::boxed]
+    pub async fn check_producer_schema(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        schema: &api::Schema,
+    ) -> Result<(), Denied> {
+        let permission = Object::Schema(topic.clone()).needs(Operation::Write, Otherwise::Allow);
+        if self.access.allows(caller, &permission).await? || self.schemas.find(topic, schema).await?.is_some()
+        {
+            return Ok(());
+        }
+        self.access.check(caller, &permission).await
     }
 }
 
@@ -130,21 +245,4 @@ pub fn check_not_internal(caller: &Caller, permission: &Permission) -> Result<()
         return Err(Denied::Forbidden { role, permission: permission.clone().into() });
     }
     Ok(())
-}
-
-/// Checks that a proxy names an original principal, and that no other role does. A superuser may also name
-/// one, as brokers do when they forward a request, because that gains it no permissions.
-fn check_proxy(caller: &Caller, roles: &Roles) -> Result<(), Rejected> {
-    let is_proxy = roles.proxies.contains(&caller.role);
-    match &caller.original {
-        None if is_proxy => Err(Rejected::Invalid("a proxy must name its original principal")),
-        None => Ok(()),
-        Some(_) if !is_proxy && !roles.superusers.contains(&caller.role) => {
-            Err(Rejected::Invalid("only a proxy role or a superuser may name an original principal"))
-        }
-        Some(original) if roles.proxies.contains(original) => {
-            Err(Rejected::Invalid("the original principal must not be a proxy"))
-        }
-        Some(original) => check_role(original),
-    }
 }

@@ -1,16 +1,11 @@
-//! Defines the permissions and decides which roles have them. The rules match Pulsar's default authorization
-//! provider.
+//! Defines the permissions that requests need. No IO.
 
 use std::fmt;
 
-use magnetar_broker_topic::is_internal_cursor;
-use magnetar_broker_topic::policies::{Action, has_any_grant};
-use magnetar_broker_topic::replication::is_replicator;
-use magnetar_common::identity::Roles;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
+use super::rules::Operation;
 use crate::namespace::internal_topics::is_internal;
-use crate::namespace::{PolicyCache, StoreError};
 
 /// A permission that a request needs. Superusers have all permissions, and a tenant's administrators have all
 /// permissions within that tenant.
@@ -20,8 +15,8 @@ pub enum Permission {
     Metrics,
     /// Permission to administer the named tenant.
     Administer(String),
-    /// Permission to select a namespace, as a virtual host or with an access key. A role has it if it may produce or
-    /// consume on any topic there.
+    /// Permission to select a namespace, as a virtual host or with an access key. A role has it if any grant or rule
+    /// allows it something there.
     Enter(NamespaceName),
     /// Permission to look up a topic and read its statistics. Roles that may produce or consume have it.
     Lookup(Scope),
@@ -29,6 +24,12 @@ pub enum Permission {
     Consume(Scope, Subscriptions),
     /// Permission to replicate into a topic, which a replicator needs in addition to that of a producer.
     Replicate(TopicName),
+    /// Permission for an operation that rules distinguish, and Pulsar's grants do not.
+    Operate {
+        object: Object,
+        operation: Operation,
+        otherwise: Otherwise,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,23 +47,129 @@ pub enum Subscriptions {
     All,
 }
 
+/// One thing that a rule can name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Object {
+    Namespace(NamespaceName),
+    /// A topic, or the queue that has this topic's name.
+    Topic(TopicName),
+    Schema(TopicName),
+    /// A consumer group, or the subscriptions of this name.
+    Group(NamespaceName, String),
+    Exchange(NamespaceName, String),
+    TransactionalId(NamespaceName, String),
+}
+
+/// The decision about an operation for which no rule applies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Otherwise {
+    Refuse,
+    Allow,
+    /// The role needs this permission from Pulsar's grants.
+    Granted(Box<Permission>),
+    /// The role needs this permission from a grant or a rule. RabbitMQ's permissions do not count, because they are
+    /// defined for the operation itself.
+    Like(Box<Permission>),
+}
+
 /// The permission to replicate is granted and stored as the permission for a subscription of this name. It gives no
 /// access to any subscription.
 pub const REPLICATION: &str = "pulsar.repl";
+
+impl Otherwise {
+    pub fn granted(permission: Permission) -> Self {
+        Otherwise::Granted(Box::new(permission))
+    }
+
+    pub fn like(permission: Permission) -> Self {
+        Otherwise::Like(Box::new(permission))
+    }
+}
+
+impl Scope {
+    fn namespace(&self) -> &NamespaceName {
+        match self {
+            Scope::Namespace(namespace) => namespace,
+            Scope::Topic(topic) => topic.namespace(),
+        }
+    }
+}
+
+impl Object {
+    pub fn needs(self, operation: Operation, otherwise: Otherwise) -> Permission {
+        Permission::Operate { object: self, operation, otherwise }
+    }
+
+    /// Returns the permission for an operation, with the grants that usually allow it.
+    pub fn permission(self, operation: Operation) -> Permission {
+        let scope = match &self {
+            Object::Topic(topic) | Object::Schema(topic) => Scope::Topic(topic.clone()),
+            other => Scope::Namespace(other.namespace().clone()),
+        };
+        let otherwise = match (&self, operation) {
+            (Object::Topic(_), Operation::Describe) => return Permission::Lookup(scope),
+            (Object::Topic(_), Operation::Write) => return Permission::Produce(scope),
+            (Object::Topic(_), Operation::Read) => return Permission::Consume(scope, Subscriptions::None),
+            (Object::Topic(_), Operation::DescribeConfigs) => Otherwise::granted(Permission::Lookup(scope)),
+            (Object::Schema(_), Operation::Read | Operation::Describe) => {
+                Otherwise::like(Permission::Lookup(scope))
+            }
+            (Object::Schema(_), Operation::Write) => Otherwise::like(Permission::Produce(scope)),
+            (Object::Group(_, name), Operation::Read | Operation::Describe | Operation::Delete) => {
+                Otherwise::granted(Permission::Consume(scope, Subscriptions::Named(name.clone())))
+            }
+            (Object::TransactionalId(..), Operation::Write | Operation::Describe) => {
+                Otherwise::granted(Permission::Produce(scope))
+            }
+            // A client that publishes to an exchange this way also needs the permission for each queue that it reaches.
+            (Object::Exchange(namespace, _), Operation::Write) => {
+                Otherwise::like(Permission::Enter(namespace.clone()))
+            }
+            (Object::Exchange(..), Operation::Read) => {
+                Otherwise::granted(Permission::Consume(scope, Subscriptions::None))
+            }
+            (Object::Exchange(..), Operation::Create | Operation::Describe) => {
+                Otherwise::granted(Permission::Lookup(scope))
+            }
+            _ => Otherwise::Refuse,
+        };
+        self.needs(operation, otherwise)
+    }
+
+    pub fn namespace(&self) -> &NamespaceName {
+        match self {
+            Object::Topic(topic) | Object::Schema(topic) => topic.namespace(),
+            Object::Namespace(namespace)
+            | Object::Group(namespace, _)
+            | Object::Exchange(namespace, _)
+            | Object::TransactionalId(namespace, _) => namespace,
+        }
+    }
+}
 
 impl Permission {
     /// Returns the tenant to which the permission applies, unless it applies to the whole cluster.
     pub fn tenant(&self) -> Option<&str> {
         match self {
-            Self::Superuser | Self::Metrics => None,
             Self::Administer(tenant) => Some(tenant),
-            Self::Enter(namespace) => Some(namespace.tenant()),
-            Self::Replicate(topic) => Some(topic.namespace().tenant()),
-            Self::Lookup(scope) | Self::Produce(scope) | Self::Consume(scope, _) => Some(match scope {
-                Scope::Namespace(namespace) => namespace.tenant(),
-                Scope::Topic(topic) => topic.namespace().tenant(),
-            }),
+            other => other.namespace().map(NamespaceName::tenant),
         }
+    }
+
+    /// Returns the namespace to which the permission applies, unless it applies to a whole tenant or cluster.
+    pub fn namespace(&self) -> Option<&NamespaceName> {
+        match self {
+            Self::Superuser | Self::Metrics | Self::Administer(_) => None,
+            Self::Enter(namespace) => Some(namespace),
+            Self::Replicate(topic) => Some(topic.namespace()),
+            Self::Lookup(scope) | Self::Produce(scope) | Self::Consume(scope, _) => Some(scope.namespace()),
+            Self::Operate { object, .. } => Some(object.namespace()),
+        }
+    }
+
+    /// Returns whether no grant can give the permission.
+    pub(crate) fn is_administrative(&self) -> bool {
+        matches!(self, Self::Administer(_) | Self::Operate { otherwise: Otherwise::Refuse, .. })
     }
 
     /// Returns the internal topic whose messages the permission would write or read. No role has such a permission,
@@ -78,70 +185,12 @@ impl Permission {
         }
     }
 
-    pub(super) async fn is_granted_to(
-        &self,
-        role: &String,
-        roles: &Roles,
-        policies: &PolicyCache,
-    ) -> Result<bool, StoreError> {
-        let (scope, actions, subscriptions): (_, &[Action], _) = match self {
-            _ if roles.superusers.contains(role) => return Ok(true),
-            Self::Superuser => return Ok(false),
-            Self::Metrics => return Ok(roles.metrics.contains(role)),
-            Self::Administer(tenant) => {
-                let tenant = policies.store().tenant(tenant).await?;
-                return Ok(tenant.is_some_and(|tenant| tenant.admin_roles.contains(role)));
-            }
-            Self::Enter(namespace) => {
-                let grants = policies.grants(namespace).await?;
-                return Ok(has_any_grant(&grants, role) || grants.administrators.contains(role));
-            }
-            Self::Replicate(topic) => {
-                let grants = policies.grants(topic.namespace()).await?;
-                return Ok(grants.list(role, REPLICATION) || grants.administrators.contains(role));
-            }
-            Self::Lookup(scope) => (scope, &[Action::Produce, Action::Consume], &Subscriptions::None),
-            Self::Produce(scope) => (scope, &[Action::Produce], &Subscriptions::None),
-            Self::Consume(scope, subscriptions) => (scope, &[Action::Consume], subscriptions),
-        };
-        let (namespace, topic) = match scope {
-            Scope::Namespace(namespace) => (namespace, None),
-            Scope::Topic(topic) => (topic.namespace(), Some(topic)),
-        };
-        let grants = policies.grants(namespace).await?;
-        let may_subscribe = match subscriptions {
-            Subscriptions::None => true,
-            // Internal cursors are excluded, because deleting the compaction cursor deletes the compacted
-            // data.
-            Subscriptions::Named(name) => {
-                !is_internal_cursor(name)
-                    && !is_replicator(name)
-                    && grants.allow_subscription(role, Some(name))
-            }
-            Subscriptions::All => grants.allow_subscription(role, None),
-        };
-        let is_granted = may_subscribe
-            && !topic.is_some_and(is_internal)
-            && actions.iter().any(|action| grants.allow(role, *action, topic));
-        Ok(is_granted || grants.administrators.contains(role))
-    }
-}
-
-/// Formats the permission so that it completes the sentence "role R may not …".
-impl fmt::Display for Permission {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(topic) = self.internal_topic() {
-            return write!(f, "use the messages of {topic}, because that topic is internal to the brokers");
-        }
-        match self {
-            Self::Superuser => return write!(f, "perform this operation; it requires a superuser role"),
-            Self::Metrics => return write!(f, "read metrics; add the role to --metrics-roles"),
-            Self::Administer(tenant) => {
-                return write!(
-                    f,
-                    "administer tenant {tenant}; a superuser can add the role to the tenant's admin roles"
-                );
-            }
+    /// Returns the words that complete "role R may not", without any advice.
+    pub fn action(&self) -> impl fmt::Display {
+        fmt::from_fn(move |f| match self {
+            Self::Superuser => write!(f, "perform this operation"),
+            Self::Metrics => write!(f, "read metrics"),
+            Self::Administer(tenant) => write!(f, "administer tenant {tenant}"),
             Self::Enter(namespace) => write!(f, "use any topic of namespace {namespace}"),
             Self::Lookup(scope) => write!(f, "use {scope}"),
             Self::Produce(scope) => write!(f, "produce to {scope}"),
@@ -156,8 +205,30 @@ impl fmt::Display for Permission {
                 write!(f, "consume from {scope} with subscription {name:?}")
             }
             Self::Consume(scope, Subscriptions::All) => write!(f, "use all subscriptions of {scope}"),
-        }?;
-        write!(f, "; an administrator of the tenant can grant this permission")
+            Self::Operate { object: Object::Topic(topic), operation: Operation::Read, .. } => {
+                write!(f, "consume from {topic}")
+            }
+            Self::Operate { object: Object::Topic(topic), operation: Operation::Write, .. } => {
+                write!(f, "produce to {topic}")
+            }
+            Self::Operate { object, operation, .. } => write!(f, "{} {object}", operation.verb()),
+        })
+    }
+}
+
+/// Formats the permission so that it completes the sentence "role R may not …".
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(topic) = self.internal_topic() {
+            return write!(f, "use the messages of {topic}, because that topic is internal to the brokers");
+        }
+        let advice = match self {
+            Self::Superuser => "it requires a superuser role",
+            Self::Metrics => "add the role to --metrics-roles",
+            Self::Administer(_) => "a superuser can add the role to the tenant's admin roles",
+            _ => "an administrator of the tenant can grant this permission",
+        };
+        write!(f, "{}; {advice}", self.action())
     }
 }
 
@@ -166,6 +237,19 @@ impl fmt::Display for Scope {
         match self {
             Self::Namespace(namespace) => write!(f, "namespace {namespace}"),
             Self::Topic(topic) => topic.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Namespace(namespace) => write!(f, "namespace {namespace}"),
+            Self::Topic(topic) => topic.fmt(f),
+            Self::Schema(topic) => write!(f, "the schema of {topic}"),
+            Self::Group(namespace, name) => write!(f, "group {name:?} in {namespace}"),
+            Self::Exchange(namespace, name) => write!(f, "exchange {name:?} in {namespace}"),
+            Self::TransactionalId(namespace, name) => write!(f, "transactional id {name:?} in {namespace}"),
         }
     }
 }

@@ -17,12 +17,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::job::{BackupError, CONCURRENCY, log_env};
+use crate::access::users::{CREDENTIALS, is_user_key};
 use crate::config::BrokerConfig;
 use crate::namespace::{
     BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, SCHEMAS, SYSTEM_TENANT, SchemaRecord,
     TOPIC_POLICIES, Target, TenantInfo, check_depth, schemas_key, topic_policies_key,
 };
-use crate::records::{Area, is_part};
+use crate::records::{Area, is_part, needs_access_rules};
 use crate::service::BrokerService;
 
 const FORMAT: u32 = 1;
@@ -331,6 +332,10 @@ impl Definitions {
             let feature = "a binding that is stored apart from its queue";
             format_version::require(&service.metadata, FormatVersion::RECORD_PARTS, feature).await?;
         }
+        if self.records.keys().any(|key| needs_access_rules(key)) {
+            let feature = "a user, a rule, a quota or a policy of RabbitMQ";
+            format_version::require(&service.metadata, FormatVersion::ACCESS_RULES, feature).await?;
+        }
         self.add_broker_settings(service, &mut imported).await?;
         for records in by_kind.into_values() {
             let write = |(key, bytes, parent, replaces)| put(service, key, bytes, parent, replaces);
@@ -531,7 +536,8 @@ pub(super) async fn restore_topic(
     Ok(image.restore(&env, &config, &topic.managed_ledger_name(), source, checks).await?)
 }
 
-/// Returns the definitions of one namespace or of the whole cluster, with their topics and subscriptions.
+/// Returns the definitions of one namespace or of the whole cluster, with their topics and subscriptions, and without
+/// the credentials of users.
 #[magnetar_common::boxed]
 pub async fn export(
     service: &BrokerService,
@@ -554,10 +560,16 @@ pub async fn export(
         Ok::<_, BackupError>(Some((topic.to_string(), TopicDefinition { properties, subscriptions })))
     };
     let topics: Vec<_> = stream::iter(topics).map(read).buffered(CONCURRENCY).try_collect().await?;
-    Ok(Definitions {
-        topics: topics.into_iter().flatten().collect(),
-        ..Definitions::read(service, only.as_ref()).await?
-    })
+    let mut definitions = Definitions::read(service, only.as_ref()).await?;
+    definitions.topics = topics.into_iter().flatten().collect();
+    // The secrets of an unreadable user cannot be told from the rest of its bytes.
+    definitions.records.retain(|key, record| !is_user_key(key) || record.is_object());
+    for (key, record) in &mut definitions.records {
+        if let Some(user) = record.as_object_mut().filter(|_| is_user_key(key)) {
+            user.remove(CREDENTIALS);
+        }
+    }
+    Ok(definitions)
 }
 
 /// Creates the records and topics that do not exist. A topic that exists gets no new subscriptions.

@@ -9,6 +9,7 @@ use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
 use serde_json::{Map, Value};
 
 use super::definitions::{Definitions, RETENTION, namespace_of_key, of_namespaces};
+use crate::access::users::is_user_key;
 use crate::namespace::internal_topics::is_internal;
 use crate::namespace::topic_list::is_system;
 use crate::namespace::{SYSTEM_TENANT, TOPIC_POLICIES, schemas_key, topic_policies_key};
@@ -155,6 +156,8 @@ impl Selection {
                 prefixes
             }
             _ if self.renames() && Area::of_key(key) == Some(Area::TimedTopics) => return None,
+            // The name of a user is unique in the cluster.
+            _ if self.renames() && is_user_key(key) => return None,
             _ => of_namespaces()
                 .map(|parent| (format!("{parent}/{source}"), format!("{parent}/{target}")))
                 .collect(),

@@ -82,6 +82,25 @@ impl Place<'_> {
     }
 }
 
+/// Returns the kind of the record with this key, if the key is below [`ROUTING`].
+pub(crate) fn kind_of(key: &str) -> Option<&str> {
+    Place::of(key).map(|place| place.kind)
+}
+
+/// Returns whether a record may be written only in a cluster with `FormatVersion::ACCESS_RULES`.
+pub(crate) fn needs_access_rules(key: &str) -> bool {
+    const KINDS: [&str; 7] = [
+        "users",
+        "rules",
+        "pattern-grants",
+        "kafka-quotas",
+        "amqp-policies",
+        "amqp-operator-policies",
+        "amqp-limits",
+    ];
+    kind_of(key).is_some_and(|kind| KINDS.contains(&kind))
+}
+
 pub(crate) fn is_part(key: &str) -> bool {
     Place::of(key).is_some_and(|place| place.is_part)
 }

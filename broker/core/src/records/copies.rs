@@ -103,6 +103,11 @@ impl Copies {
         }
         let declared = types.iter().find(|declared| declared.kind == place.kind);
         let outcome = declared.map(|declared| self.observe(declared, &place, key, found));
+        if let (Some(declared), Some(Err(_))) = (declared, &outcome)
+            && self.index.read().rows.get(key).is_none_or(|row| row.decoded.is_none())
+        {
+            (declared.on_unreadable)(&place.namespace, key);
+        }
         let limit = declared.and_then(|declared| declared.limit);
         let tenant = place.namespace.tenant();
 

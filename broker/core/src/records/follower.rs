@@ -60,7 +60,7 @@ impl RecordStore {
                 follower.on_event(event);
             }
             if let Err(error) = follower.round().await {
-                tracing::warn!(%error, "could not read the exchanges, queues, bindings and group settings; retrying");
+                tracing::warn!(%error, "could not read the users, rules, queues and other definitions; retrying");
                 clock.sleep(RETRY_DELAY).await;
             }
             tokio::task::consume_budget().await;

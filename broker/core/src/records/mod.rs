@@ -13,8 +13,8 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::areas::is_part;
 pub use self::areas::{Area, MIRRORS, ROUTING, TIMED_TOPICS, TOPIC_KIND, routing_key, topic_routing_key};
+pub(crate) use self::areas::{is_part, kind_of, needs_access_rules};
 pub use self::cache::Cache;
 pub(crate) use self::cache::Silence;
 pub use self::record::{Record, RecordType, Update, json_memory_bytes, key_of, part_key_of};

@@ -104,6 +104,13 @@ pub struct Update<'a, T> {
     pub after: Option<Arc<T>>,
 }
 
+impl<T> Update<'_, T> {
+    /// Fails for a record that is stored under a key of another name. It may come from an imported file.
+    pub fn check_key(&self, own_key: &str) -> Result<(), String> {
+        if own_key == self.key { Ok(()) } else { Err("its name does not fit its key".into()) }
+    }
+}
+
 pub(super) type Erased = Arc<dyn Any + Send + Sync>;
 
 pub(super) struct Decoded {
@@ -115,12 +122,15 @@ pub(super) struct Decoded {
 type Observer =
     dyn Fn(&NamespaceName, &str, Option<Erased>, Option<Erased>) -> Result<(), String> + Send + Sync;
 
+type DamageObserver = dyn Fn(&NamespaceName, &str) + Send + Sync;
+
 /// The declaration of a type of record.
 pub struct RecordType {
     pub(super) kind: &'static str,
     pub(super) limit: Option<Limit>,
     pub(super) decode: fn(&[u8]) -> Result<Decoded, String>,
     pub(super) observe: Box<Observer>,
+    pub(super) on_unreadable: Box<DamageObserver>,
 }
 
 impl RecordType {
@@ -145,6 +155,12 @@ impl RecordType {
             observe: Box::new(move |namespace, key, before, after| {
                 observe(Update { namespace, key, before: before.map(typed), after: after.map(typed) })
             }),
+            on_unreadable: Box::new(|_, _| {}),
         }
+    }
+
+    /// Adds a function that gets the key of a record which is unreadable and has no earlier form.
+    pub fn reporting_unreadable(self, report: impl Fn(&NamespaceName, &str) + Send + Sync + 'static) -> Self {
+        RecordType { on_unreadable: Box::new(report), ..self }
     }
 }

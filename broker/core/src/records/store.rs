@@ -29,7 +29,7 @@ pub struct RecordStore {
     pub(super) requests: Mutex<Vec<Refresh>>,
     pub(super) requested: Notify,
     /// Given once all records have been read for the first time.
-    pub(super) loaded: Signal,
+    pub(crate) loaded: Signal,
     may_have_parts: AtomicBool,
 }
 
@@ -165,6 +165,20 @@ impl RecordStore {
             }
         }
         Err(StoreError::Contended(format!("record {key}")).into())
+    }
+
+    /// Replaces or deletes a record whatever it was, and returns whether it differed.
+    pub async fn set<T: Record>(
+        &self,
+        namespace: &NamespaceName,
+        key: &str,
+        wanted: Option<&T>,
+    ) -> Result<bool, StoreError> {
+        let replace = |record: &mut Option<T>| {
+            *record = wanted.cloned();
+            Ok(())
+        };
+        self.change(namespace, key, None, replace).await
     }
 
     /// Checks that a record may grow from the size `before`. A change that enlarges nothing is always allowed.

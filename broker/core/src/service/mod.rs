@@ -8,8 +8,10 @@ pub mod balancing;
 mod budgets;
 mod catalog;
 mod census;
+pub mod clients;
 mod connections;
 mod entry_store;
+mod gather;
 pub mod group_lag;
 pub mod group_offsets;
 pub mod group_rates;
@@ -51,6 +53,7 @@ pub use catalog::Description;
 pub use census::Census;
 pub use connections::{Closer, Connection, Connections};
 pub use entry_store::EntryStore;
+pub use gather::Gathered;
 pub use listings::ListError;
 pub use lookups::Lookup;
 pub use non_persistent::THIS_BROKER;
@@ -99,6 +102,10 @@ pub struct BrokerService {
     /// The addresses that this broker advertises to clients and tools.
     pub advertised: Owner,
     pub connections: Connections,
+    /// The users, addresses and traffic of the open connections.
+    pub clients: clients::Clients,
+    /// The console's client of an identity provider, if it has one.
+    pub sign_on: Option<Arc<magnetar_common::identity::sign_on::SignOn>>,
     lookups: lookups::Lookups,
     listings: listings::Listings,
     pub searches: Searches,
@@ -160,14 +167,17 @@ impl BrokerService {
         let store = policies.store().clone();
         let auto_create =
             AutoCreate { topics: config.auto_create_topics, partitions_max: config.max_partitions };
-        let tls_required = config.tls.as_ref().is_some_and(|tls| tls.required);
         let accounts = loader.accounts().cloned().unwrap_or_else(|| Accounts::new(config.memory_bytes));
+        let records = RecordStore::new(store.clone(), accounts.clone());
+        let clock = Arc::clone(&environment.clock);
         BrokerService {
-            records: RecordStore::new(store.clone(), accounts.clone()),
+            access: Access::new(authenticator, &config, (*policies).clone(), clock, records.loaded.clone()),
+            records,
+            clients: clients::Clients::new(environment.random.next_u64() as u32),
+            sign_on: None,
             silence: Silence::default(),
             descriptions: Cache::default(),
             stalled_readers: StalledReaders::default(),
-            access: Access::new(authenticator, tls_required, (*policies).clone()),
             peers: peers::PeerClient::new(environment.clone(), peer_tls, config.peer_credentials.clone()),
             listings: Default::default(),
             searches: Default::default(),

@@ -46,7 +46,7 @@ impl ChangeError {
     }
 
     /// Returns whether the topic does not exist, here or according to another broker.
-    pub(crate) fn is_not_found(&self) -> bool {
+    pub fn is_not_found(&self) -> bool {
         match self {
             ChangeError::Here(error) => matches!(error, LoadError::NotFound(_)),
             ChangeError::Refused(answer) => answer.status == 404,

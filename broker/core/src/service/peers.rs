@@ -30,7 +30,7 @@ use serde::de::DeserializeOwned;
 
 use self::connector::Connector;
 use super::BrokerService;
-use crate::access::Caller;
+use crate::access::{Caller, ORIGINAL_DETAILS, original_details};
 use crate::balance::BrokerRecord;
 use crate::namespace::{HandOver, Located, LookupOptions, Owner, Peers, StoreError};
 
@@ -202,8 +202,9 @@ impl PeerClient {
         if let Some(own) = self.credentials()?.header() {
             headers.insert(header::AUTHORIZATION, own);
         }
-        if let Some(role) = caller.and_then(Caller::principal) {
+        if let Some((caller, role)) = caller.zip(caller.and_then(Caller::principal)) {
             headers.insert(ORIGINAL_PRINCIPAL, role.parse().map_err(io::Error::other)?);
+            headers.insert(ORIGINAL_DETAILS, original_details(caller).parse().map_err(io::Error::other)?);
         }
         *request.uri_mut() = url;
         let repeat = matches!(*request.method(), Method::GET | Method::HEAD).then(|| request.clone());

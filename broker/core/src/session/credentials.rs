@@ -140,7 +140,7 @@ impl Session {
     /// Verifies a login for the session's role, and returns the expiry time of its credentials.
     async fn verify(&self, login: &Login) -> Result<Option<u64>, Rejected> {
         let (caller, expires_ms) = self.0.service.access.admit(login, &self.0.link).await?;
-        if caller != self.0.caller {
+        if !caller.has_login_of(&self.0.caller) {
             return Err(Rejected::Invalid("renewed credentials must have the same role"));
         }
         Ok(expires_ms)

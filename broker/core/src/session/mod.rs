@@ -30,6 +30,7 @@ pub use self::permits::Permit;
 use self::permits::Permits;
 pub use self::socket::Socket;
 pub use self::unsent::{StalledReaders, UNSENT_STEP_BYTES, Unsent};
+use crate::access::users::KnownUser;
 use crate::access::{Caller, Denied, Login, Permission};
 use crate::namespace::StoreError;
 use crate::service::BrokerService;
@@ -43,10 +44,19 @@ struct Shared {
     link: Link,
     caller: Caller,
     credentials: Credentials,
-    /// Given when the secret of a session without a login is removed.
-    secret_removed: Option<Signal>,
+    secret: Secret,
     permits: Permits,
     payers: Arc<Payers>,
+}
+
+/// The secret with which a session was opened, as far as its end depends on it.
+enum Secret {
+    /// The credentials are verified periodically.
+    Login,
+    /// The credentials are verified periodically, and the signal is given when their stored user changes.
+    UserLogin(Signal),
+    /// The protocol has checked the secret. The signal is given when it is changed or removed.
+    CheckedByProtocol(Signal),
 }
 
 /// The reason why a session has ended. A temporary failure never ends a session.
@@ -68,21 +78,24 @@ impl Session {
     /// [`Rejected::Unavailable`] is a temporary failure, which the handler must report in a way that makes
     /// the client retry.
     pub async fn login(service: &Arc<BrokerService>, login: Login, link: &Link) -> Result<Self, Rejected> {
-        Self::login_after(None, service, login, link).await
+        Self::login_after(None, service, login, None, link).await
     }
 
     /// Works like [`Self::login`], on a connection that may have an earlier session. If both have the same role, the
-    /// connection counts once against the limits.
+    /// connection counts once against the limits. `original_details` is the value of a forwarding broker's header.
     #[magnetar_common::boxed]
     pub async fn login_after(
         earlier: Option<&Session>,
         service: &Arc<BrokerService>,
         login: Login,
+        original_details: Option<&[u8]>,
         link: &Link,
     ) -> Result<Self, Rejected> {
         let verified_at = service.clock.now();
-        let (caller, expires_ms) = service.access.admit(&login, link).await?;
-        Self::new(earlier, service, link, caller, Credentials::new(login, expires_ms, verified_at), None)
+        let verified = service.access.verify(&login, original_details, link).await?;
+        let credentials = Credentials::new(login, verified.expires_ms, verified_at);
+        let secret = verified.changed.map_or(Secret::Login, Secret::UserLogin);
+        Self::new(earlier, service, link, verified.caller, credentials, secret)
     }
 
     /// Opens the session of a role whose secret the protocol checks itself, as with signed requests. The session ends
@@ -94,10 +107,36 @@ impl Session {
         link: &Link,
         removed: Signal,
     ) -> Result<Self, Rejected> {
-        let caller = service.access.caller_with_role(role, link)?;
+        Self::checked_by_protocol(
+            earlier,
+            service,
+            service.access.caller_with_role(role, link)?,
+            link,
+            removed,
+        )
+    }
+
+    /// Works like [`Self::with_secret`], for a stored user.
+    pub fn of_user(
+        earlier: Option<&Session>,
+        service: &Arc<BrokerService>,
+        user: &KnownUser,
+        link: &Link,
+    ) -> Result<Self, Rejected> {
+        let caller = service.access.caller_of_user(user, link)?;
+        Self::checked_by_protocol(earlier, service, caller, link, user.changed.clone())
+    }
+
+    fn checked_by_protocol(
+        earlier: Option<&Session>,
+        service: &Arc<BrokerService>,
+        caller: Caller,
+        link: &Link,
+        removed: Signal,
+    ) -> Result<Self, Rejected> {
         let login = Login { credentials: identity::Credentials::None, original: None };
         let credentials = Credentials::new(login, None, service.clock.now());
-        Self::new(earlier, service, link, caller, credentials, Some(removed))
+        Self::new(earlier, service, link, caller, credentials, Secret::CheckedByProtocol(removed))
     }
 
     fn new(
@@ -106,7 +145,7 @@ impl Session {
         link: &Link,
         caller: Caller,
         credentials: Credentials,
-        secret_removed: Option<Signal>,
+        secret: Secret,
     ) -> Result<Self, Rejected> {
         let payers = match earlier.filter(|earlier| earlier.0.caller == caller) {
             Some(earlier) => Ok(Arc::clone(&earlier.0.payers)),
@@ -123,7 +162,7 @@ impl Session {
             link: link.clone(),
             caller,
             credentials,
-            secret_removed,
+            secret,
             permits: Permits::new(service.policies.changes().count()),
         })))
     }
@@ -147,7 +186,7 @@ impl Session {
     async fn check_and_enter(&self, permission: &Permission) -> Result<Option<Account>, Denied> {
         self.0.service.access.check(&self.0.caller, permission).await?;
         match permission.tenant() {
-            Some(tenant) if !matches!(permission, Permission::Administer(_)) => {
+            Some(tenant) if !permission.is_administrative() => {
                 self.0.payers.enter(tenant).map(Some).map_err(|refused| self.deny(&refused))
             }
             _ => Ok(None),
@@ -166,6 +205,11 @@ impl Session {
         self.0.payers.current()
     }
 
+    /// Returns the tenants in which the session has used a permission.
+    pub(crate) fn tenants(&self) -> Vec<String> {
+        self.0.payers.tenants()
+    }
+
     /// Returns an empty charge for the connection's output. The broker calls `disconnect` if the client does not read it
     /// while others wait for the memory.
     pub fn unsent(&self, disconnect: impl Fn() + Send + Sync + 'static) -> Unsent {
@@ -181,9 +225,19 @@ impl Session {
             return std::future::pending().await;
         }
         let invalid = async {
-            let Some(removed) = &self.0.secret_removed else { return self.credentials_ended(renewal).await };
-            removed.given().await;
-            Ended::Rejected(Rejected::Invalid("the access key was removed or changed"))
+            let removed = async |signal: &Signal| {
+                signal.given().await;
+                Ended::Rejected(Rejected::Invalid("the user or the access key was removed or changed"))
+            };
+            match &self.0.secret {
+                Secret::Login => self.credentials_ended(renewal).await,
+                Secret::CheckedByProtocol(signal) => removed(signal).await,
+                Secret::UserLogin(signal) => tokio::select! {
+                    biased;
+                    ended = removed(signal) => ended,
+                    ended = Box::pin(self.credentials_ended(renewal)) => ended,
+                },
+            }
         };
         let ended = tokio::select! {
             ended = invalid => ended,

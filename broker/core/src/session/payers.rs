@@ -58,6 +58,10 @@ impl Payers {
         Ok(account)
     }
 
+    pub(super) fn tenants(&self) -> Vec<String> {
+        self.counted.lock().for_tenants.keys().cloned().collect()
+    }
+
     /// Returns the account of the session's only tenant. The role pays if there is none or there are several, so that no
     /// tenant pays for another.
     pub(super) fn current(&self) -> Account {

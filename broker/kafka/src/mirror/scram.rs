@@ -2,10 +2,9 @@
 //!
 //! The password is used as it is. Kafka does not normalize it either, although the RFC asks for that.
 
-use std::num::NonZeroU32;
-
 use base64::prelude::{BASE64_STANDARD, Engine};
-use ring::{digest, hmac, pbkdf2};
+pub(super) use magnetar_broker_core::access::scram::Hash;
+use magnetar_broker_core::access::scram::masked;
 
 /// The iteration counts that are accepted. A low count would make the password easy to guess from the proof, and a high
 /// one would let the server keep a thread busy. Kafka permits 4,096 to 16,384.
@@ -13,12 +12,6 @@ const ITERATIONS: std::ops::RangeInclusive<u32> = 4_096..=100_000;
 
 /// The header of a client that supports no channel binding and acts as itself.
 const HEADER: &str = "n,,";
-
-#[derive(Clone, Copy)]
-pub(super) enum Hash {
-    Sha256,
-    Sha512,
-}
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ScramError {
@@ -41,8 +34,7 @@ pub(super) struct Login {
 /// The client's second message, and what is needed to check the server's response to it.
 pub(super) struct Proof {
     pub(super) message: String,
-    server_key: hmac::Key,
-    transcript: String,
+    server_signature: Vec<u8>,
 }
 
 impl Login {
@@ -60,33 +52,23 @@ impl Login {
     pub(super) fn prove(&self, challenge: &[u8], password: &[u8]) -> Result<Proof, ScramError> {
         let challenge = str::from_utf8(challenge).map_err(|_| ScramError::Challenge)?;
         let (nonce, salt, iterations) = self.parse(challenge).ok_or(ScramError::Challenge)?;
-        if !ITERATIONS.contains(&iterations.get()) {
-            return Err(ScramError::Iterations(iterations.get()));
+        if !ITERATIONS.contains(&iterations) {
+            return Err(ScramError::Iterations(iterations));
         }
-        let (derivation, mac) = match self.hash {
-            Hash::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, hmac::HMAC_SHA256),
-            Hash::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, hmac::HMAC_SHA512),
-        };
-        let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(mac, key), text.as_bytes());
-        let mut salted = vec![0; mac.digest_algorithm().output_len()];
-        pbkdf2::derive(derivation, iterations, &salt, password, &mut salted);
-
+        let hash = self.hash;
+        let salted = hash.salt(password, &salt, iterations);
         let start = format!("c={},r={nonce}", BASE64_STANDARD.encode(HEADER));
         let transcript = format!("{},{challenge},{start}", self.greeting);
-        let client_key = sign(&salted, "Client Key");
-        let stored_key = digest::digest(mac.digest_algorithm(), client_key.as_ref());
-        let signature = sign(stored_key.as_ref(), &transcript);
-        let proof =
-            Vec::from_iter(client_key.as_ref().iter().zip(signature.as_ref()).map(|(key, mask)| key ^ mask));
+        let client_key = hash.sign(&salted, "Client Key");
+        let proof = masked(&client_key, &hash.sign(&hash.digest(&client_key), &transcript));
         Ok(Proof {
             message: format!("{start},p={}", BASE64_STANDARD.encode(proof)),
-            server_key: hmac::Key::new(mac, sign(&salted, "Server Key").as_ref()),
-            transcript,
+            server_signature: hash.sign(&hash.sign(&salted, "Server Key"), &transcript),
         })
     }
 
     /// Returns the nonce, the salt and the iteration count of a challenge.
-    fn parse<'a>(&self, challenge: &'a str) -> Option<(&'a str, Vec<u8>, NonZeroU32)> {
+    fn parse<'a>(&self, challenge: &'a str) -> Option<(&'a str, Vec<u8>, u32)> {
         let mut attributes = challenge.split(',');
         let mut next = |prefix: &str| attributes.next()?.strip_prefix(prefix);
         let nonce = next("r=").filter(|nonce| nonce.starts_with(&self.nonce))?;
@@ -99,9 +81,8 @@ impl Proof {
     pub(super) fn verify(&self, response: &[u8]) -> Result<(), ScramError> {
         let encoded = response.split(|byte| *byte == b',').next().and_then(|first| first.strip_prefix(b"v="));
         let signature = encoded.and_then(|encoded| BASE64_STANDARD.decode(encoded).ok());
-        let signature = signature.ok_or(ScramError::Signature)?;
-        hmac::verify(&self.server_key, self.transcript.as_bytes(), &signature)
-            .map_err(|_| ScramError::Signature)
+        // The signature is valid for this one login, so the time of the comparison reveals nothing.
+        if signature.as_ref() == Some(&self.server_signature) { Ok(()) } else { Err(ScramError::Signature) }
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use magnetar_broker_core::access::Object;
 use magnetar_broker_core::transactions::{
     self, COORDINATORS, Local, ProducerDescription, Request, STATE_TOPIC,
 };
@@ -93,11 +94,10 @@ impl Context {
         }
     }
 
-    /// Returns the namespace's transactional ids that this broker coordinates. A role that may not use them sees none.
+    /// Returns the namespace's transactional ids that this broker coordinates, and that the client may describe.
     async fn own_producers(&self) -> Result<Vec<ProducerDescription>, KafkaError> {
-        match self.check_transactional_ids().await {
-            Err(KafkaError { code: Code::TransactionalIdAuthorizationFailed, .. }) => return Ok(Vec::new()),
-            checked => checked?,
+        if !self.may_enter().await? {
+            return Ok(Vec::new());
         }
         let mut producers = Vec::new();
         for shard in 0..COORDINATORS {
@@ -109,7 +109,15 @@ impl Context {
                 == self.service.advertised
             {
                 let coordinator = Local::get(&self.service, shard.into()).await?;
-                producers.extend(coordinator.list_producers(self.namespace.to_string()).await?);
+                for producer in coordinator.list_producers(self.namespace.to_string()).await? {
+                    let id = producer.name[self.namespace.as_str().len() + 1..].to_owned();
+                    if self
+                        .allows(Object::TransactionalId(self.namespace.clone(), id), Operation::Describe)
+                        .await?
+                    {
+                        producers.push(producer);
+                    }
+                }
             }
         }
         Ok(producers)
@@ -134,7 +142,7 @@ impl Context {
     }
 
     async fn describe_transaction(&self, id: &str) -> Result<described::TransactionState, KafkaError> {
-        let (coordinator, name) = self.transaction_coordinator(id).await?;
+        let (coordinator, name) = self.transaction_coordinator(id, Operation::Describe).await?;
         let producer = coordinator.describe_producer(name).await?;
         let mut topics = BTreeMap::<String, Vec<i32>>::new();
         for participant in producer.transaction.iter().flat_map(|transaction| &transaction.participants) {
@@ -198,7 +206,7 @@ impl Context {
                     continue;
                 }
                 let open =
-                    self.open_transactions(topic.name.as_str(), partition_index, Operation::Consume).await;
+                    self.open_transactions(topic.name.as_str(), partition_index, Operation::Read).await;
                 let (error_code, error_message) = error_fields(&open);
                 let active_producers = open.unwrap_or_default().into_iter().filter_map(state).collect();
                 partitions.push(PartitionResponse {
@@ -251,7 +259,7 @@ impl Context {
     }
 
     async fn abort_in(&self, name: &str, number: i32, marker: &WritableTxnMarker) -> Result<(), KafkaError> {
-        let open = self.open_transactions(name, number, Operation::Administer).await?;
+        let open = self.open_transactions(name, number, Operation::Alter).await?;
         if marker.transaction_result {
             return Err(KafkaError::new(
                 Code::InvalidRequest,

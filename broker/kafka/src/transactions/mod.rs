@@ -7,12 +7,12 @@ mod admin;
 mod offsets;
 mod producing;
 
-use magnetar_broker_core::access::{Permission, Scope};
+use magnetar_broker_core::access::Object;
 use magnetar_broker_core::transactions::{Local, STATE_TOPIC};
 use magnetar_broker_topic::transactions::TransactionError;
 use magnetar_proto_kafka::Code;
 
-use crate::context::Context;
+use crate::context::{Context, Operation};
 use crate::error::KafkaError;
 
 /// Maximum length of a transactional id.
@@ -58,34 +58,35 @@ fn code_of<T>(result: &Result<T, KafkaError>, knows_fenced: bool) -> i16 {
 
 impl Context {
     /// Validates a transactional id, checks the caller's permission, and returns the id's full name. An id belongs to
-    /// the connection's namespace, and needs the permission to produce to that namespace.
-    pub(crate) async fn transactional_name(&self, id: &str) -> Result<String, KafkaError> {
+    /// the connection's namespace.
+    pub(crate) async fn transactional_name(
+        &self,
+        id: &str,
+        operation: Operation,
+    ) -> Result<String, KafkaError> {
         if id.is_empty() || id.len() > ID_BYTES_MAX || id.contains(char::is_control) {
             let reason =
                 format!("a transactional id must have 1 to {ID_BYTES_MAX} bytes and no control characters");
             return Err(KafkaError::new(Code::InvalidRequest, reason));
         }
-        self.check_transactional_ids().await?;
+        let permission = Object::TransactionalId(self.namespace.clone(), id.into()).permission(operation);
+        self.check(permission, Code::TransactionalIdAuthorizationFailed).await?;
         Ok(format!("{}/{id}", self.namespace))
     }
 
-    async fn check_transactional_ids(&self) -> Result<(), KafkaError> {
-        self.check(
-            Permission::Produce(Scope::Namespace(self.namespace.clone())),
-            Code::TransactionalIdAuthorizationFailed,
-        )
-        .await
-    }
-
     /// Returns the coordinator and the full name of a transactional id. Fails unless this broker is the coordinator.
-    async fn transaction_coordinator(&self, id: &str) -> Result<(Local, String), KafkaError> {
-        let name = self.transactional_name(id).await?;
+    async fn transaction_coordinator(
+        &self,
+        id: &str,
+        operation: Operation,
+    ) -> Result<(Local, String), KafkaError> {
+        let name = self.transactional_name(id, operation).await?;
         Ok((Local::get(&self.service, STATE_TOPIC.shard_of(&name).into()).await?, name))
     }
 
     /// Works like [`Self::transaction_coordinator`], and charges the writes to the tenant's publish rate limit.
     async fn charged_coordinator(&self, id: &str) -> Result<(Local, String), KafkaError> {
-        let (coordinator, name) = self.transaction_coordinator(id).await?;
+        let (coordinator, name) = self.transaction_coordinator(id, Operation::Write).await?;
         Ok((coordinator.charged_to(self.service.publish_quota(&self.namespace).await?).await?, name))
     }
 

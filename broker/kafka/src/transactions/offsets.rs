@@ -10,7 +10,7 @@ use magnetar_proto_kafka::messages::txn_offset_commit_response::{
 };
 
 use super::code_of;
-use crate::context::Context;
+use crate::context::{Context, Operation};
 use crate::error::KafkaError;
 use crate::group_requests::identity;
 use crate::groups::{CommittedOffset, Coordinator, GroupName, JoinedTransaction, Partition};
@@ -73,7 +73,7 @@ impl Context {
         is_implicit: bool,
         offsets: Vec<(Partition, CommittedOffset)>,
     ) -> Result<(), KafkaError> {
-        let name = self.transactional_name(request.transactional_id.as_str()).await?;
+        let name = self.transactional_name(request.transactional_id.as_str(), Operation::Write).await?;
         let producer = ProducerEpoch { producer_id: request.producer_id, epoch: request.producer_epoch };
         let claim = Claim::Producer { producer, name, is_implicit, role: self.role() };
         let asked_at = self.service.clock.now();

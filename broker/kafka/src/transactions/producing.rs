@@ -71,7 +71,7 @@ impl Context {
         let mut found = Vec::new();
         for topic in &request.v3_and_below_topics {
             for number in &topic.partitions {
-                let partition = self.partition(topic.name.as_str(), *number, Operation::Produce).await;
+                let partition = self.partition(topic.name.as_str(), *number, Operation::Write).await;
                 found.push(partition.map(|(_, partition)| Participant::Topic(partition.to_string())));
             }
         }
@@ -110,7 +110,7 @@ impl Context {
     ) -> AddOffsetsToTxnResponseData {
         let producer = ProducerEpoch { producer_id: request.producer_id, epoch: request.producer_epoch };
         let add = async {
-            let group = self.group(request.group_id.as_str()).await?;
+            let group = self.group(request.group_id.as_str(), Operation::Read).await?;
             self.add(request.transactional_id.as_str(), producer, vec![group.participant()]).await
         };
         AddOffsetsToTxnResponseData { error_code: code_of(&add.await, version >= 2), ..Default::default() }

@@ -55,7 +55,9 @@ impl Limit {
         match self {
             Limit::Connections => "connections to one broker",
             Limit::Groups => "consumer and producer groups on one broker",
-            Limit::MetadataBytes => "bytes of schemas, exchanges, queues, bindings and group settings",
+            Limit::MetadataBytes => {
+                "bytes of schemas, exchanges, queues, bindings, users, rules and other definitions"
+            }
             other => other.name(),
         }
     }

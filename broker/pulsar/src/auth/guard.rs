@@ -92,7 +92,7 @@ async fn check_requests(
     mut requests: mpsc::UnboundedReceiver<Box<(RequestPermit, Request)>>,
 ) {
     while let Some(next) = requests.recv().await {
-        match permit(session, &next.1).boxed().await {
+        match permit(context, session, &next.1).boxed().await {
             Ok(permit) => {
                 let (request_permit, request) = *next;
                 context.permitted(permit).on_request(request_permit, request);
@@ -116,8 +116,12 @@ pub(crate) async fn on_unguarded_request(
     }
 }
 
-async fn permit(session: &Session, request: &Request) -> Result<Permit, PulsarError> {
-    Ok(session.permit(request.permissions()?).await?)
+async fn permit(context: &Context, session: &Session, request: &Request) -> Result<Permit, PulsarError> {
+    let permit = session.permit(request.permissions()?).await?;
+    if let Some((topic, schema)) = request.offered_schema() {
+        context.service.check_producer_schema(session.caller(), &topic.parse()?, schema).await?;
+    }
+    Ok(permit)
 }
 
 fn reject(context: &Context, request: &Request, error: PulsarError) {

@@ -1,7 +1,8 @@
 //! Defines the permissions that each request needs, and the response that rejects it. A new request type does
 //! not compile until its permissions are listed.
 
-use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
+use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::{Object, Permission, Scope, Subscriptions};
 use magnetar_broker_core::transactions::is_state_topic;
 use magnetar_broker_topic::replication::is_replicator;
 use magnetar_proto_pulsar::{Command, api};
@@ -59,7 +60,9 @@ impl Request {
             Self::ScalableTopicSubscribe(command) => vec![consume(&command.topic, &command.subscription)?],
             Self::PartitionMetadata(command) => lookup(&command.topic)?,
             Self::Lookup(command) => lookup(&command.topic)?,
-            Self::GetSchema(command) => vec![Permission::Lookup(topic(&command.topic)?)],
+            Self::GetSchema(command) => {
+                vec![Object::Schema(check_length(&command.topic)?.parse()?).permission(Operation::Read)]
+            }
             Self::ScalableTopicLookup(command) => vec![Permission::Lookup(topic(&command.topic)?)],
             Self::GetTopicsOfNamespace(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
             Self::WatchTopicList(command) => vec![Permission::Lookup(namespace(&command.namespace)?)],
@@ -91,6 +94,16 @@ impl Request {
             | Self::ScalableTopicUnsubscribe(_)
             | Self::WatchScalableTopicsClose(_) => Vec::new(),
         })
+    }
+
+    /// Returns the topic and the schema, if this request adds the schema unless the topic has it.
+    pub(crate) fn offered_schema(&self) -> Option<(&str, &api::Schema)> {
+        let (topic, schema) = match self {
+            Self::Producer(command) => (&command.topic, command.schema.as_ref()?),
+            Self::GetOrCreateSchema(command) => (&command.topic, &command.schema),
+            _ => return None,
+        };
+        (schema.r#type() != api::schema::Type::None).then_some((topic, schema))
     }
 
     /// Returns the response that reports `error` for this request, or `None` for a request that needs no

@@ -110,6 +110,8 @@ impl service::Connection for Outbound {
 /// the broker's clock.
 pub(crate) async fn serve(service: Arc<BrokerService>, stream: Stream, link: Link, deadline: Duration) {
     let connection = service.connections.next_id();
+    let listed = service.list_connection(connection, "pulsar", &link);
+    let stream = listed.metered_stream(stream);
     let outbound = Outbound::new(connection, stream.peer.clone());
     let context = Context::new(Arc::clone(&service), outbound.clone());
     let registered = service.connections.register(connection, outbound.clone());
@@ -346,6 +348,7 @@ impl Reader {
             "connected"
         );
         let response = handshake::connected(&client, service.config.max_message_bytes);
+        service.clients.set_client(outbound.id(), &client.version);
         outbound.set_client(client);
         let session =
             Session::login(service, handshake::login(connect), &self.link).await.map_err(|rejected| {
@@ -356,6 +359,7 @@ impl Reader {
                 }
                 CloseReason::Rejected(rejected)
             })?;
+        service.clients.set_session(outbound.id(), &session, None);
         self.context.caller = Arc::new(session.caller().clone());
         let weak = outbound.downgrade();
         let disconnect = move || {

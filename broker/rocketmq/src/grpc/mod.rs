@@ -154,6 +154,7 @@ async fn admit(shared: Arc<Shared>, headers: &HeaderMap) -> Outcome<Call> {
     let part = |name: &str| {
         header("authorization").split([' ', ',']).find_map(|part| part.strip_prefix(name)).unwrap_or_default()
     };
+    shared.door.name_client(|| format!("{} gRPC {}", header("x-mq-language"), header("x-mq-client-version")));
     let claimed = Claimed { access_key: part("Credential="), token: header("x-mq-session-token") };
     let client = shared
         .door

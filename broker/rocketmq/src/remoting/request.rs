@@ -162,6 +162,7 @@ pub(super) async fn payer(door: Arc<Door>, head: Option<Command>) -> Result<Paye
 /// Handles a request, and returns its response unless it is one-way.
 pub(super) async fn respond(shared: &Shared, command: Command) -> Option<Response> {
     let rocket = &shared.door.rocket;
+    shared.door.name_client(|| format!("{} remoting {}", command.language, command.version));
     let outcome =
         match shared.door.admit(claimed(&command), |secret| signature::is_signed(&command, secret)).await {
             Ok(client) => Request { shared, rocket, client: &client, command: &command }.handle().await,

@@ -7,13 +7,15 @@ use serde_json::{Value, json};
 
 use super::amqp::Amqp;
 use super::driver::Driver;
+use super::http::Http;
 use super::kafka::Kafka;
-use super::objects::{amqp, kafka, pulsar, rocketmq};
+use super::management::Management;
+use super::objects::{amqp, http, kafka, pulsar, rocketmq};
 use super::pulsar::Pulsar;
 use super::rocketmq::RocketMq;
 use super::site::{ACME, ACME_ADMIN, TestBroker, within_timeout};
 
-/// The name of acme's exchange, subscription, groups and transactional id. [`super::objects`] names them by number.
+/// The name of acme's exchange, subscription, groups, transactional id, user and policy. [`super::objects`] names them by number.
 pub(super) const OBJECT: &str = "object-0";
 
 pub(super) async fn use_every_protocol(site: &TestBroker) {
@@ -38,6 +40,16 @@ pub(super) async fn use_every_protocol(site: &TestBroker) {
     properties.set(DELAY_SECONDS, 3_600);
     let delayed = Command::new(request::SEND).with("properties", properties.encode()).with_body("later");
     client.call(delayed, ACME).await.expect("a delayed message");
+
+    let mut client: Http = site.client(ACME_ADMIN).await;
+    http::user(&mut client, 0).await.expect("a user");
+    http::rule(&mut client, 0).await.expect("a rule");
+    let mut client: Management = site.client(ACME_ADMIN).await;
+    http::permission(&mut client, 0).await.expect("one of RabbitMQ's permissions");
+    http::policy(&mut client, 0).await.expect("a policy");
+    let limit = "/api/vhost-limits/acme%2Fshop/max-queues";
+    client.http.call("PUT", limit, json!({ "value": 100 })).await.expect("a limit");
+    kafka::quota(&mut site.client(ACME_ADMIN).await, 0).await.expect("a quota");
 
     site.admin("POST", "schemas/acme/shop/typed/schema", json!({ "type": "STRING", "schema": "" })).await;
     site.admin("POST", &format!("persistent/{ACME}/maxProducers"), json!(100)).await;

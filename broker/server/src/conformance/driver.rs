@@ -41,7 +41,7 @@ impl Failure {
 
 /// The name and the secret of the password and of the access key that belong to the role `acme`.
 pub(super) const USER: &str = "acme";
-pub(super) const SECRET: &str = "secret";
+pub(super) const SECRET: &str = "a-secret";
 
 #[derive(Clone, Copy)]
 pub(super) enum Login<'a> {

@@ -9,11 +9,11 @@ use super::driver::{Driver, Failure, Login, Outcome};
 use super::site::{ACME, BETA, Key, TestBroker};
 
 /// Returns a producer and a consumer on [`ACME`], after checking that one message passes between them.
-async fn working_pair<D: Driver>(site: &TestBroker, token: &str) -> (D, D) {
+pub(super) async fn working_pair<D: Driver>(site: &TestBroker, token: &str) -> (D, D) {
     working_pair_with(site, Login::Token(token)).await
 }
 
-async fn working_pair_with<D: Driver>(site: &TestBroker, login: Login<'_>) -> (D, D) {
+pub(super) async fn working_pair_with<D: Driver>(site: &TestBroker, login: Login<'_>) -> (D, D) {
     let mut producer: D = site.login_with(login).await.expect("a login");
     let mut consumer: D = site.login_with(login).await.expect("a login");
     assert_eq!(open_and_publish(&mut producer, ACME).await, Ok(()));
@@ -22,14 +22,14 @@ async fn working_pair_with<D: Driver>(site: &TestBroker, login: Login<'_>) -> (D
     (producer, consumer)
 }
 
-async fn open_and_publish(client: &mut impl Driver, topic: &str) -> Outcome {
+pub(super) async fn open_and_publish(client: &mut impl Driver, topic: &str) -> Outcome {
     client.open_producer(topic).await?;
     client.publish(topic, "first").await
 }
 
 /// Checks that the broker ends both sessions. Credentials are verified on another thread, so this may take
 /// real time, during which the broker's clock does not advance.
-async fn assert_ended<D: Driver>(mut producer: D, mut consumer: D) {
+pub(super) async fn assert_ended<D: Driver>(mut producer: D, mut consumer: D) {
     consumer.ended().await;
     loop {
         if let Err(failure) = producer.publish(ACME, "late").await {

@@ -3,6 +3,7 @@
 //! A new protocol implements [`driver::Driver`] and [`requests::Requests`], and adds itself to the list below and its objects
 //! to the list in [`objects`]. The cases use only those traits, a whole broker on an in-memory network, and a manual clock.
 
+mod access;
 mod amqp;
 mod belongings;
 mod certificates;
@@ -52,6 +53,8 @@ macro_rules! suite {
                     logins::a_revoked_grant_stops_open_producers_and_consumers,
                     logins::an_unreachable_key_provider_causes_a_retriable_error,
                     logins::an_unavailable_metadata_store_causes_a_retriable_error,
+                    access::a_stored_user_is_disconnected_when_it_is_changed_or_deleted,
+                    access::rules_allow_only_what_they_name_and_a_denial_stops_open_clients,
                     limits::connections_above_the_limit_are_closed,
                     limits::a_client_that_does_not_log_in_in_time_is_closed,
                     limits::a_large_request_before_the_login_is_refused,
@@ -89,6 +92,13 @@ macro_rules! broadcasts {
     };
 }
 
+/// The cases for a protocol whose clients keep a connection of their own.
+macro_rules! stays_connected {
+    ($driver:ty) => {
+        cases! { $driver: access::only_the_administrators_of_its_tenant_see_and_close_a_connection, }
+    };
+}
+
 macro_rules! cases {
     ($driver:ty: $($module:ident::$case:ident,)*) => {$(
         #[tokio::test]
@@ -111,13 +121,13 @@ macro_rules! cases_within_budget {
 }
 
 suite! {
-    pulsar: pulsar::Pulsar [charges_by_topic, broadcasts],
-    kafka: kafka::Kafka [charges_by_topic, broadcasts],
-    amqp: amqp::Amqp [charges_by_topic, broadcasts],
-    rocketmq: rocketmq::RocketMq [charges_by_topic, broadcasts],
-    grpc: grpc::Grpc [charges_by_topic, broadcasts],
+    pulsar: pulsar::Pulsar [charges_by_topic, broadcasts, stays_connected],
+    kafka: kafka::Kafka [charges_by_topic, broadcasts, stays_connected],
+    amqp: amqp::Amqp [charges_by_topic, broadcasts, stays_connected],
+    rocketmq: rocketmq::RocketMq [charges_by_topic, broadcasts, stays_connected],
+    grpc: grpc::Grpc [charges_by_topic, broadcasts, stays_connected],
     http: http::Http [charges_by_topic, broadcasts],
-    websocket: websocket::WebSocket [charges_by_topic, broadcasts],
+    websocket: websocket::WebSocket [charges_by_topic, broadcasts, stays_connected],
     // The body of a request is charged to the caller's role, because it is read before the API sees the path. A get
     // takes its messages away from the queue's other consumers.
     management: management::Management [],

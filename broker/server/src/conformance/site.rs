@@ -37,7 +37,7 @@ pub(super) const BETA: &str = "beta/shop/orders";
 pub(super) const ACME_ADMIN: &str = "acme-admin";
 
 /// The bcrypt hash of [`SECRET`].
-const SECRET_HASH: &str = "$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW";
+const SECRET_HASH: &str = "$2b$04$abcdefghijklmnopqrstuua67ZKssrYnT..viYuVu0HUH0jRPBFHe";
 const PASSWORD_FILE: &str = "passwords";
 const ACCESS_KEY_FILE: &str = "access-keys";
 

@@ -1,10 +1,12 @@
 //! Lists all admin commands, with one file per command group (noun) and one entry per command (verb). Names
 //! follow pulsar-admin.
 
+mod access;
 mod bookies;
 mod brokers;
 mod bundles;
 mod clusters;
+mod connections;
 mod dead_letters;
 mod namespaces;
 mod offload;
@@ -18,6 +20,7 @@ mod tenants;
 mod topics;
 mod transactions;
 mod upgrade;
+mod users;
 
 use super::verb::{Arg, Verb, positional};
 
@@ -69,6 +72,10 @@ pub(in crate::admin) const NOUNS: &[Noun] = &[
         "Manage resource groups: rate limits that several namespaces share",
         &[resource_groups::VERBS],
     ),
+    ("users", "Manage the users that log in with a password or an access key", &[users::VERBS]),
+    ("rules", "Manage the rules that allow or deny operations in a namespace", &[access::RULE_VERBS]),
+    ("access", "Show what a user or a role may do, and why a request was refused", &[access::VERBS]),
+    ("connections", "List and close the connections of all protocols", &[connections::VERBS]),
     ("schemas", "Manage the schemas of topics", &[schemas::VERBS]),
     ("transactions", "Inspect and abort transactions", &[transactions::VERBS]),
     ("upgrade", "Show the releases that the servers run, and finalise an upgrade", &[upgrade::VERBS]),

@@ -5,6 +5,7 @@ const REFRESH_MS = 2000;
 const REFRESH_TIMEOUT_MS = 15000;
 const LIVE_ROWS_MAX = 200;
 const CREDENTIALS = "magnetar-authorization";
+const SIGN_ON = "magnetar-sign-on";
 
 const byId = (id) => document.getElementById(id);
 const showNotice = (text) => (byId("notice").textContent = text);
@@ -167,7 +168,55 @@ async function act(form) {
   }
 }
 
+const base64Url = (bytes) => btoa(String.fromCharCode(...new Uint8Array(bytes))).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+const randomText = () => base64Url(crypto.getRandomValues(new Uint8Array(32)));
+const redirectUri = `${location.origin}/console/`;
+
+async function signOnStep(step, options) {
+  const response = await call(`/admin/v2/sign-on/${step}`, options);
+  const body = await response.json();
+  return response.ok ? body : fail(body.reason);
+}
+
+// Sends the visitor to the identity provider, by OpenID Connect's authorization code flow with PKCE.
+async function beginSignOn() {
+  if (!crypto.subtle) fail("browsers allow single sign-on only over HTTPS");
+  const { endpoint, clientId, scope } = await signOnStep("request");
+  const begun = { state: randomText(), verifier: randomText(), page: location.href };
+  const challenge = base64Url(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(begun.verifier)));
+  const request = {
+    response_type: "code",
+    client_id: clientId,
+    scope,
+    redirect_uri: redirectUri,
+    state: begun.state,
+    code_challenge: challenge,
+    code_challenge_method: "S256",
+  };
+  const url = new URL(endpoint);
+  for (const [name, value] of Object.entries(request)) url.searchParams.set(name, value);
+  sessionStorage.setItem(SIGN_ON, JSON.stringify(begun));
+  location.assign(url);
+}
+
+async function finishSignOn(answer) {
+  const begun = JSON.parse(sessionStorage.getItem(SIGN_ON));
+  sessionStorage.removeItem(SIGN_ON);
+  history.replaceState(null, "", begun?.page ?? redirectUri);
+  // Another site could otherwise sign the visitor in to an account of its choice.
+  if (begun?.state !== answer.get("state")) fail("this sign-on was not begun in this tab");
+  if (answer.has("error")) fail(answer.get("error_description") ?? answer.get("error"));
+  const body = JSON.stringify({ code: answer.get("code"), verifier: begun.verifier, redirectUri });
+  const { token } = await signOnStep("token", { method: "POST", body });
+  sessionStorage.setItem(CREDENTIALS, `Bearer ${token}`);
+  await show(location.href);
+}
+
+const showSignOnFailure = (error) => showNotice(`The sign-on has failed: ${error.message}`);
+
 const forms = {
+  "sign-on": () => beginSignOn().catch(showSignOnFailure),
+
   "sign-in"() {
     const [user, secret] = [byId("user").value, byId("secret").value];
     const pair = String.fromCharCode(...new TextEncoder().encode(`${user}:${secret}`));
@@ -218,6 +267,8 @@ byId("sign-out").addEventListener("click", () => {
   location.reload();
 });
 
+const query = new URLSearchParams(location.search);
+if (location.pathname === "/console/" && query.has("state")) finishSignOn(query).catch(showSignOnFailure);
 // The browser loaded this page without the stored credentials, so it is fetched again with them.
-if (sessionStorage.getItem(CREDENTIALS)) show(location.href);
+else if (sessionStorage.getItem(CREDENTIALS)) show(location.href);
 setTimeout(keepFresh, REFRESH_MS);

@@ -46,3 +46,41 @@ pub(super) async fn binding(client: &mut Management, number: usize) -> Outcome {
         .await
         .map(drop)
 }
+
+pub(in crate::conformance) async fn user(client: &mut Http, number: usize) -> Outcome {
+    client
+        .call("PUT", &format!("/admin/v2/users/{}", name(number)), json!({ "home": "acme/shop" }))
+        .await
+        .map(drop)
+}
+
+pub(in crate::conformance) async fn rule(client: &mut Http, number: usize) -> Outcome {
+    let rule = json!({ "principal": name(number), "resource": "topic", "name": "x".repeat(1_000), "operation": "read" });
+    client.call("POST", "/admin/v2/namespaces/acme/shop/rules", rule).await.map(drop)
+}
+
+/// Returns a pattern that takes far more memory than its text.
+fn costly_pattern(number: usize) -> String {
+    format!("^({number}|[a-z]{{1,400}})$")
+}
+
+pub(in crate::conformance) async fn permission(client: &mut Management, number: usize) -> Outcome {
+    let name = format!("rabbit-{number}");
+    client.http.call("PUT", &format!("/admin/v2/users/{name}"), json!({ "home": "acme/shop" })).await?;
+    let pattern = costly_pattern(number);
+    let patterns = json!({ "configure": pattern, "write": pattern, "read": pattern });
+    client
+        .http
+        .call("PUT", &format!("/api/permissions/{}/{name}", virtual_host(ACME)), patterns)
+        .await
+        .map(drop)
+}
+
+pub(in crate::conformance) async fn policy(client: &mut Management, number: usize) -> Outcome {
+    let policy = json!({ "pattern": costly_pattern(number), "definition": { "max-length": 1_000_000 } });
+    client
+        .http
+        .call("PUT", &format!("/api/policies/{}/{}", virtual_host(ACME), name(number)), policy)
+        .await
+        .map(drop)
+}

@@ -2,6 +2,10 @@
 
 use magnetar_proto_kafka::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequestData;
 use magnetar_proto_kafka::messages::add_offsets_to_txn_response::AddOffsetsToTxnResponseData;
+use magnetar_proto_kafka::messages::alter_client_quotas_request::{
+    AlterClientQuotasRequestData, EntityData, EntryData, OpData,
+};
+use magnetar_proto_kafka::messages::alter_client_quotas_response::AlterClientQuotasResponseData;
 use magnetar_proto_kafka::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequestData;
 use magnetar_proto_kafka::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponseData;
 use magnetar_proto_kafka::messages::create_topics_request::{CreatableTopic, CreateTopicsRequestData};
@@ -150,4 +154,15 @@ pub(super) async fn topic(client: &mut Kafka, number: usize) -> Outcome {
     let response = ask!(client, CreateTopics, message!(CreateTopicsRequestData { topics: vec![topic] }) => CreateTopicsResponseData);
     check_with_reason(response.topics[0].error_code, &response.topics[0].error_message)?;
     client.subscribe(&super::topic_name(number)).await
+}
+
+pub(in crate::conformance) async fn quota(client: &mut Kafka, number: usize) -> Outcome {
+    let entity = |kind: &'static str| {
+        message!(EntityData { entity_type: text(kind), entity_name: Some(text(format!("{number:0>250}"))) })
+    };
+    let rate = message!(OpData { key: text("producer_byte_rate"), value: 1_000.0 });
+    let entry = message!(EntryData { entity: vec![entity("user"), entity("client-id")], ops: vec![rate] });
+    let request = message!(AlterClientQuotasRequestData { entries: vec![entry] });
+    let response = ask!(client, AlterClientQuotas, request => AlterClientQuotasResponseData);
+    check_with_reason(response.entries[0].error_code, &response.entries[0].error_message)
 }

@@ -4,7 +4,7 @@
 //! in the list below.
 
 pub(super) mod amqp;
-mod http;
+pub(super) mod http;
 pub(super) mod kafka;
 pub(super) mod pulsar;
 pub(super) mod rocketmq;
@@ -88,6 +88,7 @@ refused! {
     kafka_transactional_ids: Kafka, kafka::transactional_id, ANY;
     kafka_open_transactions: Kafka, kafka::open_transaction, ANY;
     kafka_topics: Kafka, kafka::topic, ANY;
+    kafka_quotas: Kafka, kafka::quota, ANY;
     amqp_connections: Amqp, connection, 1;
     amqp_channels: Amqp, amqp::channel, 2_000;
     amqp_consumers: Amqp, amqp::consumer, 10_000;
@@ -109,12 +110,16 @@ refused! {
     http_connections: Http, connection, 1;
     http_topics: Http, http::topic, ANY, Purpose::Topics;
     http_subscriptions: Http, http::subscription, ANY, Purpose::Topics;
+    http_users: Http, http::user, ANY;
+    http_rules: Http, http::rule, ANY;
     websocket_producers: WebSocket, connection, 1;
     websocket_readers: WebSocket, reading_connection, 1;
     websocket_consumers: WebSocket, http::websocket_consumer, 1;
     management_queues: Management, http::queue, ANY, Purpose::Topics;
     management_exchanges: Management, http::exchange, ANY;
     management_bindings: Management, http::binding, ANY;
+    management_permissions: Management, http::permission, ANY;
+    management_policies: Management, http::policy, ANY;
 }
 
 #[tokio::test]

@@ -41,7 +41,7 @@ fn path(pattern: &str, topic: &str) -> String {
         "{vhost}" => &host,
         "{topic}" if pattern.contains("/segment/") && !pattern.contains("{segment}") => &segment,
         "{topic}" | "{queue}" => split_topic(topic).1,
-        "{subscription}" | "{group}" | "{exchange}" | "{key}" => OBJECT,
+        "{subscription}" | "{group}" | "{exchange}" | "{key}" | "{user}" => OBJECT,
         "{role}" => "nobody",
         "{cluster}" => "standalone",
         "{domain}" => "persistent",
@@ -69,7 +69,17 @@ impl Requests for Http {
         if path.starts_with("/console/") {
             path += &format!("?tenant=acme&namespace=acme/shop&topic=persistent://{topic}");
         }
-        let outcome = self.call(method, &path, if *method == "GET" { Value::Null } else { json!({}) }).await;
+        let body = match (*method, pattern.as_str()) {
+            ("GET", _) => Value::Null,
+            ("PUT", "/admin/v2/users/{user}") => json!({ "home": "acme/shop" }),
+            (_, "/admin/v2/users/{user}") => json!({ "administrator": true }),
+            _ if pattern.contains("/access-keys/") => json!({ "secret": "an intruder's" }),
+            _ => json!({}),
+        };
+        let outcome = self.call(method, &path, body).await;
+        if pattern.contains("{user}") {
+            assert!(outcome.is_err(), "{method} {path}");
+        }
         if pattern.contains("{tenant}") {
             assert_eq!(outcome, Err(Failure::Forbidden), "{method} {path}");
         }
@@ -100,10 +110,14 @@ impl Requests for Management {
         let (host, name) = split_topic(topic);
         let body = json!({
             "routing_key": name, "payload": "intrusion", "count": 1, "ackmode": "ack_requeue_false",
+            "tags": "administrator", "configure": ".*", "write": ".*", "read": ".*", "value": 0,
+            "pattern": ".*", "definition": { "max-length": 0 },
             "vhosts": [{ "name": host }], "queues": [{ "vhost": host, "name": name }],
         });
         let outcome = self.http.call(method, &format!("/api/{}", path(pattern, topic)), body).await;
-        if *method == "GET" && !pattern.contains("{vhost}") {
+        if pattern.contains("{connection}") {
+            assert!(outcome.is_err(), "{method} {pattern}");
+        } else if *method == "GET" && !pattern.contains('{') {
             let listed = outcome.expect(pattern).to_string();
             assert!(!listed.contains("acme"), "{pattern} shows {listed}");
         } else {

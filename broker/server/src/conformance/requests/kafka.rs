@@ -7,11 +7,17 @@ use super::Requests;
 use crate::conformance::belongings::OBJECT;
 use crate::conformance::driver::{Driver, Failure, split_topic};
 use crate::conformance::kafka::{Kafka, call, message};
-use crate::conformance::objects::kafka::{commit, heartbeat, init_producer};
+use crate::conformance::objects::kafka::{commit, heartbeat, init_producer, quota};
 use crate::conformance::site::TestBroker;
 
-/// The resource type of a topic in the requests about configurations.
+/// The resource type of a topic in the requests about configurations and ACLs.
 const TOPIC_RESOURCE: i8 = 2;
+/// Further codes in the requests about ACLs and credentials.
+const ANY: i8 = 1;
+const LITERAL: i8 = 3;
+const ALL_OPERATIONS: i8 = 2;
+const ALLOW: i8 = 3;
+const SCRAM_SHA_256: i8 = 1;
 
 impl Requests for Kafka {
     type Type = Api;
@@ -43,6 +49,47 @@ impl Requests for Kafka {
             }
             Api::InitProducerId => {
                 return assert_eq!(init_producer(self, OBJECT).await, Err(Failure::Forbidden));
+            }
+            Api::AlterClientQuotas => return assert_eq!(quota(self, 1).await, Err(Failure::Forbidden)),
+            Api::DescribeClientQuotas => {
+                send!(describe_client_quotas_request::DescribeClientQuotasRequestData {})
+            }
+            Api::DescribeAcls => send!(describe_acls_request::DescribeAclsRequestData {}),
+            Api::CreateAcls => send!(create_acls_request::CreateAclsRequestData {
+                creations: vec![message!(AclCreation {
+                    resource_type: TOPIC_RESOURCE,
+                    resource_name: name,
+                    resource_pattern_type: LITERAL,
+                    principal: text("User:nobody"),
+                    host: text("*"),
+                    operation: ALL_OPERATIONS,
+                    permission_type: ALLOW
+                })]
+            }),
+            Api::DeleteAcls => send!(delete_acls_request::DeleteAclsRequestData {
+                filters: vec![message!(DeleteAclsFilter {
+                    resource_type_filter: ANY,
+                    resource_name_filter: None,
+                    pattern_type_filter: ANY,
+                    principal_filter: None,
+                    host_filter: None,
+                    operation: ANY,
+                    permission_type: ANY
+                })]
+            }),
+            Api::DescribeUserScramCredentials => {
+                send!(describe_user_scram_credentials_request::DescribeUserScramCredentialsRequestData {})
+            }
+            Api::AlterUserScramCredentials => {
+                send!(alter_user_scram_credentials_request::AlterUserScramCredentialsRequestData {
+                    upsertions: vec![message!(ScramCredentialUpsertion {
+                        name: text(OBJECT),
+                        mechanism: SCRAM_SHA_256,
+                        iterations: 4_096,
+                        salt: vec![1; 16].into(),
+                        salted_password: vec![2; 32].into()
+                    })]
+                })
             }
             Api::ApiVersions => self.call(*api, &|_, _| Ok(())).await,
             Api::SaslHandshake => {

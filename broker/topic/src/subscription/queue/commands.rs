@@ -8,8 +8,8 @@ use tokio::sync::oneshot;
 
 use super::pulling::{Pull, Watcher};
 use super::{
-    Exit, Holder, OPENING_TIMEOUT, Opening, QueueCommand, QueueStatus, Settlement, all_parts, has_part,
-    lease_holder,
+    Exit, Holder, OPENING_TIMEOUT, Opening, QueueCommand, QueueOptions, QueueStatus, Settlement, all_parts,
+    has_part, lease_holder,
 };
 use crate::delivery::after;
 use crate::dispatch::{ConsumerId, Leases, MessageId, Part, Ranking};
@@ -34,6 +34,7 @@ impl Subscriptions {
         let key_of = |consumer_id| ConsumerKey { consumer_id, ..key };
         for command in commands {
             match command {
+                QueueCommand::Configure(options) => subscription.configure(*options, cx),
                 QueueCommand::Join { holder, name, held } => subscription.add_holder(holder, name, held, cx),
                 QueueCommand::Resumed { name } => _ = subscription.queue_mut().awaited.remove(&name),
                 QueueCommand::Leave { holder } => {
@@ -92,6 +93,19 @@ impl Subscription {
             }
             None => Opening::Done,
         };
+    }
+
+    fn configure(&mut self, options: QueueOptions, cx: &Context<'_>) {
+        let queue = self.queue_mut();
+        let lacks_sizes = options.limit.bytes.is_some() && queue.options.limit.bytes.is_none();
+        let needs_ranking = options.limit.is_set() && (queue.ranking.is_none() || lacks_sizes);
+        queue.options = options;
+        if needs_ranking {
+            // As after a move, the backlog is read again, and the messages that clients hold are skipped.
+            queue.ranking = Some(Ranking::default());
+            queue.inherited = cx.topic.readable_up_to();
+            self.rewind(cx.topic.log.ledgers());
+        }
     }
 
     fn add_holder(&mut self, holder: u64, name: u64, held: Vec<MessageId>, cx: &Context<'_>) {

@@ -33,6 +33,12 @@ pub struct QueueOptions {
     pub dead_letters: Option<Arc<dyn DeadLetterTarget>>,
 }
 
+impl std::fmt::Debug for QueueOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("QueueOptions").field("limit", &self.limit).finish_non_exhaustive()
+    }
+}
+
 /// The limits on the messages that wait for a consumer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LengthLimit {
@@ -104,6 +110,9 @@ pub enum Settlement {
 /// A command to a queue. A holder is a client that holds messages, and a consumer is named by the id in its key.
 #[derive(Debug)]
 pub enum QueueCommand {
+    /// Replaces the options, which then also apply to the messages that are waiting. The priorities and the single active
+    /// consumer must stay the same.
+    Configure(Box<QueueOptions>),
     /// Adds a holder, with the messages that it got from an earlier owner. A `name` other than 0 is stored, and the next
     /// owner delivers nothing until [`Self::Resumed`] has named it or a timeout has passed.
     Join {

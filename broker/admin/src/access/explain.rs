@@ -1,0 +1,209 @@
+//! Answers what a user or a role may do, whether it may do one thing, and what was refused lately.
+
+use axum::{Extension, Json};
+use magnetar_broker_core::access::rules::{Operation, Resource, WILDCARD};
+use magnetar_broker_core::access::users::short_name;
+use magnetar_broker_core::access::{Caller, Object, Permission, Refusal, Scope, Subscriptions};
+use magnetar_broker_core::namespace::SYSTEM_TENANT;
+use magnetar_broker_core::service::{BrokerService, Gathered};
+use magnetar_broker_topic::policies::GRANTS;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::error::{AdminError, AdminResult};
+use crate::extract::{Namespace, Params};
+use crate::permissions::{NAMESPACE_GRANTS, SUBSCRIPTION_GRANTS, TOPIC_GRANTS};
+use crate::routes::Requirement::{AnyAdmin, Broker, TenantAdmin};
+use crate::routes::get;
+use crate::{Routes, Service, targets};
+
+pub(super) fn routes() -> Routes {
+    let question = &["user", "role", "resource", "name", "operation", "subscription", "host"];
+    Routes::new()
+        .route("/access", get(AnyAdmin, entitlements).query(&["user", "role"]))
+        .route("/namespaces/{tenant}/{namespace}/access", get(TenantAdmin, decide).query(question))
+        .route("/refusals", get(AnyAdmin, refusals).query(&["user", "role"]))
+        .route("/broker-stats/refusals", get(Broker, own_refusals))
+}
+
+/// One source of a role's permissions.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Entitlement {
+    /// The namespace or the tenant in which it applies, or `*` for the cluster.
+    pub(crate) scope: String,
+    pub(crate) source: String,
+    pub(crate) what: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Decision {
+    pub(crate) role: String,
+    /// The text that completes "the role may" or "the role may not".
+    pub(crate) request: String,
+    pub(crate) allowed: bool,
+    pub(crate) reason: String,
+}
+
+/// Returns the role that the query names, directly or through a user.
+async fn role_in(service: &BrokerService, caller: &Caller, params: &Params) -> AdminResult<Option<String>> {
+    match (params.get("user"), params.get("role")) {
+        (Some(_), Some(_)) => Err(AdminError::bad_request("name either a user or a role")),
+        (Some(user), None) => Ok(Some(service.user_for(caller, user).await?.user.role.clone())),
+        (None, role) => Ok(role.map(str::to_owned)),
+    }
+}
+
+async fn required_role(service: &BrokerService, caller: &Caller, params: &Params) -> AdminResult<String> {
+    role_in(service, caller, params).await?.ok_or_else(|| AdminError::bad_request("name a user or a role"))
+}
+
+/// Lists everything that gives a role a permission, or denies it one, in the tenants that the caller administers.
+async fn entitlements(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    params: Params,
+) -> AdminResult<Json<Vec<Entitlement>>> {
+    let role = required_role(&service, &caller, &params).await?;
+    let mut administered = service.administered_by(&caller);
+    let mut found = Vec::new();
+    let as_superuser = service.access.explain(&role, Vec::new(), None, &Permission::Superuser).await?;
+    if as_superuser.is_allowed() && administered.includes(None).await? {
+        let what = format!("everything, because {as_superuser}");
+        return Ok(Json(vec![Entitlement { scope: WILDCARD.into(), source: "configuration".into(), what }]));
+    }
+    for tenant in service.store.tenants().await? {
+        if tenant == SYSTEM_TENANT || !administered.includes(Some(&tenant)).await? {
+            continue;
+        }
+        let as_administrator =
+            service.access.explain(&role, Vec::new(), None, &Permission::Administer(tenant.clone())).await?;
+        if as_administrator.is_allowed() {
+            let what = format!("everything, because {as_administrator}");
+            found.push(Entitlement { scope: tenant, source: "administrator".into(), what });
+            continue;
+        }
+        for namespace in service.store.namespaces(&tenant).await? {
+            for (source, what) in in_namespace(&service, &namespace, &role).await? {
+                found.push(Entitlement { scope: namespace.to_string(), source: source.into(), what });
+            }
+        }
+    }
+    Ok(Json(found))
+}
+
+/// Returns the source and the description of each grant and rule of a namespace that applies to a role.
+async fn in_namespace(
+    service: &BrokerService,
+    namespace: &NamespaceName,
+    role: &str,
+) -> AdminResult<Vec<(&'static str, String)>> {
+    let names = Vec::from_iter([role].into_iter().chain(short_name(role, namespace.tenant())));
+    let Some(policies) = service.store.namespace(namespace).await? else { return Ok(Vec::new()) };
+    let mut found = Vec::new();
+    if let Some(grants) = policies.others.get(GRANTS) {
+        for name in &names {
+            found.extend(grants_of(grants, name).into_iter().map(|what| ("grant", what)));
+        }
+    }
+    for grant in service.pattern_grants(namespace).await? {
+        if names.contains(&grant.principal.as_str()) {
+            found.push((
+                "rabbitmq",
+                format!("configure {:?}, write {:?}, read {:?}", grant.configure, grant.write, grant.read),
+            ));
+        }
+    }
+    for rule in service.rules(namespace).await? {
+        if rule.principal == WILDCARD || names.contains(&rule.principal.as_str()) {
+            found.push(("rule", rule.to_string()));
+        }
+    }
+    Ok(found)
+}
+
+fn grants_of(grants: &Value, role: &str) -> Vec<String> {
+    let words = |list: &Value| {
+        Vec::from_iter(list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned))
+    };
+    let mut targets = vec![("all topics", &grants[NAMESPACE_GRANTS])];
+    for (topic, by_role) in grants[TOPIC_GRANTS].as_object().into_iter().flatten() {
+        targets.push((topic, by_role));
+    }
+    let mut found = Vec::new();
+    for (target, by_role) in targets {
+        let actions = words(&by_role[role]);
+        if !actions.is_empty() {
+            found.push(format!("{} on {target}", actions.join(", ")));
+        }
+    }
+    for (subscription, roles) in grants[SUBSCRIPTION_GRANTS].as_object().into_iter().flatten() {
+        if words(roles).iter().any(|listed| listed == role) {
+            found.push(format!("the subscription {subscription:?}"));
+        }
+    }
+    found
+}
+
+fn choice<T: DeserializeOwned>(params: &Params, name: &str) -> AdminResult<T> {
+    let text = params.get(name).ok_or_else(|| AdminError::bad_request(format!("name the {name}")))?;
+    T::deserialize(json!(text)).map_err(|error| AdminError::bad_request(format!("invalid {name}: {error}")))
+}
+
+fn permission_in(namespace: NamespaceName, params: &Params) -> AdminResult<Permission> {
+    let operation: Operation = choice(params, "operation")?;
+    let name = || {
+        params.get("name").map(str::to_owned).ok_or_else(|| AdminError::bad_request("the name is missing"))
+    };
+    let topic = || Ok::<_, AdminError>(TopicName::of_scheme("persistent", namespace.clone(), &name()?)?);
+    let object = match choice(params, "resource")? {
+        Resource::Topic => Object::Topic(topic()?),
+        Resource::Schema => Object::Schema(topic()?),
+        Resource::Group => Object::Group(namespace, name()?),
+        Resource::Exchange => Object::Exchange(namespace, name()?),
+        Resource::TransactionalId => Object::TransactionalId(namespace, name()?),
+        Resource::Namespace => Object::Namespace(namespace),
+    };
+    match (object, params.get("subscription")) {
+        (object, None) => Ok(object.permission(operation)),
+        (Object::Topic(topic), Some(subscription)) if operation == Operation::Read => {
+            Ok(Permission::Consume(Scope::Topic(topic), Subscriptions::Named(subscription.into())))
+        }
+        _ => Err(AdminError::bad_request(
+            "a subscription belongs only to the question whether a role may read a topic",
+        )),
+    }
+}
+
+async fn decide(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Namespace(namespace): Namespace,
+    params: Params,
+) -> AdminResult<Json<Decision>> {
+    targets::policies(&service, &namespace).await?;
+    let role = required_role(&service, &caller, &params).await?;
+    let permission = permission_in(namespace, &params)?;
+    let host = params.get("host").map(|_| choice(&params, "host")).transpose()?;
+    let verdict = service.access.explain(&role, Vec::new(), host, &permission).await?;
+    let request = permission.action().to_string();
+    Ok(Json(Decision { role, request, allowed: verdict.is_allowed(), reason: verdict.to_string() }))
+}
+
+async fn refusals(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    params: Params,
+) -> AdminResult<Json<Gathered<Refusal>>> {
+    let role = role_in(&service, &caller, &params).await?;
+    let mut refusals = service.refusals_for(&caller).await?;
+    if let Some(role) = role {
+        refusals.items.retain(|refusal| refusal.role == role);
+    }
+    Ok(Json(refusals))
+}
+
+async fn own_refusals(service: Service) -> Json<Vec<Refusal>> {
+    Json(service.access.refusals())
+}

@@ -1,0 +1,54 @@
+//! Lists the connections of all protocols, and closes one.
+
+use axum::response::NoContent;
+use axum::{Extension, Json};
+use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::service::Gathered;
+use magnetar_broker_core::service::clients::ConnectionView;
+
+use super::error::AdminResult;
+use super::extract::{InPath, Params};
+use super::routes::Requirement::{AnyAdmin, Broker};
+use super::routes::{delete, get};
+use super::{Routes, Service};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/connections", get(AnyAdmin, list).query(&["user", "protocol"]))
+        .route("/connections/{connection}", delete(AnyAdmin, close))
+        .route("/broker-stats/connections", get(Broker, list_own))
+        .route("/broker-stats/connections/{connection}", delete(Broker, close_own))
+}
+
+async fn list(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    params: Params,
+) -> AdminResult<Json<Gathered<ConnectionView>>> {
+    let mut connections = service.connections_for(&caller).await?;
+    if let Some(user) = params.get("user") {
+        connections.items.retain(|connection| connection.user.as_deref() == Some(user));
+    }
+    if let Some(protocol) = params.get("protocol") {
+        connections.items.retain(|connection| connection.protocol.eq_ignore_ascii_case(protocol));
+    }
+    Ok(Json(connections))
+}
+
+async fn close(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    InPath(id): InPath<String>,
+) -> AdminResult<NoContent> {
+    service.close_connection(&caller, &id).await?;
+    Ok(NoContent)
+}
+
+async fn list_own(service: Service) -> Json<Vec<ConnectionView>> {
+    Json(service.own_connections())
+}
+
+async fn close_own(service: Service, InPath(id): InPath<String>) -> NoContent {
+    service.close_own_connection(&id);
+    NoContent
+}

@@ -1,0 +1,97 @@
+//! Names the permission that each of AMQP's operations needs.
+//!
+//! Rules and RabbitMQ's permissions decide by the names that RabbitMQ checks. Pulsar's grants know no exchanges, so each
+//! operation also names the grant that allows it.
+
+use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::{Object, Otherwise, Permission, Scope, Subscriptions};
+use magnetar_common::topic_name::TopicName;
+
+use super::Host;
+use crate::exception::Exception;
+use crate::names::{self, SUBSCRIPTION};
+use crate::topology::Queue;
+
+/// The name under which permissions know the default exchange.
+const DEFAULT_EXCHANGE: &str = "amq.default";
+
+/// The permission with which a client publishes to an exchange.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Publisher {
+    /// The permission for the exchange covers every queue that no rule denies.
+    ToExchange,
+    /// The client needs the permission for each queue.
+    ToQueues,
+}
+
+fn subscribing(topic: &TopicName) -> Otherwise {
+    Otherwise::granted(Permission::Consume(
+        Scope::Topic(topic.clone()),
+        Subscriptions::Named(SUBSCRIPTION.into()),
+    ))
+}
+
+pub(super) fn looking_up(topic: &TopicName) -> Otherwise {
+    Otherwise::like(Permission::Lookup(Scope::Topic(topic.clone())))
+}
+
+pub(crate) fn may_produce(queue: &Queue, publisher: Publisher) -> Permission {
+    match publisher {
+        Publisher::ToExchange => Object::Topic(queue.topic.clone()).needs(Operation::Write, Otherwise::Allow),
+        Publisher::ToQueues => Permission::Produce(Scope::Topic(queue.topic.clone())),
+    }
+}
+
+pub(crate) fn may_consume(queue: &Queue) -> Permission {
+    Object::Topic(queue.topic.clone()).needs(Operation::Read, subscribing(&queue.topic))
+}
+
+pub(super) fn may_delete(queue: &Queue) -> Permission {
+    Object::Topic(queue.topic.clone()).needs(Operation::Delete, subscribing(&queue.topic))
+}
+
+impl Host {
+    pub(crate) fn exchange_object(&self, name: &str) -> Object {
+        Object::Exchange(self.namespace.clone(), if name.is_empty() { DEFAULT_EXCHANGE } else { name }.into())
+    }
+
+    pub(super) fn whole_namespace(&self) -> Scope {
+        Scope::Namespace(self.namespace.clone())
+    }
+
+    /// Returns how the caller may publish to an exchange, and the permission that it needs for that.
+    pub(crate) async fn publishing_to(&self, exchange: &str) -> Result<(Publisher, Permission), Exception> {
+        let outright = self.exchange_object(exchange).needs(Operation::Write, Otherwise::Refuse);
+        if self.amqp.service.access.allows(&self.caller, &outright).await? {
+            return Ok((Publisher::ToExchange, outright));
+        }
+        Ok((Publisher::ToQueues, self.exchange_object(exchange).permission(Operation::Write)))
+    }
+
+    /// Checks an operation on an exchange, which this grant also allows.
+    pub(super) async fn check_exchange(
+        &self,
+        name: &str,
+        operation: Operation,
+        grant: Permission,
+    ) -> Result<(), Exception> {
+        self.check(self.exchange_object(name).needs(operation, Otherwise::granted(grant))).await
+    }
+
+    /// Checks that the caller may have a queue or an exchange pass its messages on to this exchange.
+    pub(super) async fn check_target(&self, exchange: &str) -> Result<(), Exception> {
+        self.check_exchange(exchange, Operation::Write, Permission::Produce(self.whole_namespace())).await
+    }
+
+    /// Refuses an operation for its name alone, as RabbitMQ does before it looks for the queue or the exchange.
+    pub(crate) async fn check_name(&self, object: Object, operation: Operation) -> Result<(), Exception> {
+        self.check(object.needs(operation, Otherwise::like(Permission::Enter(self.namespace.clone())))).await
+    }
+
+    pub(crate) async fn check_queue_name(&self, name: &str, operation: Operation) -> Result<(), Exception> {
+        match names::topic_of(&self.namespace, name) {
+            Some(topic) => self.check_name(Object::Topic(topic), operation).await,
+            None => Ok(()),
+        }
+    }
+}

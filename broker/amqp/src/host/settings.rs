@@ -1,0 +1,107 @@
+//! Stores the policies and the limits of a virtual host, and enforces the limits.
+
+use std::sync::Arc;
+
+use magnetar_broker_core::records::{Record, key_of};
+
+use super::Host;
+use crate::exception::{Code, Exception};
+use crate::topology::{HostLimits, OperatorPolicy, Policy, PolicyKind, PolicyRecord, Queue};
+
+/// Maximum number of policies of each kind in a virtual host. Every new queue is compared with all of them.
+const POLICIES_MAX: usize = 256;
+
+impl Host {
+    /// Replaces or deletes a policy, and returns whether it existed. The caller has checked the permission.
+    pub(crate) async fn set_policy(
+        &self,
+        kind: PolicyKind,
+        name: &str,
+        wanted: Option<PolicyRecord>,
+    ) -> Result<bool, Exception> {
+        let known =
+            self.amqp.state.topology.read(&self.namespace, |host| host.policies.of_kind(kind).to_vec());
+        if let Some(record) = &wanted {
+            Policy::new(kind, record.clone()).map_err(|reason| Code::PreconditionFailed.because(reason))?;
+            self.amqp.service.check_may_store(&self.namespace, "a policy").await?;
+            if known.len() >= POLICIES_MAX && known.iter().all(|policy| policy.record.name != name) {
+                return Err(Code::PreconditionFailed
+                    .because(format_args!("a vhost can have at most {POLICIES_MAX} policies")));
+            }
+        }
+        match kind {
+            PolicyKind::Regular => self.replace(name, wanted).await,
+            PolicyKind::Operator => self.replace(name, wanted.map(OperatorPolicy)).await,
+        }
+    }
+
+    async fn replace<T: Record>(&self, name: &str, wanted: Option<T>) -> Result<bool, Exception> {
+        let mut existed = false;
+        let replace = |record: &mut Option<T>| {
+            existed = std::mem::replace(record, wanted.clone()).is_some();
+            Ok(())
+        };
+        self.amqp.change_record(&self.namespace, &key_of::<T>(&self.namespace, name), None, replace).await?;
+        Ok(existed)
+    }
+
+    pub(crate) fn limits(&self) -> Result<HostLimits, Exception> {
+        let limits = self.amqp.service.records.get::<HostLimits>(&HostLimits::key(&self.namespace))?;
+        Ok(limits.as_deref().copied().unwrap_or_default())
+    }
+
+    /// Sets or removes one limit. The caller has checked the permission.
+    pub(crate) async fn set_limit(&self, name: &str, max: Option<u64>) -> Result<(), Exception> {
+        if max.is_some() {
+            self.amqp.service.check_may_store(&self.namespace, "a limit of a vhost").await?;
+        }
+        let change = |record: &mut Option<HostLimits>| {
+            let mut limits = record.unwrap_or_default();
+            match name {
+                "max-connections" => limits.max_connections = max,
+                "max-queues" => limits.max_queues = max,
+                _ => {
+                    return Err(Code::PreconditionFailed
+                        .because("a vhost has only the limits max-connections and max-queues"));
+                }
+            }
+            *record = Some(limits).filter(|limits| *limits != HostLimits::default());
+            Ok(())
+        };
+        self.amqp
+            .change_record(&self.namespace, &HostLimits::key(&self.namespace), None, change)
+            .await
+            .map(drop)
+    }
+
+    pub(super) fn check_queue_limit(&self, planned: &Queue) -> Result<(), Exception> {
+        let queues = self.amqp.state.topology.read(&self.namespace, |host| host.queues.len() as u64);
+        match self.limits()?.max_queues {
+            Some(max) if queues >= max => Err(Code::PreconditionFailed.because(format_args!(
+                "cannot declare queue '{}': queue limit in vhost '{}' ({max}) is reached",
+                planned.name(),
+                self.name()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Counts a connection of this broker against the limit, until the result is dropped.
+    pub(crate) fn count_connection(&self) -> Result<Arc<()>, Exception> {
+        let max = self.limits()?.max_connections;
+        let mut by_host = self.amqp.state.connections_by_host.lock();
+        if by_host.len() == by_host.capacity() {
+            by_host.retain(|_, count| count.strong_count() > 0);
+        }
+        let count = by_host.entry(self.namespace.clone()).or_default();
+        if let Some(max) = max.filter(|max| count.strong_count() as u64 >= *max) {
+            return Err(Code::NotAllowed.because(format_args!(
+                "access to vhost '{}' refused: connection limit ({max}) is reached",
+                self.name()
+            )));
+        }
+        let counted = count.upgrade().unwrap_or_default();
+        *count = Arc::downgrade(&counted);
+        Ok(counted)
+    }
+}

@@ -1,0 +1,175 @@
+//! Imports the users, permissions, policies and limits from a file of definitions.
+
+use magnetar_broker_core::namespace::StoreError;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::Call;
+use super::policies::{DescribedPolicy, limit_of};
+use super::users::{DescribedPermission, DescribedUser};
+use crate::exception::{Code, Exception};
+use crate::topology::{PolicyKind, PolicyRecord, has_effect};
+
+/// The user with a well-known password that every RabbitMQ has. RabbitMQ accepts it only on loopback, and Magnetar has
+/// no such restriction.
+const GUEST: &str = "guest";
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Listed {
+    users: Vec<DescribedUser>,
+    permissions: Vec<DescribedPermission>,
+    topic_permissions: Vec<Value>,
+    policies: Vec<Value>,
+    parameters: Vec<Value>,
+}
+
+/// The numbers of the entries that are left out.
+#[derive(Default, Serialize)]
+pub(super) struct Skipped {
+    users: usize,
+    permissions: usize,
+    policies: usize,
+    parameters: usize,
+}
+
+/// The checked entries. Each but a user has the name of its virtual host first.
+#[derive(Default)]
+pub(super) struct Plan {
+    users: Vec<DescribedUser>,
+    permissions: Vec<(String, DescribedPermission)>,
+    policies: Vec<(String, PolicyKind, PolicyRecord)>,
+    limits: Vec<(String, String, Option<u64>)>,
+    skipped: Skipped,
+}
+
+impl Plan {
+    pub(super) fn hosts(&self) -> impl Iterator<Item = String> {
+        let of_permissions = self.permissions.iter().map(|(host, _)| host);
+        let of_policies = self.policies.iter().map(|(host, ..)| host);
+        of_permissions.chain(of_policies).chain(self.limits.iter().map(|(host, ..)| host)).cloned()
+    }
+}
+
+fn invalid(reason: impl std::fmt::Display) -> Exception {
+    Code::PreconditionFailed.because(reason)
+}
+
+impl Call {
+    /// Checks the entries. Those that the caller or the cluster cannot store are skipped, unless that would lose or keep
+    /// messages against the file's intention.
+    pub(super) async fn plan_settings(&self, only_host: Option<&str>) -> Result<Plan, Exception> {
+        let listed: Listed = self.json()?;
+        let host_name = |named: Option<&str>| only_host.or(named).unwrap_or("/").to_owned();
+        let has_format = match self.amqp.service.check_format_allows("a policy").await {
+            Err(StoreError::Invalid(_)) => false,
+            checked => checked.map(|()| true)?,
+        };
+        let mut plan = Plan::default();
+        let takes_users = only_host.is_none()
+            && has_format
+            && !self.flag("skip-users")
+            && self.administers(self.home.tenant()).await?;
+        if takes_users && !listed.topic_permissions.is_empty() {
+            return Err(invalid(
+                "Magnetar has no topic_permissions, so the users could do more than before; remove them, or add ?skip-users=true",
+            ));
+        }
+        for mut user in listed.users {
+            if takes_users && user.name != GUEST && !self.is_superuser_name(&user.name).await? {
+                // An export of Magnetar has empty hashes, which must not remove the passwords.
+                user.password_hash.take_if(|hash| hash.is_empty());
+                user.check(&user.name)?;
+                plan.users.push(user);
+            } else {
+                plan.skipped.users += 1;
+            }
+        }
+        for permission in listed.permissions {
+            let is_imported = plan.users.iter().any(|user| user.name == permission.user);
+            if is_imported || (takes_users && self.role_of(&permission.user).await?.is_some()) {
+                permission
+                    .grant_to(&permission.user)
+                    .check()
+                    .map_err(|reason| invalid(format_args!("user '{}': {reason}", permission.user)))?;
+                plan.permissions.push((host_name(permission.vhost.as_deref()), permission));
+            } else {
+                plan.skipped.permissions += 1;
+            }
+        }
+        for policy in &listed.policies {
+            let planned = self.plan_policy(PolicyKind::Regular, &policy["name"], policy)?;
+            plan.skipped.policies += usize::from(planned.is_none());
+            plan.policies.extend(
+                planned.map(|record| (host_name(policy["vhost"].as_str()), PolicyKind::Regular, record)),
+            );
+        }
+        for parameter in &listed.parameters {
+            let host = host_name(parameter["vhost"].as_str());
+            if parameter["component"] == "operator_policy"
+                && let Some(record) =
+                    self.plan_policy(PolicyKind::Operator, &parameter["name"], &parameter["value"])?
+            {
+                plan.policies.push((host, PolicyKind::Operator, record));
+            } else if parameter["component"] == "vhost-limits"
+                && has_format
+                && self.administers(self.named_host(&host)?.namespace.tenant()).await?
+            {
+                for (name, value) in parameter["value"].as_object().into_iter().flatten() {
+                    plan.limits.push((host.clone(), name.clone(), limit_of(value)?));
+                }
+            } else {
+                plan.skipped.parameters += 1;
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Returns whether a stored user of this name is a superuser, whose password an import must not replace.
+    async fn is_superuser_name(&self, name: &str) -> Result<bool, Exception> {
+        let Some(role) = self.role_of(name).await? else { return Ok(false) };
+        Ok(self.amqp.service.config.auth.as_ref().is_some_and(|auth| auth.roles.superusers.contains(&role)))
+    }
+
+    /// Returns `None` for a policy that is skipped, or that only tunes RabbitMQ.
+    fn plan_policy(
+        &self,
+        kind: PolicyKind,
+        name: &Value,
+        policy: &Value,
+    ) -> Result<Option<PolicyRecord>, Exception> {
+        let mut keys = policy["definition"].as_object().into_iter().flat_map(|definition| definition.keys());
+        if self.flag("skip-policies") || !keys.any(|key| has_effect(key)) {
+            return Ok(None);
+        }
+        let described = DescribedPolicy::deserialize(policy)
+            .map_err(|error| invalid(format_args!("policy {name}: {error}")));
+        let checked =
+            described.and_then(|described| described.checked(kind, name.as_str().unwrap_or_default()));
+        checked.map(Some).map_err(|error| {
+            invalid(format_args!("{}. Change the policy, or add ?skip-policies=true", error.reason))
+        })
+    }
+
+    pub(super) async fn apply_settings(&self, plan: Plan) -> Result<Skipped, Exception> {
+        for (host, kind, record) in plan.policies {
+            let name = record.name.clone();
+            let set = async { self.administered(&host).await?.set_policy(kind, &name, Some(record)).await };
+            self.audited(&format!("import policy {host} {name}"), set).await?;
+        }
+        for (host, name, max) in plan.limits {
+            let set = async { self.administered(&host).await?.set_limit(&name, max).await };
+            self.audited(&format!("import limit {host} {name}"), set).await?;
+        }
+        for user in plan.users {
+            self.audited(&format!("import user {}", user.name), self.put_user(&user.name, &user)).await?;
+        }
+        for (host, permission) in plan.permissions {
+            let put = async {
+                self.put_permission(&self.administered(&host).await?, &permission.user, &permission).await
+            };
+            self.audited(&format!("import permissions {host} {}", permission.user), put).await?;
+        }
+        Ok(plan.skipped)
+    }
+}

@@ -1,0 +1,232 @@
+//! Defines RabbitMQ's policies, and finds the settings that they give to a queue or an exchange. No IO.
+//!
+//! Of the policies that match, only the one with the highest priority applies, together with one operator policy.
+
+use std::sync::Arc;
+
+use magnetar_broker_core::access::rules::Pattern;
+use magnetar_broker_core::records::{Record, json_memory_bytes};
+use magnetar_broker_topic::accounts::Limit;
+use serde::{Deserialize, Serialize};
+
+use super::arguments::{Arguments, QueueKind, Settings};
+use crate::names;
+
+/// The keys for which the lower value wins if both a policy and an argument set one.
+const LIMITS: [&str; 6] =
+    ["message-ttl", "expires", "max-length", "max-length-bytes", "delivery-limit", "consumer-timeout"];
+/// The other keys for queues. An argument wins over them.
+const CHOICES: [&str; 4] =
+    ["overflow", "dead-letter-exchange", "dead-letter-routing-key", "dead-letter-strategy"];
+/// The keys that keep a whole policy from applying to a classic queue.
+const OF_QUORUM_QUEUES: [&str; 2] = ["delivery-limit", "dead-letter-strategy"];
+const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
+/// The prefixes of the keys that only tune RabbitMQ's storage or replication.
+const TUNING_PREFIXES: [&str; 4] = ["ha-", "queue-", "max-in-memory-", "target-group-size"];
+
+const POLICY_BYTES: usize = 512;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PolicyKind {
+    Regular,
+    /// A policy that sets upper limits on top of the regular one.
+    Operator,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ApplyTo {
+    #[default]
+    All,
+    Exchanges,
+    Queues,
+    ClassicQueues,
+    QuorumQueues,
+    Streams,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct PolicyRecord {
+    pub(crate) name: String,
+    pub(crate) pattern: String,
+    pub(crate) apply_to: ApplyTo,
+    pub(crate) priority: i64,
+    pub(crate) definition: Arguments,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct OperatorPolicy(pub(crate) PolicyRecord);
+
+impl Record for PolicyRecord {
+    const KIND: &str = "amqp-policies";
+    const FORMAT: &str = "amqp-policy-1";
+    const BYTES_MAX: usize = 4 << 10;
+    const LIMIT: Option<Limit> = None;
+
+    fn memory_bytes(&self) -> usize {
+        let contents = self.name.len() + json_memory_bytes(&self.definition);
+        POLICY_BYTES + 2 * contents + Pattern::memory_bytes(&self.pattern)
+    }
+}
+
+impl Record for OperatorPolicy {
+    const KIND: &str = "amqp-operator-policies";
+    const FORMAT: &str = PolicyRecord::FORMAT;
+    const BYTES_MAX: usize = PolicyRecord::BYTES_MAX;
+    const LIMIT: Option<Limit> = None;
+
+    fn memory_bytes(&self) -> usize {
+        self.0.memory_bytes()
+    }
+}
+
+/// Returns whether a key of a policy changes how queues or exchanges behave.
+pub(crate) fn has_effect(key: &str) -> bool {
+    !TUNING_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+}
+
+#[derive(Debug)]
+pub(crate) struct Policy {
+    pub(crate) record: PolicyRecord,
+    pattern: Pattern,
+}
+
+impl Policy {
+    pub(crate) fn new(kind: PolicyKind, record: PolicyRecord) -> Result<Arc<Policy>, String> {
+        names::check_short("the name of a policy", &record.name).map_err(|error| error.reason)?;
+        if record.name.is_empty() || record.definition.is_empty() {
+            return Err("a policy needs a name and a definition".into());
+        }
+        // The exchange only lets a routing key be checked by itself.
+        let mut arguments = Arguments::from_iter([("x-dead-letter-exchange".into(), "".into())]);
+        for (key, value) in record.definition.iter().filter(|(key, _)| has_effect(key)) {
+            let is_limit = LIMITS.contains(&key.as_str());
+            let is_known = match kind {
+                PolicyKind::Regular => {
+                    is_limit || CHOICES.contains(&key.as_str()) || key == ALTERNATE_EXCHANGE
+                }
+                PolicyKind::Operator => is_limit || key == "overflow",
+            };
+            if !is_known || record.apply_to == ApplyTo::Streams {
+                return Err(format!(
+                    "Magnetar does not support {key} in such a policy; see the manual's page on policies"
+                ));
+            }
+            if is_limit != value.is_i64() || is_limit == value.is_string() {
+                return Err(format!(
+                    "{key} must be {}",
+                    if is_limit { "a whole number" } else { "a string" }
+                ));
+            }
+            arguments.insert(format!("x-{key}"), value.clone());
+        }
+        Settings::parse(&arguments)
+            .map_err(|error| format!("invalid {}: {}", &error.name["x-".len()..], error.rule))?;
+        Ok(Arc::new(Policy { pattern: Pattern::new(&record.pattern)?, record }))
+    }
+
+    /// Returns whether the policy matches a queue of this kind, or an exchange if `kind` is `None`.
+    pub(super) fn matches(&self, name: &str, kind: Option<QueueKind>) -> bool {
+        let has_key = |key: &&str| self.record.definition.contains_key(*key);
+        let is_for_kind = match (kind, self.record.apply_to) {
+            (None, ApplyTo::All | ApplyTo::Exchanges) => !name.is_empty(),
+            (Some(QueueKind::Classic), ApplyTo::All | ApplyTo::Queues | ApplyTo::ClassicQueues) => {
+                !OF_QUORUM_QUEUES.iter().any(has_key)
+            }
+            (Some(QueueKind::Quorum), ApplyTo::All | ApplyTo::Queues | ApplyTo::QuorumQueues) => true,
+            _ => false,
+        };
+        is_for_kind && self.pattern.is_match(name)
+    }
+}
+
+/// The policies of a virtual host by their kinds. Each list begins with the highest priority.
+#[derive(Clone, Default)]
+pub(crate) struct Policies([Vec<Arc<Policy>>; 2]);
+
+impl Policies {
+    pub(crate) fn of_kind(&self, kind: PolicyKind) -> &[Arc<Policy>] {
+        &self.0[kind as usize]
+    }
+
+    /// Replaces or removes a policy, and returns the earlier one.
+    pub(super) fn replace(
+        &mut self,
+        kind: PolicyKind,
+        name: &str,
+        policy: Option<Arc<Policy>>,
+    ) -> Option<Arc<Policy>> {
+        let policies = &mut self.0[kind as usize];
+        let earlier =
+            policies.iter().position(|known| known.record.name == name).map(|at| policies.remove(at));
+        policies.extend(policy);
+        policies.sort_by(|one, other| {
+            other.record.priority.cmp(&one.record.priority).then(one.record.name.cmp(&other.record.name))
+        });
+        earlier
+    }
+
+    pub(super) fn applied_to(&self, name: &str, kind: Option<QueueKind>) -> Applied {
+        let first = |of| self.of_kind(of).iter().find(|policy| policy.matches(name, kind)).cloned();
+        Applied {
+            regular: first(PolicyKind::Regular),
+            operator: kind.and_then(|_| first(PolicyKind::Operator)),
+        }
+    }
+}
+
+/// The policies that apply to one queue or exchange.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Applied {
+    pub(crate) regular: Option<Arc<Policy>>,
+    pub(crate) operator: Option<Arc<Policy>>,
+}
+
+/// Sets a key, unless it has a lower limit already. A negative number stands for no limit.
+fn tighten(settings: &mut Arguments, key: String, value: &serde_json::Value, replaces: bool) {
+    let rank = |value: &serde_json::Value| value.as_i64().map(i64::cast_unsigned);
+    let wins = match settings.get(&key) {
+        None => true,
+        Some(known) => rank(value).zip(rank(known)).map_or(replaces, |(new, old)| new < old),
+    };
+    if wins {
+        settings.insert(key, value.clone());
+    }
+}
+
+impl Applied {
+    pub(super) fn is_empty(&self) -> bool {
+        self.regular.is_none() && self.operator.is_none()
+    }
+
+    /// Returns the keys of both policies together.
+    pub(crate) fn definition(&self) -> Arguments {
+        let mut definition =
+            self.regular.as_ref().map(|policy| policy.record.definition.clone()).unwrap_or_default();
+        for (key, value) in self.operator.iter().flat_map(|policy| &policy.record.definition) {
+            tighten(&mut definition, key.clone(), value, true);
+        }
+        definition
+    }
+
+    pub(super) fn alternate_exchange(&self) -> Option<String> {
+        Some(self.regular.as_ref()?.record.definition.get(ALTERNATE_EXCHANGE)?.as_str()?.to_owned())
+    }
+
+    /// Returns the arguments that would give a queue the same settings as its own arguments and these policies.
+    pub(super) fn merged_into(&self, mut arguments: Arguments, kind: QueueKind) -> Arguments {
+        for (key, value) in &self.definition() {
+            if LIMITS.contains(&key.as_str()) || CHOICES.contains(&key.as_str()) {
+                // RabbitMQ lets this one key of a policy win over the argument.
+                let replaces = kind == QueueKind::Quorum && key == "overflow";
+                tighten(&mut arguments, format!("x-{key}"), value, replaces);
+            }
+        }
+        if !arguments.contains_key("x-dead-letter-exchange") {
+            arguments.remove("x-dead-letter-routing-key");
+        }
+        arguments
+    }
+}

@@ -1,0 +1,98 @@
+//! Describes an authenticated client, and passes that description to another broker. No IO.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use magnetar_common::net::Link;
+use magnetar_common::topic_name::NamespaceName;
+use serde::{Deserialize, Serialize};
+
+/// The header in which a forwarding broker describes the original principal beyond its role.
+pub const ORIGINAL_DETAILS: &str = "x-original-details";
+
+/// An authenticated client. Its role is empty if authentication is disabled.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Caller {
+    /// The peer of the connection.
+    pub(super) direct: Arc<Party>,
+    /// The original principal, on whose behalf a proxy or another broker acts.
+    pub(super) original: Option<Arc<Party>>,
+}
+
+/// The facts about a client on which its permissions depend.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Party {
+    pub(super) role: String,
+    /// The further roles that its token lists.
+    pub(super) groups: Vec<String>,
+    pub(super) host: Option<IpAddr>,
+    /// The name and the home namespace of the stored user that has logged in.
+    pub(super) user: Option<(String, NamespaceName)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Details {
+    groups: Vec<String>,
+    host: Option<IpAddr>,
+}
+
+impl Party {
+    pub(super) fn new(role: String, link: &Link) -> Party {
+        Party { role, host: host_of(link), ..Party::default() }
+    }
+
+    pub(super) fn roles(&self) -> impl Iterator<Item = &String> {
+        [&self.role].into_iter().chain(&self.groups)
+    }
+
+    /// Takes over the value of the header [`ORIGINAL_DETAILS`]. Returns `None` if it is malformed.
+    pub(super) fn with_details(self, header: &[u8]) -> Option<Party> {
+        let Details { groups, host } =
+            serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
+        Some(Party { groups, host, ..self })
+    }
+}
+
+pub(super) fn host_of(link: &Link) -> Option<IpAddr> {
+    link.peer.parse::<SocketAddr>().ok().map(|address| address.ip().to_canonical())
+}
+
+impl Caller {
+    /// Returns the role that the request is made for: the original principal if there is one, otherwise the
+    /// caller's own role. Returns `None` if authentication is disabled.
+    pub fn principal(&self) -> Option<&str> {
+        Some(self.party().role.as_str()).filter(|role| !role.is_empty())
+    }
+
+    /// Returns the role of the proxy or broker that forwarded the request, if it was forwarded.
+    pub fn proxy(&self) -> Option<&str> {
+        self.original.as_ref().map(|_| self.direct.role.as_str())
+    }
+
+    pub(super) fn party(&self) -> &Party {
+        self.original.as_ref().unwrap_or(&self.direct)
+    }
+
+    /// Returns whether the other caller has logged in as the same client.
+    pub(crate) fn has_login_of(&self, other: &Caller) -> bool {
+        self.direct == other.direct && self.principal() == other.principal()
+    }
+}
+
+/// Returns the name of the stored user that has logged in, if one has.
+pub fn user_of(caller: &Caller) -> Option<&str> {
+    caller.party().user.as_ref().map(|(name, _)| name.as_str())
+}
+
+/// Returns the home namespace of the stored user that has logged in, if one has.
+pub fn home_of(caller: &Caller) -> Option<&NamespaceName> {
+    caller.party().user.as_ref().map(|(_, home)| home)
+}
+
+/// Returns the value of the header [`ORIGINAL_DETAILS`] for a request that is made for the caller.
+pub(crate) fn original_details(caller: &Caller) -> String {
+    let party = caller.party();
+    let details = serde_json::to_vec(&Details { groups: party.groups.clone(), host: party.host });
+    BASE64_URL_SAFE_NO_PAD.encode(details.expect("the details have only string keys"))
+}

@@ -1,0 +1,92 @@
+//! Lists, adds and removes rules. The caller of each function has checked the permission to do so.
+
+use std::sync::Arc;
+
+use magnetar_common::topic_name::NamespaceName;
+
+use super::patterns::PatternGrant;
+use super::rule::Rule;
+use crate::namespace::{SYSTEM_TENANT, StoreError};
+use crate::records::key_of;
+use crate::service::BrokerService;
+
+impl BrokerService {
+    /// Returns this broker's copies of a namespace's rules, ordered by their resource types and names.
+    pub async fn rules(&self, namespace: &NamespaceName) -> Result<Vec<Arc<Rule>>, StoreError> {
+        self.access.wait_for_copies().await?;
+        Ok(self.access.rules.read(namespace, |rules| rules.all()))
+    }
+
+    /// Returns this broker's copies of RabbitMQ's permissions in a namespace, ordered by their roles.
+    pub async fn pattern_grants(
+        &self,
+        namespace: &NamespaceName,
+    ) -> Result<Vec<Arc<PatternGrant>>, StoreError> {
+        self.access.wait_for_copies().await?;
+        let mut grants =
+            self.access.rules.read(namespace, |rules| Vec::from_iter(rules.pattern_grants().cloned()));
+        grants.sort_unstable_by(|one, other| one.principal.cmp(&other.principal));
+        Ok(grants)
+    }
+
+    /// Returns the namespaces that have a rule or one of RabbitMQ's permissions.
+    pub(in crate::access) fn namespaces_with_rules(&self) -> Vec<NamespaceName> {
+        self.access.rules.namespaces()
+    }
+
+    /// Stores a rule. Returns false if it exists.
+    #[magnetar_common::boxed]
+    pub async fn add_rule(&self, namespace: &NamespaceName, rule: &Rule) -> Result<bool, StoreError> {
+        rule.check().map_err(StoreError::Invalid)?;
+        self.check_may_store(namespace, "an access rule").await?;
+        self.records.set(namespace, &key_of::<Rule>(namespace, &rule.id()), Some(rule)).await
+    }
+
+    /// Deletes a rule, even if it is unreadable. Returns false if it does not exist.
+    #[magnetar_common::boxed]
+    pub async fn remove_rule(&self, namespace: &NamespaceName, id: &str) -> Result<bool, StoreError> {
+        let key = key_of::<Rule>(namespace, id);
+        match self.records.set::<Rule>(namespace, &key, None).await {
+            Err(StoreError::Corrupt { .. }) => {
+                self.records.delete(std::slice::from_ref(&key)).await?;
+                self.records.refresh(&key).await.map(|()| true)
+            }
+            removed => removed,
+        }
+    }
+
+    /// Replaces a role's RabbitMQ permissions. Returns whether it had none.
+    #[magnetar_common::boxed]
+    pub async fn set_pattern_grant(
+        &self,
+        namespace: &NamespaceName,
+        grant: &PatternGrant,
+    ) -> Result<bool, StoreError> {
+        grant.check().map_err(StoreError::Invalid)?;
+        self.check_may_store(namespace, "a RabbitMQ permission").await?;
+        let key = key_of::<PatternGrant>(namespace, &grant.principal);
+        let is_new = self.records.read::<PatternGrant>(&key).await?.is_none();
+        self.records.set(namespace, &key, Some(grant)).await?;
+        Ok(is_new)
+    }
+
+    /// Deletes a role's RabbitMQ permissions. Returns false if it has none.
+    #[magnetar_common::boxed]
+    pub async fn remove_pattern_grant(
+        &self,
+        namespace: &NamespaceName,
+        principal: &str,
+    ) -> Result<bool, StoreError> {
+        self.records.set::<PatternGrant>(namespace, &key_of::<PatternGrant>(namespace, principal), None).await
+    }
+
+    /// Checks that users, rules and policies can be stored in a namespace, and will be enforced.
+    pub async fn check_may_store(&self, namespace: &NamespaceName, feature: &str) -> Result<(), StoreError> {
+        if namespace.tenant() == SYSTEM_TENANT {
+            return Err(StoreError::Invalid(format!(
+                "{feature} cannot be stored in the brokers' own tenant"
+            )));
+        }
+        self.check_format_allows(feature).await
+    }
+}

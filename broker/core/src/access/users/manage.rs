@@ -1,0 +1,274 @@
+//! Lists, creates, changes and deletes users, with a caller's permissions.
+//!
+//! The administrators of a tenant control the roles that [`tenant_role`] returns. Any other role may have permissions in
+//! other tenants, so only a superuser may give it to a user, or change a user that has it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use magnetar_common::topic_name::NamespaceName;
+
+use super::directory::KnownUser;
+use super::record::{PASSWORD_BYTES_MAX, Password, User, check_name, short_name, tenant_role};
+use crate::access::scram::new_salt;
+use crate::access::{Caller, Denied, Permission};
+use crate::namespace::StoreError;
+use crate::records::key_of;
+use crate::service::BrokerService;
+
+#[derive(Debug, thiserror::Error)]
+pub enum UserError {
+    #[error("{0}")]
+    Forbidden(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl From<Denied> for UserError {
+    fn from(denied: Denied) -> Self {
+        match denied {
+            Denied::Forbidden { .. } => UserError::Forbidden(denied.to_string()),
+            Denied::Unknown(error) => error.into(),
+        }
+    }
+}
+
+/// The tenants that a caller administers. Each one is looked up once.
+pub struct Administered<'a> {
+    service: &'a BrokerService,
+    caller: &'a Caller,
+    known: HashMap<Option<String>, bool>,
+}
+
+impl Administered<'_> {
+    /// Returns whether the caller administers a tenant, or the whole cluster if that is `None`.
+    pub async fn includes(&mut self, tenant: Option<&str>) -> Result<bool, StoreError> {
+        let tenant = tenant.map(str::to_owned);
+        if let Some(known) = self.known.get(&tenant) {
+            return Ok(*known);
+        }
+        let permission = tenant.clone().map_or(Permission::Superuser, Permission::Administer);
+        let is_included = self.service.access.allows(self.caller, &permission).await?;
+        self.known.insert(tenant, is_included);
+        Ok(is_included)
+    }
+}
+
+fn not_found(name: &str) -> StoreError {
+    StoreError::NotFound(format!("user {name:?}"))
+}
+
+impl BrokerService {
+    pub fn administered_by<'a>(&'a self, caller: &'a Caller) -> Administered<'a> {
+        Administered { service: self, caller, known: HashMap::new() }
+    }
+
+    /// Returns the users of the tenants that the caller administers, ordered by their names.
+    #[magnetar_common::boxed]
+    pub async fn users_for(&self, caller: &Caller) -> Result<Vec<Arc<KnownUser>>, StoreError> {
+        self.access.wait_for_copies().await?;
+        let mut administered = self.administered_by(caller);
+        let mut users = Vec::new();
+        for known in self.access.users.all() {
+            if administered.includes(Some(known.home.tenant())).await? {
+                users.push(known);
+            }
+        }
+        Ok(users)
+    }
+
+    /// Returns a user. Fails with `NotFound` also if the caller does not administer its tenant.
+    #[magnetar_common::boxed]
+    pub async fn user_for(&self, caller: &Caller, name: &str) -> Result<Arc<KnownUser>, StoreError> {
+        self.access.wait_for_copies().await?;
+        let known = self.access.users.get(name).ok_or_else(|| not_found(name))?;
+        if !self.administered_by(caller).includes(Some(known.home.tenant())).await? {
+            return Err(not_found(name));
+        }
+        Ok(known)
+    }
+
+    /// Fails with `Invalid` if a namespace is the home of a user, which its deletion would delete too.
+    pub async fn check_has_no_users(&self, namespace: &NamespaceName) -> Result<(), StoreError> {
+        self.access.wait_for_copies().await?;
+        match self.access.users.all().iter().find(|known| known.home == *namespace) {
+            Some(known) => Err(StoreError::Invalid(format!(
+                "namespace {namespace} is the home of users such as {:?}; delete them first",
+                known.user.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Derives the verifiers of a new password.
+    #[magnetar_common::boxed]
+    pub async fn new_password(&self, password: &str) -> Result<Password, StoreError> {
+        // A login would take such a password for a token, or end it at the zero byte.
+        if !(1..=PASSWORD_BYTES_MAX).contains(&password.len())
+            || password.starts_with("token:")
+            || password.contains('\0')
+        {
+            return Err(StoreError::Invalid(format!(
+                "a password must have 1 to {PASSWORD_BYTES_MAX} bytes and no zero byte, and must not start with token:"
+            )));
+        }
+        let salts = [new_salt(&self.random), new_salt(&self.random)];
+        let derived = self.access.users.derive(password.as_bytes(), salts).await;
+        derived.map_err(|error| StoreError::Unplaced(error.to_string()))
+    }
+
+    /// Changes a user, or creates it in `home` if it does not exist. Without `home`, the user must exist. Returns whether
+    /// it was created. `edit` also learns that, and may run several times.
+    #[magnetar_common::boxed]
+    pub async fn change_user(
+        &self,
+        caller: &Caller,
+        name: &str,
+        home: Option<&NamespaceName>,
+        edit: &(dyn Fn(&mut User, bool) -> Result<(), StoreError> + Sync),
+    ) -> Result<bool, UserError> {
+        let (namespace, may_create) = match (self.user_for(caller, name).await, home) {
+            (Ok(known), _) => (known.home.clone(), home == Some(&known.home)),
+            (Err(StoreError::NotFound(_)), Some(home)) => {
+                self.access.check(caller, &Permission::Administer(home.tenant().into())).await?;
+                if self.access.users.get(name).is_some() {
+                    return Err(StoreError::Exists(format!("a user {name:?} in another tenant")).into());
+                }
+                (home.clone(), true)
+            }
+            (Err(error), _) => return Err(error.into()),
+        };
+        let is_superuser = self.administered_by(caller).includes(None).await?;
+        let tenant = namespace.tenant();
+        let role = if is_superuser && !self.access.is_configured_role(name) {
+            name.into()
+        } else {
+            tenant_role(tenant, name)
+        };
+        let change = |stored: &mut Option<User>| {
+            let is_new = stored.is_none();
+            if is_new && !may_create {
+                return Err(not_found(name).into());
+            }
+            let user = stored.get_or_insert_with(|| self.new_user(name, &role));
+            check_controlled(user, tenant, is_superuser)?;
+            edit(user, is_new)?;
+            check_controlled(user, tenant, is_superuser)?;
+            Ok::<_, UserError>(is_new)
+        };
+        self.write_user(&namespace, name, &change).await
+    }
+
+    /// Returns whether a user of this name exists. Fails if its role is not its name.
+    pub async fn has_first_user(&self, name: &str) -> Result<bool, StoreError> {
+        self.records.loaded().await;
+        match self.access.users.get(name) {
+            Some(known) if known.user.role != name => Err(StoreError::Invalid(format!(
+                "the user {name:?} exists and has another role; a superuser must delete it first"
+            ))),
+            known => Ok(known.is_some()),
+        }
+    }
+
+    /// Creates a user whose role is its name, unless a user of that name exists. No permission is checked.
+    pub async fn create_first_user(&self, name: &str, password: &str) -> Result<bool, UserError> {
+        if self.has_first_user(name).await? {
+            return Ok(false);
+        }
+        let password = self.new_password(password).await?;
+        let change = |stored: &mut Option<User>| {
+            let is_new = stored.is_none();
+            if is_new {
+                stored.insert(self.new_user(name, name)).credentials.set_password(&password);
+            }
+            Ok(is_new)
+        };
+        self.write_user(&NamespaceName::default_namespace(), name, &change).await
+    }
+
+    fn new_user(&self, name: &str, role: &str) -> User {
+        let created_ms = self.clock.unix_ms();
+        User {
+            name: name.into(),
+            role: role.into(),
+            created_ms,
+            tags: Default::default(),
+            credentials: Default::default(),
+        }
+    }
+
+    /// Stores the user that `change` leaves, and returns the result of `change`.
+    async fn write_user(
+        &self,
+        home: &NamespaceName,
+        name: &str,
+        change: &(dyn Fn(&mut Option<User>) -> Result<bool, UserError> + Sync),
+    ) -> Result<bool, UserError> {
+        check_name(name).map_err(StoreError::Invalid)?;
+        self.check_may_store(home, "a stored user").await?;
+        let key = key_of::<User>(home, name);
+        let mut is_new = false;
+        let checked = |stored: &mut Option<User>| {
+            is_new = change(stored)?;
+            let Some(user) = stored else { return Ok::<_, UserError>(()) };
+            user.check().map_err(StoreError::Invalid)?;
+            for access_key in user.credentials.access_keys.keys() {
+                if self.access.users.owner_of_key(access_key).is_some_and(|owner| owner.user.name != name) {
+                    return Err(StoreError::Exists(format!("the access key {access_key:?}")).into());
+                }
+            }
+            Ok(())
+        };
+        self.records.change(home, &key, None, checked).await?;
+        // Another broker may have created the same name in another namespace a moment earlier.
+        if is_new && self.access.users.get(name).is_some_and(|known| known.home != *home) {
+            self.records.set::<User>(home, &key, None).await?;
+            return Err(StoreError::Exists(format!("user {name:?}")).into());
+        }
+        Ok(is_new)
+    }
+
+    /// Deletes a user. As in RabbitMQ, its permissions of that kind go with it, unless another user has the same role.
+    #[magnetar_common::boxed]
+    pub async fn delete_user(&self, caller: &Caller, name: &str) -> Result<(), UserError> {
+        let known = self.user_for(caller, name).await?;
+        let mut administered = self.administered_by(caller);
+        let is_superuser = administered.includes(None).await?;
+        check_controlled(&known.user, known.home.tenant(), is_superuser)?;
+        let role = &known.user.role;
+        if !self.access.users.all().iter().any(|other| other.user.role == *role && other.user.name != name) {
+            for namespace in self.namespaces_with_rules() {
+                if administered.includes(Some(namespace.tenant())).await? {
+                    self.remove_pattern_grant(&namespace, role).await?;
+                }
+            }
+        }
+        let delete = |stored: &mut Option<User>| {
+            let user = stored.take().ok_or_else(|| not_found(name))?;
+            check_controlled(&user, known.home.tenant(), is_superuser)
+        };
+        self.records.change(&known.home, &known.key(), None, delete).await.map(drop)
+    }
+}
+
+fn check_controlled(user: &User, tenant: &str, is_superuser: bool) -> Result<(), UserError> {
+    if is_superuser || short_name(&user.role, tenant).is_some() {
+        return Ok(());
+    }
+    Err(UserError::Forbidden(format!(
+        "only a superuser may manage a user with the role {:?}; the administrators of {tenant} control the roles that \
+         start with {}",
+        user.role,
+        tenant_role(tenant, "")
+    )))
+}
+
+impl crate::access::Access {
+    /// Returns whether the broker's configuration gives a role any permission.
+    fn is_configured_role(&self, name: &str) -> bool {
+        let Some(roles) = self.authenticator.as_ref().map(|authenticator| authenticator.roles()) else {
+            return false;
+        };
+        roles.superusers.iter().chain(&roles.proxies).chain(&roles.metrics).any(|role| role == name)
+    }
+}

@@ -1,0 +1,17 @@
+//! Stores the users that log in with a password or an access key, and lets administrators manage them.
+//!
+//! A user is a record in its home namespace, and its name is unique in the cluster. The admin API, Kafka's requests for
+//! SCRAM credentials and RabbitMQ's management API change users. This module must never store or return a password.
+
+mod directory;
+mod manage;
+mod record;
+
+pub(super) use self::directory::Directory;
+pub use self::directory::KnownUser;
+pub use self::manage::{Administered, UserError};
+pub(super) use self::record::PASSWORD_BYTES_MAX;
+pub use self::record::{
+    ADMINISTRATOR, ImportedHash, Password, Secrets, User, check_name, short_name, tenant_role,
+};
+pub(crate) use self::record::{CREDENTIALS, is_user_key};

@@ -1,0 +1,91 @@
+//! Creates the first administrator, and describes how the clients of each protocol log in. It never prints the password.
+
+use std::fs::OpenOptions;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use magnetar_broker_server::Broker;
+use magnetar_common::random::SharedRandom;
+
+use crate::text_file;
+
+/// The name and the role of the first administrator.
+pub(crate) const NAME: &str = "admin";
+
+/// The length of a generated password, which has 124 random bits.
+const PASSWORD_CHARS: usize = 24;
+
+/// Creates the user unless it exists. Returns the lines that follow the ready line.
+pub(super) async fn create(broker: &Broker, file: &Path) -> Result<String> {
+    let service = broker.service();
+    let mut is_created = false;
+    if !service.has_first_user(NAME).await? {
+        let password = read_or_generate(file, &service.random)
+            .with_context(|| format!("cannot use {}", file.display()))?;
+        is_created = service.create_first_user(NAME, &password).await?;
+    }
+    if !is_created {
+        tracing::info!("the user {NAME} exists, so --auth-admin-password leaves its password unchanged");
+        return Ok(String::new());
+    }
+    let mut text = format!(
+        "\nThe user {NAME} was created. Its password is in {}. Clients log in like this:",
+        file.display()
+    );
+    for (clients, login) in logins(broker, file) {
+        text.push_str(&format!("\n  {clients:<9} {login}"));
+    }
+    Ok(text)
+}
+
+fn read_or_generate(path: &Path, random: &SharedRandom) -> io::Result<String> {
+    match text_file::first_line(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        read => return read,
+    }
+    let password = random.alphanumeric(PASSWORD_CHARS);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    writeln!(file, "{password}")?;
+    file.sync_all()?;
+    Ok(password)
+}
+
+/// Returns the login for each kind of client that the broker serves, over TLS if it can.
+fn logins(broker: &Broker, file: &Path) -> Vec<(&'static str, String)> {
+    let advertised = &broker.service().advertised;
+    let http = advertised.http_url_tls.as_ref().unwrap_or(&advertised.http_url);
+    let pulsar = advertised.broker_url_tls.as_ref().unwrap_or(&advertised.broker_url);
+    let mut logins = vec![
+        (
+            "Commands",
+            format!(
+                "magnetar admin --admin-url {http} --user {NAME} --password-file {} users list",
+                file.display()
+            ),
+        ),
+        ("Console", format!("{http}/console/ with the user name and the password")),
+        ("Pulsar", format!("{pulsar} with basic authentication as {NAME}:PASSWORD")),
+    ];
+    if let Some((address, has_tls)) = preferred(broker.kafka_addresses()) {
+        let protocol = if has_tls { "SASL_SSL" } else { "SASL_PLAINTEXT" };
+        logins
+            .push(("Kafka", format!("{address} with {protocol} and SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN")));
+    }
+    if let Some((address, has_tls)) = preferred(broker.amqp_addresses()) {
+        logins.push((
+            "AMQP",
+            format!("{}://{NAME}:PASSWORD@{address}", if has_tls { "amqps" } else { "amqp" }),
+        ));
+    }
+    if let Some((address, _)) = preferred(broker.rocketmq_addresses()) {
+        logins.push(("RocketMQ", format!("{address} with a key from `magnetar admin users set-access-key {NAME} KEY --secret-file FILE`")));
+    }
+    logins
+}
+
+/// Returns one of a protocol's addresses, and whether it uses TLS.
+fn preferred([plain, with_tls]: [Option<String>; 2]) -> Option<(String, bool)> {
+    with_tls.map(|address| (address, true)).or(plain.map(|address| (address, false)))
+}
