@@ -58,6 +58,16 @@ fn a_role_sees_no_more_than_it_may() -> Result<()> {
 }
 
 #[test]
+fn users_and_rules_are_managed_from_the_command_line() -> Result<()> {
+    run("users", etcd::program().map(drop))
+}
+
+#[test]
+fn the_console_signs_on_through_an_openid_provider() -> Result<()> {
+    run("sign_on", variable("MAGNETAR_CHROMIUM").map(drop))
+}
+
+#[test]
 fn any_broker_answers_for_the_whole_cluster() -> Result<()> {
     run("cluster", etcd::program().map(drop))
 }

@@ -1,5 +1,6 @@
 """A broker of a suite's own, the command line and the REST pointed at it, and the official client."""
 
+import base64
 import contextlib
 import json
 import os
@@ -31,6 +32,10 @@ def wait_for(condition, what=lambda: "", seconds=SOON):
         assert time.monotonic() < give_up, f"never: {what()}"
         time.sleep(0.05)
     return found
+
+
+def password_of(user):
+    return f"the-password-of-{user}"
 
 
 def receive(consumer, count):
@@ -119,6 +124,34 @@ class Stage(contextlib.ExitStack):
         self.run("admin tenants create shop --allowed-clusters standalone --admin-roles shop")
         self.run("admin namespaces create shop/eu")
         return self
+
+    def with_users(self, flags=""):
+        """A standalone with stored users. `admin` is a superuser, and `owner` administers the tenant `shop`."""
+        self.variables |= {"MAGNETAR_USER": "admin", "MAGNETAR_PASSWORD_FILE": "admin.txt"}
+        (self.folder / "admin.txt").write_text(password_of("admin"))
+        self.broker(f"standalone --auth-admin-password admin.txt {flags}")
+        self.run("admin tenants create shop --allowed-clusters standalone")
+        self.run("admin namespaces create shop/eu")
+        self.add_user("owner", "--administrator")
+        return self
+
+    def add_user(self, name, flags="", home="shop/eu"):
+        """Creates a user with the password `password_of(name)`, and returns the flags with which a command logs in."""
+        (self.folder / f"{name}.txt").write_text(password_of(name))
+        self.run(f"admin users create {name} --home {home} --new-password-file {name}.txt {flags}")
+        return f"--user {name} --password-file {name}.txt"
+
+    def call(self, user, method, path, body=None, password=None):
+        """Sends a request as a stored user. Returns the status and the response, which is parsed if it is JSON."""
+        login = base64.b64encode(f"{user}:{password or password_of(user)}".encode()).decode()
+        request = urllib.request.Request(self.http + path, None if body is None else json.dumps(body).encode(), {"authorization": f"Basic {login}", "content-type": "application/json"}, method=method)
+        try:
+            response = urllib.request.urlopen(request, timeout=SOON)
+        except urllib.error.HTTPError as refusal:
+            response = refusal
+        with response:
+            text = response.read().decode()
+            return response.status, json.loads(text) if text and "json" in response.headers.get("content-type", "") else text
 
     def token_of(self, role, flags=""):
         token = self.run(f"token create {role} --key secret.key --algorithm HS256 {flags}").strip()

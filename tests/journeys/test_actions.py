@@ -96,6 +96,37 @@ class Actions(unittest.TestCase):
             self.act("Delete", destroys=True)
             self.assertNotIn(name, on.run("admin topics list shop/eu"))
 
+    def test_a_user_gets_a_rule_and_a_key_and_is_disconnected_and_deleted(self):
+        on, name = self.on, MARKUP.replace("{force}", "")
+        self.open("users")
+        self.act("Create a user", {"Name": name, "Home namespace": "shop/eu", "Password": "first"})
+        self.fill(f"Set the password: {name}", {"New password": "second"}, None).click()
+        expect(self.notice).to_have_text("The user was changed.")
+        self.fill(f"Add an access key: {name}", {"RocketMQ access key": "key", "Secret": "long enough"}, None).click()
+        expect(self.notice).to_have_text("The access key was saved.")
+        self.assertEqual([(user["name"], user["accessKeys"]) for user in on.admin("users list")], [(name, ["key"])])
+
+        self.open("rules", namespace="shop/eu")
+        self.act("Add a rule", {"Role": name, "Operation": ["write"], "Name": "ruled"})
+        logger = pulsar.FileLogger(pulsar.LoggerLevel.Warn, str(on.folder / "client.log"))
+        client = pulsar.Client(on.service, pulsar.AuthenticationBasic(name, "second"), logger=logger)
+        self.addCleanup(client.shutdown)
+        client.create_producer("shop/eu/ruled").send(b"a")
+        self.assertRaises(pulsar.AuthorizationError, client.create_producer, "shop/eu/other")
+        self.open("refusals", user=name)
+        expect(self.main).to_contain_text("no grant or rule allows it")
+        self.open("permissions", user=name, namespace="shop/eu", operation="write", resource="topic", name="ruled")
+        expect(self.page.locator("#decision")).to_contain_text("The role may produce to persistent://shop/eu/ruled, because rule")
+
+        for page, button, notice in (("connections", "Close", "The connection was closed."), ("rules", "Remove", "The rule was removed.")):
+            self.open(page, user=name, namespace="shop/eu")
+            self.main.get_by_role("button", name=button, exact=True).first.click()
+            expect(self.notice).to_have_text(notice)
+        self.open("users")
+        self.fill(f"Delete: {name}", {}, None).click()
+        expect(self.notice).to_have_text("The user was deleted.")
+        self.assertEqual((on.admin("users list"), on.admin("rules list shop/eu")), ([], []))
+
     def test_a_subscription_is_created_moved_skipped_purged_and_deleted(self):
         on, topic = self.on, "shop/eu/moved"
         on.send(topic, "abcde")

@@ -34,6 +34,7 @@ class Console(Case):
         cls.consumers = [billing, on.dead_letters("payments", orders[:3])]
         on.admin("topics create-partitioned-topic clicks -p 3")
         on.send("clicks", "abcdef")
+        on.admin("rules add public/default --role billing --operation read --resource topic --prefix orders")
         on.admin("tenants set-limits public --msg-publish-rate 50000")
 
     def setUp(self):
@@ -64,6 +65,11 @@ class Console(Case):
             "settings": ("settings?topic=orders", "Message TTL"),
             "cluster": ("cluster", r"writable\s+\d+ %"),
             "tenants": ("tenants", "publishRateInMsgs 50,000"),
+            "connections": ("connections?protocol=pulsar", "Pulsar-CPP"),
+            "users": ("users", "No matching users"),
+            "rules": ("rules?namespace=public/default", "billing"),
+            "permissions": ("permissions?role=billing&namespace=public/default&operation=read&resource=topic&name=orders", "authentication is off"),
+            "refusals": ("refusals", "no refusal"),
             "mistyped": ("topic?topic=ordres", "did you mean 'orders'"),
         }.items():
             answer = self.page.goto(f"/console/{path}")

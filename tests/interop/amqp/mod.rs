@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use magnetar_tests::etcd;
-use magnetar_tests::python::run_suite;
+use magnetar_tests::python::{run_suite, variable};
 
 #[test]
 fn queues_and_exchanges_behave_as_rabbitmqs_do() -> Result<()> {
@@ -17,6 +17,11 @@ fn a_queue_is_a_topic_with_permissions_backups_and_a_management_api() -> Result<
 #[test]
 fn a_client_stays_within_its_permissions_and_its_namespaces_policies() -> Result<()> {
     run_suite("interop/amqp", "isolation", Ok(()))
+}
+
+#[test]
+fn users_permissions_and_policies_work_as_in_rabbitmq() -> Result<()> {
+    run_suite("interop/amqp", "access", variable("MAGNETAR_RABBITMQ").map(drop))
 }
 
 #[test]

@@ -9,9 +9,9 @@ import unittest
 import pika
 
 sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "journeys"))
-from stage import SOON, Stage, receive, wait_for
+from stage import SOON, Stage, password_of, receive, wait_for
 
-__all__ = ["SOON", "STANDALONE", "Case", "Inbox", "Stage", "receive", "url_of", "wait_for"]
+__all__ = ["SOON", "STANDALONE", "Case", "Inbox", "Stage", "password_of", "receive", "url_of", "wait_for"]
 
 STANDALONE = "standalone --amqp-port 0"
 NUMBERS = itertools.count()

@@ -133,7 +133,7 @@ class Features(Case):
         shop = {"vhost": "shop", "durable": True, "auto_delete": False, "arguments": {}}
         binding = {"vhost": "shop", "source": "x", "destination": "a/b", "destination_type": "queue", "routing_key": "k", "arguments": {}}
         definitions = {"vhosts": [{"name": "shop"}], "exchanges": [shop | {"name": "x", "type": "direct"}], "queues": [shop | {"name": "a/b"}], "bindings": [binding]}
-        policy = {"policies": [{"name": "ttl", "definition": {"message-ttl": 1}}]}
+        policy = {"policies": [{"name": "far", "pattern": "", "definition": {"federation-upstream": "other"}}]}
         self.assertEqual((api(on, "POST", "definitions", definitions | policy), api(on, "GET", "vhosts/shop")), (400, 404))
         self.assertIn("skipped", api(on, "POST", "definitions", definitions))
         message = {"routing_key": "k", "payload": "hi", "payload_encoding": "string", "properties": {"headers": {"n": 1}}}

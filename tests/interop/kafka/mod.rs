@@ -40,6 +40,11 @@ fn a_kafka_client_is_limited_to_the_permissions_of_its_role() -> Result<()> {
 }
 
 #[test]
+fn acls_users_and_quotas_work_as_in_apache_kafka() -> Result<()> {
+    run("acls", variable("MAGNETAR_KAFKA").and(variable("MAGNETAR_KAFKA_SERVER")).map(drop))
+}
+
+#[test]
 fn repeated_batches_and_bad_input_harm_no_topic() -> Result<()> {
     run("wire", Ok(()))
 }

@@ -11,12 +11,14 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "journeys"))
 
 import confluent_kafka as rdkafka
 from confluent_kafka.admin import AdminClient, NewTopic
-from stage import SOON, Stage, receive, wait_for  # noqa: F401
+from stage import SOON, Stage, password_of, receive, wait_for  # noqa: F401
 
 QUIET = logging.getLogger("librdkafka")
 QUIET.disabled = True
 
 TOOLS = {
+    "acls": "AclCommand",
+    "configs": "ConfigCommand",
     "topics": "TopicCommand",
     "groups": "consumer.group.ConsumerGroupCommand",
     "console-producer": "ConsoleProducer",
@@ -97,6 +99,11 @@ class Site(Stage):
     def tool(self, tool, line):
         line, program = self.java(tool, line)
         return self.run(line, program=program)
+
+
+def scram(user, bits=512):
+    """The settings with which librdkafka logs in as a stored user."""
+    return {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": f"SCRAM-SHA-{bits}", "sasl_username": user, "sasl_password": password_of(user)}
 
 
 def take(consumer, count):

@@ -3,51 +3,17 @@
 import itertools
 import json
 import os
-import shutil
-import subprocess
 import threading
 import unittest
 
 import confluent_kafka as rdkafka
 import pulsar
+from apache import Apache
 from confluent_kafka.admin import ConfigResource, NewPartitions
 from site_of_kafka import SOON, Site, receive, take, values, wait_for
 from stage import metric
 
 ROUNDS = int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", "3"))
-
-
-class Apache(Site):
-    """One broker of Apache Kafka, whose cleaner compacts at once. `secured` is a listener with SASL."""
-
-    def start(self):
-        self.bootstrap, self.secured, controller = (f"127.0.0.1:{self.closed_port()}" for _ in range(3))
-        settings = f"""process.roles=broker,controller
-            node.id=1
-            controller.quorum.voters=1@{controller}
-            listeners=PLAINTEXT://{self.bootstrap},SASL_PLAINTEXT://{self.secured},CONTROLLER://{controller}
-            controller.listener.names=CONTROLLER
-            listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT
-            sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512
-            listener.name.sasl_plaintext.scram-sha-256.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
-            listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
-            listener.name.sasl_plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_ada="pass:word";
-            log.dirs=data
-            log.cleaner.backoff.ms=100
-            log.cleaner.dedupe.buffer.size=4000000
-            offsets.topic.num.partitions=1
-            offsets.topic.replication.factor=1
-            transaction.state.log.num.partitions=1
-            transaction.state.log.replication.factor=1
-            transaction.state.log.min.isr=1
-        """
-        (self.folder / "server.properties").write_text(settings)
-        java = f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx512m -cp '{os.environ['MAGNETAR_KAFKA_SERVER']}/dependency/*'"
-        users = " ".join(f"--add-scram SCRAM-SHA-{bits}=[name=user{bits},password=secret]" for bits in (256, 512))
-        self.run(f"{java} kafka.tools.StorageTool format -t MkU3OEVBNTcwNTJENDM2Qk -c server.properties {users}", program=shutil.which("java"))
-        self.spawn(f"{java} kafka.Kafka server.properties", shutil.which("java"), subprocess.DEVNULL)
-        self.kafka_admin().list_topics(timeout=SOON)
-        return self
 
 
 def content(site, topic, partition=0):
@@ -179,9 +145,8 @@ class FromApache(unittest.TestCase):
             migrate(on, f"start --from kafka://{source.secured} {flags} right")
         catch_up(on)
         self.assertEqual(content(on, "guarded"), content(source, "guarded"))
-        plain = self.enterContext(Site()).secured()
-        refusal = on.attempt(f"migrate plan --from kafka://{plain.bootstrap} {flags} right").stderr
-        self.assertIn("offers the SASL mechanisms PLAIN, OAUTHBEARER, and not SCRAM-SHA-512", refusal)
+        refusal = on.attempt(f"migrate plan --from kafka://{source.plain_only} {flags} right").stderr
+        self.assertIn("offers the SASL mechanisms PLAIN, and not SCRAM-SHA-512", refusal)
 
     def test_a_cluster_copies_each_record_once_while_its_brokers_are_killed(self):
         source, on = self.source, self.enterContext(Site())

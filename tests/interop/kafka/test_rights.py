@@ -81,7 +81,7 @@ class Rights(unittest.TestCase):
 
     def test_wrong_credentials_and_none_are_refused(self):
         self.assertIn("authentication failed", self.first_error(sasl_password="token:wrong"))
-        self.assertIn("PLAIN,OAUTHBEARER", self.first_error(sasl_mechanism="SCRAM-SHA-256"))
+        self.assertIn("authentication failed", self.first_error(sasl_mechanism="SCRAM-SHA-256"))
         self.first_error(security_protocol="PLAINTEXT")
         wait_for(lambda: "authentication is required" in (self.on.folder / "log").read_text())
         self.assertEqual(self.on.bounds("orders"), (0, 1))

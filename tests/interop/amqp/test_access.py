@@ -1,0 +1,165 @@
+"""RabbitMQ's users, permissions and policies, with its own tool and against RabbitMQ itself."""
+
+import collections
+import json
+import os
+import unittest
+
+import compare_access
+import pika
+from rabbit import Rabbit, rabbitmqadmin
+from site_of_amqp import Case, Inbox, Stage, password_of, url_of, wait_for
+
+SEEDS = 100 if os.environ.get("MAGNETAR_TEST_FULL") else 3
+
+
+class Administration(Case):
+    def setUp(self):
+        self.on = self.enterContext(Stage()).with_users("--amqp-port 0")
+        self.url = self.url_for("owner")
+
+    def url_for(self, user, host="%2F"):
+        return url_of(self.on.process, host, f"{user}:{password_of(user)}")
+
+    def tool(self, line):
+        return rabbitmqadmin(self.on, "owner", line)
+
+    def listed(self, kind, *fields):
+        return [tuple(row[field] for field in fields) for row in json.loads(self.tool(f"list {kind}"))]
+
+    def policy(self, pattern, definition, kind="policies", **more):
+        status, answer = self.on.call("owner", "PUT", f"/api/{kind}/%2F/p", {"pattern": pattern, "definition": definition} | more)
+        self.assertLess(status, 300, answer)
+
+    def test_rabbitmqadmin_creates_lists_and_deletes_every_kind_of_setting(self):
+        objects = [
+            ("vhost name=sales", "", "vhosts", ("name",), ("sales",)),
+            ("user name=ann", f"password={password_of('ann')} tags=monitoring", "users", ("name", "tags"), ("ann", ["monitoring"])),
+            ("permission vhost=sales user=ann", "configure=^a write=.* read=^a", "permissions", ("vhost", "user", "read"), ("sales", "ann", "^a")),
+            ("policy -V sales name=p", """pattern=^a definition='{"max-length":2}'""", "policies", ("name", "definition"), ("p", {"max-length": 2})),
+            ("operator_policy -V sales name=o", """pattern=^a definition='{"max-length":1}'""", "operator_policies", ("name", "vhost"), ("o", "sales")),
+            ("vhost_limit vhost=sales name=max-queues", "value=1", "vhost_limits", ("vhost", "value"), ("sales", {"max-queues": 1})),
+        ]
+        for name, settings, kind, fields, row in objects:
+            self.tool(f"declare {name} {settings}")
+            self.assertIn(row, self.listed(kind, *fields))
+
+        channel = self.channel(self.url_for("ann", "sales"))
+        channel.queue_declare("a", durable=True)
+        self.send(channel, "a", "123")
+        self.assertEqual(self.drain(channel, "a"), ["3"])
+        for queue, code in (("b", 403), ("a2", 406)):
+            with self.refused(code):
+                channel.connection.channel().queue_declare(queue, durable=True)
+        self.close(channel.connection)
+        channel = self.channel(self.url_for("ann", "sales"))
+        ((name, user),) = wait_for(lambda: len(found := self.listed("connections", "name", "user")) == 1 and found)
+        self.assertEqual(user, "ann")
+        self.tool(f"close connection 'name={name}'")
+        with self.refused(320):
+            wait_for(lambda: channel.connection.process_data_events(0.1))
+
+        for name, _, kind, fields, row in reversed(objects):
+            self.tool(f"delete {name}")
+            self.assertNotIn(row, self.listed(kind, *fields))
+        log = (self.on.folder / "log").read_text()
+        for change in ("PUT users ann", "DELETE permissions sales ann", "PUT policies sales p", "DELETE connections"):
+            self.assertRegex(log, f"audit.*owner.*{change}")
+
+    def test_a_policy_changes_the_ttl_and_the_dead_letters_of_a_queue_that_holds_messages(self):
+        channel = self.channel()
+        queue, letters = self.queue(channel), channel.queue_declare("letters", durable=True).method.queue
+        self.send(channel, queue, "ab")
+        self.policy(f"^{queue}$", {"message-ttl": 1, "dead-letter-exchange": "", "dead-letter-routing-key": letters})
+        self.assertEqual(Inbox(channel, letters).bodies(2), ["a", "b"])
+        self.assertEqual(self.on.call("owner", "GET", f"/api/queues/%2F/{queue}")[1]["policy"], "p")
+        self.on.call("owner", "DELETE", "/api/policies/%2F/p")
+        self.send(channel, queue, "c")
+        self.on.admin(f"topics unload shop/eu/{queue}")
+        self.assertEqual(Inbox(channel, queue).bodies(1), ["c"])
+
+    def test_a_policy_applies_after_a_restart_to_a_queue_that_no_client_has_touched(self):
+        channel = self.channel()
+        queue, letters = self.queue(channel), channel.queue_declare("letters", durable=True).method.queue
+        self.send(channel, queue, "ab")
+        self.on.process.kill()
+        self.on.process.wait()
+        self.on.broker("standalone --auth-admin-password admin.txt --amqp-port 0")
+        self.policy(f"^{queue}$", {"message-ttl": 1, "dead-letter-exchange": "", "dead-letter-routing-key": letters})
+        self.assertEqual(Inbox(self.channel(self.url_for("owner")), letters).bodies(2), ["a", "b"])
+
+    def test_a_policy_gives_an_exchange_an_alternate(self):
+        channel = self.channel()
+        queue = self.queue(channel)
+        channel.queue_bind(queue, "amq.fanout")
+        channel.exchange_declare("x")
+        self.policy("^x$", {"alternate-exchange": "amq.fanout"}, **{"apply-to": "exchanges"})
+        self.send(channel, "unbound", "a", exchange="x")
+        self.assertEqual(self.drain(channel, queue), ["a"])
+
+    def test_a_consistent_hash_follows_the_weights_and_moves_keys_only_to_a_new_queue(self):
+        channel, keys = self.channel(), [str(number) for number in range(400)]
+        channel.exchange_declare("hash", "x-consistent-hash", durable=True)
+
+        def places(queues):
+            for key in keys:
+                self.send(channel, key, [key], exchange="hash")
+            found = [(key, queue) for queue in queues for key in self.drain(channel, queue)]
+            self.assertCountEqual([key for key, _ in found], keys)
+            return dict(found)
+
+        light, heavy, new = (self.queue(channel) for _ in range(3))
+        channel.queue_bind(light, "hash", "1")
+        channel.queue_bind(heavy, "hash", "3")
+        before = places([light, heavy])
+        self.assertIn(collections.Counter(before.values())[light], range(60, 140))
+        channel.queue_bind(new, "hash", "2")
+        after = places([light, heavy, new])
+        self.assertEqual({after[key] for key in keys if after[key] != before[key]}, {new})
+        with self.refused(406):
+            channel.queue_bind(new, "hash", "no weight")
+
+    def test_a_virtual_host_limits_its_connections(self):
+        self.tool("declare vhost_limit vhost=/ name=max-connections value=1")
+        first = self.connect()
+        with self.assertRaisesRegex(pika.exceptions.AMQPConnectionError, "limit"):
+            self.connect()
+        first.close()
+        self.connect()
+
+    def test_an_administrator_reaches_no_user_and_no_virtual_host_of_another_tenant(self):
+        self.assertEqual(self.listed("users", "name"), [("owner",)])
+        everything = {"configure": ".*", "write": ".*", "read": ".*"}
+        self.assertEqual(self.on.call("owner", "PUT", "/api/permissions/public%2Fdefault/owner", everything)[0], 403)
+        for method, body in (("PUT", {"password": "taken", "tags": ""}), ("DELETE", None)):
+            self.assertGreaterEqual(self.on.call("owner", method, "/api/users/admin", body)[0], 400)
+        self.assertEqual(self.on.call("admin", "GET", "/api/whoami")[1]["name"], "admin")
+
+    def test_the_definitions_of_a_rabbitmq_bring_its_users_with_their_passwords(self):
+        rabbit = self.enterContext(Rabbit()).start()
+        for line in (
+            "vhost name=sales",
+            f"user name=ann password={password_of('ann')} tags=",
+            "permission vhost=sales user=ann configure=^a write=.* read=^a",
+            """policy -V sales name=p pattern=^a definition='{"max-length":1}'""",
+            "vhost_limit vhost=sales name=max-queues value=7",
+        ):
+            rabbitmqadmin(rabbit, "admin", f"declare {line}")
+        rabbitmqadmin(rabbit, "admin", f"export {self.on.folder}/definitions.json")
+        rabbitmqadmin(self.on, "admin", "import definitions.json")
+        channel = self.channel(self.url_for("ann", "sales"))
+        channel.queue_declare("a", durable=True)
+        self.send(channel, "a", "12")
+        self.assertEqual(self.drain(channel, "a"), ["2"])
+        with self.refused(403):
+            channel.queue_declare("b", durable=True)
+        exported = self.on.call("admin", "GET", "/api/definitions")[1]
+        self.assertEqual({user["password_hash"] for user in exported["users"]}, {""})
+        self.assertEqual([parameter["value"] for parameter in exported["parameters"]], [{"max-queues": 7}])
+
+
+class AgainstRabbitMq(unittest.TestCase):
+    def test_random_permissions_and_policies_have_the_same_effect(self):
+        differences, results = compare_access.compare(range(SEEDS))
+        self.assertEqual(differences, [])
+        self.assertTrue(403 in results and "done" in results)

@@ -1,0 +1,200 @@
+"""Stored users and rules from the command line: the first start, tenants, a cluster, backups, and secrets."""
+
+import json
+import sys
+import tarfile
+import unittest
+
+import confluent_kafka as rdkafka
+import pika
+import pulsar
+from stage import ROOT, SOON, Stage, password_of, wait_for
+
+sys.path.append(str(ROOT / "tests/interop/rocketmq"))
+from site_of_rocketmq import Client as RocketMq
+
+PORTS = "--kafka-port 0 --amqp-port 0 --rocketmq-port 0"
+KEY_SECRET = "the-secret-of-a-key"
+
+
+def amqp(process, user, password=None):
+    return pika.BlockingConnection(pika.URLParameters(f"amqp://{user}:{password or password_of(user)}@{process.told['amqp']}"))
+
+
+def is_closed(connection):
+    try:
+        connection.process_data_events(0.1)
+    except pika.exceptions.AMQPConnectionError:
+        return True
+    return False
+
+
+def set_key(on, user):
+    (on.folder / "key.txt").write_text(KEY_SECRET)
+    on.admin(f"users set-access-key {user} {user}-key --secret-file key.txt")
+
+
+class Users(unittest.TestCase):
+    maxDiff = None
+
+    def publish_everywhere(self, on, user, password):
+        logger = pulsar.FileLogger(pulsar.LoggerLevel.Warn, str(on.folder / "client.log"))
+        client = pulsar.Client(on.service, pulsar.AuthenticationBasic(user, password), logger=logger)
+        self.addCleanup(client.shutdown)
+        channel = amqp(on.process, user, password).channel()
+        self.channel = channel
+        channel.confirm_delivery()
+        channel.queue_declare("all", durable=True)
+        channel.basic_publish("", "all", "amqp")
+        client.create_producer("all").send(b"pulsar")
+        for mechanism in ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"):
+            login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": mechanism, "sasl.username": user, "sasl.password": password}
+            producer = rdkafka.Producer({"bootstrap.servers": on.process.told["kafka"]} | login)
+            producer.produce("all", mechanism)
+            self.assertEqual(producer.flush(SOON), 0)
+        self.enterContext(RocketMq(on.process, AccessKey=user, SecurityToken=password)).send("all", "rocketmq")
+        self.assertEqual(on.payloads("all"), ["amqp", "pulsar", "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "rocketmq"])
+
+    def test_one_flag_starts_a_secured_system_whose_first_user_works_with_every_protocol(self):
+        on = self.enterContext(Stage()).broker(f"standalone --auth-admin-password new.txt {PORTS}")
+        printed = [on.process.stdout.readline() for _ in range(7)]
+        self.assertEqual([line.split()[0] for line in printed], ["The", "Commands", "Console", "Pulsar", "Kafka", "AMQP", "RocketMQ"])
+        password = (on.folder / "new.txt").read_text().strip()
+        self.assertEqual((on.folder / "new.txt").stat().st_mode & 0o777, 0o600)
+        self.assertNotIn(password, "".join(printed))
+        self.assertEqual(on.open("/admin/v2/tenants").status, 401)
+        self.assertIn("admin", on.run(printed[1].split("magnetar ", 1)[1]))
+        on.variables |= {"MAGNETAR_USER": "admin", "MAGNETAR_PASSWORD_FILE": "new.txt"}
+        self.publish_everywhere(on, "admin", password)
+        listed = on.admin("connections list --of-user admin")["items"]
+        self.assertLessEqual({"pulsar", "amqp", "rocketmq"}, {connection["protocol"] for connection in listed})
+
+        (on.folder / "next.txt").write_bytes("pass:wörd\r\n".encode("utf-16"))
+        on.admin("users update admin --new-password-file next.txt")
+        on.process.kill()
+        on.process.wait()
+        on.broker("standalone --auth-admin-password new.txt")
+        self.assertEqual([on.call("admin", "GET", "/admin/v2/tenants", password=tried)[0] for tried in (password, "pass:wörd")], [401, 200])
+
+    def test_the_administrator_of_a_tenant_gives_no_role_that_it_does_not_control(self):
+        on = self.enterContext(Stage()).with_users()
+        owner = "--user owner --password-file owner.txt"
+        on.admin("namespaces grant-permission public/default --role clerk --actions consume")
+        on.admin("topics create elsewhere")
+        on.add_user("clerk", owner)
+        self.assertEqual(on.admin("users get clerk")["role"], "tenant:shop/clerk")
+        self.assertEqual(on.call("clerk", "GET", "/admin/v2/persistent/public/default/elsewhere/stats")[0], 403)
+        for line, reason in (
+            ("create thief --home shop/eu --role admin", "only a superuser may"),
+            ("create thief --home public/default", "may not administer tenant public"),
+            ("update clerk --role clerk", "only a superuser may"),
+            ("update admin --new-password-file owner.txt", "does not exist"),
+            ("create admin --home shop/eu", "in another tenant"),
+            ("create clerk --home shop/eu", "exists"),
+            ("delete admin", "does not exist"),
+        ):
+            self.assertIn(reason, on.attempt(f"admin users {line} {owner}").stderr, line)
+        self.assertEqual([user["name"] for user in on.admin(f"users list {owner}")], ["clerk", "owner"])
+
+        self.assertIn("is the home of users", on.attempt("admin namespaces delete shop/eu").stderr)
+        on.admin("tenants delete shop --force")
+        wait_for(lambda: on.call("clerk", "GET", "/admin/v2/clusters")[0] == 401)
+
+    def test_a_refusal_is_explained_and_a_rule_ends_it(self):
+        on = self.enterContext(Stage()).with_users()
+        clerk = on.add_user("clerk")
+        on.admin("topics create shop/eu/orders")
+        question = "access check shop/eu --of-user clerk --operation write --resource topic --name orders"
+        self.assertIn("may not", on.attempt(f"client produce shop/eu/orders -m a {clerk}").stderr)
+        self.assertRegex(on.run("admin access refusals --of-user clerk"), r"clerk +127.0.0.1 +\w+ .*shop/eu/orders +no grant or rule allows it")
+        self.assertFalse(on.admin(question)["allowed"])
+        allowing = on.admin("rules add shop/eu --role clerk --operation write --resource topic --prefix ord")
+        on.run(f"client produce shop/eu/orders -m a {clerk}")
+        denying = on.admin("rules add shop/eu --role '*' --operation all --resource topic --name orders --deny --host 127.0.0.1")
+        self.assertEqual([(one["allowed"], one["reason"].split()[1]) for one in (on.admin(question), on.admin(f"{question} --host 127.0.0.1"))], [(True, allowing["id"]), (False, denying["id"])])
+        self.assertNotEqual(on.attempt(f"client produce shop/eu/orders -m b {clerk}").returncode, 0)
+        on.admin("topics grant-permission shop/eu/other --role clerk --actions consume")
+        self.assertEqual([row["source"] for row in on.admin("access show --of-user clerk")], ["grant", "rule", "rule"])
+        on.admin(f"rules remove shop/eu {denying['id']}")
+        self.assertEqual(on.admin("rules list shop/eu"), [allowing])
+        misspelt = allowing | {"efect": "deny"}
+        self.assertEqual(on.call("owner", "POST", "/admin/v2/namespaces/shop/eu/rules", misspelt)[0], 400)
+
+    def test_a_rule_protects_a_schema(self):
+        on = self.enterContext(Stage()).with_users()
+        on.add_user("clerk")
+        on.admin("namespaces grant-permission shop/eu --role clerk --actions produce")
+        on.admin("rules add shop/eu --role clerk --operation write --resource schema --name '*' --deny")
+        path, schema = "/admin/v2/schemas/shop/eu/typed/schema", {"type": "STRING"}
+        message = {"valueSchema": json.dumps(schema), "messages": [{"payload": "a"}]}
+        attempts = lambda: [on.call("clerk", "POST", path, schema)[0], on.call("clerk", "POST", "/topics/persistent/shop/eu/typed", message)[0]]  # noqa: E731
+        self.assertEqual(attempts(), [403, 403])
+        on.call("owner", "POST", path, schema)
+        self.assertEqual(attempts(), [403, 200])
+
+    def test_every_broker_of_a_cluster_follows_a_change(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        on.bookie(etcd, "b")
+        on.run("token keys . --algorithm HS256")
+        on.token, on.variables["MAGNETAR_TOKEN_FILE"] = on.token_of("root"), "root.jwt"
+        security = "--auth-token-secret secret.key --superusers root --auth-own-token root.jwt --auth-admin-password admin.txt"
+        line = f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --lease 20 --amqp-port 0 {security}"
+        other = on.serve(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        on.broker(line)
+        wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
+        clerk = on.add_user("clerk", home="public/default")
+        rule = on.admin("rules add public/default --role clerk --operation all --resource topic --name '*'")
+        on.admin("topics create-partitioned-topic wide -p 16")
+        del on.variables["MAGNETAR_TOKEN_FILE"]
+        wait_for(lambda: on.attempt(f"admin topics partitioned-stats wide {clerk}").returncode == 0)
+        on.variables["MAGNETAR_TOKEN_FILE"] = "root.jwt"
+
+        connection = amqp(other, "clerk")
+        (listed,) = on.admin("connections list --protocol amqp")["items"]
+        self.assertEqual((listed["user"], listed["broker"]), ("clerk", other.told["http"]))
+        on.admin(f"connections close {listed['id']}")
+        wait_for(lambda: is_closed(connection))
+        for change in ("users update clerk --role clerk --administrator", "users update clerk --no-administrator", f"rules remove public/default {rule['id']}"):
+            connection = amqp(other, "clerk")
+            on.admin(change)
+            wait_for(lambda connection=connection: is_closed(connection), lambda change=change: change)
+        with self.assertRaises(pika.exceptions.AMQPConnectionError):
+            amqp(other, "clerk")
+        self.assertIn("clerk", on.run("admin access refusals"))
+        other.kill()
+        self.assertIn("does not respond", on.run("admin connections list"))
+
+    def test_a_backup_has_the_users_and_the_rules_and_nothing_else_shows_a_secret(self):
+        store = f"--object-store {self.enterContext(Stage()).folder}"
+        old = self.enterContext(Stage())
+        old.variables["RUST_LOG"] = "debug"
+        old.with_users(f"{store} {PORTS}")
+        old.add_user("clerk")
+        set_key(old, "clerk")
+        old.admin("rules add shop/eu --role clerk --operation write --resource topic --name orders")
+        old.admin("topics create shop/eu/orders")
+        shown = [old.call("clerk", "GET", "/admin/v2/clusters", password="a-wrong-password")]
+        for body in ({"password": ["a-misplaced-password"]}, {"administrator": "a-misplaced-password"}, {"password": "token:a-misplaced-password"}):
+            shown += [old.call("admin", "POST", "/admin/v2/users/clerk", body), old.call("admin", "PUT", "/api/users/other", body)]
+        old.run("backup create")
+        shown += [old.run("backup export")]
+        paths = ["users", "users/clerk", "access?user=clerk", "connections", "refusals", "definitions", "namespaces/shop/eu", "brokers/configuration/runtime"]
+        paths = [f"/admin/v2/{path}" for path in paths] + ["/api/users", "/api/definitions", "/console/users", "/metrics/"]
+        answers = [old.call("admin", "GET", path) for path in paths]
+        self.assertEqual([status for status, _ in answers], [200] * len(paths))
+        old.run("bundle")
+        with tarfile.open(old.folder / "magnetar-bundle.tar.gz") as bundle:
+            shown += [bundle.extractfile(member).read() for member in bundle]
+        everything = str([shown, answers, (old.folder / "log").read_text()])
+        self.assertRegex(everything, "audit.*PUT /admin/v2/users/clerk/access-keys/clerk-key")
+        self.assertNotRegex(everything, rf"the-password-of|{KEY_SECRET}|a-wrong-password|a-misplaced|[\w+/]{{43}}=")
+
+        new = self.enterContext(Stage())
+        new.variables |= {"MAGNETAR_USER": "admin", "MAGNETAR_PASSWORD_FILE": "admin.txt"}
+        new.broker(f"standalone --auth-admin-password admin.txt {store} {PORTS}")
+        new.run("backup restore latest")
+        self.assertEqual(new.admin("rules list shop/eu"), old.admin("rules list shop/eu"))
+        self.assertEqual(new.call("clerk", "POST", "/topics/persistent/shop/eu/orders", {"messages": [{"payload": "a"}]})[0], 200)
+        self.enterContext(RocketMq(new.process, KEY_SECRET, AccessKey="clerk-key")).send("orders", "b")
+        self.assertEqual(new.payloads("shop/eu/orders"), ["a", "b"])
