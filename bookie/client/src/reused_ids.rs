@@ -9,8 +9,10 @@
 
 use crate::client::{Client, LedgerOptions};
 use crate::error::LedgerError;
+use crate::info;
 use crate::placement::{self, Constraints};
 use crate::reader::Reader;
+use crate::replication::holdings::Holdings;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_common::layout;
@@ -305,7 +307,19 @@ pub(crate) async fn can_receive_replicas(
         }
         compared += 1;
     }
-    compared > 0 || newest.is_none()
+    compared > 0
+        || newest.is_none()
+        || (newest > Some(last) && has_only_later_entries(client, bookie, ledger, last).await)
+}
+
+/// Returns whether all of a bookie's entries lie after `last`. A failed writer leaves such entries behind the end of its
+/// ledger. Nobody reads them, so it does not matter whose they are.
+async fn has_only_later_entries(client: &Client, bookie: &BookieId, ledger: LedgerId, last: EntryId) -> bool {
+    let Some(address) = client.directory().now().info(bookie).map(|info| info.address()) else {
+        return false;
+    };
+    let Ok(Some(list)) = info::entries(client.pool().context(), &address, ledger).await else { return false };
+    Holdings::decode(list).is_ok_and(|holdings| holdings.starts_after(last))
 }
 
 /// Returns whether every bookie in the cluster and in the ledger's ensembles reports that it does not have

@@ -62,6 +62,10 @@ impl Holdings {
         after > 0 && self.groups[after - 1].contains(entry.0)
     }
 
+    pub(crate) fn starts_after(&self, entry: EntryId) -> bool {
+        self.groups.first().is_some_and(|group| group.first_start > entry.0)
+    }
+
     /// Returns the id after the highest stored entry, or 0 if there is none.
     pub(super) fn end(&self) -> u64 {
         self.groups.last().map_or(0, Group::end)

@@ -2,6 +2,7 @@
 //! bookies already hold.
 
 use crate::cluster::{Cluster, append, confirmed, failure, options, payload, payloads, read_all};
+use crate::replication::{assert_complete, recovering, until, without_delays, written};
 use bytes::Bytes;
 use magnetar_common::bookies::{self, Bookies as Registered};
 use magnetar_common::metadata::MetadataError;
@@ -232,4 +233,18 @@ async fn a_recovery_writes_nothing_to_a_bookie_that_holds_another_ledger_of_that
         }
     };
     assert_eq!(all, payloads(11));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bookie_whose_entries_all_lie_behind_the_end_of_a_ledger_receives_its_replicas() {
+    let mut cluster = Cluster::start(4).await;
+    let id = written(&cluster, options(), 30).await;
+    let spare = cluster.spares_of(id).await.remove(0);
+    write_directly(&cluster, &spare, id, 30, &payload(30)).await;
+    let lost = (0..4).find(|number| magnetar_test_bookies::Bookies::id(*number) != spare).expect("a member");
+    cluster.stop(lost).await;
+    let recovery = recovering(&cluster, (lost + 1) % 4, without_delays()).await;
+    until("the spare bookie is a member", async || !cluster.spares_of(id).await.contains(&spare)).await;
+    assert_complete(&cluster, id).await;
+    recovery.stop().await;
 }

@@ -52,12 +52,14 @@ pub(super) fn repetitions_have_an_excuse(model: &Model<'_>) -> Verdict {
                 if model.options(session.reader).has_leases =>
             {
                 // Without a position, a delivery may be of a copy that the producer has sent again. A mark rules that
-                // out, unless the first delivery of the copy can have been lost with a connection.
+                // out, unless the first delivery of the copy can have been lost with a connection, or a crash has marked the
+                // whole backlog.
                 let sent = model.messages[&message].sent;
+                let has_left = |(other, left): (&Session, &Duration)| {
+                    other.reader == session.reader && (sent..=*at + NOTICE_DELAY).contains(left)
+                };
                 let may_have_missed_copy = model.producer(message).duplicates != Duplicates::Never
-                    && departures.iter().any(|(other, left)| {
-                        other.reader == session.reader && (sent..=*at + NOTICE_DELAY).contains(left)
-                    });
+                    && (departures.iter().any(has_left) || is_disturbed(model, session.reader, sent, *at));
                 let is_marked = marked.remove(&(session, message));
                 let is_same_copy = position != Position::Unknown || (is_marked && !may_have_missed_copy);
                 let copies = leases.entry((session.reader, message)).or_default();
