@@ -86,14 +86,18 @@ impl Context {
                  administer it",
             ));
         }
-        // As in Kafka, the permission to create or delete in the whole cluster covers every topic.
-        if matches!(operation, Operation::Create | Operation::Delete)
-            && !is_internal(topic)
-            && self.allows(Object::Namespace(topic.namespace().clone()), operation).await?
-        {
-            return Ok(());
-        }
         self.check(Object::Topic(topic.clone()).permission(operation), Code::TopicAuthorizationFailed).await
+    }
+
+    /// Returns whether the client may create or delete every topic of a topic's namespace, which Kafka calls the cluster.
+    pub(super) async fn allows_for_all(
+        &self,
+        topic: &TopicName,
+        operation: Operation,
+    ) -> Result<bool, KafkaError> {
+        let is_reserved =
+            is_internal(topic) || *topic.namespace() == groups_namespace() || is_state_topic(topic);
+        Ok(!is_reserved && self.allows(Object::Namespace(topic.namespace().clone()), operation).await?)
     }
 
     /// Returns whether the client may perform an operation. Unlike [`Self::check`], this does not count as a refusal.
@@ -130,7 +134,16 @@ impl Context {
     ) -> Result<TopicDescription, KafkaError> {
         let topic = self.topic(name)?;
         self.check_topic(&topic, operation).await?;
-        let described = self.handler.kafka.describe(&topic, age_max).await?;
+        self.existing(&topic, age_max).await
+    }
+
+    /// Works like [`Self::described`], without checking a permission.
+    pub(super) async fn existing(
+        &self,
+        topic: &TopicName,
+        age_max: Duration,
+    ) -> Result<TopicDescription, KafkaError> {
+        let described = self.handler.kafka.describe(topic, age_max).await?;
         described.ok_or_else(|| {
             KafkaError::new(Code::UnknownTopicOrPartition, format!("topic {topic} does not exist"))
         })

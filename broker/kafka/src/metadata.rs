@@ -64,13 +64,23 @@ impl Context {
         );
         let (mut owners, nodes) = (self.owners(partitions).await.into_iter(), self.nodes());
         let mut operations = Vec::new();
-        for (.., described) in &found {
-            operations.push(match described {
-                Ok(topic) => {
-                    let object = Object::Topic(topic.name.clone());
-                    self.authorized_operations(object, request.include_topic_authorized_operations).await
+        for (name, _, described) in &found {
+            let topic = match (described, name) {
+                (Ok(topic), _) => Some(topic.name.clone()),
+                (Err(error), Some(name)) if error.code == Code::UnknownTopicOrPartition => {
+                    self.topic(name.as_str()).ok()
                 }
-                Err(_) => OPERATIONS_OMITTED,
+                _ => None,
+            };
+            operations.push(match topic {
+                Some(topic) => {
+                    self.authorized_operations(
+                        Object::Topic(topic),
+                        request.include_topic_authorized_operations,
+                    )
+                    .await
+                }
+                None => OPERATIONS_OMITTED,
             });
         }
         let cluster_authorized_operations =
@@ -119,7 +129,7 @@ impl Context {
     async fn find(&self, requested: MetadataRequestTopic, creates: bool) -> TopicLookup {
         let id = id_of(requested.topic_id);
         let Some(name) = requested.name.filter(|name| id == 0 || !name.as_str().is_empty()) else {
-            let described = self.by_id(id, Operation::Describe).await;
+            let described = self.by_id(id).await;
             return (described.as_ref().ok().map(|topic| text(self.short_name(&topic.name))), id, described);
         };
         let described = match self.described(name.as_str(), Operation::Describe, Duration::ZERO).await {
@@ -133,12 +143,12 @@ impl Context {
 
     /// Finds a topic by id. Searches the connection's namespace, and the topics that any client has named on
     /// this broker.
-    pub(super) async fn by_id(&self, id: u128, operation: Operation) -> Result<TopicDescription, KafkaError> {
+    pub(super) async fn by_id(&self, id: u128) -> Result<TopicDescription, KafkaError> {
         if self.handler.kafka.topic_of_id(id).is_none() {
             self.all_topics().await?;
         }
         let topic = self.handler.kafka.topic_of_id(id).ok_or(Code::UnknownTopicId)?;
-        match self.described(topic.as_str(), operation, Duration::ZERO).await {
+        match self.described(topic.as_str(), Operation::Describe, Duration::ZERO).await {
             Ok(described) if described.id == id => Ok(described),
             Err(error) if error.code != Code::UnknownTopicOrPartition => Err(error),
             _ => Err(Code::UnknownTopicId.into()),

@@ -119,7 +119,9 @@ impl Context {
         validate_only: bool,
     ) -> Result<CreatableTopicResult, KafkaError> {
         let topic = self.topic(requested.name.as_str())?;
-        self.check_topic(&topic, Operation::Create).await?;
+        if !self.allows_for_all(&topic, Operation::Create).await? {
+            self.check_topic(&topic, Operation::Create).await?;
+        }
         let partitions = match requested.num_partitions {
             -1 if requested.assignments.is_empty() => self.handler.config.partitions,
             -1 => self.check_count(requested.assignments.len() as i32)?,
@@ -180,6 +182,17 @@ impl Context {
         })
     }
 
+    /// Returns a topic that the client may delete. A client that may only describe it learns whether it exists.
+    async fn deletable(&self, name: &str) -> Result<TopicDescription, KafkaError> {
+        let topic = self.topic(name)?;
+        if self.allows_for_all(&topic, Operation::Delete).await? {
+            return self.existing(&topic, Duration::ZERO).await;
+        }
+        let described = self.described(name, Operation::Describe, Duration::ZERO).await?;
+        self.check_topic(&topic, Operation::Delete).await?;
+        Ok(described)
+    }
+
     /// Handles DeleteTopics. As in Kafka, a topic is deleted even if clients are connected to it.
     pub(super) async fn delete_topics(
         &self,
@@ -193,8 +206,8 @@ impl Context {
         ) {
             let delete = async {
                 let topic = match &name {
-                    Some(name) => self.described(name.as_str(), Operation::Delete, Duration::ZERO).await?,
-                    None => self.by_id(id, Operation::Delete).await?,
+                    Some(name) => self.deletable(name.as_str()).await?,
+                    None => self.deletable(self.by_id(id).await?.name.as_str()).await?,
                 };
                 match topic.partitioned {
                     0 => self.service.delete_plain(&topic.name).await?,

@@ -3,6 +3,7 @@
 //! A field named `x` fills the placeholder `{x}` in the call's URL. A field named `.x` becomes the property `x` of the
 //! JSON body, and one named `.` is the whole body.
 
+use magnetar_common::topic_name::encode;
 use maud::{Markup, html};
 
 /// A form that stays folded until it is needed.
@@ -57,6 +58,11 @@ impl Action {
     pub(super) fn folded(&self, verb: &str, fields: Markup) -> Markup {
         html! { details.action name="action" { summary { (self.title) } (self.form(verb, fields)) } }
     }
+}
+
+/// Encodes a role or the name of a user for a path. Unlike in a topic's name, a plus sign there is no space.
+pub(super) fn in_path(name: &str) -> String {
+    encode(name).replace('+', "%20")
 }
 
 pub(super) fn text(label: &str, name: &str, example: &str) -> Markup {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use magnetar_broker_core::service::peers::topic_path;
 use magnetar_broker_topic::policies::POLICIES;
-use magnetar_common::topic_name::{NamespaceName, encode};
+use magnetar_common::topic_name::NamespaceName;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::action::{Action, checkbox, number, select, text};
+use super::action::{Action, checkbox, in_path, number, select, text};
 use super::layout::Content;
 use super::parts::topic_head;
 use super::visit::{PageError, PageRequest};
@@ -212,7 +212,7 @@ fn permissions(subject: &Subject, grants: &BTreeMap<String, Vec<String>>) -> Mar
         @if grants.is_empty() { p.empty { "No role has been granted a permission." } } @else {
             div.rows {
                 @for (role, actions) in grants {
-                    @let revoke = Action::new(format!("Revoke: {role}"), "DELETE", format!("{url}/{}", encode(role)), "The permissions were revoked.");
+                    @let revoke = Action::new(format!("Revoke: {role}"), "DELETE", format!("{url}/{}", in_path(role)), "The permissions were revoked.");
                     details name="policy" { summary { bdi { (role) } span { (actions.join(", ")) } } (revoke.form("Revoke", html! {})) }
                 }
             }

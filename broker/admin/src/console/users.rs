@@ -1,11 +1,10 @@
 //! Renders the stored users, and the forms that change them.
 
 use magnetar_broker_core::access::users::ADMINISTRATOR;
-use magnetar_common::topic_name::encode;
 use maud::{Markup, html};
 
 use super::access::head;
-use super::action::{Action, checkbox, text};
+use super::action::{Action, checkbox, in_path, text};
 use super::layout::Content;
 use super::parts::{field, more};
 use super::visit::PageRequest;
@@ -43,7 +42,7 @@ fn secret(label: &str, name: &str) -> Markup {
 
 fn row(visit: &PageRequest, user: &UserView) -> Markup {
     let name = &user.name;
-    let url = format!("/admin/v2/users/{}", encode(name));
+    let url = format!("/admin/v2/users/{}", in_path(name));
     let change =
         |title: &str| Action::new(format!("{title}: {name}"), "POST", url.clone(), "The user was changed.");
     let add_key = Action::new(
@@ -56,7 +55,7 @@ fn row(visit: &PageRequest, user: &UserView) -> Markup {
         Action::new(
             format!("Remove the access key {key}"),
             "DELETE",
-            format!("{url}/access-keys/{}", encode(key)),
+            format!("{url}/access-keys/{}", in_path(key)),
             "The access key was removed.",
         )
     };

@@ -299,6 +299,14 @@ impl Definitions {
         for (key, value) in &self.records {
             let invalid = |reason: String| BackupError::Refused(reason).about(format_args!("record {key:?}"));
             let (kind, namespace) = classify(key).ok_or_else(|| invalid("it is not a definition".into()))?;
+            // The user that runs the restore must keep its password, and an older user would hide a newer one.
+            if is_user_key(key)
+                && let Some(name) = value["name"].as_str()
+                && service.has_user(name).await?
+            {
+                imported.count(false);
+                continue;
+            }
             let mut value = value.clone();
             // A namespace keeps its retention although this cluster has another default.
             if let (Kind::Namespace, Value::Object(record), Some(retention)) =

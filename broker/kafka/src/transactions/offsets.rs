@@ -27,6 +27,7 @@ impl Context {
         // Each partition's own error, if it has one, precedes the error of the whole request.
         let mut checked = Vec::new();
         let commit = async {
+            let name = self.transactional_name(request.transactional_id.as_str(), Operation::Write).await?;
             let (coordinator, group) = self.coordinator_for_write(request.group_id.as_str()).await?;
             coordinator.throttle().await?;
             for topic in &request.topics {
@@ -42,7 +43,7 @@ impl Context {
                 }
             }
             let offsets = checked.iter().flatten().cloned().collect();
-            self.store_pending(&coordinator, group, &request, version >= IMPLICIT_ADD, offsets).await
+            self.store_pending(&coordinator, group, name, &request, version >= IMPLICIT_ADD, offsets).await
         };
         let shared_code = code_of(&commit.await, false);
         let own_codes =
@@ -69,11 +70,11 @@ impl Context {
         &self,
         coordinator: &Coordinator,
         group: GroupName,
+        name: String,
         request: &TxnOffsetCommitRequestData,
         is_implicit: bool,
         offsets: Vec<(Partition, CommittedOffset)>,
     ) -> Result<(), KafkaError> {
-        let name = self.transactional_name(request.transactional_id.as_str(), Operation::Write).await?;
         let producer = ProducerEpoch { producer_id: request.producer_id, epoch: request.producer_epoch };
         let claim = Claim::Producer { producer, name, is_implicit, role: self.role() };
         let asked_at = self.service.clock.now();

@@ -68,10 +68,15 @@ impl Context {
         request: AddPartitionsToTxnRequestData,
         version: i16,
     ) -> AddPartitionsToTxnResponseData {
+        let id = request.v3_and_below_transactional_id.as_str();
+        let permitted = self.transactional_name(id, Operation::Write).await;
         let mut found = Vec::new();
         for topic in &request.v3_and_below_topics {
             for number in &topic.partitions {
-                let partition = self.partition(topic.name.as_str(), *number, Operation::Write).await;
+                let partition = match &permitted {
+                    Ok(_) => self.partition(topic.name.as_str(), *number, Operation::Write).await,
+                    Err(error) => Err(error.clone()),
+                };
                 found.push(partition.map(|(_, partition)| Participant::Topic(partition.to_string())));
             }
         }
@@ -80,9 +85,7 @@ impl Context {
             epoch: request.v3_and_below_producer_epoch,
         };
         let added = match found.iter().cloned().collect() {
-            Ok(participants) => {
-                self.add(request.v3_and_below_transactional_id.as_str(), producer, participants).await
-            }
+            Ok(participants) => self.add(id, producer, participants).await,
             Err(_) => Err(Code::OperationNotAttempted.into()),
         };
         let shared_code = code_of(&added, version >= 2);
@@ -110,6 +113,7 @@ impl Context {
     ) -> AddOffsetsToTxnResponseData {
         let producer = ProducerEpoch { producer_id: request.producer_id, epoch: request.producer_epoch };
         let add = async {
+            self.transactional_name(request.transactional_id.as_str(), Operation::Write).await?;
             let group = self.group(request.group_id.as_str(), Operation::Read).await?;
             self.add(request.transactional_id.as_str(), producer, vec![group.participant()]).await
         };

@@ -29,6 +29,7 @@ impl Failure {
             "an operator can raise",
             "the uncommitted messages exceed",
             "searches in progress",
+            "a vhost can have at most",
             "the role has too many connections",
         ];
         if marks.iter().any(|mark| reason.contains(mark)) {

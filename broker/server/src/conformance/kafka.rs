@@ -72,6 +72,7 @@ pub(super) fn check(code: i16) -> Outcome {
         _ if code == Code::SaslAuthenticationFailed.code() => Failure::Unauthenticated,
         _ if code == Code::TopicAuthorizationFailed.code() => Failure::Forbidden,
         _ if code == Code::GroupAuthorizationFailed.code() => Failure::Forbidden,
+        _ if code == Code::ClusterAuthorizationFailed.code() => Failure::Forbidden,
         _ if code == Code::TransactionalIdAuthorizationFailed.code() => Failure::Forbidden,
         _ if code == Code::NotLeaderOrFollower.code() => Failure::Retriable,
         _ => Failure::Other(format!("error code {code}")),

@@ -159,6 +159,11 @@ impl BrokerService {
         self.write_user(&namespace, name, &change).await
     }
 
+    pub(crate) async fn has_user(&self, name: &str) -> Result<bool, StoreError> {
+        self.access.wait_for_copies().await?;
+        Ok(self.access.users.get(name).is_some())
+    }
+
     /// Returns whether a user of this name exists. Fails if its role is not its name.
     pub async fn has_first_user(&self, name: &str) -> Result<bool, StoreError> {
         self.records.loaded().await;
