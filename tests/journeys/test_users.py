@@ -100,6 +100,26 @@ class Users(unittest.TestCase):
         on.admin("tenants delete shop --force")
         wait_for(lambda: on.call("clerk", "GET", "/admin/v2/clusters")[0] == 401)
 
+    def test_no_change_but_its_deletion_takes_the_superuser_away(self):
+        on = self.enterContext(Stage()).with_users("--amqp-port 0")
+        clerk = on.add_user("clerk", "--administrator", home="public/default")
+        for line, reason in (
+            (f"namespaces delete public/default --force {clerk}", "only a superuser may"),
+            ("namespaces delete public/default --force", "home of the superuser"),
+            ("tenants delete public --force", "home of the superuser"),
+            ("users update admin --role ops", "cannot give up its own role"),
+        ):
+            self.assertIn(reason, on.attempt(f"admin {line}").stderr, line)
+        self.assertEqual(on.call("admin", "PUT", "/api/users/admin", on.call("admin", "GET", "/api/users/admin")[1])[0], 204)
+        self.assertEqual(on.call("admin", "GET", "/admin/v2/tenants")[0], 200)
+
+        on.admin("users delete admin")
+        on.admin("users create admin --home shop/eu --user owner --password-file owner.txt")
+        on.process.kill()
+        on.process.wait()
+        on.broker("standalone --auth-admin-password admin.txt")
+        self.assertEqual(on.call("owner", "GET", "/admin/v2/namespaces/shop")[0], 200)
+
     def test_a_refusal_is_explained_and_a_rule_ends_it(self):
         on = self.enterContext(Stage()).with_users()
         clerk = on.add_user("clerk")

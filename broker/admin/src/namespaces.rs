@@ -52,12 +52,19 @@ async fn create(
     Ok(NoContent)
 }
 
-async fn remove(service: Service, Namespace(name): Namespace, params: Params) -> AdminResult<NoContent> {
+async fn remove(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Namespace(name): Namespace,
+    params: Params,
+) -> AdminResult<NoContent> {
     let is_forced = params.flag("force");
     if !is_forced {
         service.check_has_no_users(&name).await?;
     }
-    service.delete(&Target::Namespace(name), is_forced).await?;
+    let target = Target::Namespace(name);
+    service.check_may_delete_homes(&caller, &target).await?;
+    service.delete(&target, is_forced).await?;
     Ok(NoContent)
 }
 

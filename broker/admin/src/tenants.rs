@@ -1,7 +1,8 @@
 //! Serves `/tenants`, which manages tenants with their admin roles and allowed clusters.
 
-use axum::Json;
 use axum::response::NoContent;
+use axum::{Extension, Json};
+use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::namespace::{Target, TenantInfo};
 
 use super::error::{AdminError, AdminResult};
@@ -41,7 +42,14 @@ async fn update(service: Service, InPath(name): InPath<String>, body: Body) -> A
     Ok(NoContent)
 }
 
-async fn remove(service: Service, InPath(name): InPath<String>, params: Params) -> AdminResult<NoContent> {
-    service.delete(&Target::Tenant(name), params.flag("force")).await?;
+async fn remove(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    InPath(name): InPath<String>,
+    params: Params,
+) -> AdminResult<NoContent> {
+    let target = Target::Tenant(name);
+    service.check_may_delete_homes(&caller, &target).await?;
+    service.delete(&target, params.flag("force")).await?;
     Ok(NoContent)
 }

@@ -54,6 +54,7 @@ impl From<inner::Permission> for Permission {
             inner::Permission::Metrics => Self::Metrics,
             inner::Permission::Administer(value) => Self::Administer(value),
             inner::Permission::Enter(namespace) => Self::Lookup(Scope::Namespace(namespace)),
+            inner::Permission::Forward(namespace) => Self::Produce(Scope::Namespace(namespace)),
             inner::Permission::Lookup(value) => Self::Lookup(value),
             inner::Permission::Produce(value) => Self::Produce(value),
             inner::Permission::Consume(value, other) => Self::Consume(value, other),

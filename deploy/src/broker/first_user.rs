@@ -8,6 +8,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use magnetar_broker_server::Broker;
 use magnetar_common::random::SharedRandom;
+use magnetar_common::topic_name::NamespaceName;
 
 use crate::text_file;
 
@@ -21,7 +22,25 @@ const PASSWORD_CHARS: usize = 24;
 pub(super) async fn create(broker: &Broker, file: &Path) -> Result<String> {
     let service = broker.service();
     let mut is_created = false;
-    if !service.has_first_user(NAME).await? {
+    let is_missing = match service.has_first_user(NAME).await {
+        Ok(exists) => !exists,
+        // Stored data must never keep a broker from serving its other clients.
+        Err(error) => {
+            tracing::error!(%error, "--auth-admin-password has no effect");
+            return Ok(String::new());
+        }
+    };
+    if is_missing {
+        if service.store.namespace(&NamespaceName::default_namespace()).await?.is_none() {
+            tracing::warn!(
+                "--auth-admin-password creates no user, because its home public/default does not exist"
+            );
+            return Ok(String::new());
+        }
+        service
+            .check_format_allows("a stored user")
+            .await
+            .context("start without --auth-admin-password until then")?;
         let password = read_or_generate(file, &service.random)
             .with_context(|| format!("cannot use {}", file.display()))?;
         is_created = service.create_first_user(NAME, &password).await?;

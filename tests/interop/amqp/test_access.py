@@ -135,6 +135,40 @@ class Administration(Case):
             self.assertGreaterEqual(self.on.call("owner", method, "/api/users/admin", body)[0], 400)
         self.assertEqual(self.on.call("admin", "GET", "/api/whoami")[1]["name"], "admin")
 
+    def add_clerk(self):
+        self.tool(f"declare user name=clerk password={password_of('clerk')} tags=")
+        self.tool("declare permission vhost=/ user=clerk configure=^w write=.* read=^w")
+
+    def test_a_denied_queue_is_reached_neither_by_its_name_nor_by_dead_letters(self):
+        self.add_clerk()
+        self.channel().queue_declare("w%secret", durable=True)
+        self.on.admin("rules add shop/eu --deny --role clerk --operation all --resource topic --name w%secret")
+        with self.refused(403):
+            self.channel(self.url_for("clerk")).basic_get("w%secret")
+        with self.refused(403):
+            self.channel(self.url_for("clerk")).queue_declare("way", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "w%secret"})
+
+    def test_a_user_with_permissions_for_some_queues_lists_its_virtual_host(self):
+        self.add_clerk()
+        self.channel().queue_declare("work", durable=True)
+        self.assertEqual([queue["name"] for queue in self.on.call("clerk", "GET", "/api/queues")[1]], ["work"])
+
+    def test_an_imported_policy_that_only_tunes_still_shields_its_queues(self):
+        policies = [
+            {"vhost": "/", "name": "short", "pattern": ".*", "priority": 0, "definition": {"max-length": 1}},
+            {"vhost": "/", "name": "lazy", "pattern": "^keep", "priority": 1, "definition": {"queue-mode": "lazy"}},
+        ]
+        self.assertEqual(self.on.call("owner", "POST", "/api/definitions", {"policies": policies})[0], 200)
+        channel = self.channel()
+        channel.queue_declare("keep", durable=True)
+        self.send(channel, "keep", "123")
+        self.assertEqual(self.drain(channel, "keep"), ["1", "2", "3"])
+
+    def test_an_import_with_a_user_of_another_tenant_changes_nothing(self):
+        users = [{"name": name, "password": "long enough", "tags": ""} for name in ("first", "admin")]
+        self.assertEqual(self.on.call("owner", "POST", "/api/definitions", {"users": users})[0], 400)
+        self.assertEqual(self.listed("users", "name"), [("owner",)])
+
     def test_the_definitions_of_a_rabbitmq_bring_its_users_with_their_passwords(self):
         rabbit = self.enterContext(Rabbit()).start()
         for line in (

@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import shutil
 import threading
 import unittest
 

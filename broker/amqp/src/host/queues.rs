@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use magnetar_broker_core::access::Object;
 use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::{Object, Permission};
 
 use super::permissions::{looking_up, may_consume, may_delete};
 use super::{Host, check_equivalent, check_not_reserved, locked};
@@ -51,6 +51,7 @@ impl Host {
         if let Some(target) = &planned.settings.dead_letters {
             self.check(may_consume(planned)).await?;
             self.check_target(&target.exchange).await?;
+            self.check(Permission::Forward(self.namespace.clone())).await?;
         }
         self.check_queue_limit(planned)?;
         let mut received = planned.record.clone();

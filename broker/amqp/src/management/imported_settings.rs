@@ -55,6 +55,10 @@ fn invalid(reason: impl std::fmt::Display) -> Exception {
     Code::PreconditionFailed.because(reason)
 }
 
+fn changes_behaviour(policy: &Value) -> bool {
+    policy["definition"].as_object().is_some_and(|definition| definition.keys().any(|key| has_effect(key)))
+}
+
 impl Call {
     /// Checks the entries. Those that the caller or the cluster cannot store are skipped, unless that would lose or keep
     /// messages against the file's intention.
@@ -75,11 +79,16 @@ impl Call {
                 "Magnetar has no topic_permissions, so the users could do more than before; remove them, or add ?skip-users=true",
             ));
         }
-        for mut user in listed.users {
+        for user in listed.users {
             if takes_users && user.name != GUEST && !self.is_superuser_name(&user.name).await? {
-                // An export of Magnetar has empty hashes, which must not remove the passwords.
-                user.password_hash.take_if(|hash| hash.is_empty());
                 user.check(&user.name)?;
+                if self.role_of(&user.name).await?.is_none() && self.amqp.service.has_user(&user.name).await?
+                {
+                    return Err(invalid(format_args!(
+                        "another tenant has a user '{}'; rename it, or add ?skip-users=true",
+                        user.name
+                    )));
+                }
                 plan.users.push(user);
             } else {
                 plan.skipped.users += 1;
@@ -97,20 +106,26 @@ impl Call {
                 plan.skipped.permissions += 1;
             }
         }
+        // A policy that only tunes RabbitMQ still shields its queues from the policies with a lower priority.
+        let needs_policies = listed.policies.iter().any(changes_behaviour);
+        let needs_operator_policies =
+            listed.parameters.iter().any(|parameter| changes_behaviour(&parameter["value"]));
         for policy in &listed.policies {
-            let planned = self.plan_policy(PolicyKind::Regular, &policy["name"], policy)?;
-            plan.skipped.policies += usize::from(planned.is_none());
-            plan.policies.extend(
-                planned.map(|record| (host_name(policy["vhost"].as_str()), PolicyKind::Regular, record)),
-            );
+            let host = host_name(policy["vhost"].as_str());
+            let planned = self.plan_policy(PolicyKind::Regular, &policy["name"], policy);
+            match self.unless_optional(planned, needs_policies, has_format, &host).await? {
+                Some(record) => plan.policies.push((host, PolicyKind::Regular, record)),
+                None => plan.skipped.policies += 1,
+            }
         }
         for parameter in &listed.parameters {
             let host = host_name(parameter["vhost"].as_str());
-            if parameter["component"] == "operator_policy"
-                && let Some(record) =
-                    self.plan_policy(PolicyKind::Operator, &parameter["name"], &parameter["value"])?
-            {
-                plan.policies.push((host, PolicyKind::Operator, record));
+            if parameter["component"] == "operator_policy" {
+                let planned = self.plan_policy(PolicyKind::Operator, &parameter["name"], &parameter["value"]);
+                match self.unless_optional(planned, needs_operator_policies, has_format, &host).await? {
+                    Some(record) => plan.policies.push((host, PolicyKind::Operator, record)),
+                    None => plan.skipped.parameters += 1,
+                }
             } else if parameter["component"] == "vhost-limits"
                 && has_format
                 && self.administers(self.named_host(&host)?.namespace.tenant()).await?
@@ -131,15 +146,29 @@ impl Call {
         Ok(self.amqp.service.config.auth.as_ref().is_some_and(|auth| auth.roles.superusers.contains(&role)))
     }
 
-    /// Returns `None` for a policy that is skipped, or that only tunes RabbitMQ.
+    /// Returns the planned policy. One that is not needed is left out if it cannot be stored.
+    async fn unless_optional(
+        &self,
+        planned: Result<Option<PolicyRecord>, Exception>,
+        is_needed: bool,
+        has_format: bool,
+        host: &str,
+    ) -> Result<Option<PolicyRecord>, Exception> {
+        if is_needed {
+            return planned;
+        }
+        let may_store = has_format && self.administers(self.named_host(host)?.namespace.tenant()).await?;
+        Ok(if may_store { planned.unwrap_or(None) } else { None })
+    }
+
+    /// Returns `None` if the request skips policies.
     fn plan_policy(
         &self,
         kind: PolicyKind,
         name: &Value,
         policy: &Value,
     ) -> Result<Option<PolicyRecord>, Exception> {
-        let mut keys = policy["definition"].as_object().into_iter().flat_map(|definition| definition.keys());
-        if self.flag("skip-policies") || !keys.any(|key| has_effect(key)) {
+        if self.flag("skip-policies") {
             return Ok(None);
         }
         let described = DescribedPolicy::deserialize(policy)

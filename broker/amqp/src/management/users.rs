@@ -22,8 +22,8 @@ pub(super) struct DescribedUser {
     pub(super) name: String,
     /// The value is not a string only by mistake. The parser's error for a wrong type would quote it.
     password: Value,
-    /// An empty hash removes the password.
-    pub(super) password_hash: Option<String>,
+    /// An empty hash leaves the password as it is, because every response and export has one.
+    password_hash: Option<String>,
     /// A list, or one string with commas.
     tags: Value,
 }
@@ -122,12 +122,13 @@ impl Call {
         if let Some(text) = described.password.as_str().filter(|text| !text.is_empty()) {
             password = Some(service.new_password(text).await?);
         }
+        let hash = described.password_hash.as_deref().filter(|hash| !hash.is_empty());
         let edit = |user: &mut User, _| {
             if let Some(password) = &password {
                 user.credentials.set_password(password);
-            } else if described.password_hash.is_some() || described.password.is_string() {
+            } else if hash.is_some() || described.password.is_string() {
                 user.credentials.scram.clear();
-                user.credentials.imported = described.password_hash.as_deref().and_then(ImportedHash::new);
+                user.credentials.imported = hash.and_then(ImportedHash::new);
             }
             if let Some(tags) = described.tags() {
                 user.tags = tags;

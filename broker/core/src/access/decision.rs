@@ -11,7 +11,7 @@ use std::sync::Arc;
 use magnetar_broker_topic::is_internal_cursor;
 use magnetar_broker_topic::policies::{Action, Grants, has_any_grant};
 use magnetar_broker_topic::replication::is_replicator;
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{TopicName, decode};
 
 use super::permission::{Object, Otherwise, Permission, REPLICATION, Scope, Subscriptions};
 use super::rules::{Effect, NamespaceRules, Operation, Question, Resource, Rule, WILDCARD};
@@ -100,6 +100,9 @@ impl Judge<'_> {
         match permission {
             Permission::Superuser | Permission::Metrics | Permission::Administer(_) => Verdict::Undecided,
             Permission::Enter(_) => self.entry(sources),
+            Permission::Forward(_) => self
+                .by_rules(sources, Resource::Topic, None, Operation::Write)
+                .or_else(|| Verdict::Allowed(Reason::NotDenied)),
             Permission::Replicate(_) => self.granted(|role| self.grants.list(role, REPLICATION)),
             Permission::Lookup(scope) => {
                 self.on_topics(sources, scope, Operation::Describe, &[Action::Produce, Action::Consume])
@@ -138,17 +141,24 @@ impl Judge<'_> {
             return Verdict::Undecided;
         }
         let question = Question { principals: self.names, host: self.host, resource, name, operation };
-        if let Some(rule) = self.rules.find(&question, Effect::Deny) {
+        let queue = name.and_then(|name| queue_name(resource, name));
+        let find = |effect| {
+            let of_queue =
+                || self.rules.find(&Question { name: Some(queue.as_deref()?), ..question }, effect);
+            self.rules.find(&question, effect).or_else(of_queue)
+        };
+        if let Some(rule) = find(Effect::Deny) {
             return Verdict::DeniedBy(rule);
         }
         // A list of names is no reason to refuse everything, so only reading and writing depend on single names.
         if name.is_none() && operation != Operation::Describe && self.rules.denies_some_name(&question) {
             return Verdict::PartlyDenied;
         }
-        if let Some(rule) = self.rules.find(&question, Effect::Allow) {
+        if let Some(rule) = find(Effect::Allow) {
             return Verdict::Allowed(Reason::Rule(rule));
         }
         let mut patterns = self.rules.patterns_of(self.names);
+        let name = queue.as_deref().or(name);
         let is_matched =
             sources == Sources::All && patterns.any(|found| found.allows(resource, name, operation));
         Verdict::allowed_if(is_matched, Reason::Patterns)
@@ -228,6 +238,14 @@ impl Judge<'_> {
         }
         verdict
     }
+}
+
+/// Returns the name of a topic's queue if it differs, because the topic's name has characters in percent-encoding.
+fn queue_name(resource: Resource, name: &str) -> Option<String> {
+    if !matches!(resource, Resource::Topic | Resource::Schema) || !name.contains('%') {
+        return None;
+    }
+    decode(&name.replace('+', "%2B"))
 }
 
 fn topic_of(scope: &Scope) -> Option<&TopicName> {

@@ -22,6 +22,9 @@ pub enum Permission {
     Lookup(Scope),
     Produce(Scope),
     Consume(Scope, Subscriptions),
+    /// Permission to have the brokers pass messages on to topics that are not known yet, as with dead letters. A role has
+    /// it unless a rule denies it writing to some topic of the namespace.
+    Forward(NamespaceName),
     /// Permission to replicate into a topic, which a replicator needs in addition to that of a producer.
     Replicate(TopicName),
     /// Permission for an operation that rules distinguish, and Pulsar's grants do not.
@@ -160,7 +163,7 @@ impl Permission {
     pub fn namespace(&self) -> Option<&NamespaceName> {
         match self {
             Self::Superuser | Self::Metrics | Self::Administer(_) => None,
-            Self::Enter(namespace) => Some(namespace),
+            Self::Enter(namespace) | Self::Forward(namespace) => Some(namespace),
             Self::Replicate(topic) => Some(topic.namespace()),
             Self::Lookup(scope) | Self::Produce(scope) | Self::Consume(scope, _) => Some(scope.namespace()),
             Self::Operate { object, .. } => Some(object.namespace()),
@@ -192,6 +195,7 @@ impl Permission {
             Self::Metrics => write!(f, "read metrics"),
             Self::Administer(tenant) => write!(f, "administer tenant {tenant}"),
             Self::Enter(namespace) => write!(f, "use any topic of namespace {namespace}"),
+            Self::Forward(namespace) => write!(f, "have messages passed on to any topic of {namespace}"),
             Self::Lookup(scope) => write!(f, "use {scope}"),
             Self::Produce(scope) => write!(f, "produce to {scope}"),
             Self::Consume(scope, Subscriptions::None) => write!(f, "consume from {scope}"),
@@ -226,7 +230,8 @@ impl fmt::Display for Permission {
             Self::Superuser => "it requires a superuser role",
             Self::Metrics => "add the role to --metrics-roles",
             Self::Administer(_) => "a superuser can add the role to the tenant's admin roles",
-            _ => "an administrator of the tenant can grant this permission",
+            Self::Forward(_) => "a rule denies it writing to one of them",
+            _ => "an administrator of the tenant can grant this permission, unless a rule denies it",
         };
         write!(f, "{}; {advice}", self.action())
     }

@@ -1,10 +1,7 @@
 //! Defines RabbitMQ's kind of permission: three regular expressions for one role in one namespace. No IO.
 
-use std::borrow::Cow;
-
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::identity::check_role;
-use magnetar_common::topic_name::decode;
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
@@ -131,16 +128,10 @@ impl CompiledGrant {
             _ => &[],
         };
         let Some(name) = name else {
-            return patterns.iter().any(|pattern| matches!(pattern, Pattern::Everything));
+            // As in RabbitMQ, a role with permissions in a virtual host may list all its queues.
+            return (resource, operation) == (Topic, Describe)
+                || patterns.iter().any(|pattern| matches!(pattern, Pattern::Everything));
         };
-        let mut name = Cow::Borrowed(name);
-        // The topic of a queue has some characters of the queue's name in percent-encoding.
-        if matches!(resource, Topic | Schema)
-            && name.contains('%')
-            && let Some(decoded) = decode(&name.replace('+', "%2B"))
-        {
-            name = Cow::Owned(decoded);
-        }
-        patterns.iter().any(|pattern| pattern.is_match(&name))
+        patterns.iter().any(|pattern| pattern.is_match(name))
     }
 }

@@ -124,13 +124,20 @@ impl Rule {
         }
         match self.resource {
             Resource::Topic | Resource::Schema if self.name.contains('/') => {
-                Err("a rule names a topic without its tenant and namespace".into())
+                Err("a rule names a topic without its tenant and namespace; write a queue's / as %2F".into())
+            }
+            Resource::Topic | Resource::Schema if self.matching == Match::Literal && self.names_partition() => {
+                Err("a rule names a whole topic, not a partition; write a queue's -partition- as %2Dpartition-".into())
             }
             Resource::Namespace if self.name != WILDCARD || self.matching != Match::Literal => {
                 Err("a rule for the namespace itself must have the literal name *".into())
             }
             _ => Ok(()),
         }
+    }
+
+    fn names_partition(&self) -> bool {
+        self.name.rsplit_once("-partition-").is_some_and(|(_, number)| number.parse::<u32>().is_ok())
     }
 
     /// Returns a hash of all fields, so that equal rules are stored once.

@@ -138,7 +138,7 @@ fn no_rule_opens_what_belongs_to_the_brokers() {
     let rules = ["allow * all topic *", "allow * all group *", "allow * all namespace *"];
     for permission in [
         Permission::Consume(Scope::Topic(topic("orders")), Subscriptions::Named("__compaction".into())),
-        Object::Topic(topic("__consumer_offsets")).permission(Operation::Delete),
+        Object::Topic(topic("__rocketmq_half")).permission(Operation::Delete),
         Permission::Replicate(topic("orders")),
         Permission::Administer("acme".into()),
     ] {

@@ -11,8 +11,8 @@ use magnetar_common::topic_name::NamespaceName;
 use super::directory::KnownUser;
 use super::record::{PASSWORD_BYTES_MAX, Password, User, check_name, short_name, tenant_role};
 use crate::access::scram::new_salt;
-use crate::access::{Caller, Denied, Permission};
-use crate::namespace::StoreError;
+use crate::access::{Caller, Denied, Permission, user_of};
+use crate::namespace::{StoreError, Target};
 use crate::records::key_of;
 use crate::service::BrokerService;
 
@@ -100,6 +100,30 @@ impl BrokerService {
         }
     }
 
+    /// Fails if a deletion would take a user with it that the caller may not delete, or that is a superuser.
+    pub async fn check_may_delete_homes(&self, caller: &Caller, target: &Target) -> Result<(), UserError> {
+        self.access.wait_for_copies().await?;
+        let is_superuser = self.administered_by(caller).includes(None).await?;
+        for known in self.access.users.all() {
+            let is_deleted = match target {
+                Target::Tenant(tenant) => known.home.tenant() == tenant,
+                Target::Namespace(namespace) => known.home == *namespace,
+                _ => false,
+            };
+            if !is_deleted {
+                continue;
+            }
+            check_controlled(&known.user, known.home.tenant(), is_superuser)?;
+            if self.access.is_superuser_role(&known.user.role) {
+                return Err(UserError::Store(StoreError::Invalid(format!(
+                    "namespace {} is the home of the superuser {:?}; create another one elsewhere, and delete this one first",
+                    known.home, known.user.name
+                ))));
+            }
+        }
+        Ok(())
+    }
+
     /// Derives the verifiers of a new password.
     #[magnetar_common::boxed]
     pub async fn new_password(&self, password: &str) -> Result<Password, StoreError> {
@@ -152,14 +176,19 @@ impl BrokerService {
             }
             let user = stored.get_or_insert_with(|| self.new_user(name, &role));
             check_controlled(user, tenant, is_superuser)?;
+            let is_own_superuser = user_of(caller) == Some(name) && self.access.is_superuser_role(&user.role);
             edit(user, is_new)?;
+            if is_own_superuser && !self.access.is_superuser_role(&user.role) {
+                let reason = "a superuser cannot give up its own role; another superuser can change it";
+                return Err(StoreError::Invalid(reason.into()).into());
+            }
             check_controlled(user, tenant, is_superuser)?;
             Ok::<_, UserError>(is_new)
         };
         self.write_user(&namespace, name, &change).await
     }
 
-    pub(crate) async fn has_user(&self, name: &str) -> Result<bool, StoreError> {
+    pub async fn has_user(&self, name: &str) -> Result<bool, StoreError> {
         self.access.wait_for_copies().await?;
         Ok(self.access.users.get(name).is_some())
     }
@@ -269,6 +298,11 @@ fn check_controlled(user: &User, tenant: &str, is_superuser: bool) -> Result<(),
 }
 
 impl crate::access::Access {
+    fn is_superuser_role(&self, name: &str) -> bool {
+        let roles = self.authenticator.as_ref().map(|authenticator| authenticator.roles());
+        roles.is_some_and(|roles| roles.superusers.iter().any(|role| role == name))
+    }
+
     /// Returns whether the broker's configuration gives a role any permission.
     fn is_configured_role(&self, name: &str) -> bool {
         let Some(roles) = self.authenticator.as_ref().map(|authenticator| authenticator.roles()) else {
