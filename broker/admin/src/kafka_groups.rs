@@ -1,7 +1,8 @@
-//! Lists the Kafka consumer groups of a topic with their lag, and serves the broker-to-broker requests that
+//! Lists the Kafka consumer groups of a topic with their lag, reports its durability, and serves the broker-to-broker requests that
 //! purge and count groups.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use axum::http::{Method, StatusCode};
@@ -9,8 +10,8 @@ use axum::{Extension, Json};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::protocol::{Group, GroupsError, TopicGroups};
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::topic_path;
+use magnetar_broker_core::service::{BrokerService, Durability};
 use magnetar_broker_topic::{ConsumerUsage, IndexStats, Why};
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,45 @@ use super::{Routes, Service};
 pub(crate) const PROTOCOL: &str = "kafka";
 
 pub(super) fn routes() -> Routes {
-    Routes::new().route("/{tenant}/{namespace}/{topic}/kafkaGroups", get(Lookup, list))
+    Routes::new()
+        .route("/{tenant}/{namespace}/{topic}/kafkaGroups", get(Lookup, list))
+        .route("/{tenant}/{namespace}/{topic}/kafkaOffsets", get(Lookup, offsets))
+        .route("/{tenant}/{namespace}/{topic}/durability", get(Lookup, durability))
+}
+
+const NO_OFFSET: i64 = -1;
+
+async fn durability(service: Service, Topic(topic): Topic) -> AdminResult<Json<Durability>> {
+    targets::expand(&service, &topic).await?;
+    Ok(Json(service.durability(&topic).await?))
+}
+
+/// Returns the first offset of a partition that this broker owns, and the offset after its last message.
+async fn offsets(service: Service, Topic(topic): Topic) -> AdminResult<Json<(u64, u64)>> {
+    own_offsets(&service, &topic).await.map(Json)
+}
+
+async fn own_offsets(service: &BrokerService, partition: &TopicName) -> AdminResult<(u64, u64)> {
+    if !targets::is_used(service, partition).await? {
+        return Ok((0, 0));
+    }
+    Ok(targets::load(service, partition).await?.gauges().await?.indexes)
+}
+
+async fn offsets_at_owner(
+    service: &BrokerService,
+    caller: &Caller,
+    topic: &TopicName,
+) -> AdminResult<(u64, u64)> {
+    let request = |rest| OwnerRequest { caller, topic, rest, body: None };
+    let error = match request("kafkaOffsets").or(service, own_offsets(service, topic)).await {
+        Ok(offsets) => return Ok(offsets),
+        Err(error) => error,
+    };
+    // An owner of an earlier release has only its statistics, in which markers count as messages.
+    let stats: Value = request("stats").or(service, async { Err(error) }).await?;
+    let stats = IndexStats::deserialize(&stats["kafka"]).unwrap_or_default();
+    Ok((stats.start_offset, stats.end_offset))
 }
 
 pub(super) fn broker_routes() -> Routes {
@@ -70,7 +109,7 @@ pub struct KafkaGroup {
     /// Number of messages after the group's committed offsets that were deleted before the group consumed
     /// them.
     pub missed: u64,
-    /// The committed offset of each partition.
+    /// The committed offset of each partition. It is -1 in a partition that the group should read, and has no offset in.
     pub offsets: BTreeMap<i32, i64>,
 }
 
@@ -97,7 +136,11 @@ async fn groups(
     let found = stored.of_topic(service, topic).await?;
     let TopicGroups { local, other_brokers, partitions } =
         found.ok_or_else(|| AdminError::not_found(format!("topic {}", topic.without_partition())))?;
-    let mut groups = Vec::from_iter(local.into_iter().map(without_lag));
+    let numbers = match topic.partition() {
+        Some(number) => number.cast_signed()..number.cast_signed() + 1,
+        None => 0..partitions.len() as i32,
+    };
+    let mut groups = Vec::from_iter(local.into_iter().map(|group| without_lag(group, numbers.clone())));
     if is_local {
         return Ok(groups);
     }
@@ -115,29 +158,28 @@ async fn groups(
         |(number, _): &(i32, TopicName)| groups.iter().any(|group| group.offsets.contains_key(number));
     let partitions = Vec::from_iter((0..).zip(partitions).filter(is_read));
     let bounds = |(number, topic): (i32, TopicName)| async move {
-        let here =
-            async { Ok(json!({ "kafka": targets::load(service, &topic).await?.stats().await?.kafka })) };
-        let stats: Value =
-            OwnerRequest { caller, topic: &topic, rest: "stats", body: None }.or(service, here).await?;
-        AdminResult::Ok((number, IndexStats::deserialize(&stats["kafka"]).unwrap_or_default()))
+        AdminResult::Ok((number, offsets_at_owner(service, caller, &topic).await?))
     };
     let bounds: BTreeMap<_, _> =
         stream::iter(partitions).map(bounds).buffered(TOPICS_AT_A_TIME).try_collect().await?;
     for group in &mut groups {
-        for (offset, stats) in group
-            .offsets
-            .iter()
-            .filter_map(|(number, offset)| Some((u64::try_from(*offset).ok()?, bounds.get(number)?)))
-        {
-            group.lag += stats.end_offset.saturating_sub(offset.max(stats.start_offset));
-            group.missed += stats.start_offset.saturating_sub(offset);
+        for (number, offset) in &group.offsets {
+            let Some(&(start, end)) = bounds.get(number) else { continue };
+            let offset = u64::try_from(*offset).unwrap_or(start);
+            group.lag += end.saturating_sub(offset.max(start));
+            group.missed += start.saturating_sub(offset);
         }
     }
     groups.sort_by(|one, other| (other.lag, &one.group).cmp(&(one.lag, &other.group)));
     Ok(groups)
 }
 
-fn without_lag(group: Group) -> KafkaGroup {
+fn without_lag(group: Group, partitions: Range<i32>) -> KafkaGroup {
+    let mut offsets = BTreeMap::new();
+    if group.reads_whole_topics {
+        offsets.extend(partitions.map(|number| (number, NO_OFFSET)));
+    }
+    offsets.extend(group.offsets.into_iter().map(|((_, number), offset)| (number, offset)));
     KafkaGroup {
         group: group.name,
         namespace: group.namespace.to_string(),
@@ -145,7 +187,7 @@ fn without_lag(group: Group) -> KafkaGroup {
         members: group.members,
         lag: 0,
         missed: 0,
-        offsets: group.offsets.into_iter().map(|((_, number), offset)| (number, offset)).collect(),
+        offsets,
     }
 }
 
@@ -167,6 +209,14 @@ impl KafkaGroup {
                 format!("the Kafka group ({members} members) is rebalancing; {lag} messages are waiting"),
             ),
         };
+        let mut uncommitted = self.offsets.iter().filter(|(_, offset)| **offset == NO_OFFSET);
+        if let Some((first, _)) = uncommitted.next().filter(|_| lag > 0) {
+            because += &format!("; it has committed no offset in partition {first}");
+            match uncommitted.count() {
+                0 => {}
+                others => because += &format!(" and {others} others"),
+            }
+        }
         if missed > 0 {
             because += &format!(
                 "; {missed} messages were deleted before the group read them, so raise retention.ms"

@@ -47,10 +47,14 @@ async fn open_tunnel(service: Service, request: Request) -> AdminResult<Response
 /// Serves a path for which the admin API has no route.
 pub(super) async fn fallback(service: Service, request: Request) -> AdminResult<Response> {
     let mut apis = service.protocols.iter().filter_map(|protocol| protocol.http()?.api());
-    let Some(api) = apis.find(|api| request.uri().path().starts_with(api.prefix())) else {
-        return Err(AdminError::not_found("this admin API path")
-            .with_hint("admin API paths begin with /admin/v2/, and the console is at /console/"));
-    };
+    let path = request.uri().path();
+    let api = apis.find(|api| api.prefixes().iter().any(|prefix| path.starts_with(prefix)));
+    if api.is_none() && !path.starts_with(magnetar_broker_registry::PREFIX) {
+        return Err(AdminError::not_found("this admin API path").with_hint(
+            "admin API paths begin with /admin/v2/, the console is at /console/, and a schema registry at \
+             /schema-registry/TENANT/NAMESPACE",
+        ));
+    }
     let (head, body) = request.into_parts();
     let caller = head.extensions.get::<Caller>().cloned().expect("the guard has authenticated the request");
     let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
@@ -59,5 +63,9 @@ pub(super) async fn fallback(service: Service, request: Request) -> AdminResult<
             format!("the body is larger than {BODY_BYTES_MAX} bytes"),
         )
     })?;
-    Ok(api.serve(&service, caller, Request::from_parts(head, body)).await)
+    let request = Request::from_parts(head, body);
+    Ok(match api {
+        Some(api) => api.serve(&service, caller, request).await,
+        None => magnetar_broker_registry::serve(&service, &caller, request).await,
+    })
 }

@@ -158,8 +158,8 @@ impl HttpServices for AmqpProtocol {
 }
 
 impl HttpApi for AmqpProtocol {
-    fn prefix(&self) -> &'static str {
-        management::PREFIX
+    fn prefixes(&self) -> &'static [&'static str] {
+        &[management::PREFIX]
     }
 
     fn serve(

@@ -127,10 +127,10 @@ pub trait HttpServices: Send + Sync {
 }
 
 pub trait HttpApi: Send + Sync {
-    /// Returns the prefix of the API's paths, such as `/api/`.
-    fn prefix(&self) -> &'static str;
+    /// Returns the prefixes of the API's paths, such as `/api/`.
+    fn prefixes(&self) -> &'static [&'static str];
 
-    /// Serves a request below [`Self::prefix`]. The caller has logged in, and the protocol checks its permissions.
+    /// Serves a request below one of the prefixes. The caller has logged in, and the protocol checks its permissions.
     fn serve(
         &self,
         service: &Arc<BrokerService>,
@@ -308,6 +308,8 @@ pub struct Group {
     /// The state as the protocol's own tools name it.
     pub state: &'static str,
     pub members: usize,
+    /// Whether the group subscribes to topics, so that a partition without an offset is still to be read.
+    pub reads_whole_topics: bool,
     /// The offset that is committed for each topic and partition number.
     pub offsets: BTreeMap<(TopicName, i32), i64>,
 }

@@ -1,5 +1,5 @@
-//! Handles DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. Topic configurations can be changed;
-//! the broker configuration is read-only.
+//! Handles DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. The configurations of topics and
+//! groups can be changed; the broker configuration is read-only.
 
 use std::time::Duration;
 
@@ -12,6 +12,10 @@ use magnetar_proto_kafka::messages::describe_configs_request::DescribeConfigsReq
 use magnetar_proto_kafka::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResponseData, DescribeConfigsResult, DescribeConfigsSynonym,
 };
+use magnetar_proto_kafka::messages::list_config_resources_request::ListConfigResourcesRequestData;
+use magnetar_proto_kafka::messages::list_config_resources_response::{
+    ConfigResource, ListConfigResourcesResponseData,
+};
 use magnetar_proto_kafka::messages::{
     alter_configs_request, alter_configs_response, incremental_alter_configs_request,
     incremental_alter_configs_response,
@@ -23,9 +27,11 @@ use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
 use super::error::{KafkaError, error_fields};
 use super::settings::{self, Configs, EffectiveConfigs, KNOWN_SETTINGS, Kind, ProduceSettings};
 
-/// Kafka's resource type codes for a topic and a broker.
+/// Kafka's resource type codes.
 pub(super) const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const CLIENT_METRICS: i8 = 16;
+const GROUP: i8 = 32;
 
 /// Kafka's `config_source` codes, which state whether a value comes from the topic, the broker or the
 /// default.
@@ -34,13 +40,13 @@ const SOURCE_BROKER: i8 = 4;
 pub(super) const SOURCE_DEFAULT: i8 = 5;
 
 /// Kafka's operation codes in IncrementalAlterConfigs.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
+pub(super) const SET: i8 = 0;
+pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
 /// One change to a configuration: the operation code, the name of the setting and the value.
-type Change = (i8, String, Option<String>);
+pub(super) type Change = (i8, String, Option<String>);
 
 /// Returns a DescribeConfigs row for every known topic setting, with its value from `configs` or its default.
 pub(super) fn rows(configs: &Configs) -> Vec<DescribeConfigsResourceResult> {
@@ -64,7 +70,8 @@ pub(super) fn rows(configs: &Configs) -> Vec<DescribeConfigsResourceResult> {
 impl Context {
     pub(super) async fn produce_settings(&self, topic: &TopicName) -> Result<ProduceSettings, StoreError> {
         let policies = &self.service.policies;
-        Ok(ProduceSettings::new(&settings::stored(&*policies.own(topic).await?), &policies.of(topic).await?))
+        let configs = settings::stored(&*policies.own(topic).await?);
+        Ok(ProduceSettings::new(&configs, &policies.of(topic).await?, self.service.config.max_message_bytes))
     }
 
     /// Returns the topic's own policies and its namespace's retention. The topic's policies bypass the cache,
@@ -146,6 +153,7 @@ impl Context {
                 }
                 Ok(rows)
             }
+            GROUP => self.describe_group_settings(name).await,
             BROKER if name.is_empty() => Ok(Vec::new()),
             BROKER => Ok([
                 ("broker.id", handler.node.id.to_string()),
@@ -153,14 +161,53 @@ impl Context {
                 ("num.partitions", handler.config.partitions.to_string()),
                 ("auto.create.topics.enable", config.auto_create_topics.to_string()),
                 ("default.replication.factor", "1".into()),
+                ("message.max.bytes", config.max_message_bytes.to_string()),
                 ("delete.topic.enable", "true".into()),
             ]
             .map(of_broker)
             .into()),
             _ => Err(KafkaError::new(
                 Code::InvalidRequest,
-                "unsupported resource type; only topics and brokers have a configuration",
+                "unsupported resource type; only topics, groups and brokers have a configuration",
             )),
+        }
+    }
+
+    pub(super) async fn list_config_resources(
+        &self,
+        request: ListConfigResourcesRequestData,
+        version: i16,
+    ) -> ListConfigResourcesResponseData {
+        // Version 0 asks only for client metrics, which Magnetar does not collect.
+        let kinds = if version == 0 { vec![CLIENT_METRICS] } else { request.resource_types };
+        let is_wanted = |kind| kinds.is_empty() || kinds.contains(&kind);
+        let list = async {
+            let mut found = Vec::new();
+            if is_wanted(TOPIC) {
+                found.extend(
+                    self.all_topics().await?.iter().map(|topic| (TOPIC, self.short_name(&topic.name))),
+                );
+            }
+            if is_wanted(GROUP) {
+                found.extend(self.groups_with_settings().await?.into_iter().map(|name| (GROUP, name)));
+            }
+            if is_wanted(BROKER) {
+                found.extend(
+                    super::nodes::distinct(self.nodes().values()).map(|node| (BROKER, node.id.to_string())),
+                );
+            }
+            Ok::<_, KafkaError>(found)
+        };
+        let found = list.await.map_err(|error| error.with_retriable_code(Code::RequestTimedOut));
+        let resource = |(resource_type, name)| ConfigResource {
+            resource_type,
+            resource_name: text(name),
+            ..Default::default()
+        };
+        ListConfigResourcesResponseData {
+            error_code: error_fields(&found).0,
+            config_resources: found.unwrap_or_default().into_iter().map(resource).collect(),
+            ..Default::default()
         }
     }
 
@@ -239,10 +286,13 @@ impl Context {
         validate_only: bool,
     ) -> Result<(), KafkaError> {
         let alter = async {
+            if kind == GROUP {
+                return self.alter_group_settings(name, &changes, validate_only).await;
+            }
             if kind != TOPIC {
                 return Err(KafkaError::new(
                     Code::InvalidRequest,
-                    "only topic configurations can be altered through the Kafka protocol; for broker \
+                    "only the configurations of topics and groups can be altered through the Kafka protocol; for broker \
                      settings, see `magnetar admin brokers`",
                 ));
             }
@@ -258,6 +308,7 @@ impl Context {
             if outcome.is_ok() && !validate_only {
                 // Each attempt starts from the record that it replaces, so that no concurrent change is lost.
                 self.service.store.update_topic_policies(&topic, |own| outcome = change(own)).await?;
+                self.warn_of_durability(&topic).await;
             }
             outcome
         };

@@ -27,6 +27,7 @@ use super::fetch::FetchState;
 use super::login::Authentication;
 use super::produce::ProduceState;
 use super::quotas::{ClientQuotas, Direction};
+use super::share::ShareSessions;
 use super::{KafkaHandler, REQUEST_ITEMS_MAX};
 
 /// Maximum frame size before authentication. Fits the longest token.
@@ -104,6 +105,7 @@ pub(crate) async fn serve(handler: Arc<KafkaHandler>, stream: Stream, link: Link
     let mut connection = Connection {
         producing: ProduceState::new(link.peer.clone()),
         fetching: FetchState::default(),
+        sharing: ShareSessions::default(),
         last_request_at: service.clock.now(),
         authentication: Authentication::new(
             Arc::clone(&handler),
@@ -158,6 +160,7 @@ struct Connection {
     authentication: Authentication,
     producing: ProduceState,
     fetching: FetchState,
+    sharing: ShareSessions,
 }
 
 impl Connection {
@@ -283,9 +286,13 @@ impl Connection {
             Api::ApiVersions => self.on_versions(&header, versions),
             Api::SaslHandshake => self.authentication.on_handshake(&header, frame, &mut self.out),
             Api::SaslAuthenticate => self.authentication.on_authenticate(&header, frame, &mut self.out).await,
-            Api::Fetch => {
+            Api::Fetch | Api::ShareFetch | Api::ShareAcknowledge => {
                 let context = self.authentication.context().await?;
-                let slices = self.fetching.fetch(&context, &header, frame).await?;
+                let slices = if header.api == Api::Fetch {
+                    self.fetching.fetch(&context, &header, frame).await?
+                } else {
+                    vec![Box::pin(self.sharing.serve(&context, &header, frame)).await?]
+                };
                 let bytes = slices.iter().map(Bytes::len).sum();
                 self.write(&slices).await?;
                 drop(slices);
@@ -338,20 +345,21 @@ impl Connection {
             ..Default::default()
         };
         if header.version >= 3 {
-            let (name, level) = (text(crate::transactions::FEATURE.0), crate::transactions::FEATURE.1);
-            // Older clients reject a minimum version of 0.
-            response.supported_features = vec![SupportedFeatureKey {
-                name: name.clone(),
-                min_version: 1,
-                max_version: level,
-                ..Default::default()
-            }];
-            response.finalized_features = vec![FinalizedFeatureKey {
-                name,
-                min_version_level: level,
-                max_version_level: level,
-                ..Default::default()
-            }];
+            for (name, level) in [crate::transactions::FEATURE, crate::share::FEATURE] {
+                // Older clients reject a minimum version of 0.
+                response.supported_features.push(SupportedFeatureKey {
+                    name: text(name),
+                    min_version: 1,
+                    max_version: level,
+                    ..Default::default()
+                });
+                response.finalized_features.push(FinalizedFeatureKey {
+                    name: text(name),
+                    min_version_level: level,
+                    max_version_level: level,
+                    ..Default::default()
+                });
+            }
             response.finalized_features_epoch = 0;
         }
         Ok(header.answer(&mut self.out, |out, version| response.write(out, version))?)

@@ -15,7 +15,7 @@ use magnetar_proto_kafka::messages::consumer_group_heartbeat_response::{
     Assignment, ConsumerGroupHeartbeatResponseData, TopicPartitions,
 };
 use magnetar_proto_kafka::{Code, id_of, text, uuid};
-use regex::RegexBuilder;
+use regex::{Regex, RegexBuilder};
 
 use super::REQUEST_ITEMS_MAX;
 use super::context::{Context, DESCRIPTION_AGE_MAX, Operation};
@@ -30,6 +30,16 @@ use crate::groups::{
 const PATTERN_BYTES_MAX: usize = 1_024;
 /// Maximum size of the compiled form of that regular expression.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
+
+/// Compiles a regular expression that must match a whole name.
+pub(super) fn whole_name_pattern(pattern: &str) -> Result<Regex, KafkaError> {
+    let invalid = |reason: String| KafkaError::new(Code::InvalidRegularExpression, reason);
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(invalid(format!("a pattern must not be longer than {PATTERN_BYTES_MAX} bytes")));
+    }
+    let built = RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(COMPILED_BYTES_MAX).build();
+    built.map_err(|error| invalid(error.to_string()))
+}
 
 /// Groups partition numbers by topic id.
 fn by_topic(partitions: &Partitions) -> Vec<(u128, Vec<i32>)> {
@@ -155,7 +165,7 @@ impl Context {
     }
 
     /// Looks up a topic's id and partition count by name. Returns `None` if no topic has this name.
-    async fn resolve(
+    pub(super) async fn resolve(
         &self,
         name: &str,
         operation: Operation,
@@ -212,16 +222,7 @@ impl Context {
             topics.extend(self.resolve(name, Operation::Read, DESCRIPTION_AGE_MAX).await?);
         }
         if !subscription.pattern.is_empty() {
-            let invalid = |reason: String| KafkaError::new(Code::InvalidRegularExpression, reason);
-            if subscription.pattern.len() > PATTERN_BYTES_MAX {
-                return Err(invalid(format!(
-                    "a subscription pattern must not be longer than {PATTERN_BYTES_MAX} bytes"
-                )));
-            }
-            let pattern = RegexBuilder::new(&format!("^(?:{})$", subscription.pattern))
-                .size_limit(COMPILED_BYTES_MAX)
-                .build();
-            let pattern = pattern.map_err(|error| invalid(error.to_string()))?;
+            let pattern = whole_name_pattern(&subscription.pattern)?;
             let all = self.all_topics().await?.into_iter().map(|topic| SubscribedTopic {
                 id: topic.id,
                 name: self.short_name(&topic.name),

@@ -255,6 +255,9 @@ impl Context {
         name: &str,
     ) -> Result<(Coordinator, GroupName), KafkaError> {
         let (coordinator, group) = self.coordinator(name, Operation::Read).await?;
+        if self.known_share_group(name).is_ok_and(|known| known.topics.is_some()) {
+            return Err(KafkaError::new(Code::GroupIdNotFound, format!("group {name} is a share group")));
+        }
         match self.handler.kafka.is_namespace_live(&self.namespace, coordinator.purged_at()).await {
             Ok(true) => Ok((coordinator, group)),
             Ok(false) => Err(KafkaError::new(

@@ -5,28 +5,31 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::select_all;
+use futures::FutureExt;
+use futures::future::{OptionFuture, select_all};
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_message::marker;
 use magnetar_broker_message::{Entry, Form};
 use magnetar_broker_topic::accounts::{Charge, Purpose};
-use magnetar_broker_topic::{BackgroundReads, IndexReader, Isolation, Read};
+use magnetar_broker_topic::{BackgroundReads, Bounds, IndexReader, Isolation, Read};
 use magnetar_proto_kafka::fetch::{self, Partition};
 use magnetar_proto_kafka::frame::{Header, RequestError};
 use magnetar_proto_kafka::messages::fetch_request::FetchRequestData;
-use magnetar_proto_kafka::{Code, Text, batch};
+use magnetar_proto_kafka::{Code, batch};
+use tokio::sync::watch;
 
 use super::REQUEST_ITEMS_MAX;
 use super::connection::CloseReason;
 use super::context::{Context, OpenPartition, Operation};
 use super::error::{KafkaError, RETRIABLE};
-use super::produce::owned;
+use super::fetch_session::{self, FetchSession, Wanted};
+use super::produce::{Key, owned};
 
 /// Maximum size of a Fetch response, regardless of the size that the client requests.
-const RESPONSE_BYTES_MAX: usize = 8 << 20;
+pub(super) const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Number of bytes that a Fetch response may still grow by when the memory for responses is scarce.
-const LOW_MEMORY_BYTES: usize = 64 << 10;
+pub(super) const LOW_MEMORY_BYTES: usize = 64 << 10;
 
 /// Maximum number of a connection's partitions that are read from an object store at a time. It bounds their memory.
 const BACKGROUND_READS_MAX: usize = 4;
@@ -38,16 +41,23 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Timeout after which a connection closes its reader on a partition that it has not fetched from.
 const IDLE_READER_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Session {
+/// The session epoch of a request that begins a fetch session. A negative one means that the request has no session.
+const FIRST_EPOCH: i32 = 0;
+
+struct OpenReader {
     opened: OpenPartition,
     reader: IndexReader,
+    bounds: watch::Receiver<Bounds>,
     used_at: Duration,
 }
 
 /// The fetch state of one connection: an open reader for each partition that it fetches from.
 #[derive(Default)]
 pub(super) struct FetchState {
-    sessions: HashMap<(Text, i32), Session>,
+    readers: HashMap<Key, OpenReader>,
+    /// The partitions that the last request has left reading from an object store.
+    background_reads: Vec<Key>,
+    session: Option<FetchSession>,
     /// Counter that rotates the partition that is read first, so that one partition cannot fill every
     /// response.
     turn: usize,
@@ -57,7 +67,9 @@ pub(super) struct FetchState {
 struct PartitionFetch {
     response: Partition,
     /// The partition's reader. `None` after an error on this partition.
-    session: Option<Session>,
+    open: Option<OpenReader>,
+    /// The bounds that the response reports.
+    bounds: Option<Bounds>,
     isolation: Isolation,
     /// The partition's last stable offset, or -1 if there is an error.
     stable: i64,
@@ -83,6 +95,18 @@ struct FetchProgress {
     deadline: Duration,
 }
 
+/// Converts a size or a count from a request, in which a negative one means 0.
+pub(super) fn size(number: i32) -> usize {
+    number.max(0).unsigned_abs() as usize
+}
+
+/// Returns the time for which a request may wait for records. It ends when the credentials expire, because the client's
+/// request to renew them is queued behind this one.
+pub(super) fn wait_of(context: &Context, max_wait_ms: i32) -> Duration {
+    let wait_max = context.session.time_left().map_or(WAIT_MAX, |left| left.min(WAIT_MAX));
+    Duration::from_millis(size(max_wait_ms) as u64).min(wait_max)
+}
+
 /// Converts the `isolation_level` of a request.
 pub(super) fn isolation(level: i8) -> Isolation {
     if level == 0 { Isolation::Uncommitted } else { Isolation::Committed }
@@ -90,8 +114,11 @@ pub(super) fn isolation(level: i8) -> Isolation {
 
 impl FetchState {
     pub(super) fn on_tick(&mut self, now: Duration) {
-        self.sessions.retain(|_, session| {
-            now < session.used_at + IDLE_READER_TIMEOUT && !session.reader.topic().is_closed()
+        self.session.take_if(|session| now >= session.used_at + IDLE_READER_TIMEOUT);
+        self.readers.retain(|key, open| {
+            let is_used = now < open.used_at + IDLE_READER_TIMEOUT
+                || self.session.as_ref().is_some_and(|session| session.has(key));
+            is_used && !open.reader.topic().is_closed()
         });
     }
 
@@ -106,15 +133,20 @@ impl FetchState {
         if request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() > REQUEST_ITEMS_MAX {
             return Err(RequestError::TooMany(REQUEST_ITEMS_MAX).into());
         }
-        if request.session_id != 0 {
-            return Ok(fetch::answer(header, Code::FetchSessionIdNotFound, &[]));
+        let wanted = match self.wanted(context, &request) {
+            Ok(wanted) => wanted,
+            Err(code) => return Ok(fetch::answer(header, code, &[])),
+        };
+        let clock = &context.service.clock;
+        let deadline = clock.now() + wait_of(context, request.max_wait_ms);
+        let isolation = isolation(request.isolation_level);
+        let mut parts = Vec::new();
+        self.add_parts(context, wanted, isolation, &mut parts).await;
+        for unrequested in self.background_reads.drain(..) {
+            if let Some(open) = self.readers.get_mut(&unrequested) {
+                open.reader.cancel_background_read();
+            }
         }
-        let (clock, size) = (&context.service.clock, |bytes: i32| bytes.max(0).unsigned_abs() as usize);
-        // The wait ends when the credentials expire, because the client's request to renew them is queued
-        // behind this one.
-        let wait_max = context.session.time_left().map_or(WAIT_MAX, |left| left.min(WAIT_MAX));
-        let deadline = clock.now() + Duration::from_millis(size(request.max_wait_ms) as u64).min(wait_max);
-        let mut parts = self.parts(context, &request).await;
         let mut progress = FetchProgress {
             bytes: 0,
             bytes_max: size(request.max_bytes).min(RESPONSE_BYTES_MAX),
@@ -129,8 +161,8 @@ impl FetchState {
             progress.resumes_at = None;
             progress.background_reads = parts
                 .iter()
-                .flat_map(|part| &part.session)
-                .filter(|session| session.reader.has_background_read())
+                .flat_map(|part| &part.open)
+                .filter(|open| open.reader.has_background_read())
                 .count();
             let first = self.turn % parts.len().max(1);
             for at in (first..parts.len()).chain(0..first) {
@@ -138,9 +170,9 @@ impl FetchState {
                     parts[at].fail(&error);
                 }
             }
-            let has_error = parts.iter().any(|part| part.session.is_none());
+            let has_error = parts.iter().any(|part| part.open.is_none());
             if has_error
-                || parts.is_empty()
+                || (parts.is_empty() && self.session.as_ref().is_none_or(FetchSession::is_empty))
                 || progress.is_behind
                 || progress.bytes >= size(request.min_bytes)
                 || clock.now() >= deadline
@@ -148,80 +180,143 @@ impl FetchState {
                 break;
             }
             let until = progress.resumes_at.map_or(deadline, |at| at.min(deadline));
-            let changes =
-                parts.iter_mut().filter_map(|part| Some(Box::pin(part.session.as_mut()?.reader.changed())));
-            tokio::select! {
+            let changes = Vec::from_iter(
+                parts.iter_mut().filter_map(|part| Some(Box::pin(part.open.as_mut()?.reader.changed()))),
+            );
+            let changes = OptionFuture::from((!changes.is_empty()).then(|| select_all(changes).map(drop)));
+            let woken = tokio::select! {
                 biased;
-                _ = select_all(changes) => {}
-                () = clock.sleep(until.saturating_sub(clock.now())) => {}
+                Some(woken) = OptionFuture::from(self.session.as_mut().map(FetchSession::changed)) => Some(woken),
+                Some(()) = changes => None,
+                () = clock.sleep(until.saturating_sub(clock.now())) => None,
+            };
+            if let Some((woken, session)) = woken.zip(self.session.as_mut()) {
+                let mut wanted = session.take_changed();
+                wanted.push(woken);
+                self.add_parts(context, wanted, isolation, &mut parts).await;
             }
         }
-        let (used_at, mut responses) = (clock.now(), Vec::with_capacity(parts.len()));
-        let stable = Vec::from_iter(parts.iter().map(|part| part.stable));
-        for PartitionFetch { response, session, .. } in parts {
-            let key = || owned(&(response.topic.clone(), response.index));
-            self.sessions.extend(
-                session
-                    .filter(|_| self.sessions.len() < REQUEST_ITEMS_MAX)
-                    .map(|session| (key(), Session { used_at, ..session })),
-            );
-            context.count_error(response.error);
-            responses.push(response);
-        }
-        Ok(fetch::answer_with_stable(header, Code::None, &responses, stable.into_iter()))
+        Ok(self.respond(context, header, parts, request.session_epoch > FIRST_EPOCH))
     }
 
-    /// Returns the initial state of each partition in the request, and opens a reader for each partition that
-    /// has none.
-    async fn parts(&mut self, context: &Context, request: &FetchRequestData) -> Vec<PartitionFetch> {
-        let mut parts = Vec::new();
-        for (topic, requested) in request
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|requested| (&topic.topic, requested)))
-        {
-            let session = self.sessions.remove(&(topic.clone(), requested.partition));
+    /// Begins, continues or ends the fetch session, and returns the partitions to read.
+    fn wanted(&mut self, context: &Context, request: &FetchRequestData) -> Result<Vec<Wanted>, Code> {
+        let service = &context.service;
+        let earlier = self.session.take();
+        let mut session = match request.session_epoch {
+            ..FIRST_EPOCH => return Ok(fetch_session::requested(request).collect()),
+            FIRST_EPOCH => {
+                FetchSession::new((service.random.next_u64() >> 33) as i32 | 1, service.clock.now())
+            }
+            _ => earlier
+                .filter(|session| session.id == request.session_id)
+                .ok_or(Code::FetchSessionIdNotFound)?,
+        };
+        match session.update(request, service.policies.changes().count()) {
+            Ok(wanted) => {
+                self.session = Some(session);
+                Ok(wanted)
+            }
+            // The partitions are too many for a session.
+            Err(_) if request.session_epoch == FIRST_EPOCH => Ok(fetch_session::requested(request).collect()),
+            Err(code) => Err(code),
+        }
+    }
+
+    /// Adds the initial state of each partition to `parts`, and opens a reader for each partition that has none.
+    async fn add_parts(
+        &mut self,
+        context: &Context,
+        wanted: Vec<Wanted>,
+        isolation: Isolation,
+        parts: &mut Vec<PartitionFetch>,
+    ) {
+        let known = parts.len();
+        for Wanted { key, offset, bytes_max } in wanted {
+            let open = self.readers.remove(&key).filter(|open| !open.reader.topic().is_closed());
+            let (topic, index) = key;
             parts.push(PartitionFetch {
                 response: Partition {
-                    topic: topic.clone(),
-                    index: requested.partition,
+                    topic,
+                    index,
                     error: Code::None,
                     start: -1,
                     end: -1,
                     batches: Vec::new(),
                 },
-                session: session.filter(|session| !session.reader.topic().is_closed()),
-                isolation: isolation(request.isolation_level),
+                open,
+                bounds: None,
+                isolation,
                 stable: -1,
-                next: requested.fetch_offset,
-                bytes_left: requested.partition_max_bytes.max(0).unsigned_abs() as usize,
+                next: offset,
+                bytes_left: size(bytes_max),
             });
         }
-        for unrequested in self.sessions.values_mut() {
-            unrequested.reader.cancel_background_read();
-        }
-        if parts.iter().any(|part| part.session.is_none()) {
-            let opening = Vec::from_iter(
-                parts
-                    .iter_mut()
-                    .filter(|part| part.session.is_none())
-                    .map(|part| Box::pin(part.open(context))),
-            );
+        let unopened = parts[known..].iter_mut().filter(|part| part.open.is_none());
+        let opening = Vec::from_iter(unopened.map(|part| Box::pin(part.open_reader(context))));
+        if !opening.is_empty() {
             stream::iter(opening).buffer_unordered(TOPICS_AT_A_TIME).count().await;
         }
-        parts
+    }
+
+    /// Keeps the readers, and encodes the response. An incremental one omits the partitions without news.
+    fn respond(
+        &mut self,
+        context: &Context,
+        header: &Header,
+        mut parts: Vec<PartitionFetch>,
+        is_incremental: bool,
+    ) -> Vec<Bytes> {
+        let used_at = context.service.clock.now();
+        if is_incremental {
+            parts.sort_by(|one, other| one.response.topic.as_str().cmp(other.response.topic.as_str()));
+        }
+        let mut responses = Vec::with_capacity(parts.len());
+        let mut stable = Vec::with_capacity(parts.len());
+        for part in parts {
+            let key = (part.response.topic.clone(), part.response.index);
+            let mut has_news =
+                !is_incremental || part.response.error != Code::None || !part.response.batches.is_empty();
+            if let Some(session) = &mut self.session {
+                let idle = part.open.as_ref().filter(|_| part.is_idle()).map(|open| open.bounds.clone());
+                has_news |= session.put_back(&key, part.bounds, idle);
+            }
+            if let Some(open) = part.open.filter(|_| self.readers.len() < REQUEST_ITEMS_MAX) {
+                if open.reader.has_background_read() {
+                    self.background_reads.push(owned(&key));
+                }
+                self.readers.insert(owned(&key), OpenReader { used_at, ..open });
+            }
+            context.count_error(part.response.error);
+            if has_news {
+                responses.push(part.response);
+                stable.push(part.stable);
+            }
+        }
+        let session_id = self.session.as_mut().map_or(0, |session| {
+            session.used_at = used_at;
+            session.id
+        });
+        fetch::answer_in_session(header, Code::None, session_id, &responses, stable.into_iter())
     }
 }
 
 impl PartitionFetch {
-    async fn open(&mut self, context: &Context) {
+    async fn open_reader(&mut self, context: &Context) {
         let enter = |opened: OpenPartition| async {
-            Ok(Session { reader: opened.handle.index_reader().await?, opened, used_at: Duration::ZERO })
+            let reader = opened.handle.index_reader().await?;
+            Ok(OpenReader { reader, bounds: opened.handle.index().await?, opened, used_at: Duration::ZERO })
         };
         match context.open(self.response.topic.as_str(), self.response.index, Operation::Read, enter).await {
-            Ok(session) => self.session = Some(session),
+            Ok(open) => self.open = Some(open),
             Err(error) => self.fail(&error),
         }
+    }
+
+    /// Returns whether the client has asked for an offset from which nothing can be read until the bounds change.
+    fn is_idle(&self) -> bool {
+        let end = self.bounds.map(|bounds| bounds.end_for(self.isolation).cast_signed());
+        self.response.batches.is_empty() && end.is_some_and(|end| self.next >= end)
     }
 
     /// Stops reading this partition after an error. If batches were already collected, they are returned
@@ -233,7 +328,7 @@ impl PartitionFetch {
             reason = error.message,
             "could not fetch from a partition"
         );
-        self.session = None;
+        self.open = None;
         if self.response.batches.is_empty() {
             self.response.error = error.code;
         }
@@ -247,16 +342,17 @@ impl PartitionFetch {
         progress: &mut FetchProgress,
         bytes_min: usize,
     ) -> Result<(), KafkaError> {
-        let Some(session) = &mut self.session else { return Ok(()) };
-        context.recheck(&mut session.opened, Operation::Read).await?;
+        let Some(open) = &mut self.open else { return Ok(()) };
+        context.recheck(&mut open.opened, Operation::Read).await?;
         let closed = || KafkaError::new(RETRIABLE, "the partition was closed on this broker");
-        let mut bounds = session.reader.bounds().ok_or_else(closed)?;
+        let mut bounds = open.reader.bounds().ok_or_else(closed)?;
         if self.next > bounds.end.cast_signed() {
             // OFFSET_OUT_OF_RANGE makes the client reset its position, so the bounds are read again first. A
             // produce response may have reached the client before the reader's bounds were updated.
-            context.check_owned(&session.opened.topic)?;
-            bounds = *session.reader.topic().index().await?.borrow();
+            context.check_owned(&open.opened.topic)?;
+            bounds = *open.reader.topic().index().await?.borrow();
         }
+        self.bounds = Some(bounds);
         (self.response.start, self.response.end) = (bounds.start.cast_signed(), bounds.end.cast_signed());
         if !(self.response.start..=self.response.end).contains(&self.next) {
             return Err(Code::OffsetOutOfRange.into());
@@ -264,17 +360,15 @@ impl PartitionFetch {
         let end = bounds.end_for(self.isolation).cast_signed();
         self.stable = bounds.stable.cast_signed();
         if self.next >= end {
-            session.reader.cancel_background_read();
+            open.reader.cancel_background_read();
         }
         while self.next < end && progress.has_capacity(self.bytes_left) {
             let wanted = progress.reserve(self.bytes_left).await;
-            progress.background_reads -= usize::from(session.reader.has_background_read());
+            progress.background_reads -= usize::from(open.reader.has_background_read());
             let may_start = progress.background_reads < BACKGROUND_READS_MAX;
-            let read = session
-                .reader
-                .read_ready(self.next.unsigned_abs(), wanted, self.isolation, may_start)
-                .await?;
-            progress.background_reads += usize::from(session.reader.has_background_read());
+            let read =
+                open.reader.read_ready(self.next.unsigned_abs(), wanted, self.isolation, may_start).await?;
+            progress.background_reads += usize::from(open.reader.has_background_read());
             let mut appender = BatchAppender {
                 response: &mut self.response,
                 next: &mut self.next,
@@ -283,7 +377,7 @@ impl PartitionFetch {
             };
             match read {
                 Read::Entries(entries) => {
-                    if !appender.add_entries(&entries, &mut session.reader, context).await? {
+                    if !appender.add_entries(&entries, &mut open.reader, context).await? {
                         // Other partitions may have something that needs no conversion.
                         progress.is_behind |= progress.bytes > 0;
                         break;

@@ -381,7 +381,7 @@ impl Context {
             group_type: text(if group.is_classic { "classic" } else { "consumer" }),
             ..Default::default()
         };
-        let unavailable = |_| Code::CoordinatorNotAvailable;
+        let unavailable = |_: KafkaError| Code::CoordinatorNotAvailable;
         let sees_all = self.allows(self.cluster(), Operation::Describe).await.map_err(unavailable)?;
         let mut groups = Vec::new();
         for coordinator in self.handler.kafka.all_coordinators().await?.0 {
@@ -397,6 +397,7 @@ impl Context {
                 }
             }
         }
+        groups.extend(self.own_share_groups(sees_all).await.map_err(unavailable)?);
         Ok(groups)
     }
 
@@ -409,7 +410,10 @@ impl Context {
         for group_id in request.groups_names {
             let delete = async {
                 let (coordinator, group) = self.coordinator(group_id.as_str(), Operation::Delete).await?;
-                Ok(coordinator.delete(group).await?)
+                match coordinator.delete(group.clone()).await {
+                    Err(Code::GroupIdNotFound) => self.delete_share_group(&coordinator, group).await,
+                    deleted => Ok(deleted?),
+                }
             };
             let error_code = error_fields(&self.audited("DeleteGroups", group_id.as_str(), delete).await).0;
             results.push(DeletableGroupResult { group_id, error_code, ..Default::default() });

@@ -85,15 +85,17 @@ impl Context {
         }
         let cluster_authorized_operations =
             self.authorized_operations(self.cluster(), request.include_cluster_authorized_operations).await;
+        let live = Vec::from_iter(distinct(nodes.values()).map(|node| node.id));
         let topic = |((name, id, described), topic_authorized_operations): (TopicLookup, i32)| {
-            let partition = |partition_index| {
+            let mut partition = |topic: &TopicDescription, partition_index| {
                 let leader = owners.next().flatten().and_then(|owner| Some(nodes.get(&*owner)?.id));
+                let replicas = topic.replicas.reported(partition_index, leader, &live);
                 MetadataResponsePartition {
                     error_code: leader.map_or(Code::LeaderNotAvailable, |_| Code::None).code(),
                     partition_index,
                     leader_id: leader.unwrap_or(-1),
-                    replica_nodes: leader.into_iter().collect(),
-                    isr_nodes: leader.into_iter().collect(),
+                    isr_nodes: if leader.is_some() { replicas.clone() } else { Vec::new() },
+                    replica_nodes: replicas,
                     ..Default::default()
                 }
             };
@@ -104,7 +106,10 @@ impl Context {
                 // The topic name may be null only from version 12 on.
                 name: name.or((header.version < 12).then(Text::default)),
                 topic_id: uuid(described.as_ref().map_or(id, |topic| topic.id)),
-                partitions: (0..described.map_or(0, |topic| topic.partitions())).map(partition).collect(),
+                partitions: match &described {
+                    Ok(topic) => (0..topic.partitions()).map(|number| partition(topic, number)).collect(),
+                    Err(_) => Vec::new(),
+                },
                 topic_authorized_operations,
                 ..Default::default()
             }

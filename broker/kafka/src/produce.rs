@@ -48,7 +48,7 @@ const IMPLICIT_ADD: i16 = 12;
 const PRODUCER_ID_COUNTER: &str = "/counters/kafka-producer";
 
 /// A topic name as the client wrote it, and a partition number.
-type Key = (Text, i32);
+pub(super) type Key = (Text, i32);
 
 struct Session {
     opened: OpenPartition,

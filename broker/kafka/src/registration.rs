@@ -122,7 +122,7 @@ impl Protocol for KafkaProtocol {
     }
 
     fn records(&self) -> Vec<RecordType> {
-        vec![self.quotas.record_type()]
+        vec![self.quotas.record_type(), crate::share::record_type()]
     }
 
     fn greeting(&self) -> &dyn Greeting {
@@ -359,6 +359,7 @@ fn group<'a>(
         name: name.local.clone(),
         state: description.state,
         members: description.members.len(),
+        reads_whole_topics: !description.is_classic || description.protocol_type == "consumer",
         offsets: offsets.map(|(partition, committed)| (partition.clone(), committed.offset)).collect(),
     }
 }

@@ -31,7 +31,8 @@ impl Context {
                         let response = $response;
                         Ok(header.answer(out, |out, version| response.write(out, version))?)
                     })*
-                    Api::Produce | Api::Fetch | Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate => {
+                    Api::Produce | Api::Fetch | Api::ShareFetch | Api::ShareAcknowledge
+                    | Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate => {
                         unreachable!("the connection handles these requests itself")
                     }
                 }
@@ -119,6 +120,36 @@ impl Context {
                 |r| r.components.len() => Box::pin(self.describe_quotas(r)).await;
             AlterClientQuotas: alter_client_quotas_request::AlterClientQuotasRequestData,
                 |r| r.entries.len() => Box::pin(self.alter_quotas(r)).await;
+            DescribeTopicPartitions: describe_topic_partitions_request::DescribeTopicPartitionsRequestData,
+                |r| r.topics.len() => Box::pin(self.describe_topic_partitions(r, header)).await?;
+            AlterPartitionReassignments: alter_partition_reassignments_request::AlterPartitionReassignmentsRequestData,
+                |r| total(&r.topics, |topic| topic.partitions.len()) => Box::pin(self.reassign(r)).await;
+            ListPartitionReassignments: list_partition_reassignments_request::ListPartitionReassignmentsRequestData,
+                |r| r.topics.iter().flatten().count() => Box::pin(self.list_reassignments()).await;
+            ElectLeaders: elect_leaders_request::ElectLeadersRequestData,
+                |r| total(r.topic_partitions.as_deref().unwrap_or_default(), |topic| topic.partitions.len())
+                => Box::pin(self.elect_leaders(r)).await;
+            DescribeLogDirs: describe_log_dirs_request::DescribeLogDirsRequestData,
+                |r| total(r.topics.as_deref().unwrap_or_default(), |topic| topic.partitions.len())
+                => Box::pin(self.describe_directories(r)).await;
+            AlterReplicaLogDirs: alter_replica_log_dirs_request::AlterReplicaLogDirsRequestData,
+                |r| total(&r.dirs, |dir| total(&dir.topics, |topic| topic.partitions.len()))
+                => Box::pin(self.move_to_directories(r)).await;
+            DescribeQuorum: describe_quorum_request::DescribeQuorumRequestData,
+                |r| r.topics.len() => super::replicas::describe_quorum(version);
+            ListConfigResources: list_config_resources_request::ListConfigResourcesRequestData,
+                |r| r.resource_types.len() => Box::pin(self.list_config_resources(r, version)).await;
+            ShareGroupHeartbeat: share_group_heartbeat_request::ShareGroupHeartbeatRequestData,
+                |r| r.subscribed_topic_names.iter().flatten().count() => Box::pin(self.share_heartbeat(r, header)).await;
+            ShareGroupDescribe: share_group_describe_request::ShareGroupDescribeRequestData,
+                |r| r.group_ids.len() => Box::pin(self.describe_share_groups(r)).await;
+            DescribeShareGroupOffsets: describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestData,
+                |r| total(&r.groups, |group| total(group.topics.as_deref().unwrap_or_default(), |topic| topic.partitions.len()))
+                => Box::pin(self.describe_share_offsets(r, version)).await;
+            AlterShareGroupOffsets: alter_share_group_offsets_request::AlterShareGroupOffsetsRequestData,
+                |r| total(&r.topics, |topic| topic.partitions.len()) => Box::pin(self.alter_share_offsets(r)).await;
+            DeleteShareGroupOffsets: delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestData,
+                |r| r.topics.len() => Box::pin(self.delete_share_offsets(r)).await;
             ListTransactions: list_transactions_request::ListTransactionsRequestData,
                 |r| r.state_filters.len() + r.producer_id_filters.len() => Box::pin(self.list_transactions(r)).await;
         }
@@ -126,6 +157,6 @@ impl Context {
 }
 
 /// Counts the items of nested lists. An empty inner list counts as one.
-fn total<T>(lists: &[T], items: impl Fn(&T) -> usize) -> usize {
+pub(super) fn total<T>(lists: &[T], items: impl Fn(&T) -> usize) -> usize {
     lists.iter().map(|list| items(list).max(1)).sum()
 }

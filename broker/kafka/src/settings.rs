@@ -5,7 +5,6 @@
 
 use magnetar_broker_log::managed_ledger::Retention;
 use magnetar_broker_log::offload::Tier;
-use magnetar_broker_topic::BATCH_BYTES_MAX;
 use magnetar_broker_topic::policies::cleanup::{
     CLEANUP, DIRTY_RATIO, LAG_MS_MAX, LAG_MS_MIN, MB, MINUTE_MS, NEVER, OWN_PROPERTY, RETENTION_BYTES,
     RETENTION_MS, SEGMENT_MS, Setting, TOMBSTONES_MS, WAS_COMPACTED, deletes, in_units, is_compacted,
@@ -304,9 +303,9 @@ pub(super) struct ProduceSettings {
 }
 
 impl ProduceSettings {
-    pub(super) fn new(configs: &Configs, policies: &TopicPolicies) -> Self {
+    pub(super) fn new(configs: &Configs, policies: &TopicPolicies, broker_bytes_max: usize) -> Self {
         let bytes_max =
-            usize::try_from(BATCH_BYTES.number(configs)).unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
+            usize::try_from(BATCH_BYTES.number(configs)).unwrap_or(usize::MAX).min(broker_bytes_max);
         ProduceSettings {
             batch_bytes_max: policies.message_bytes_max.map_or(bytes_max, |max| max.min(bytes_max)),
             needs_keys: is_compacted(configs),

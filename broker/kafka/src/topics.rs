@@ -1,10 +1,12 @@
 //! Handles CreateTopics, DeleteTopics and CreatePartitions, and creates topics automatically on first use.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use magnetar_broker_core::access::{Object, Otherwise, Permission, Scope};
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::{BrokerService, partitions};
+use magnetar_broker_topic::policies::RequestedReplicas;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::frame::Header;
@@ -28,6 +30,7 @@ use serde_json::{Map, Value, json};
 use super::configs::rows;
 use super::context::{Context, Operation};
 use super::error::{KafkaError, error_fields};
+use super::replicas::check_factor;
 use super::settings::{self, Configs};
 use super::state::TopicDescription;
 
@@ -64,8 +67,15 @@ impl Context {
         topic: &TopicName,
         partitions: u32,
         configs: &Configs,
+        replicas: &RequestedReplicas,
     ) -> Result<Option<u128>, KafkaError> {
-        create_topic(&self.service, topic, partitions, configs, json!({})).await
+        let mut own = json!({});
+        replicas.store(&mut own);
+        let id = create_topic(&self.service, topic, partitions, configs, own).await?;
+        if id.is_some() && (replicas.highest_factor() > 1 || !configs.is_empty()) {
+            self.warn_of_durability(topic).await;
+        }
+        Ok(id)
     }
 
     /// Creates a topic on first use, if its namespace allows automatic creation. Any of Pulsar's grants on the topic
@@ -82,7 +92,7 @@ impl Context {
             let permission = Object::Topic(topic.clone()).needs(Operation::Create, otherwise);
             self.check(permission, Code::TopicAuthorizationFailed).await?;
         }
-        self.create(&topic, partitions, &Configs::new()).await?;
+        self.create(&topic, partitions, &Configs::new(), &RequestedReplicas::with_factor(1)).await?;
         self.described(name, Operation::Describe, Duration::ZERO).await
     }
 
@@ -111,8 +121,8 @@ impl Context {
         CreateTopicsResponseData { topics, ..Default::default() }
     }
 
-    /// Creates one topic of a CreateTopics request. The bookies replicate the data, so any valid replication
-    /// factor is accepted, and a replica assignment determines only the partition count.
+    /// Creates one topic of a CreateTopics request. Its replicas are only stored to be reported, so they may
+    /// outnumber the brokers.
     async fn create_requested(
         &self,
         requested: &CreatableTopic,
@@ -127,12 +137,18 @@ impl Context {
             -1 => self.check_count(requested.assignments.len() as i32)?,
             count => self.check_count(count)?,
         };
-        if requested.replication_factor == 0 || requested.replication_factor < -1 {
-            return Err(KafkaError::new(
-                Code::InvalidReplicationFactor,
-                "the replication factor must be at least 1, or -1 for the default",
-            ));
+        let factor = if requested.replication_factor == -1 { 1 } else { requested.replication_factor };
+        let mut replicas = RequestedReplicas::with_factor(check_factor(factor.into())?);
+        let mut assignments = BTreeMap::new();
+        for assignment in &requested.assignments {
+            if (0..partitions.cast_signed()).contains(&assignment.partition_index)
+                && !assignment.broker_ids.is_empty()
+            {
+                check_factor(assignment.broker_ids.len() as i64)?;
+                assignments.insert(assignment.partition_index, assignment.broker_ids.clone());
+            }
         }
+        replicas.assign(&assignments, partitions.cast_signed());
         let mut configs = Configs::new();
         for config in &requested.configs {
             let value = config.value.as_ref().map_or("", |value| value.as_str());
@@ -148,7 +164,7 @@ impl Context {
             Ok(_) => return Err(exists()),
             Err(LoadError::NotFound(_)) if validate_only => 0,
             Err(LoadError::NotFound(_)) => {
-                self.create(&topic, partitions, &configs).await?.ok_or_else(exists)?
+                self.create(&topic, partitions, &configs, &replicas).await?.ok_or_else(exists)?
             }
             // The error is not UNKNOWN_TOPIC_OR_PARTITION, because clients would retry on that code.
             Err(error @ LoadError::UnknownNamespace(_)) => {
@@ -165,7 +181,7 @@ impl Context {
         Ok(CreatableTopicResult {
             topic_id: uuid(id),
             num_partitions: partitions.cast_signed(),
-            replication_factor: 1,
+            replication_factor: replicas.factor as i16,
             configs: Some(configs.collect()),
             ..Default::default()
         })

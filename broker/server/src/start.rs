@@ -225,6 +225,7 @@ impl Broker {
         tokio::spawn(tenant_limits::follow(Arc::clone(&service), stop_accepting.clone()).await);
         tokio::spawn(service.stalled_readers.clone().run(Arc::clone(&service.clock), stop_accepting.clone()));
         let mut record_types = service.access.record_types();
+        record_types.extend(magnetar_broker_registry::record_types());
         record_types.extend(ports.of_protocols.iter().flat_map(|(protocol, _)| protocol.records()));
         let following_records = {
             let service = Arc::clone(&service);

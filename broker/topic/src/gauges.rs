@@ -186,7 +186,7 @@ impl Topic {
         self.subscriptions.sample(&mut sample, self.base.log.ledgers());
         if let Some(index) = &self.base.index {
             sample.messages_out += index.messages_out();
-            sample.gauges.indexes = index.range();
+            sample.gauges.indexes = index.range_of_messages();
             sample.gauges.consumers += index.readers() as u32;
         }
         sample

@@ -113,6 +113,10 @@ impl Rest {
         self.send(&Call { method: Method::Post, path, body: Some(body) }).map(drop)
     }
 
+    pub(crate) fn put(&self, path: String, body: Value) -> Result<()> {
+        self.send(&Call { method: Method::Put, path, body: Some(body) }).map(drop)
+    }
+
     /// Creates something with a PUT request, unless it exists.
     pub(crate) fn ensure(&self, path: String, body: Option<Value>) -> Result<()> {
         Refused::tolerate(409, self.send(&Call { method: Method::Put, path, body })).map(drop)

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::json;
 
@@ -50,7 +50,7 @@ struct SourceLogin {
     /// File with a token of a superuser of Pulsar
     #[arg(long, global = true, value_name = "FILE")]
     source_token_file: Option<PathBuf>,
-    /// User name for Kafka's SASL login, or for Pulsar's password authentication
+    /// User name for Kafka's SASL login, or for the password authentication of Pulsar or of a schema registry
     #[arg(long, global = true, value_name = "NAME", requires = "source_password_file")]
     source_user: Option<String>,
     /// File with the password of --source-user
@@ -69,6 +69,14 @@ struct SourceLogin {
     /// PEM file with the private key of --source-tls-cert
     #[arg(long, global = true, value_name = "FILE", requires = "source_tls_cert")]
     source_tls_key: Option<PathBuf>,
+}
+
+impl SourceLogin {
+    fn for_http(self) -> Login {
+        let password = self.source_user.zip(self.source_password_file);
+        let identity = self.source_tls_cert.zip(self.source_tls_key);
+        Login::of_files(self.source_token_file, password, self.source_tls_ca, identity)
+    }
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -94,6 +102,8 @@ enum Verb {
     },
     /// End a Kafka mirror at once, without its source; the records that were not copied yet are missing here
     Failover,
+    /// Copy the schema registry whose URL --from gives, with the ids of its schemas; run it again to copy later versions
+    Schemas,
 }
 
 fn timeout(text: &str) -> Result<Duration, String> {
@@ -108,6 +118,21 @@ pub(crate) async fn run(args: Args) -> Result<()> {
 
 fn perform(target: Rest, args: Args) -> Result<String> {
     let Args { from, namespace, topics, exclude, output, verb, source_login: login, .. } = args;
+    let print = |report: Report| {
+        Ok(if matches!(output, Output::Json) {
+            serde_json::to_string_pretty(&report)?
+        } else {
+            report.to_string()
+        })
+    };
+    if matches!(verb, Verb::Schemas) {
+        let url = from.filter(|url| url.starts_with("http://") || url.starts_with("https://"));
+        let source = Rest::new(
+            &url.context("give the registry's URL with --from, as in --from http://host:8081")?,
+            login.for_http(),
+        )?;
+        return print(migration::schemas::copy(&source, &target, &namespace)?);
+    }
     let (redirects, compares) = match verb {
         Verb::Finish { redirect, skip_comparison, .. } => (redirect, !skip_comparison),
         _ => (false, true),
@@ -118,10 +143,7 @@ fn perform(target: Rest, args: Args) -> Result<String> {
                 ensure!(topics.is_none(), "--topics is for Kafka; Pulsar's namespaces move as a whole");
                 ensure!(exclude.is_none(), "--exclude is for Kafka; Pulsar's namespaces move as a whole");
                 ensure!(login.source_sasl_mechanism.is_none(), "--source-sasl-mechanism is only for Kafka");
-                let password = login.source_user.zip(login.source_password_file);
-                let identity = login.source_tls_cert.zip(login.source_tls_key);
-                let login = Login::of_files(login.source_token_file, password, login.source_tls_ca, identity);
-                let source = Rest::new(&from.unwrap_or_default(), login)?;
+                let source = Rest::new(&from.unwrap_or_default(), login.for_http())?;
                 Box::new(PulsarSource::connect(source, target, namespace, redirects, compares)?)
             }
             from @ (None | Some(("kafka" | "kafka+ssl", _))) => {
@@ -165,10 +187,7 @@ fn perform(target: Rest, args: Args) -> Result<String> {
         Verb::Status => migration::status(&mut *source)?,
         Verb::Finish { timeout, .. } => migration::finish(&mut *source, timeout)?,
         Verb::Failover => source.fail_over()?,
+        Verb::Schemas => unreachable!("this verb was handled above"),
     };
-    Ok(if matches!(output, Output::Json) {
-        serde_json::to_string_pretty(&report)?
-    } else {
-        report.to_string()
-    })
+    print(report)
 }

@@ -6,6 +6,7 @@
 mod kafka;
 mod pulsar;
 mod report;
+pub(crate) mod schemas;
 
 use std::time::Duration;
 

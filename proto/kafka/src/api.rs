@@ -48,21 +48,36 @@ apis! {
     DeleteAcls = 31, 1..=3;
     DescribeConfigs = 32, 1..=4;
     AlterConfigs = 33, 0..=2;
+    AlterReplicaLogDirs = 34, 1..=2;
+    DescribeLogDirs = 35, 1..=4;
     SaslAuthenticate = 36, 0..=2;
     CreatePartitions = 37, 0..=3;
     DeleteGroups = 42, 0..=2;
+    ElectLeaders = 43, 0..=2;
     IncrementalAlterConfigs = 44, 0..=1;
+    AlterPartitionReassignments = 45, 0..=1;
+    ListPartitionReassignments = 46, 0..=0;
     OffsetDelete = 47, 0..=0;
     DescribeClientQuotas = 48, 0..=1;
     AlterClientQuotas = 49, 0..=1;
     DescribeUserScramCredentials = 50, 0..=0;
     AlterUserScramCredentials = 51, 0..=0;
+    DescribeQuorum = 55, 0..=2;
     DescribeCluster = 60, 0..=2;
     DescribeProducers = 61, 0..=0;
     DescribeTransactions = 65, 0..=0;
-    ListTransactions = 66, 0..=1;
+    ListTransactions = 66, 0..=2;
     ConsumerGroupHeartbeat = 68, 0..=1;
     ConsumerGroupDescribe = 69, 0..=1;
+    ListConfigResources = 74, 0..=1;
+    DescribeTopicPartitions = 75, 0..=0;
+    ShareGroupHeartbeat = 76, 1..=1;
+    ShareGroupDescribe = 77, 1..=1;
+    ShareFetch = 78, 1..=2;
+    ShareAcknowledge = 79, 1..=2;
+    DescribeShareGroupOffsets = 90, 0..=1;
+    AlterShareGroupOffsets = 91, 0..=0;
+    DeleteShareGroupOffsets = 92, 0..=0;
 }
 
 impl Api {

@@ -30,15 +30,17 @@ pub struct Partition {
 }
 
 /// Encodes a complete Fetch response frame. The partitions of each topic must be adjacent in `partitions`.
-/// The response never creates a fetch session.
+/// The response belongs to no fetch session.
 pub fn answer(header: &Header, error: Code, partitions: &[Partition]) -> Vec<Bytes> {
-    answer_with_stable(header, error, partitions, partitions.iter().map(|partition| partition.end))
+    answer_in_session(header, error, 0, partitions, partitions.iter().map(|partition| partition.end))
 }
 
-/// Encodes a response like [`answer`]. `stable` yields the last stable offset of each partition.
-pub fn answer_with_stable(
+/// Encodes a response like [`answer`], in a fetch session unless `session_id` is 0. `stable` yields the last stable offset
+/// of each partition.
+pub fn answer_in_session(
     header: &Header,
     error: Code,
+    session_id: i32,
     partitions: &[Partition],
     mut stable: impl Iterator<Item = i64>,
 ) -> Vec<Bytes> {
@@ -50,7 +52,7 @@ pub fn answer_with_stable(
     writer.head.put_i32(0);
     if version >= 7 {
         writer.head.put_i16(error.code());
-        writer.head.put_i32(0);
+        writer.head.put_i32(session_id);
     }
     let topics = || partitions.chunk_by(|one, next| one.topic == next.topic);
     writer.length(topics().count());
@@ -64,6 +66,16 @@ pub fn answer_with_stable(
     }
     writer.end();
     writer.finish()
+}
+
+/// Joins batches, each with its base offset, into the records of a ShareFetch response.
+pub fn joined(batches: &[(i64, Bytes)]) -> Bytes {
+    let mut out = BytesMut::with_capacity(batches.iter().map(|(_, batch)| batch.len()).sum());
+    for (offset, batch) in batches {
+        let rest = batch::place(*offset, batch, &mut out);
+        out.put_slice(&rest);
+    }
+    out.freeze()
 }
 
 struct Writer {

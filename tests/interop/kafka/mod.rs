@@ -126,3 +126,18 @@ fn transactional_copiers_of_both_protocols_copy_each_message_once_during_faults(
 fn a_mirror_keeps_the_records_and_offsets_of_apache_kafka() -> Result<()> {
     run("mirror", variable("MAGNETAR_KAFKA_SERVER").and(etcd::program()).map(drop))
 }
+
+#[test]
+fn infrastructure_tools_read_back_what_they_have_set() -> Result<()> {
+    run("tools", variable("MAGNETAR_KAFKA").and(etcd::program()).map(drop))
+}
+
+#[test]
+fn share_groups_lease_records_from_a_subscription() -> Result<()> {
+    run("share_groups", variable("MAGNETAR_KAFKA").map(drop))
+}
+
+#[test]
+fn confluents_serializers_work_with_the_registry_of_a_namespace() -> Result<()> {
+    run("registry", Ok(()))
+}

@@ -27,6 +27,13 @@ TOOLS = {
     "verifiable-producer": "VerifiableProducer",
     "verifiable-consumer": "VerifiableConsumer",
     "transactions": "TransactionsCommand",
+    "log-dirs": "LogDirsCommand",
+    "reassign-partitions": "reassign.ReassignPartitionsCommand",
+    "leader-election": "LeaderElectionCommand",
+    "metadata-quorum": "MetadataQuorumCommand",
+    "all-groups": "GroupsCommand",
+    "share-groups": "consumer.group.ShareGroupCommand",
+    "console-share-consumer": "consumer.ConsoleShareConsumer",
 }
 
 

@@ -47,6 +47,8 @@ pub(crate) struct Search {
     pub(crate) page: Page,
     filter: Filter,
     codecs: Vec<(Option<SchemaRef>, Codec)>,
+    /// The highest id in the namespace's schema registry. A payload that begins with a higher one does so by chance.
+    pub(crate) last_registered_id: u32,
     work: usize,
     page_bytes: usize,
 }
@@ -73,7 +75,14 @@ impl Search {
             grep: query.grep.as_ref().map(|text| Finder::new(text).into_owned()),
             query,
         };
-        Search { page, filter, codecs: vec![(None, Codec::default())], work: 0, page_bytes: 0 }
+        Search {
+            page,
+            filter,
+            codecs: vec![(None, Codec::default())],
+            last_registered_id: 0,
+            work: 0,
+            page_bytes: 0,
+        }
     }
 
     /// Returns the size limit of a page in bytes.
@@ -140,7 +149,8 @@ impl Search {
         if !self.filter.has_key(part) {
             return Ok(());
         }
-        let schema = entry.schema_of(part);
+        let is_known = |schema: &SchemaRef| !matches!(schema, SchemaRef::Registered(id) if *id > self.last_registered_id);
+        let schema = entry.schema_of(part).filter(is_known);
         let Some((_, codec)) = self.codecs.iter().find(|(known, _)| *known == schema) else {
             return schema.map_or(Ok(()), Err);
         };

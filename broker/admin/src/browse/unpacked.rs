@@ -7,6 +7,7 @@ use bytes::Bytes;
 use magnetar_broker_message::compression::inflate;
 use magnetar_broker_message::contents::{open as open_entry, single_message_metadata, unbatched_metadata};
 use magnetar_broker_message::schemas::Codec;
+use magnetar_broker_message::schemas::registered::id_in;
 use magnetar_broker_topic::dead_letter_notes as notes;
 use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto_pulsar::{batch, entry};
@@ -33,11 +34,15 @@ pub(crate) struct UnpackedMessage {
 
 /// The schema that a message was written with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SchemaRef {
-    /// The original topic that a dead letter claims, which holds its schema. `None` means the topic being
-    /// browsed.
-    pub(crate) origin: Option<String>,
-    pub(crate) version: u64,
+pub(crate) enum SchemaRef {
+    OfTopic {
+        /// The original topic that a dead letter claims, which holds its schema. `None` means the topic being
+        /// browsed.
+        origin: Option<String>,
+        version: u64,
+    },
+    /// The id in the namespace's schema registry with which the payload seems to begin.
+    Registered(u32),
 }
 
 /// The reason why an edited copy of a message cannot be built.
@@ -123,8 +128,11 @@ impl UnpackedEntry {
     pub(crate) fn schema_of(&self, part: &UnpackedMessage) -> Option<SchemaRef> {
         match self.metadata.schema_version.as_ref().and_then(|version| version.first_chunk()) {
             _ if part.note.is_some() => None,
-            Some(version) => Some(SchemaRef { origin: None, version: u64::from_be_bytes(*version) }),
-            None => Some(SchemaRef {
+            Some(version) => Some(SchemaRef::OfTopic { origin: None, version: u64::from_be_bytes(*version) }),
+            None if part.property(notes::SCHEMA_VERSION).is_none() => {
+                id_in(&part.payload).map(SchemaRef::Registered)
+            }
+            None => Some(SchemaRef::OfTopic {
                 version: part.property(notes::SCHEMA_VERSION)?.parse().ok()?,
                 origin: Some(part.property(notes::REAL_TOPIC)?.to_owned()),
             }),

@@ -48,6 +48,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
 
     let is_refreshed = subscriptions.len().max(1) * partitions.max(1) as usize <= REFRESHED_MAX;
     let publishing = why(&visit, &path).await;
+    let durability: Value = visit.get(&format!("{path}/durability")).await.unwrap_or_default();
     Ok(html! {
         (topic_head(&visit, &topic, "topic"))
         (changes::of_topic(&visit, &topic, partitions))
@@ -68,6 +69,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
                     }
                 }
                 (publishing)
+                @if let Some(warning) = durability["warning"].as_str() { p.state { (warning) } }
             }
             @if subscriptions.is_empty() && groups.is_empty() { p.empty { "No subscriptions: messages are deleted unless a retention policy keeps them." } }
             @for (name, stats) in subscriptions.iter().take(SUBSCRIPTIONS_MAX) {

@@ -109,7 +109,15 @@ impl Browser {
     /// Returns the codec for a message's schema. Falls back to the schemaless codec if the schema was deleted
     /// or the caller may not read it.
     async fn codec(&self, topic: &TopicName, schema: Option<&SchemaRef>) -> AdminResult<Codec> {
-        let Some(SchemaRef { origin, version }) = schema else { return Ok(Codec::default()) };
+        let (origin, version) = match schema {
+            None => return Ok(Codec::default()),
+            Some(SchemaRef::OfTopic { origin, version }) => (origin, version),
+            Some(SchemaRef::Registered(id)) => {
+                let codec =
+                    magnetar_broker_registry::codec(&self.service, &self.caller, topic.namespace(), *id);
+                return Ok(codec.await?.unwrap_or_default());
+            }
+        };
         let Ok(topic) = origin.as_deref().map_or(Ok(topic.clone()), str::parse) else {
             return Ok(Codec::default());
         };

@@ -100,6 +100,7 @@ impl Browser {
         history: &Arc<History>,
         entries: Arc<[Entry]>,
     ) -> AdminResult<Search> {
+        search.last_registered_id = magnetar_broker_registry::last_id(&self.service, topic.namespace());
         loop {
             let (history, entries) = (Arc::clone(history), Arc::clone(&entries));
             let search_entry = move || {

@@ -341,7 +341,7 @@ impl Definitions {
             format_version::require(&service.metadata, FormatVersion::RECORD_PARTS, feature).await?;
         }
         if self.records.keys().any(|key| needs_access_rules(key)) {
-            let feature = "a user, a rule, a quota or a policy of RabbitMQ";
+            let feature = "a user, a rule, a quota, a share group, a subject or a policy of RabbitMQ";
             format_version::require(&service.metadata, FormatVersion::ACCESS_RULES, feature).await?;
         }
         self.add_broker_settings(service, &mut imported).await?;

@@ -89,7 +89,11 @@ pub(crate) fn kind_of(key: &str) -> Option<&str> {
 
 /// Returns whether a record may be written only in a cluster with `FormatVersion::ACCESS_RULES`.
 pub(crate) fn needs_access_rules(key: &str) -> bool {
-    const KINDS: [&str; 7] = [
+    const KINDS: [&str; 11] = [
+        "kafka-share-groups",
+        "registry-schemas",
+        "registry-settings",
+        "registry-subjects",
         "users",
         "rules",
         "pattern-grants",

@@ -11,7 +11,7 @@ use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::areas::Place;
+use super::areas::{Place, ROUTING};
 use super::copies::{self, Copies};
 use super::record::{Record, decode, encode};
 use crate::namespace::{NamespaceStore, StoreError};
@@ -98,15 +98,26 @@ impl RecordStore {
 
     /// Returns this broker's copy of a record, which may lag behind another broker's change for a moment.
     pub fn get<T: Record>(&self, key: &str) -> Result<Option<Arc<T>>, StoreError> {
-        if !self.loaded.is_given() {
-            return Err(StoreError::Metadata("the broker has not read its records yet".into()));
-        }
+        self.check_loaded()?;
         self.copies.get(key)
     }
 
     /// Returns this broker's copies of the readable parts of a record.
     pub fn parts<T: Record>(&self, parent: &str) -> Vec<Arc<T>> {
         self.copies.parts(parent)
+    }
+
+    /// Returns this broker's copies of a namespace's readable records of one type.
+    pub fn all<T: Record>(&self, namespace: &NamespaceName) -> Result<Vec<Arc<T>>, StoreError> {
+        self.check_loaded()?;
+        Ok(self.copies.parts(&format!("{ROUTING}/{namespace}")))
+    }
+
+    fn check_loaded(&self) -> Result<(), StoreError> {
+        if !self.loaded.is_given() {
+            return Err(StoreError::Metadata("the broker has not read its records yet".into()));
+        }
+        Ok(())
     }
 
     /// Reads a record again. On success, the copy has every change that was complete before the call.

@@ -1,14 +1,17 @@
 //! Describes topics to the protocols whose clients see a topic's partitions and its identity.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
+use magnetar_broker_topic::policies::RequestedReplicas;
+use magnetar_broker_topic::policies::cleanup::{self, OWN_PROPERTY};
 use magnetar_common::topic_name::TopicName;
+use serde::{Deserialize, Serialize};
 
 use super::BrokerService;
 use crate::namespace::{LoadError, StoreError};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
     /// The number of partitions, or 0 for a topic without partitions.
     pub partitions: u32,
@@ -16,6 +19,21 @@ pub struct Description {
     pub incarnation: u64,
     /// The random id of a topic that a Kafka client has created.
     pub random_id: Option<u128>,
+    pub replicas: Arc<RequestedReplicas>,
+}
+
+/// The copies that a topic's new entries really get, and those that Kafka's tools have asked for.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Durability {
+    pub ensemble: u32,
+    pub write_quorum: u32,
+    pub ack_quorum: u32,
+    pub kafka_replication_factor: u32,
+    pub kafka_min_insync_replicas: u32,
+    /// The reason why the topic is less durable than a Kafka client believes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 impl BrokerService {
@@ -43,6 +61,32 @@ impl BrokerService {
         let random_id =
             own.get(OWN_PROPERTY).and_then(|own| u128::from_str_radix(own["id"].as_str()?, 16).ok());
         let incarnation = self.store.incarnation(topic).await?;
-        Ok(incarnation.map(|incarnation| Description { partitions, incarnation, random_id }))
+        let replicas = Arc::new(RequestedReplicas::stored(&own));
+        Ok(incarnation.map(|incarnation| Description { partitions, incarnation, random_id, replicas }))
+    }
+
+    #[magnetar_common::boxed]
+    pub async fn durability(&self, topic: &TopicName) -> Result<Durability, StoreError> {
+        let own = self.store.topic_policies(&topic.whole()).await?.unwrap_or_default();
+        let quorums = self.policies.of(topic).await?.quorums.unwrap_or(self.config.managed_ledgers().quorums);
+        let factor = RequestedReplicas::stored(&own).highest_factor() as u32;
+        let in_sync =
+            cleanup::stored(&own).get("min.insync.replicas").and_then(|text| text.trim().parse().ok());
+        let in_sync = in_sync.unwrap_or(1);
+        let warning = (quorums.write < factor || quorums.ack < in_sync).then(|| {
+            format!(
+                "a Kafka client asked for {factor} replicas with {in_sync} in sync, but the write quorum is {} and the \
+                 ack quorum {}; raise them with `magnetar admin namespaces set-persistence`, which needs that many bookies",
+                quorums.write, quorums.ack
+            )
+        });
+        Ok(Durability {
+            ensemble: quorums.ensemble,
+            write_quorum: quorums.write,
+            ack_quorum: quorums.ack,
+            kafka_replication_factor: factor,
+            kafka_min_insync_replicas: in_sync,
+            warning,
+        })
     }
 }

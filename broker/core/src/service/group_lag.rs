@@ -3,7 +3,7 @@
 //! A group's offsets are at its coordinator, and a topic's end is at the topic's owner. Each broker therefore reports
 //! the offsets of its groups to the owners, which subtract them from the ends whenever they take a census.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::BrokerService;
 use crate::jobs::Job;
 use crate::namespace::{Cluster, Owner};
+use crate::protocol::Group;
 
 /// The path on which a broker receives the [`Report`]s of other brokers.
 pub const PEER_PATH: &str = "/admin/v2/broker-stats/group-offsets";
@@ -33,6 +34,9 @@ const CONCURRENCY: usize = 8;
 
 /// Maximum size of one report, which keeps it within the limit of a request's body.
 const REPORT_BYTES_MAX: usize = 512 << 10;
+
+/// Maximum age of a topic's number of partitions.
+const PARTITIONS_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum number of remembered ends of one topic.
 const ENDS_MAX: usize = 16;
@@ -156,11 +160,25 @@ impl Job for ReportOffsets {
 
 type Offsets = BTreeMap<TopicName, Vec<Committed>>;
 
+/// Gives a group the offset 0 in each partition of its topics in which it has committed none.
+async fn add_unread_partitions(service: &BrokerService, group: &mut Group) {
+    for topic in BTreeSet::from_iter(group.offsets.keys().map(|(topic, _)| topic.clone())) {
+        let Ok(Some(described)) = service.describe(&topic, PARTITIONS_AGE_MAX).await else { continue };
+        for partition in 0..described.partitions.cast_signed() {
+            let offset = group.offsets.entry((topic.clone(), partition)).or_default();
+            *offset = (*offset).max(0);
+        }
+    }
+}
+
 async fn local_offsets(service: &BrokerService) -> Offsets {
     let mut offsets = Offsets::new();
     for protocol in &service.protocols {
         let Some(groups) = protocol.groups() else { continue };
-        for group in groups.in_memory(TIMEOUT).await {
+        for mut group in groups.in_memory(TIMEOUT).await {
+            if group.reads_whole_topics {
+                add_unread_partitions(service, &mut group).await;
+            }
             for ((topic, partition), offset) in group.offsets {
                 let (Ok(partition), Ok(offset)) = (u32::try_from(partition), u64::try_from(offset)) else {
                     continue;

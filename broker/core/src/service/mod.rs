@@ -49,7 +49,7 @@ use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 
-pub use catalog::Description;
+pub use catalog::{Description, Durability};
 pub use census::Census;
 pub use connections::{Closer, Connection, Connections};
 pub use entry_store::EntryStore;

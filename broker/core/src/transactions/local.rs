@@ -190,8 +190,9 @@ impl Local {
         held: Option<ProducerEpoch>,
     ) -> Result<ProducerEpoch, TransactionError> {
         check_cluster(&self.service)?;
+        let terms = super::timeout_limit::terms_of(&self.service, &name, timeout_ms).await?;
         let init = move |table: &mut Table| {
-            Ok((table.init_producer(&name, timeout_ms, held)?, completion_of_producer(table, &name)))
+            Ok((table.init_producer(&name, terms, held)?, completion_of_producer(table, &name)))
         };
         let (producer, completion) = self.call(init).await?;
         if self.wait(completion).await { Ok(producer) } else { Err(TransactionError::Busy) }

@@ -16,11 +16,13 @@ use super::records::{Header, Key, Verdict};
 use super::table::{NUMBER_BITS, Table, out_of_memory};
 use crate::coordinator::Outbox;
 
-/// Maximum timeout of a named producer's transactions. It is Flink's default, which Kafka's default limit rejects.
-const TIMEOUT_MS_MAX: u64 = 60 * 60 * 1_000;
+/// Default time without a transaction after which a producer is forgotten. Kafka has the same default.
+const EXPIRY_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
-/// Time without a transaction after which a producer is forgotten. Kafka has the same default.
-pub(super) const RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
+/// Number of a namespace's idle producers at one coordinator that are never evicted before they expire.
+const IDLE_KEPT_MIN: usize = 1_024;
+/// An eviction takes this fraction of the idle producers, so that the search for the oldest is rare.
+const EVICTED_FRACTION: usize = 8;
 
 /// Maximum memory of one namespace's producers at one coordinator.
 const NAMESPACE_BYTES_MAX: usize = 16 << 20;
@@ -40,6 +42,14 @@ pub enum Protocol {
     NewEpoch,
 }
 
+/// The settings with which a producer is initialized.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Terms {
+    pub(super) timeout_ms: u64,
+    /// The time without a transaction after which the producer is forgotten, unless it is the default.
+    pub(super) expiry_ms: Option<u64>,
+}
+
 /// The connection on which a request arrived.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
@@ -55,6 +65,8 @@ pub(super) struct Producer {
     /// from a timeout. It is `None` after another client has taken the name over.
     previous: Option<ProducerEpoch>,
     pub(super) timeout_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    expiry_ms: Option<u64>,
     changed_ms: u64,
     pub(super) last: Option<LastEnd>,
     /// The producer's newest transaction, until it has completed.
@@ -78,7 +90,7 @@ pub(super) struct Producers {
     pub(super) accounts: Accounts,
 }
 
-fn namespace_of(name: &str) -> &str {
+pub(super) fn namespace_of(name: &str) -> &str {
     name.match_indices('/').nth(1).map_or(name, |(at, _)| &name[..at])
 }
 
@@ -139,12 +151,38 @@ impl Producers {
 
     pub(super) fn expire(&mut self, out: &mut Outbox) {
         let is_idle = |producer: &Producer| {
-            producer.transaction.is_none() && producer.changed_ms + RETENTION_MS <= out.now_ms
+            let expiry_ms = producer.expiry_ms.unwrap_or(EXPIRY_MS);
+            producer.transaction.is_none() && producer.changed_ms.saturating_add(expiry_ms) <= out.now_ms
         };
         let idle = Vec::from_iter(
             self.by_name.iter().filter(|(_, producer)| is_idle(producer)).map(|(name, _)| name.clone()),
         );
         idle.into_iter().for_each(|name| self.delete(name, out));
+    }
+
+    fn is_namespace_full(&self, name: &str) -> bool {
+        let charge = self.charges_by_namespace.get(namespace_of(name));
+        charge.is_some_and(|charge| charge.bytes() + cost(name) > NAMESPACE_BYTES_MAX)
+    }
+
+    /// Forgets the namespace's producers that have been idle longest, if memory for the new `name` is scarce. That is as
+    /// safe as their expiry: a client that still has such an id is refused until it initializes again.
+    fn make_room(&mut self, name: &str, out: &mut Outbox) {
+        if !self.is_namespace_full(name) && !self.payer_of(name).is_scarce(Purpose::Transactions) {
+            return;
+        }
+        let prefix = format!("{}/", namespace_of(name));
+        let own = self.by_name.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
+        let idle = own.filter(|(_, producer)| producer.transaction.is_none());
+        let mut idle = Vec::from_iter(idle.map(|(name, producer)| (producer.changed_ms, name)));
+        let count = idle.len().saturating_sub(IDLE_KEPT_MIN).min(idle.len() / EVICTED_FRACTION);
+        if count == 0 {
+            return;
+        }
+        let (oldest, ..) = idle.select_nth_unstable(count);
+        for name in Vec::from_iter(oldest.iter().map(|(_, name)| String::clone(name))) {
+            self.delete(name, out);
+        }
     }
 
     /// Returns the producer if `claimed` is its current epoch.
@@ -197,20 +235,13 @@ impl Table {
     pub(super) fn init_producer(
         &mut self,
         name: &str,
-        timeout_ms: u64,
+        Terms { timeout_ms, expiry_ms }: Terms,
         held: Option<ProducerEpoch>,
     ) -> Result<ProducerEpoch, TransactionError> {
-        if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
-            return Err(TransactionError::InvalidTimeout { max_ms: TIMEOUT_MS_MAX });
-        }
         let Some(known) = self.producers.get(name).cloned() else {
-            if self
-                .producers
-                .charges_by_namespace
-                .get(namespace_of(name))
-                .is_some_and(|charge| charge.bytes() + cost(name) > NAMESPACE_BYTES_MAX)
-            {
-                let text = "the namespace has too many transactional ids; reuse them, or wait until unused ones expire after 7 days";
+            self.producers.make_room(name, &mut self.out);
+            if self.producers.is_namespace_full(name) {
+                let text = "too many transactional ids of the namespace have an open transaction";
                 return Err(TransactionError::NotAllowed(text.into()));
             }
             self.producers
@@ -222,6 +253,7 @@ impl Table {
                 current,
                 previous: held,
                 timeout_ms,
+                expiry_ms,
                 changed_ms: 0,
                 last: None,
                 transaction: None,
@@ -238,7 +270,7 @@ impl Table {
         }
         let verdict = self.open_of(&known).map(|_| Verdict::FORCED_ABORT);
         let current = self.next_epoch(known.current);
-        Ok(self.change(name, Producer { current, previous: held, timeout_ms, ..known }, verdict))
+        Ok(self.change(name, Producer { current, previous: held, timeout_ms, expiry_ms, ..known }, verdict))
     }
 
     /// Aborts a producer's open transaction and raises its epoch. Its client can recover by initializing again.

@@ -38,7 +38,7 @@ pub(super) const NUMBER_BITS: u32 = COUNTER_BITS + 32;
 /// second, so a state topic that was deleted and created again reuses no id.
 const TERM_EPOCH_MS: u64 = 1_767_225_600_000;
 
-const TIMEOUT_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+pub(super) const TIMEOUT_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 pub(super) const ACTIVE_PER_ROLE_MAX: usize = 10_000;
 pub(super) const PARTICIPANTS_MAX: usize = 10_000;
 

@@ -18,6 +18,7 @@ use crate::coordinator::StateMachine;
 
 const NAME: &str = "shop/eu/copier";
 const TIMEOUT: Duration = Duration::from_secs(10);
+const TERMS: super::producers::Terms = super::producers::Terms { timeout_ms: TIMEOUT_MS, expiry_ms: None };
 const TIMEOUT_MS: u64 = TIMEOUT.as_millis() as u64;
 const START_MS: u64 = 1_800_000_000_000;
 const FIRST_CONNECTION: Origin = Origin { connection: ConnectionId(1), accepted_at: Duration::ZERO };
@@ -94,7 +95,7 @@ impl Coordinator {
     }
 
     fn init(&mut self, held: Option<ProducerEpoch>) -> Result<ProducerEpoch, TransactionError> {
-        self.table.init_producer(NAME, TIMEOUT_MS, held)
+        self.table.init_producer(NAME, TERMS, held)
     }
 
     fn join(

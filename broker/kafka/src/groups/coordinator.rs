@@ -20,6 +20,7 @@ use super::consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, JOIN_EPOCH, 
 use super::group::{CommittedOffset, Description, MemberIdentity, Partition};
 use super::outbox::Reply;
 use super::purge::{LastPurge, Purge};
+use super::sharing::ShareHeartbeat;
 use super::table::Table;
 use super::usage::UsageByTopic;
 use super::{GroupName, STATE_TOPIC, migration};
@@ -236,6 +237,34 @@ impl Coordinator {
             let _admission = admission;
             table.purges.check(seen, &name, [].iter())?;
             table.consumer_heartbeat(&name, heartbeat)
+        })
+        .await
+    }
+
+    pub(crate) async fn share_heartbeat(
+        &self,
+        name: GroupName,
+        heartbeat: ShareHeartbeat,
+    ) -> Result<i32, Code> {
+        let seen = self.seen.count;
+        self.call(move |table| {
+            table.purges.check(seen, &name, [].iter())?;
+            table.share_heartbeat(&name, heartbeat)
+        })
+        .await
+    }
+
+    /// Returns the members of a share group, or just the one with the id `only`. Fails for a consumer group.
+    pub(crate) async fn share_members(
+        &self,
+        name: GroupName,
+        only: Option<String>,
+    ) -> Result<Vec<ShareHeartbeat>, Code> {
+        self.call(move |table| {
+            if table.groups.contains_key(&name) {
+                return Err(Code::GroupIdNotFound);
+            }
+            Ok(table.share_members.list(&name, only.as_deref(), table.out.now))
         })
         .await
     }

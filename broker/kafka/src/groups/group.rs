@@ -207,7 +207,7 @@ impl Group {
             .values_mut()
             .for_each(|member| member.fail_pending_requests(Code::UnknownMemberId, out));
         self.delete_offsets(name, |_, _| true, out);
-        self.pending.delete(name, |_| true, out);
+        self.pending.delete(name, |_, _| true, out);
         let members = self.consumers.iter().flat_map(|consumers| consumers.members.keys());
         out.records.extend(members.chain(&self.downgraded).map(|id| (records::member_key(name, id), None)));
         out.records.push((records::group_key(name), None));

@@ -17,6 +17,7 @@ mod outbox;
 mod pending;
 mod purge;
 mod records;
+mod sharing;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ pub(crate) use coordinator::{Admission, Coordinator, Coordinators, HeartbeatCont
 pub(crate) use group::{CommittedOffset, Description, MemberDescription, MemberIdentity, Partition};
 pub(crate) use pending::JoinedTransaction;
 pub(crate) use purge::Purge;
+pub(crate) use sharing::{ShareHeartbeat, ShareMember};
 pub(crate) use topic_names::{parse_topic, short_topic_name};
 pub(crate) use usage::UsageByTopic;
 

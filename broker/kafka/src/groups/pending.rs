@@ -69,11 +69,17 @@ impl PendingOffsets {
         &mut self,
         name: &GroupName,
         id: TransactionId,
-        more: Offsets,
+        mut more: Offsets,
         out: &mut Outbox,
     ) -> Result<(), Code> {
         if more.is_empty() {
             return Ok(());
+        }
+        // The times order the pending offsets of a partition, whatever the clock does.
+        for (partition, committed) in &mut more {
+            for earlier in self.0.values().filter_map(|offsets| offsets.get(partition)) {
+                committed.at_ms = committed.at_ms.max(earlier.at_ms + 1);
+            }
         }
         let mut offsets = self.0.get(&id).cloned().unwrap_or_default();
         offsets.extend(more);
@@ -89,17 +95,19 @@ impl PendingOffsets {
         self.0.remove(&id).unwrap_or_default()
     }
 
-    /// Deletes the pending offsets of the selected partitions.
+    /// Deletes the selected pending offsets.
     pub(super) fn delete(
         &mut self,
         name: &GroupName,
-        is_selected: impl Fn(&Partition) -> bool,
+        is_selected: impl Fn(&Partition, &CommittedOffset) -> bool,
         out: &mut Outbox,
     ) {
-        let affected = self.0.iter().filter(|(_, offsets)| offsets.keys().any(&is_selected));
+        let affected = self.0.iter().filter(|(_, offsets)| {
+            offsets.iter().any(|(partition, pending)| is_selected(partition, pending))
+        });
         for id in Vec::from_iter(affected.map(|(id, _)| *id)) {
             let mut offsets = self.take(id);
-            offsets.retain(|partition, _| !is_selected(partition));
+            offsets.retain(|partition, pending| !is_selected(partition, pending));
             self.store(name, id, offsets, out);
         }
     }

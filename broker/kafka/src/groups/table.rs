@@ -23,6 +23,7 @@ use super::outbox::{Outbox, Reply};
 use super::pending::{JoinedTransaction, RecentEnds, bytes_of};
 use super::purge::{History, LastPurge, Purge};
 use super::records::{self, StoredGroup, StoredRecord};
+use super::sharing::{ShareHeartbeat, ShareMembers};
 
 /// Interval between checks for expired offsets. It is short so that a coordinator that moves often still makes the check.
 pub(super) const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -37,6 +38,7 @@ pub(super) struct Table {
     pub(super) groups: BTreeMap<GroupName, Group>,
     /// Member records that were read from the log. Empty after [`Self::finish_restore`].
     restored_members: HashMap<GroupName, BTreeMap<String, Member>>,
+    pub(super) share_members: ShareMembers,
     accounts: Accounts,
     /// The memory and the number of each namespace's groups.
     usage: HashMap<NamespaceName, (Charge, Count)>,
@@ -56,6 +58,7 @@ impl Table {
         Table {
             groups: BTreeMap::new(),
             restored_members: HashMap::new(),
+            share_members: ShareMembers::default(),
             accounts: Accounts::default(),
             usage: HashMap::new(),
             deadline: now,
@@ -259,6 +262,15 @@ impl Table {
         self.change(name, |group, out| group.consumer_heartbeat(heartbeat, headroom, out))
     }
 
+    pub(super) fn share_heartbeat(
+        &mut self,
+        name: &GroupName,
+        heartbeat: ShareHeartbeat,
+    ) -> Result<i32, Code> {
+        let account = self.accounts.of_tenant(name.namespace.tenant());
+        self.share_members.heartbeat(name, heartbeat, &account, self.out.now)
+    }
+
     pub(super) fn commit(
         &mut self,
         name: &GroupName,
@@ -275,7 +287,7 @@ impl Table {
                 return Err(Code::InvalidCommitOffsetSize);
             }
             // A transaction that commits later must not replace these newer offsets.
-            group.pending.delete(name, |partition| offsets.contains_key(partition), out);
+            group.pending.delete(name, |partition, _| offsets.contains_key(partition), out);
             let records_after = out.records.len() + offsets.len();
             offsets
                 .into_iter()
@@ -359,13 +371,18 @@ impl Table {
     pub(super) fn end_transaction(&mut self, name: &GroupName, decision: Decision) {
         self.recent_ends.note(decision.id, self.out.now);
         self.change(name, |group, out| {
-            let offsets = group
-                .pending
-                .take(decision.id)
-                .into_iter()
-                .filter(|_| decision.outcome == Outcome::Committed);
-            offsets
-                .for_each(|(partition, committed)| group.store_offset(name, partition, Some(committed), out));
+            let offsets = group.pending.take(decision.id);
+            if decision.outcome != Outcome::Committed {
+                return;
+            }
+            // As in Kafka, the offset that was sent last counts, even if its transaction commits first.
+            let is_older = |partition: &Partition, pending: &CommittedOffset| {
+                offsets.get(partition).is_some_and(|committed| pending.at_ms < committed.at_ms)
+            };
+            group.pending.delete(name, is_older, out);
+            for (partition, committed) in offsets {
+                group.store_offset(name, partition, Some(committed), out);
+            }
         });
         // The tombstone comes last, so that the offsets are applied again after a crash in between.
         self.out.records.push((records::pending_key(name, decision.id), None));
@@ -425,10 +442,11 @@ impl Table {
             } else {
                 self.change(&name, |group, out| {
                     group.delete_offsets(&name, |partition, _| purge.covers_partition(partition), out);
-                    group.pending.delete(&name, |partition| purge.covers_partition(partition), out);
+                    group.pending.delete(&name, |partition, _| purge.covers_partition(partition), out);
                 });
             }
         }
+        self.share_members.sweep(self.out.now, |name| purge.covers_group(name));
         self.purges.push(purge);
         *self.last_purge.lock() = LastPurge { count: self.purges.count(), at: self.out.now };
     }
@@ -441,6 +459,7 @@ impl Table {
         let expires = self.expire_at <= now;
         if expires {
             self.expire_at = now + EXPIRY_CHECK_INTERVAL;
+            self.share_members.sweep(now, |_| false);
         }
         self.deadline = self.sweep_at.min(self.expire_at);
         for name in Vec::from_iter(self.groups.keys().cloned()) {

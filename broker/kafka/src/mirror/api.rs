@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 
 use super::source::{LATEST, Settings, Source};
 use super::{Stall, groups, record_key, stall, status, topics};
-use crate::KafkaProtocol;
 use crate::state::Kafka;
+use crate::{KafkaProtocol, share};
 
 const PREFIX: &str = "/admin/v2/mirrors/";
 const AUDITED: [&str; 3] = ["start", "promote", "failover"];
@@ -47,8 +47,8 @@ impl HttpServices for KafkaProtocol {
 }
 
 impl HttpApi for KafkaProtocol {
-    fn prefix(&self) -> &'static str {
-        PREFIX
+    fn prefixes(&self) -> &'static [&'static str] {
+        &[PREFIX, share::PEER_PATH]
     }
 
     fn serve(
@@ -58,6 +58,9 @@ impl HttpApi for KafkaProtocol {
         request: Request<Bytes>,
     ) -> BoxFuture<'static, Response> {
         let (kafka, is_on) = (self.on(service), self.is_on());
+        if request.uri().path().starts_with(share::PEER_PATH) {
+            return share::serve_peer(kafka, caller, request.into_body()).boxed();
+        }
         async move {
             match serve(&kafka, is_on, &caller, request).await {
                 Ok(value) => Json(value).into_response(),

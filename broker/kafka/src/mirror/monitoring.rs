@@ -1,4 +1,4 @@
-//! Reports the mirrors to `topics why` and to the metrics.
+//! Reports the mirrors and the share groups to `topics why` and to the metrics.
 
 use std::sync::Arc;
 
@@ -22,6 +22,9 @@ impl Monitoring for KafkaProtocol {
         subscription: Option<&'a str>,
         why: &'a mut Why,
     ) -> BoxFuture<'a, ()> {
+        if let Some(group) = subscription {
+            self.state.share_queues.explain(topic, group, why);
+        }
         let mirror = self.state.mirrors.running.lock().get(topic.namespace()).cloned();
         let progress = mirror
             .filter(|_| subscription.is_none())

@@ -1,9 +1,11 @@
 //! Describes topics as Kafka clients see them, with an id and a partition count, and finds topics by their ids.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_topic::policies::RequestedReplicas;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::checksum::{crc32, crc32c, murmur3_32};
 use parking_lot::Mutex;
@@ -21,6 +23,7 @@ pub(crate) struct TopicDescription {
     /// The partition count, or 0 for a non-partitioned topic, which Kafka clients see as a single partition
     /// 0.
     pub(crate) partitioned: u32,
+    pub(crate) replicas: Arc<RequestedReplicas>,
 }
 
 impl TopicDescription {
@@ -57,7 +60,12 @@ impl Kafka {
             by_id.clear();
         }
         by_id.insert(id, topic.clone());
-        Ok(Some(TopicDescription { name: topic.clone(), id, partitioned: described.partitions }))
+        Ok(Some(TopicDescription {
+            name: topic.clone(),
+            id,
+            partitioned: described.partitions,
+            replicas: described.replicas,
+        }))
     }
 
     /// Returns the topic that had this id when this broker last described it.

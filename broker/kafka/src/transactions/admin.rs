@@ -31,6 +31,7 @@ use magnetar_proto_kafka::messages::write_txn_markers_response::{
 use magnetar_proto_kafka::{Code, text};
 
 use super::code_of;
+use crate::consumer_groups::whole_name_pattern;
 use crate::context::{Context, Operation};
 use crate::error::{KafkaError, error_fields};
 
@@ -62,6 +63,14 @@ impl Context {
         &self,
         request: ListTransactionsRequestData,
     ) -> ListTransactionsResponseData {
+        let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.as_str().is_empty());
+        let pattern = match pattern.map(|pattern| whole_name_pattern(pattern.as_str())).transpose() {
+            Ok(pattern) => pattern,
+            Err(error) => {
+                return ListTransactionsResponseData { error_code: error.code.code(), ..Default::default() };
+            }
+        };
+        let prefix_bytes = self.namespace.as_str().len() + 1;
         let producers = self.own_producers().await;
         let error_code = code_of(&producers, false);
         let states = HashSet::<&str>::from_iter(request.state_filters.iter().map(|state| state.as_str()));
@@ -75,8 +84,8 @@ impl Context {
             (states.is_empty() || states.contains(state_of(producer)))
                 && (producer_ids.is_empty() || producer_ids.contains(&producer.producer.producer_id))
                 && u64::try_from(request.duration_filter).ok().is_none_or(|min_ms| age_ms > Some(min_ms))
+                && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&producer.name[prefix_bytes..]))
         };
-        let prefix_bytes = self.namespace.as_str().len() + 1;
         let wanted = producers.unwrap_or_default().into_iter().filter(is_wanted).map(|producer| {
             listed::TransactionState {
                 transactional_id: text(&producer.name[prefix_bytes..]),

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::error::EncodeError;
+use super::registered::{self, Framed, HEADER_BYTES};
 use super::{avro, key_value, protobuf_json};
 
 /// Maximum size of the JSON for one payload. A few bytes of input can declare a practically endless list.
@@ -35,10 +36,10 @@ pub enum Format {
 /// A converter between text and the payloads of one schema. The default codec handles payloads without a
 /// schema.
 #[derive(Default)]
-pub struct Codec(Kind);
+pub struct Codec(pub(super) Kind);
 
 #[derive(Default)]
-enum Kind {
+pub(super) enum Kind {
     #[default]
     Bytes,
     Json,
@@ -51,6 +52,8 @@ enum Kind {
     Protobuf(MessageDescriptor),
     /// A key and a value, each prefixed with its length.
     Pair(Box<[Codec; 2]>),
+    /// A payload that begins with this id of a registry's schema.
+    Registered(u32, Framed),
 }
 
 impl Codec {
@@ -123,6 +126,19 @@ impl Codec {
             Kind::Double => write!(out, "{:?}", f64::from_be_bytes(payload.try_into().ok()?)).ok(),
             Kind::Avro(schema) => avro::to_json(schema, payload, out),
             Kind::Protobuf(of) => protobuf_json::to_json(of, payload, out),
+            Kind::Registered(_, framed) => {
+                let body = payload.get(HEADER_BYTES..)?;
+                match framed {
+                    Framed::Avro(schema) => avro::to_json(schema, body, out),
+                    Framed::Json => serde_json::from_slice::<serde::de::IgnoredAny>(body)
+                        .ok()
+                        .and(out.write_all(body).ok()),
+                    Framed::Protobuf(messages) => {
+                        let (message, body) = registered::select(messages, body)?;
+                        protobuf_json::to_json(&message, body, out)
+                    }
+                }
+            }
             Kind::Pair(codecs) => {
                 let (key, rest) = key_value::take(payload)?;
                 let mut half = |codec: &Codec, bytes| match codec.show(bytes, work) {
@@ -166,6 +182,19 @@ impl Codec {
             Kind::Avro(schema) => avro::from_json(schema, &json()?),
             Kind::Protobuf(of) => protobuf_json::from_json(of, &json()?),
             Kind::Pair(_) => Err(EncodeError::KeyValue),
+            Kind::Registered(id, framed) => {
+                let body = match framed {
+                    Framed::Avro(schema) => avro::from_json(schema, &json()?)?,
+                    Framed::Json => json().map(|_| text.into())?,
+                    Framed::Protobuf(messages) => match &messages[..] {
+                        [only] if only.child_messages().all(|child| child.is_map_entry()) => {
+                            [vec![0], protobuf_json::from_json(only, &json()?)?].concat()
+                        }
+                        _ => return Err(EncodeError::expected("a Protobuf schema with only one message")),
+                    },
+                };
+                Ok([&[0][..], &id.to_be_bytes(), &body].concat())
+            }
         }
     }
 }

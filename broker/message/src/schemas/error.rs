@@ -24,6 +24,8 @@ pub(super) enum DefinitionError {
     UndefinedType(String),
     #[error("type {0} is defined twice")]
     DuplicateType(String),
+    #[error("{0:?} is not a valid name, or occurs twice")]
+    InvalidName(String),
     #[error("the schema has more than {max} types")]
     TooManyTypes { max: usize },
     #[error("cannot decode \"fileDescriptorSet\": {0}")]
@@ -60,6 +62,10 @@ pub(super) enum Mismatch {
     FixedSize { name: String, reader: u64, writer: u64 },
     #[error("field {0} is missing from the writer's schema and has no default")]
     NoDefault(String),
+    #[error("the enum has neither the symbol {0} nor a default")]
+    NoSymbol(String),
+    #[error("the types are nested too deeply to be compared")]
+    TooDeep,
     #[error("the root message is {reader} instead of {writer}")]
     RootMessage { reader: String, writer: String },
     #[error("field number {0} has an incompatible type in the writer's schema")]

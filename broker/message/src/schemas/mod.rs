@@ -13,6 +13,7 @@ mod key_value;
 mod protobuf;
 mod protobuf_json;
 mod protobuf_pool;
+pub mod registered;
 mod same;
 mod strategy;
 mod validation;

@@ -76,19 +76,9 @@ impl Engine {
 
     /// Returns the offset of an entry's first message. An entry from before the topic was indexed does not carry it.
     async fn offset_of(&self, entry: &Entry) -> Outcome<u64> {
-        let size = u64::from(entry.summary.num_messages);
         let last = *self.last_entry.lock();
-        let offset = match last {
-            _ if entry.index > 0 => entry.index,
-            Some((position, end)) if position == entry.position => end - size,
-            Some((position, end))
-                if Position { entry_id: position.entry_id.next(), ..position } == entry.position =>
-            {
-                end
-            }
-            _ => self.connection.topic().end_index_of(entry.position, last).await? - size,
-        };
-        *self.last_entry.lock() = Some((entry.position, offset + size));
+        let offset = self.connection.topic().first_index_of(entry, last).await?;
+        *self.last_entry.lock() = Some((entry.position, offset + u64::from(entry.summary.num_messages)));
         Ok(offset)
     }
 

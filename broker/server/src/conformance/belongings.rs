@@ -33,6 +33,7 @@ pub(super) async fn use_every_protocol(site: &TestBroker) {
     let mut client: Kafka = site.client(ACME_ADMIN).await;
     site.while_time_passes(kafka::group(&mut client, 0)).await.expect("a group");
     site.while_time_passes(kafka::transactional_id(&mut client, 0)).await.expect("a transactional id");
+    site.while_time_passes(kafka::share_group(&mut client, 0)).await.expect("a share group");
 
     let mut client: RocketMq = site.client(ACME_ADMIN).await;
     rocketmq::group_settings(&mut client, 0).await.expect("the settings of a group");
@@ -44,6 +45,7 @@ pub(super) async fn use_every_protocol(site: &TestBroker) {
     let mut client: Http = site.client(ACME_ADMIN).await;
     http::user(&mut client, 0).await.expect("a user");
     http::rule(&mut client, 0).await.expect("a rule");
+    http::subject(&mut client, 0).await.expect("a subject");
     let mut client: Management = site.client(ACME_ADMIN).await;
     http::permission(&mut client, 0).await.expect("one of RabbitMQ's permissions");
     http::policy(&mut client, 0).await.expect("a policy");

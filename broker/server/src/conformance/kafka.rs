@@ -81,7 +81,8 @@ pub(super) fn check(code: i16) -> Outcome {
 
 /// Returns whether the headers of the API's oldest supported version end with tagged fields.
 fn has_tagged_fields(api: Api) -> bool {
-    api == Api::WriteTxnMarkers || api as i16 >= Api::DescribeCluster as i16
+    matches!(api, Api::WriteTxnMarkers | Api::AlterPartitionReassignments | Api::ListPartitionReassignments)
+        || api as i16 >= Api::DescribeQuorum as i16
 }
 
 pub(super) fn oldest_version(api: Api) -> i16 {

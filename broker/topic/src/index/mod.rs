@@ -50,14 +50,20 @@ const LOG_START_PROPERTY: &str = "magnetar.log-start-index";
 /// the records.
 const EXACT_TIMES_PROPERTY: &str = "magnetar.exact-times-index";
 
+/// The topic property that stores the range of indexes, as in `7..9`, that only markers had at the end of the log. It is
+/// written lazily, and counts only if the log still ends there.
+const FINAL_MARKERS_PROPERTY: &str = "magnetar.final-markers";
+
 /// Number of entries after which a new snapshot of the idempotent producers is due; `SNAPSHOT_BYTES` is the
 /// limit in bytes. They bound how much the next owner replays.
 const SNAPSHOT_ENTRIES: usize = 1_000;
 const SNAPSHOT_BYTES: usize = 4 << 20;
 
-/// Maximum size of a Kafka batch. A larger entry would leave no space for a producer snapshot in a bookie's
-/// frame.
-pub const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Maximum size of an entry that leaves space for a producer snapshot in a bookie's frame.
+const SNAPSHOT_CARRIER_BYTES_MAX: usize = 4 << 20;
+
+/// Maximum size of a Kafka batch that a mirror copies.
+pub const BATCH_BYTES_MAX: usize = magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE;
 
 /// The range of message indexes that can be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,6 +79,8 @@ pub(super) struct Index {
     bounds: watch::Sender<Bounds>,
     /// The index after the last durable message. It is copied to `bounds` after the current event.
     end: u64,
+    /// The index after the last appended entry that is not a marker.
+    messages_end: u64,
     /// The first index of the oldest open transaction.
     unstable_from: Option<u64>,
     deleted_before: u64,
@@ -98,9 +106,13 @@ impl Index {
         let end =
             ml.ledgers().next_index().expect("the log must be indexed before its index state is created");
         let property = |key| ml.property(key).and_then(|text| text.parse().ok());
+        let final_markers = ml.property(FINAL_MARKERS_PROPERTY);
+        let messages_end =
+            final_markers.and_then(|text| text.strip_suffix(&format!("..{end}"))?.parse().ok());
         Index {
             bounds: watch::Sender::default(),
             end,
+            messages_end: messages_end.unwrap_or(end),
             unstable_from: None,
             deleted_before: property(START_PROPERTY).unwrap_or(0),
             log_start: property(LOG_START_PROPERTY).unwrap_or(0),
@@ -125,6 +137,11 @@ impl Index {
 
     pub(super) fn range(&self) -> (u64, u64) {
         (self.start(), self.end)
+    }
+
+    /// Returns the range without the markers at its end. A group that has read everything commits an offset before them.
+    pub(super) fn range_of_messages(&self) -> (u64, u64) {
+        (self.start(), self.messages_end.min(self.end).max(self.start()))
     }
 
     /// Returns the first index that is read from the log.
@@ -198,7 +215,8 @@ impl Index {
                 (entries >= SNAPSHOT_ENTRIES || bytes >= SNAPSHOT_BYTES) && bytes >= 4 * producers.bytes_max()
             }
         };
-        let snapshot = (is_due && entry.len() <= BATCH_BYTES_MAX).then(|| producers.snapshot(now_ms));
+        let snapshot =
+            (is_due && entry.len() <= SNAPSHOT_CARRIER_BYTES_MAX).then(|| producers.snapshot(now_ms));
         let (has_snapshot, snapshot_at) = (snapshot.is_some(), self.snapshot_at);
         let prefix = |indexes: Indexes| {
             let first = indexes.end - u64::from(messages);
@@ -228,6 +246,12 @@ impl Index {
         };
         let (position, first) = ml.append_indexed(body, messages, time_ms, prefix)?;
         assert!(first >= self.end, "a new entry must not reuse the index of a durable message");
+        let end = first + u64::from(messages);
+        if summary.marker_type.is_some() {
+            ml.set_property_lazily(FINAL_MARKERS_PROPERTY, format!("{}..{end}", self.messages_end));
+        } else {
+            self.messages_end = end;
+        }
         if has_snapshot {
             (self.snapshot_at, self.since_snapshot) = (Some(first), (0, 0));
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
 
@@ -57,10 +58,24 @@ impl Handle {
         Ok(Some(of_entry + within_batch))
     }
 
-    /// Returns the index after the last message of an entry. `earlier` is the position and the result of an earlier call,
-    /// which shortens the search among entries that were stored before the topic was indexed.
+    /// Returns the index of the first message of a delivered entry, which lacks it if it was stored before the topic was
+    /// indexed. `earlier` is the position of the entry before and the index after it, which shortens the search.
+    pub async fn first_index_of(
+        &self,
+        entry: &Entry,
+        earlier: Option<(Position, u64)>,
+    ) -> Result<u64, TopicError> {
+        let size = u64::from(entry.summary.num_messages);
+        Ok(match earlier {
+            _ if entry.index > 0 => entry.index,
+            Some((position, end)) if position == entry.position => end - size,
+            Some((position, end)) if after(position) == entry.position => end,
+            _ => self.end_index_of(entry.position, earlier).await? - size,
+        })
+    }
+
     #[magnetar_common::boxed]
-    pub async fn end_index_of(
+    async fn end_index_of(
         &self,
         position: Position,
         earlier: Option<(Position, u64)>,

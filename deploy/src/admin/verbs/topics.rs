@@ -88,6 +88,12 @@ pub(super) const VERBS: &[Verb] = &[
     )
     .or("subscription", "/{topic}/subscription/{subscription}/why"),
     get(
+        "durability",
+        "/{topic}/durability",
+        &[TOPIC],
+        "Show the copies that new messages get, and warn if Kafka's settings ask for more",
+    ),
+    get(
         "kafka-groups",
         "/{topic}/kafkaGroups",
         &[TOPIC],

@@ -14,5 +14,5 @@ mod to_json;
 pub(super) use from_json::from_json;
 pub(super) use normal::normal;
 pub(super) use parse::Schema;
-pub(super) use resolve::can_read;
+pub(super) use resolve::{can_read, can_read_strictly};
 pub(super) use to_json::to_json;

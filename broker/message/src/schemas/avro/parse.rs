@@ -1,6 +1,6 @@
 //! Parses the JSON of an Avro schema into a graph of types, in which references by name are resolved.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
@@ -81,15 +81,59 @@ pub(super) enum Type {
 pub(in crate::schemas) struct Schema {
     types: Vec<Type>,
     pub(super) root: Id,
+    /// The enums that have a default for unknown symbols.
+    pub(super) lenient_enums: HashSet<Id>,
 }
 
 impl Schema {
     /// Parses the JSON of an Avro schema.
     pub(in crate::schemas) fn parse(text: &[u8]) -> Result<Schema, DefinitionError> {
-        let json = read_json(text)?;
+        Schema::parse_with(&read_json(text)?, &[])
+    }
+
+    /// Parses a schema that may use the named types of other schemas.
+    pub(in crate::schemas) fn parse_with(json: &Value, others: &[Value]) -> Result<Schema, DefinitionError> {
         let mut parser = Parser::default();
-        let root = parser.parse_root(&json)?;
-        Ok(Schema { types: parser.types, root })
+        for other in others {
+            parser.parse(other, "")?;
+        }
+        let root = parser.parse_root(json)?;
+        let lenient = parser.definitions.iter().filter(|(_, definition)| definition.contains_key("default"));
+        Ok(Schema { lenient_enums: lenient.map(|(id, _)| *id).collect(), types: parser.types, root })
+    }
+
+    /// Checks the specification's rules for names and unions, which Pulsar does not enforce.
+    pub(in crate::schemas) fn check_strictly(&self) -> Result<(), DefinitionError> {
+        let is_name = |name: &str| {
+            name.starts_with(|first: char| first.is_alphabetic() || first == '_')
+                && name.chars().all(|character| character.is_alphanumeric() || character == '_')
+        };
+        for of in &self.types {
+            let (own, members) = match of {
+                Type::Enum(names, symbols) => (names.simple.as_str(), symbols.clone()),
+                Type::Record { names, fields } => {
+                    (names.simple.as_str(), fields.iter().map(|field| field.name.clone()).collect())
+                }
+                Type::Union(branches) => {
+                    let names =
+                        HashSet::<String>::from_iter(branches.iter().map(|branch| self.name(*branch)));
+                    if names.len() < branches.len() || names.contains("union") {
+                        return Err(DefinitionError::Malformed(
+                            "a union must not contain a union, or a type twice",
+                        ));
+                    }
+                    continue;
+                }
+                _ => continue,
+            };
+            let mut seen = HashSet::new();
+            let invalid =
+                members.iter().map(String::as_str).find(|name| !is_name(name) || !seen.insert(*name));
+            if let Some(name) = invalid.or((!is_name(own)).then_some(own)) {
+                return Err(DefinitionError::InvalidName(name.into()));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the schema is well-formed. A schema whose only fault is having too many types for

@@ -10,13 +10,23 @@ use crate::schemas::error::Mismatch;
 /// pair of branches of two unions.
 const REMEMBERED_STEPS_MIN: u64 = 64;
 
+/// Maximum depth of the recursion. Types that refer to each other by name can nest deeper than their JSON.
+const DEPTH_MAX: usize = 400;
+
 /// Checks that values written with `writer` can be read with `reader`. The error names the field and the
 /// reason.
 pub(in crate::schemas) fn can_read(reader: &Schema, writer: &Schema) -> Result<(), Mismatch> {
     Resolution::new(reader, writer).check(reader.root, writer.root)
 }
 
+/// Works like [`can_read`], and also compares the names of records and the symbols of enums.
+pub(in crate::schemas) fn can_read_strictly(reader: &Schema, writer: &Schema) -> Result<(), Mismatch> {
+    Resolution { is_strict: true, ..Resolution::new(reader, writer) }.check(reader.root, writer.root)
+}
+
 struct Resolution<'a> {
+    is_strict: bool,
+    depth: usize,
     reader: &'a Schema,
     writer: &'a Schema,
     /// The pairs of reader and writer types that have been visited and are assumed compatible. This ends the
@@ -35,6 +45,8 @@ struct Resolution<'a> {
 impl<'a> Resolution<'a> {
     fn new(reader: &'a Schema, writer: &'a Schema) -> Self {
         Resolution {
+            is_strict: false,
+            depth: 0,
             reader,
             writer,
             seen: HashSet::new(),
@@ -54,7 +66,10 @@ impl<'a> Resolution<'a> {
             return Ok(());
         }
         let steps_before = self.steps;
-        let checked = self.check_types(reader, writer);
+        self.depth += 1;
+        let checked =
+            if self.depth > DEPTH_MAX { Err(Mismatch::TooDeep) } else { self.check_types(reader, writer) };
+        self.depth -= 1;
         if let Err(mismatch) = &checked {
             // The failed pair is removed, so that another branch of a union does not treat it as compatible.
             self.seen.remove(&(reader, writer));
@@ -102,6 +117,16 @@ impl<'a> Resolution<'a> {
             (Type::Map(read), Type::Map(written)) => {
                 self.check(*read, *written).map_err(|mismatch| mismatch.within("values"))
             }
+            (Type::Enum(read, known), Type::Enum(written, symbols))
+                if self.is_strict && !readers.lenient_enums.contains(&reader) =>
+            {
+                same_name(read, written)?;
+                let known = HashSet::<&String>::from_iter(known);
+                symbols
+                    .iter()
+                    .find(|symbol| !known.contains(symbol))
+                    .map_or(Ok(()), |symbol| Err(Mismatch::NoSymbol(symbol.clone())))
+            }
             // Symbols are not compared. A symbol that the reader does not know affects only the values that
             // use it.
             (Type::Enum(read, _), Type::Enum(written, _)) => same_name(read, written),
@@ -113,8 +138,11 @@ impl<'a> Resolution<'a> {
                     Err(Mismatch::FixedSize { name: read.full.clone(), reader: *size, writer: *other })
                 }
             }
-            // Record names are not compared, because each application may name its class differently.
-            (Type::Record { fields, .. }, Type::Record { fields: there, .. }) => {
+            // Pulsar does not compare record names, because each application may name its class differently.
+            (Type::Record { fields, names: read }, Type::Record { fields: there, names: written }) => {
+                if self.is_strict {
+                    same_name(read, written)?;
+                }
                 let by_name = || there.iter().map(|field| (field.name.as_str(), field.of)).collect();
                 self.written_fields.entry(writer).or_insert_with(by_name);
                 fields.iter().try_for_each(|field| self.check_field(field, writer))

@@ -84,3 +84,9 @@ pub(in crate::conformance) async fn policy(client: &mut Management, number: usiz
         .await
         .map(drop)
 }
+
+pub(in crate::conformance) async fn subject(client: &mut Http, number: usize) -> Outcome {
+    let schema = json!({ "type": "fixed", "name": "F", "size": number, "doc": "x".repeat(10_000) });
+    let path = format!("/schema-registry/acme/shop/subjects/{}/versions", name(number));
+    client.call("POST", &path, json!({ "schema": schema.to_string() })).await.map(drop)
+}

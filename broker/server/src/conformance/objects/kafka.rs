@@ -17,6 +17,8 @@ use magnetar_proto_kafka::messages::join_group_request::{JoinGroupRequestData, J
 use magnetar_proto_kafka::messages::join_group_response::JoinGroupResponseData;
 use magnetar_proto_kafka::messages::offset_commit_request::*;
 use magnetar_proto_kafka::messages::offset_commit_response::OffsetCommitResponseData;
+use magnetar_proto_kafka::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequestData;
+use magnetar_proto_kafka::messages::share_group_heartbeat_response::ShareGroupHeartbeatResponseData;
 use magnetar_proto_kafka::messages::txn_offset_commit_request::*;
 use magnetar_proto_kafka::messages::txn_offset_commit_response::TxnOffsetCommitResponseData;
 use magnetar_proto_kafka::{Api, Text, text};
@@ -72,6 +74,23 @@ pub(crate) async fn heartbeat(client: &mut Kafka, group: &str, topic: &str) -> O
     });
     let response = ask!(client, ConsumerGroupHeartbeat, request => ConsumerGroupHeartbeatResponseData);
     check_with_reason(response.error_code, &response.error_message)
+}
+
+pub(crate) async fn share_heartbeat(client: &mut Kafka, group: &str, topic: &str) -> Outcome {
+    let names = (0..20).map(|number| text(format!("{number:0200}")));
+    let request = message!(ShareGroupHeartbeatRequestData {
+        group_id: text(group),
+        member_id: text("member"),
+        subscribed_topic_names: Some(names.chain([text(split_topic(topic).1)]).collect())
+    });
+    let response = ask!(client, ShareGroupHeartbeat, request => ShareGroupHeartbeatResponseData);
+    check_with_reason(response.error_code, &response.error_message)
+}
+
+pub(crate) async fn share_group(client: &mut Kafka, number: usize) -> Outcome {
+    let group = format!("shared-{number}");
+    find_coordinator(client, &group).await?;
+    share_heartbeat(client, &group, ACME).await
 }
 
 async fn producer_of(client: &mut Kafka, id: &str) -> Outcome<InitProducerIdResponseData> {

@@ -85,6 +85,7 @@ refused! {
     kafka_connections: Kafka, reading_connection, 1;
     kafka_groups: Kafka, kafka::group, ANY;
     kafka_members: Kafka, kafka::member, ANY;
+    kafka_share_groups: Kafka, kafka::share_group, ANY;
     kafka_transactional_ids: Kafka, kafka::transactional_id, ANY;
     kafka_open_transactions: Kafka, kafka::open_transaction, ANY;
     kafka_topics: Kafka, kafka::topic, ANY;
@@ -111,6 +112,7 @@ refused! {
     http_topics: Http, http::topic, ANY, Purpose::Topics;
     http_subscriptions: Http, http::subscription, ANY, Purpose::Topics;
     http_users: Http, http::user, ANY;
+    http_subjects: Http, http::subject, ANY;
     http_rules: Http, http::rule, ANY;
     websocket_producers: WebSocket, connection, 1;
     websocket_readers: WebSocket, reading_connection, 1;

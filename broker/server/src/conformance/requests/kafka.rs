@@ -7,7 +7,7 @@ use super::Requests;
 use crate::conformance::belongings::OBJECT;
 use crate::conformance::driver::{Driver, Failure, split_topic};
 use crate::conformance::kafka::{Kafka, call, message};
-use crate::conformance::objects::kafka::{commit, heartbeat, init_producer, quota};
+use crate::conformance::objects::kafka::{commit, heartbeat, init_producer, quota, share_heartbeat};
 use crate::conformance::site::TestBroker;
 
 /// The resource type of a topic in the requests about configurations and ACLs.
@@ -208,6 +208,75 @@ impl Requests for Kafka {
             Api::DescribeTransactions => {
                 send!(describe_transactions_request::DescribeTransactionsRequestData {
                     transactional_ids: vec![transactional_id]
+                })
+            }
+            Api::DescribeTopicPartitions => {
+                send!(describe_topic_partitions_request::DescribeTopicPartitionsRequestData {
+                    topics: vec![message!(TopicRequest { name })]
+                })
+            }
+            Api::AlterPartitionReassignments => {
+                send!(alter_partition_reassignments_request::AlterPartitionReassignmentsRequestData {
+                    topics: vec![message!(ReassignableTopic {
+                        name,
+                        partitions: vec![message!(ReassignablePartition { replicas: Some(vec![1, 1]) })]
+                    })]
+                })
+            }
+            Api::ListPartitionReassignments => {
+                send!(list_partition_reassignments_request::ListPartitionReassignmentsRequestData {})
+            }
+            Api::ElectLeaders => send!(elect_leaders_request::ElectLeadersRequestData {
+                topic_partitions: Some(vec![message!(TopicPartitions { topic: name, partitions: vec![0] })])
+            }),
+            Api::DescribeLogDirs => {
+                send!(describe_log_dirs_request::DescribeLogDirsRequestData { topics: None })
+            }
+            Api::AlterReplicaLogDirs => {
+                send!(alter_replica_log_dirs_request::AlterReplicaLogDirsRequestData {
+                    dirs: vec![message!(AlterReplicaLogDir {
+                        topics: vec![message!(AlterReplicaLogDirTopic { name, partitions: vec![0] })]
+                    })]
+                })
+            }
+            Api::DescribeQuorum => send!(describe_quorum_request::DescribeQuorumRequestData {}),
+            Api::ListConfigResources => {
+                send!(list_config_resources_request::ListConfigResourcesRequestData {})
+            }
+            Api::ShareGroupHeartbeat => {
+                return assert_eq!(share_heartbeat(self, OBJECT, topic).await, Err(Failure::Forbidden));
+            }
+            Api::ShareGroupDescribe => send!(share_group_describe_request::ShareGroupDescribeRequestData {
+                group_ids: vec![group_id]
+            }),
+            Api::ShareFetch => send!(share_fetch_request::ShareFetchRequestData {
+                group_id: Some(group_id),
+                member_id: Some(name),
+                max_records: 1,
+                topics: vec![message!(FetchTopic { partitions: vec![Default::default()] })]
+            }),
+            Api::ShareAcknowledge => send!(share_acknowledge_request::ShareAcknowledgeRequestData {
+                group_id: Some(group_id),
+                member_id: Some(name)
+            }),
+            Api::DescribeShareGroupOffsets => {
+                send!(describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestData {
+                    groups: vec![message!(DescribeShareGroupOffsetsRequestGroup { group_id })]
+                })
+            }
+            Api::AlterShareGroupOffsets => {
+                send!(alter_share_group_offsets_request::AlterShareGroupOffsetsRequestData {
+                    group_id,
+                    topics: vec![message!(AlterShareGroupOffsetsRequestTopic {
+                        topic_name: name,
+                        partitions: vec![Default::default()]
+                    })]
+                })
+            }
+            Api::DeleteShareGroupOffsets => {
+                send!(delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestData {
+                    group_id,
+                    topics: vec![message!(DeleteShareGroupOffsetsRequestTopic { topic_name: name })]
                 })
             }
             Api::ListTransactions => send!(list_transactions_request::ListTransactionsRequestData {}),

@@ -1,0 +1,160 @@
+//! Attaches a share group to the delivery engine of a partition. All its members on this broker share the attachment.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use magnetar_broker_core::service::KeyedLocks;
+use magnetar_broker_topic::dispatch::MessageId;
+use magnetar_broker_topic::{
+    ConsumerKey, Handle, LengthLimit, NO_HOLDER, QueueCommand, QueueOptions, Settlement, TopicEvent, Traits,
+    Why, client_with_callback,
+};
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto_kafka::Code;
+use parking_lot::Mutex;
+
+use super::settings::{ShareGroup, Start};
+use crate::context::{Context, OpenPartition};
+use crate::error::KafkaError;
+
+/// A partition and the name of a group.
+type Key = (TopicName, String);
+
+/// An attachment to the engine. Dropping it leaves the leases in force until their deadlines.
+pub(super) struct Queue {
+    pub(super) topic: Handle,
+    pub(super) group: String,
+    key: ConsumerKey,
+    /// Whether the topic has closed, or the subscription was reset or deleted.
+    has_ended: Arc<AtomicBool>,
+}
+
+#[derive(Default)]
+pub(crate) struct Queues {
+    attached: Mutex<HashMap<Key, Weak<Queue>>>,
+    attaching: KeyedLocks<Key, ()>,
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        self.topic.connection_closed(self.key.connection);
+    }
+}
+
+impl Queue {
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::SeqCst) || self.topic.is_closed()
+    }
+
+    pub(super) fn send(&self, commands: Vec<QueueCommand>) {
+        self.topic.command_queue(self.key, 0, commands);
+    }
+
+    pub(super) fn settle(&self, messages: Vec<MessageId>, how: Settlement) {
+        if !messages.is_empty() {
+            self.send(vec![QueueCommand::Settle { holder: NO_HOLDER, messages, how }]);
+        }
+    }
+}
+
+pub(super) async fn options(
+    context: &Context,
+    topic: &TopicName,
+    name: &str,
+    group: &ShareGroup,
+) -> Result<QueueOptions, KafkaError> {
+    let has_policy =
+        context.service.policies.of(topic).await?.dead_letters.of(topic.as_str(), name).is_some();
+    Ok(QueueOptions {
+        priority_max: 0,
+        message_ttl_ms: None,
+        limit: LengthLimit::default(),
+        drops_head: false,
+        failed_attempts_max: group.failed_attempts_max(has_policy),
+        has_single_active_consumer: false,
+        describe: |_| Traits::default(),
+        dead_letters: None,
+    })
+}
+
+impl Queues {
+    /// Returns the group's attachment to a partition, and creates it and the subscription if necessary.
+    pub(super) async fn get(
+        &self,
+        context: &Context,
+        opened: &OpenPartition,
+        name: &str,
+    ) -> Result<Arc<Queue>, KafkaError> {
+        let place = (opened.topic.clone(), name.to_owned());
+        let _turn = self.attaching.lock(&place).await;
+        let known = self.attached.lock().get(&place).and_then(Weak::upgrade);
+        if let Some(queue) = known.filter(|queue| !queue.has_ended()) {
+            return Ok(queue);
+        }
+        create_subscription(context, opened, name).await?;
+        let options = options(context, &opened.topic, name, &*context.known_share_group(name)?).await?;
+        let key = ConsumerKey { connection: context.service.new_client_id(), consumer_id: 0 };
+        let has_ended = Arc::new(AtomicBool::new(false));
+        // The queue exists before the request, so that its drop ends the attachment if this call is cancelled.
+        let queue = Arc::new(Queue {
+            topic: opened.handle.clone(),
+            group: name.into(),
+            key,
+            has_ended: Arc::clone(&has_ended),
+        });
+        let on_event = move |event| {
+            _ = has_ended.fetch_or(matches!(event, TopicEvent::Detached { .. }), Ordering::SeqCst)
+        };
+        let client = client_with_callback(key.connection, "broker".into(), "Kafka".into(), on_event);
+        opened.handle.attach_queue(name, key, client, options).await?;
+        let mut attached = self.attached.lock();
+        if attached.len() == attached.capacity() {
+            attached.retain(|_, queue| queue.strong_count() > 0);
+        }
+        attached.insert(place, Arc::downgrade(&queue));
+        Ok(queue)
+    }
+
+    /// Corrects the diagnosis of a subscription whose consumers are a share group's members, which the topic does not see.
+    pub(crate) fn explain(&self, topic: &TopicName, group: &str, why: &mut Why) {
+        let members =
+            self.attached.lock().get(&(topic.clone(), group.to_owned())).map_or(0, Weak::strong_count);
+        if members > 0 {
+            why.flowing = true;
+            why.because = format!("a Kafka share group ({members} members) fetches from the subscription");
+        }
+    }
+}
+
+async fn create_subscription(
+    context: &Context,
+    opened: &OpenPartition,
+    name: &str,
+) -> Result<(), KafkaError> {
+    let service = &context.service;
+    let mut reader = opened.handle.index_reader().await?;
+    if opened.handle.subscription_index(name).await?.is_some() {
+        return Ok(());
+    }
+    if !service.may_create_subscription(&opened.topic).await? {
+        let reason = format!(
+            "{} has no subscription {name:?}, and its namespace does not allow auto-creation",
+            opened.topic
+        );
+        return Err(KafkaError::new(Code::TopicAuthorizationFailed, reason));
+    }
+    service.count_outside_consumers(&opened.topic, &opened.handle).await;
+    // A wrong start would skip records for good, so a copy that may lag behind is not enough.
+    let start = match context.current_share_group(name).await?.start() {
+        Start::Earliest => 0,
+        Start::Latest => u64::MAX,
+        Start::SecondsAgo(seconds) => {
+            opened
+                .handle
+                .index_stored_since(service.clock.unix_ms().saturating_sub(seconds.saturating_mul(1_000)))
+                .await?
+        }
+    };
+    Ok(reader.move_subscription(name, start, false).await?)
+}

@@ -1,0 +1,109 @@
+//! Copies a registry with Confluent's API into a namespace's registry. Every schema keeps its id, because records carry it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result, ensure};
+use magnetar_common::topic_name::NamespaceName;
+use serde_json::{Value, json};
+
+use super::Report;
+use crate::admin::{Refused, Rest, encode};
+
+/// A subject and the number of one of its versions.
+type Place = (String, i64);
+
+/// The content of a source.
+#[derive(Default)]
+struct Content {
+    versions: BTreeMap<Place, Value>,
+    deleted: BTreeSet<Place>,
+}
+
+fn read(source: &Rest) -> Result<Content> {
+    let mut content = Content::default();
+    let subjects: Vec<String> =
+        source.get("/subjects?deleted=true").context("cannot list the subjects of --from")?;
+    for subject in subjects {
+        let path = format!("/subjects/{}/versions", encode(&subject));
+        let live: Vec<i64> = Refused::tolerate(404, source.get(&path))?.unwrap_or_default();
+        for number in source.get::<Vec<i64>>(&format!("{path}?deleted=true"))? {
+            if !live.contains(&number) {
+                content.deleted.insert((subject.clone(), number));
+            }
+            content
+                .versions
+                .insert((subject.clone(), number), source.get(&format!("{path}/{number}?deleted=true"))?);
+        }
+    }
+    Ok(content)
+}
+
+fn references_of(version: &Value) -> impl Iterator<Item = Place> {
+    let references = version["references"].as_array().into_iter().flatten();
+    references.filter_map(|reference| {
+        Some((reference["subject"].as_str()?.to_owned(), reference["version"].as_i64()?))
+    })
+}
+
+/// Copies what the target lacks. It can be repeated, also to copy later versions.
+pub(crate) fn copy(source: &Rest, target: &Rest, namespace: &NamespaceName) -> Result<Report> {
+    let base = format!("/schema-registry/{}/{}", encode(namespace.tenant()), encode(namespace.local()));
+    let content = read(source)?;
+    let subjects = BTreeSet::from_iter(content.versions.keys().map(|(subject, _)| encode(subject)));
+    for subject in &subjects {
+        target.put(format!("{base}/mode/{subject}?force=true"), json!({ "mode": "IMPORT" }))?;
+    }
+    let imported = import(target, &base, &content);
+    // Applications cannot register a schema while its subject is in import mode, so that ends after a failure too.
+    for subject in &subjects {
+        Refused::tolerate(404, target.remove(format!("{base}/mode/{subject}")))?;
+    }
+    let problems = imported?;
+    for path in subjects.iter().map(|subject| format!("/config/{subject}")).chain(["/config".to_owned()]) {
+        if let Some(config) = Refused::tolerate(404, source.get::<Value>(&path))? {
+            target.put(format!("{base}{path}"), json!({ "compatibility": config["compatibilityLevel"] }))?;
+        }
+    }
+    ensure!(
+        problems.is_empty(),
+        "{} of {} versions were not copied:\n{}",
+        problems.len(),
+        content.versions.len(),
+        magnetar_common::text::printable(&problems.join("; "))
+    );
+    let conclusion = format!(
+        "{} versions of {} subjects have their ids in {base}",
+        content.versions.len(),
+        subjects.len()
+    );
+    Ok(Report { notes: vec!["modes and permissions are not copied".into()], ..Report::default() }
+        .concluded(&conclusion))
+}
+
+/// Registers each version after those that it refers to. Returns the reasons why some were refused.
+fn import(target: &Rest, base: &str, content: &Content) -> Result<Vec<String>> {
+    let mut left = BTreeSet::from_iter(content.versions.keys().cloned());
+    let mut copied = Vec::new();
+    let mut problems = Vec::new();
+    while !left.is_empty() {
+        let is_ready =
+            |place: &&Place| references_of(&content.versions[*place]).all(|used| !left.contains(&used));
+        let ready = Vec::from_iter(left.iter().filter(is_ready).cloned());
+        ensure!(!ready.is_empty(), "the schemas of the source refer to each other in a cycle");
+        for place in ready {
+            left.remove(&place);
+            let path = format!("{base}/subjects/{}/versions", encode(&place.0));
+            match target.post(path.clone(), content.versions[&place].clone()) {
+                Ok(_) => copied.push((path, place)),
+                Err(error) if error.is::<Refused>() => {
+                    problems.push(format!("{} version {}: {error}", place.0, place.1))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    for (path, place) in copied.iter().rev().filter(|(_, place)| content.deleted.contains(place)) {
+        Refused::tolerate(404, target.remove(format!("{path}/{}", place.1)))?;
+    }
+    Ok(problems)
+}

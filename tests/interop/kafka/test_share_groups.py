@@ -1,0 +1,66 @@
+"""Kafka's share consumer and its tools. MAGNETAR_KAFKA names the folder that pom.xml has filled."""
+
+import pathlib
+from concurrent.futures import ThreadPoolExecutor
+
+from site_of_kafka import Case, wait_for
+
+SHARER = str(pathlib.Path(__file__).with_name("Sharer.java"))
+
+
+class Sharing(Case):
+    def prepare(self, name, partitions=1, settings=""):
+        """Creates a topic, and a group with the same name that starts at the beginning."""
+        self.on.create(name, partitions)
+        self.on.tool("configs", f"--alter --group {name} --add-config share.auto.offset.reset=earliest{settings}")
+
+    def consume(self, name, count):
+        return self.on.tool(SHARER, f"{name} {name} {count}").split()
+
+    def test_records_are_accepted_released_and_rejected_and_a_restart_keeps_that(self):
+        on = self.on
+        self.prepare("jobs", settings=",share.delivery.count.limit=3")
+        on.produce("jobs", ["a", "release", "reject", "b"], linger_ms=500, compression_type="lz4")
+        self.assertCountEqual(self.consume("jobs", 6), ["0:a:1", "1:release:1", "1:release:2", "1:release:3", "2:reject:1", "3:b:1"])
+        wait_for(lambda: on.backlog("jobs-partition-0", "jobs") == 0)
+        on.kill_and_start()
+        on.send("jobs", ["from-pulsar", "too"], batch=2)
+        self.assertEqual(self.consume("jobs", 2), ["4:from-pulsar:1", "5:too:1"])
+
+    def test_the_records_of_a_member_that_died_go_to_another(self):
+        self.prepare("risky", settings=",share.record.lock.duration.ms=2000")
+        self.on.produce("risky", ["crash"])
+        self.assertEqual(self.consume("risky", 1) + self.consume("risky", 1), ["0:crash:1", "0:crash:2"])
+
+    def test_rejected_and_exhausted_records_become_dead_letters(self):
+        on = self.on
+        self.prepare("picky")
+        on.admin("topics set-dead-letter-policy picky -c 1 -s picky")
+        on.produce("picky", ["reject", "fine", "release"], linger_ms=500)
+        self.assertCountEqual(self.consume("picky", 4), ["0:reject:1", "1:fine:1", "2:release:1", "2:release:2"])
+        wait_for(lambda: on.backlog("picky-partition-0", "picky") == 0)
+        self.assertCountEqual(on.payloads("picky-picky-DLQ"), ["reject", "release"])
+
+    def test_two_members_get_each_record_once(self):
+        on = self.on
+        self.prepare("wide", 3)
+        expected = [str(number) for number in range(3_000)]
+        on.produce("wide", expected, batch_num_messages=7)
+        with ThreadPoolExecutor() as pool:
+            outputs = pool.map(lambda _: on.tool("console-share-consumer", "--group wide --topic wide --timeout-ms 8000"), range(2))
+        self.assertCountEqual([word for output in outputs for word in output.split() if word.isdigit()], expected)
+
+    def test_the_tool_describes_resets_and_deletes_a_group(self):
+        on, tool = self.on, self.on.tool
+        self.prepare("kept")
+        on.produce("kept", ["a", "b"])
+        self.consume("kept", 2)
+        on.produce("kept", ["c"])
+        self.assertIn("kept", tool("share-groups", "--list").split())
+        self.assertRegex(tool("all-groups", "--list"), r"kept +Share +share")
+        self.assertNotIn("kept", tool("groups", "--list").split())
+        self.assertRegex(tool("share-groups", "--describe --group kept"), r"kept +kept +0 +2 +1")
+        tool("share-groups", "--reset-offsets --group kept --topic kept --to-earliest --execute")
+        self.assertEqual(self.consume("kept", 3), ["0:a:1", "1:b:1", "2:c:1"])
+        self.assertIn("successful", tool("share-groups", "--delete --group kept"))
+        self.assertEqual(on.admin("topics stats kept-partition-0")["subscriptions"], {})
