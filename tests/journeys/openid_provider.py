@@ -40,11 +40,11 @@ settings.configure(
 django.setup()
 
 # Django's models can be imported only after the setup.
-from django.contrib.auth.models import Group, User  # noqa: E402
-from django.contrib.auth.views import LoginView  # noqa: E402
-from django.urls import include, path  # noqa: E402
-from oauth2_provider.models import Application  # noqa: E402
-from oauth2_provider.oauth2_validators import OAuth2Validator  # noqa: E402
+from django.contrib.auth.models import Group, User
+from django.contrib.auth.views import LoginView
+from django.urls import include, path
+from oauth2_provider.models import Application
+from oauth2_provider.oauth2_validators import OAuth2Validator
 
 
 class WithGroups(OAuth2Validator):

@@ -147,7 +147,7 @@ class Users(unittest.TestCase):
         on.admin("rules add shop/eu --role clerk --operation write --resource schema --name '*' --deny")
         path, schema = "/admin/v2/schemas/shop/eu/typed/schema", {"type": "STRING"}
         message = {"valueSchema": json.dumps(schema), "messages": [{"payload": "a"}]}
-        attempts = lambda: [on.call("clerk", "POST", path, schema)[0], on.call("clerk", "POST", "/topics/persistent/shop/eu/typed", message)[0]]  # noqa: E731
+        attempts = lambda: [on.call("clerk", "POST", path, schema)[0], on.call("clerk", "POST", "/topics/persistent/shop/eu/typed", message)[0]]
         self.assertEqual(attempts(), [403, 403])
         on.call("owner", "POST", path, schema)
         self.assertEqual(attempts(), [403, 200])

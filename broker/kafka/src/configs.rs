@@ -289,6 +289,14 @@ impl Context {
             if kind == GROUP {
                 return self.alter_group_settings(name, &changes, validate_only).await;
             }
+            // The tool for reassignments removes the brokers' throttles when it has finished. No broker has any.
+            let removes_throttle = |(operation, name, _): &Change| {
+                *operation == DELETE
+                    && (name.ends_with(".throttled.rate") || name.starts_with("replica.alter.log.dirs."))
+            };
+            if kind == BROKER && !changes.is_empty() && changes.iter().all(removes_throttle) {
+                return Ok(());
+            }
             if kind != TOPIC {
                 return Err(KafkaError::new(
                     Code::InvalidRequest,

@@ -6,7 +6,13 @@ import unittest
 
 import compare_acls
 import confluent_kafka as rdkafka
-from confluent_kafka.admin import AclBindingFilter, AclOperation, AclPermissionType, ResourcePatternType, ResourceType
+from confluent_kafka.admin import (
+    AclBindingFilter,
+    AclOperation,
+    AclPermissionType,
+    ResourcePatternType,
+    ResourceType,
+)
 from site_of_kafka import SOON, Site, password_of, scram, take, values, wait_for
 
 SEEDS = 200 if os.environ.get("MAGNETAR_TEST_FULL") else 10

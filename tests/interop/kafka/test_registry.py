@@ -2,14 +2,19 @@
 
 import json
 import unittest
-import warnings
 
-with warnings.catch_warnings():
-    warnings.simplefilter("ignore")
-    from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient, SchemaRegistryError
+from confluent_kafka.schema_registry import (
+    Schema,
+    SchemaReference,
+    SchemaRegistryClient,
+    SchemaRegistryError,
+)
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
-from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
+from confluent_kafka.schema_registry.protobuf import (
+    ProtobufDeserializer,
+    ProtobufSerializer,
+)
 from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from site_of_kafka import Case, Site, password_of
@@ -127,6 +132,26 @@ class Serializers(Case):
         for path in ("schemas?deleted=true", "subjects", "config/a%2Forder"):
             self.assertEqual(on.text(f"/schema-registry/public/new/{path}"), on.text(f"/schema-registry/public/old/{path}"))
         self.assertEqual(registry_of(on, "public/new").register_schema("next", Schema('"long"', "AVRO")), 5)
+
+    def test_definitions_are_never_mixed_with_another_registry(self):
+        on = self.on
+
+        def start_anew():
+            on.admin("namespaces delete public/mixed")
+            on.admin("namespaces create public/mixed")
+
+        on.admin("namespaces create public/mixed")
+        registry_of(on, "public/mixed").register_schema("old", Schema('"int"', "AVRO"))
+        (on.folder / "saved.json").write_text(on.run("backup export --namespace public/mixed"))
+        start_anew()
+        registry_of(on, "public/mixed").register_schema("new", Schema('"string"', "AVRO"))
+        self.assertIn("another schema registry", on.attempt("backup import saved.json").stderr)
+        self.assertEqual(registry_of(on, "public/mixed").get_subjects(), ["new"])
+        start_anew()
+        on.run("backup import saved.json")
+        self.assertEqual(registry_of(on, "public/mixed").register_schema("new", Schema('"string"', "AVRO")), 2)
+        on.run("backup import saved.json")
+        self.assertEqual(registry_of(on, "public/mixed").get_subjects(), ["new", "old"])
 
 
 class Permissions(unittest.TestCase):

@@ -64,3 +64,13 @@ class Sharing(Case):
         self.assertEqual(self.consume("kept", 3), ["0:a:1", "1:b:1", "2:c:1"])
         self.assertIn("successful", tool("share-groups", "--delete --group kept"))
         self.assertEqual(on.admin("topics stats kept-partition-0")["subscriptions"], {})
+
+    def test_a_group_is_refused_rather_than_started_after_compacted_records(self):
+        on = self.on
+        on.create("keyed", cleanup_policy="compact", segment_ms=1_000, max_compaction_lag_ms=1_000)
+        on.produce("keyed", [{"key": str(number % 3), "value": str(number)} for number in range(12)])
+        wait_for(lambda: len(on.read("keyed")) == 3 and on.admin("topics stats-internal keyed-partition-0")["numberOfEntries"] == 0, seconds=120)
+        on.tool("configs", "--alter --group keyed --add-config share.auto.offset.reset=earliest")
+        line, java = on.java(SHARER, "keyed keyed 1")
+        self.assertNotEqual(on.attempt(line, program=java).returncode, 0)
+        self.assertEqual(on.admin("topics stats keyed-partition-0")["subscriptions"].keys() & {"keyed"}, set())

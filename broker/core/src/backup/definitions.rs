@@ -157,7 +157,7 @@ async fn add_record(
     }
 }
 
-async fn add_records(
+pub(super) async fn add_records(
     service: &BrokerService,
     parent: &str,
     records: &mut BTreeMap<String, Value>,
@@ -295,10 +295,15 @@ impl Definitions {
             )));
         }
         let own_retention = default_retention(service).await?;
+        let skipped = super::registries::keys_to_skip(service, &self.records).await?;
         let (mut by_kind, mut imported) = (BTreeMap::<Kind, Vec<_>>::new(), Imported::default());
         for (key, value) in &self.records {
             let invalid = |reason: String| BackupError::Refused(reason).about(format_args!("record {key:?}"));
             let (kind, namespace) = classify(key).ok_or_else(|| invalid("it is not a definition".into()))?;
+            if skipped.contains(key) {
+                imported.count(false);
+                continue;
+            }
             // The user that runs the restore must keep its password, and an older user would hide a newer one.
             if is_user_key(key)
                 && let Some(name) = value["name"].as_str()

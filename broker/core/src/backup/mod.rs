@@ -21,6 +21,7 @@ mod job;
 mod moment;
 mod peers;
 mod prune;
+mod registries;
 mod restore;
 mod schedule;
 mod selection;

@@ -66,6 +66,12 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
     let (mut manifest, mut contents) = choose(job, id, selection).await?;
     let renamed = |(number, topic): (usize, TopicName)| Some((number, selection.topic_after(&topic)?));
     let topics = Vec::from_iter(contents.topics()?.into_iter().filter_map(renamed));
+    if let Selection::Topic { from, to } = selection {
+        let records = &contents.definitions.records;
+        let warning =
+            super::registries::missing_schemas(service, records, from.namespace(), to.namespace()).await?;
+        manifest.warnings.extend(warning);
+    }
     selection.select_records(&mut contents.definitions);
     job.progress.lock().topics = topics.len() as u64;
     manifest.topics = topics.len() as u64;

@@ -97,7 +97,9 @@ async fn perform(
             return Ok(Some(Progress { start: start.max(first), lag: end.saturating_sub(start.max(first)) }));
         }
         Action::Reset(offset) => {
-            topic.index_reader().await?.move_subscription(group, offset, false).await?;
+            let mut reader = topic.index_reader().await?;
+            super::queue::check_start(&topic, offset).await?;
+            reader.move_subscription(group, offset, false).await?;
             topic.reset_to_index(group, offset).await?;
         }
         Action::Delete => match topic.delete_subscription(group, true).await {

@@ -145,16 +145,23 @@ async fn create_subscription(
         return Err(KafkaError::new(Code::TopicAuthorizationFailed, reason));
     }
     service.count_outside_consumers(&opened.topic, &opened.handle).await;
+    let end = reader.bounds().map_or(0, |bounds| bounds.stable);
     // A wrong start would skip records for good, so a copy that may lag behind is not enough.
     let start = match context.current_share_group(name).await?.start() {
         Start::Earliest => 0,
         Start::Latest => u64::MAX,
         Start::SecondsAgo(seconds) => {
-            opened
-                .handle
-                .index_stored_since(service.clock.unix_ms().saturating_sub(seconds.saturating_mul(1_000)))
-                .await?
+            let since_ms = service.clock.unix_ms().saturating_sub(seconds.saturating_mul(1_000));
+            reader.first_since(since_ms).await?.map_or(end, |(offset, _)| offset)
         }
     };
+    check_start(&opened.handle, start).await?;
     Ok(reader.move_subscription(name, start, false).await?)
+}
+
+/// Fails if a group that starts at `offset` would skip records, because the engine does not deliver compacted data.
+pub(super) async fn check_start(topic: &Handle, offset: u64) -> Result<(), KafkaError> {
+    let Some(first) = topic.compacted_only_until(offset).await? else { return Ok(()) };
+    let reason = format!("a share group cannot read compacted records; reset its offset to {first} or later");
+    Err(KafkaError::new(Code::InvalidRequest, reason))
 }

@@ -82,6 +82,7 @@ pub(super) fn check(code: i16) -> Outcome {
 /// Returns whether the headers of the API's oldest supported version end with tagged fields.
 fn has_tagged_fields(api: Api) -> bool {
     matches!(api, Api::WriteTxnMarkers | Api::AlterPartitionReassignments | Api::ListPartitionReassignments)
+        || matches!(api, Api::DescribeUserScramCredentials | Api::AlterUserScramCredentials)
         || api as i16 >= Api::DescribeQuorum as i16
 }
 

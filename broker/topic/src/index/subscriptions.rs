@@ -104,6 +104,18 @@ impl Handle {
         }
     }
 
+    /// Returns the first index that a Shared subscription can get, if some messages from `index` on lie before it. They exist
+    /// only in the compacted ledger.
+    pub async fn compacted_only_until(&self, index: u64) -> Result<Option<u64>, TopicError> {
+        self.run_sync(move |topic| {
+            let (start, end) = topic.index()?.range();
+            let first_ledger = topic.base.log.ledgers().iter().find_map(|(_, info)| info.indexes);
+            let first_stored = first_ledger.map_or(end, |indexes| indexes.first);
+            Ok((index.max(start) < first_stored).then_some(first_stored))
+        })
+        .await
+    }
+
     /// Moves a subscription to the message at `index`, and forgets all its leases and its later acknowledgements.
     #[magnetar_common::boxed]
     pub async fn reset_to_index(&self, subscription: &str, index: u64) -> Result<(), TopicError> {

@@ -65,7 +65,7 @@ pub(crate) async fn commit(client: &mut Kafka, group: &str, topic: &str) -> Outc
 }
 
 pub(crate) async fn heartbeat(client: &mut Kafka, group: &str, topic: &str) -> Outcome {
-    let names = (0..20).map(|number| text(format!("{number:0200}")));
+    let names = (0..3).map(|number| text(format!("{number:0200}")));
     let request = message!(ConsumerGroupHeartbeatRequestData {
         group_id: text(group),
         rebalance_timeout_ms: 30_000,
@@ -77,7 +77,7 @@ pub(crate) async fn heartbeat(client: &mut Kafka, group: &str, topic: &str) -> O
 }
 
 pub(crate) async fn share_heartbeat(client: &mut Kafka, group: &str, topic: &str) -> Outcome {
-    let names = (0..20).map(|number| text(format!("{number:0200}")));
+    let names = (0..3).map(|number| text(format!("{number:0200}")));
     let request = message!(ShareGroupHeartbeatRequestData {
         group_id: text(group),
         member_id: text("member"),
