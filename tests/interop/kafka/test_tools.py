@@ -10,6 +10,8 @@ from confluent_kafka.admin import ConfigResource, NewTopic
 from site_of_kafka import SOON, Case, Site, take, values, wait_for
 from wire import Peer, frame
 
+STATIC_BROKER, DEFAULT = 4, 5
+
 
 def plan(on, topic):
     """Reads a topic as Terraform's provider does: the replicas of every partition, and the settings that were set."""
@@ -17,7 +19,7 @@ def plan(on, topic):
     partitions = admin.list_topics(topic, SOON).topics[topic].partitions.values()
     assert all(partition.isrs == partition.replicas for partition in partitions)
     (configs,) = admin.describe_configs([ConfigResource("topic", topic)]).values()
-    configs = {name: entry.value for name, entry in configs.result(SOON).items() if entry.source == 1}
+    configs = {name: entry.value for name, entry in configs.result(SOON).items() if entry.source not in (STATIC_BROKER, DEFAULT)}
     return [len(partition.replicas) for partition in partitions], configs
 
 
