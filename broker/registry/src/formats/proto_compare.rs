@@ -117,7 +117,7 @@ fn compare_messages<'a>(
     };
     let (read_fields, written_fields) = (by_number(reader), by_number(writer));
     let mut nested = Vec::new();
-    // For each of the reader's oneofs, the writer's oneofs and single fields that its members come from.
+    // The map has, for each of the reader's oneofs, the writer's oneofs and fields that its members come from.
     let mut origins = BTreeMap::<&str, BTreeSet<Result<&str, i32>>>::new();
     for read in &reader.message.field {
         let number = read.number();
