@@ -496,3 +496,29 @@ async fn a_held_message_keeps_only_its_own_ledger_and_no_acknowledged_one_comes_
         consumer.ack(0, &[next]).await;
     }
 }
+
+#[tokio::test]
+async fn a_lease_that_ends_after_a_move_does_not_overtake_an_unread_message() {
+    let limited = QueueOptions { limit: LengthLimit { messages: Some(9), bytes: None }, ..plain() };
+    for options in [plain(), limited] {
+        for how in [Settlement::Requeue, Settlement::Release] {
+            let world = World::start().await;
+            let topic = world.topic().await;
+            let before = Protocol::attach(&topic, options.clone()).await;
+            let ids = publish(&topic, &["a", "b", "c"]).await;
+            assert_eq!(before.pop(3, 60, true).await.len(), 3);
+            before.settle(NO_HOLDER, ids[0], Settlement::Requeue);
+            before.status(true).await;
+
+            let topic = world.reload(&topic).await;
+            let queue = Protocol::attach(&topic, options.clone()).await;
+            let ending = QueueCommand::Settle { holder: NO_HOLDER, messages: ids[1..].to_vec(), how };
+            queue.command(ending);
+            let mut popped = Vec::new();
+            while popped.len() < 3 {
+                popped.extend(queue.pop(3, 60, false).await.into_iter().map(|(id, _)| id));
+            }
+            assert_eq!(popped, ids);
+        }
+    }
+}

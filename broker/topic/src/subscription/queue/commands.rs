@@ -132,12 +132,17 @@ impl Subscription {
         }
         if let Some(part) = message.part {
             self.queue_mut().split.insert(position, part.size);
-            // A queue without a ranking comes to the other messages of an unread batch in their turn.
-            if self.queue().ranking.is_some() || position < self.read_position {
-                self.dispatcher.replay(position, None);
-            }
+            self.offer_again(position);
         }
         true
+    }
+
+    /// Puts an entry back into the queue. After a move, a lease may be ahead of the read position. Such an entry is
+    /// reached in its turn, and a replay would let it overtake the unread ones.
+    fn offer_again(&mut self, position: Position) {
+        if position < self.read_position {
+            self.dispatcher.replay(position, None);
+        }
     }
 
     /// Returns whether a message exists and waits for a consumer.
@@ -244,7 +249,7 @@ impl Subscription {
         self.deadlines_mut().remove(message);
         match how {
             Settlement::Requeue => self.requeue(message, cx),
-            Settlement::Release => self.dispatcher.replay(message.position, None),
+            Settlement::Release => self.offer_again(message.position),
             _ => {
                 self.dispatcher.attempts_mut().add_one(message);
                 self.make_leave(message, Exit::Rejected, cx);
@@ -258,7 +263,7 @@ impl Subscription {
         if self.is_exhausted(message, cx) {
             self.make_leave(message, Exit::Exhausted, cx);
         } else {
-            self.dispatcher.replay(message.position, None);
+            self.offer_again(message.position);
         }
     }
 
