@@ -3,6 +3,7 @@
 
 use super::support::{bytes, clock, etcd, event_text, ran, raw, store, within_timeout};
 use anyhow::Result;
+use futures::future::join_all;
 use magnetar_common::metadata::{
     EtcdConfig, EtcdStore, Expect, MetadataError, MetadataStore, Op, Version, conformance,
 };
@@ -126,5 +127,43 @@ async fn a_watch_of_deletions_receives_no_writes_and_nothing_outside_its_range()
         assert_eq!(event_text(within_timeout("a deletion", watch.next()).await), expected);
     }
     ran("watches of deletions");
+    Ok(())
+}
+
+#[tokio::test]
+async fn concurrent_requests_are_combined_and_keep_their_own_outcomes() -> Result<()> {
+    const KEYS: usize = 300;
+    let Some(etcd) = etcd()? else { return Ok(()) };
+    let store = store(&etcd.address()).await;
+    let keys = Vec::from_iter((0..KEYS).map(|number| format!("/keys/{number}")));
+    let requests_before = etcd.metric("grpc_server_started_total");
+
+    // The last hundred writes compete with each other for one key.
+    let contested = vec!["/contested".to_owned(); 100];
+    let creating =
+        keys.iter().chain(&contested).map(|key| store.put(key, key.clone().into(), Expect::Missing));
+    let created = join_all(creating).await;
+    assert_eq!(created[KEYS..].iter().filter(|outcome| outcome.is_ok()).count(), 1);
+    let requests_between = etcd.metric("grpc_server_started_total");
+    assert!(requests_between - requests_before < 200.0, "only the competing writes need a request each");
+
+    let updating = keys.iter().zip(&created).enumerate().map(|(number, (key, version))| {
+        let current = Expect::Version(version.clone().expect("a new key"));
+        store.put(key, bytes("updated"), if number % 2 == 0 { current } else { Expect::Missing })
+    });
+    let updated = join_all(updating).await;
+    let found = join_all(keys.iter().map(|key| store.get(key))).await;
+    for (number, found) in found.into_iter().enumerate() {
+        let key = keys[number].clone();
+        let found = found?.expect("the key exists");
+        if number % 2 == 0 {
+            assert_eq!((found.bytes, Ok(found.version)), (bytes("updated"), updated[number].clone()));
+        } else {
+            assert_eq!((found.bytes, Ok(found.version)), (key.clone().into(), created[number].clone()));
+            assert_eq!(updated[number], Err(MetadataError::Conflict { key }));
+        }
+    }
+    assert!(etcd.metric("grpc_server_started_total") - requests_between < 100.0);
+    ran("combined requests");
     Ok(())
 }

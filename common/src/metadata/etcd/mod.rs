@@ -3,6 +3,7 @@
 //! Every role of a cluster calls it through [`MetadataStore`]. It must never wait without a timeout, never
 //! retry a write that etcd may have received, and never report an unreachable cluster as empty.
 
+mod combiner;
 mod config;
 mod failure;
 mod history;
@@ -24,7 +25,8 @@ use super::watch::Watch;
 use super::{MetadataError, MetadataStore, Result};
 use crate::clock::SharedClock;
 use crate::shutdown::Signal;
-use etcd_client::{KvClient, ResponseHeader, TxnResponse};
+use combiner::{Combiner, Part, Sending, wrong_response};
+use etcd_client::{KvClient, ResponseHeader, TxnOpResponse, TxnResponse};
 use failure::Retry;
 use futures::future::BoxFuture;
 use link::Link;
@@ -38,6 +40,8 @@ use transaction::Plan;
 #[derive(Debug)]
 pub struct EtcdStore {
     link: Link,
+    reads: Combiner,
+    writes: Combiner,
     closed: Signal,
     /// The runtime that runs the tasks of watches and leases, regardless of which runtime the caller uses.
     runtime: tokio::runtime::Handle,
@@ -57,10 +61,12 @@ impl EtcdStore {
                 () = end.given() => {}
             }
         });
-        Ok(Self { link, closed, runtime })
+        let reads = Combiner::start(link.clone(), Retry::Always);
+        let writes = Combiner::start(link.clone(), Retry::IfNotApplied);
+        Ok(Self { link, reads, writes, closed, runtime })
     }
 
-    async fn commit(&self, ops: Vec<Op>, retry: Retry) -> Result<Vec<Option<Version>>> {
+    async fn commit(&self, ops: Vec<Op>) -> Result<Vec<Option<Version>>> {
         if ops.is_empty() {
             return Ok(Vec::new());
         }
@@ -70,9 +76,20 @@ impl EtcdStore {
             let request = request.clone();
             async move { kv.txn(request).await }
         };
-        let response: TxnResponse = self.link.send(retry, send).await?;
+        // Some versions of etcd do not apply their size quota to the parts of a transaction.
+        let part = || if self.link.space().is_full() { None } else { Part::write(plan.ops(), &request) };
+        let (response, revision) = match self.writes.send(part).await? {
+            Sending::Alone { _permit } => {
+                let response: TxnResponse = self.link.send(Retry::IfNotApplied, send).await?;
+                let revision = response.header().map(ResponseHeader::revision);
+                (response, revision)
+            }
+            Sending::Combined { response, revision } => match *response {
+                TxnOpResponse::Txn(response) => (response, Some(revision)),
+                _ => return Err(wrong_response()),
+            },
+        };
         if response.succeeded() {
-            let revision = response.header().map(ResponseHeader::revision);
             let missing = || MetadataError::Corrupt("etcd: a transaction response has no revision".into());
             Ok(plan.versions(revision.ok_or_else(missing)?))
         } else {
@@ -83,7 +100,13 @@ impl EtcdStore {
     async fn read(&self, key: &str) -> Result<Option<Value>> {
         check_key(key)?;
         let read = |mut kv: KvClient| async move { kv.get(key, None).await };
-        let mut response = self.link.send(Retry::Always, read).await?;
+        let mut response = match self.reads.send(|| Some(Part::read(key))).await? {
+            Sending::Alone { _permit } => self.link.send(Retry::Always, read).await?,
+            Sending::Combined { response, .. } => match *response {
+                TxnOpResponse::Get(response) => response,
+                _ => return Err(wrong_response()),
+            },
+        };
         Ok(response.take_kvs().pop().map(range::value_of))
     }
 }
@@ -113,7 +136,7 @@ impl MetadataStore for EtcdStore {
     }
 
     fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {
-        Box::pin(self.commit(ops, Retry::IfNotApplied))
+        Box::pin(self.commit(ops))
     }
 
     fn next_sequence<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Result<u64>> {

@@ -27,6 +27,10 @@ impl SpaceAlarm {
         }
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.full.load(Ordering::Relaxed)
+    }
+
     fn set_full(&self, full: bool) {
         match (self.full.swap(full, Ordering::Relaxed), full) {
             (false, true) => tracing::error!("{FULL}"),

@@ -30,6 +30,10 @@ impl Plan {
         Ok(Self { ops })
     }
 
+    pub(super) fn ops(&self) -> &[Op] {
+        &self.ops
+    }
+
     /// Builds the Txn request. Its success branch holds the operations. Its failure branch reads every key,
     /// to find the one whose expectation failed.
     pub(super) fn request(&self) -> Txn {
