@@ -17,7 +17,8 @@ pub struct ClientConfig {
     /// acknowledged. The default of 64 MiB is far more than a healthy ensemble has in flight, so a caller
     /// with a smaller limit of its own never reaches it.
     pub ledger_bytes_max: usize,
-    /// Maximum bytes by which one bookie may lag behind the ack quorum, summed over all ledgers. Beyond this
+    /// Maximum bytes by which one bookie may lag behind the ack quorum, summed over the ledgers that share a
+    /// connection. A client has one connection to a bookie for every four worker threads. Beyond this
     /// limit, adds to that bookie fail and the ledgers replace it. This bounds the memory that an
     /// unresponsive bookie can hold. Default 64 MiB.
     pub lag_bytes_max: usize,

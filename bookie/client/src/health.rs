@@ -115,7 +115,7 @@ impl Probes {
         let reply = AddReply::new(to, 0, 0, entry, payload.len());
         let clock = &pool.context().env.clock;
         let sent = clock.now();
-        pool.get(bookie).add(Add { ledger, entry, head: head.freeze(), payload, reply });
+        pool.get(bookie, ledger).add(Add { ledger, entry, head: head.freeze(), payload, reply });
         let stored = done.recv().await.is_some_and(|done| done.outcome == AddOutcome::Stored);
         stored.then(|| clock.now().saturating_sub(sent))
     }

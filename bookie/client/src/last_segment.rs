@@ -129,7 +129,7 @@ impl<'a> LastSegment<'a> {
 
     /// Reads an entry from the bookie in `slot`. If `entry` is `None`, reads the newest entry on that bookie.
     pub(crate) async fn read_from(&self, slot: usize, entry: Option<EntryId>) -> Result<Answer, LedgerError> {
-        let connection = self.client.pool().get(&self.ensemble[slot]);
+        let connection = self.client.pool().get(&self.ensemble[slot], self.id);
         Ok(match connection.read(self.id, entry, self.flags, self.key).await {
             Some((Code::Ok, Some(body))) => match self.digest.open(body, self.id, entry) {
                 Ok((header, payload)) => Answer::Entry(FoundEntry {

@@ -6,6 +6,7 @@ use crate::protocol::hedged::Speculation;
 use crate::protocol::slow_bookies::{SlowBookies, SlowConfig};
 use crate::protocol::support::Support;
 use magnetar_common::collections::HashMap;
+use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,9 +18,15 @@ use tokio::sync::{Notify, watch};
 /// registration expires within this time.
 const AVOID_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
-/// A connection pool with two connections per bookie. One carries adds and recovery requests, and keeps a
+/// Number of worker threads that one lane can keep busy, and the maximum number of lanes.
+const WORKERS_PER_LANE: usize = 4;
+const LANES_MAX: usize = 16;
+
+/// A connection pool with two connections per bookie and lane. One carries adds and recovery requests, and keeps a
 /// ledger's requests in order. The other carries reads, so that writers are not affected by large responses
 /// or by old bookies that close the connection on a batch read.
+///
+/// One task serves a connection at each end, so a large machine spreads its ledgers over several lanes.
 #[derive(Clone)]
 pub(crate) struct Pool {
     shared: Arc<Shared>,
@@ -29,7 +36,8 @@ pub(crate) struct Pool {
 pub(crate) struct WeakPool(Weak<Shared>);
 
 struct Shared {
-    context: Context,
+    /// The context of each lane. They differ in their counters of the bytes in flight.
+    lanes: Vec<Context>,
     /// The connections and health of each bookie. The map is bounded by the number of bookies in the
     /// ensembles of the ledgers in use.
     members: Mutex<HashMap<BookieId, BookieState>>,
@@ -45,8 +53,9 @@ struct Shared {
 }
 
 struct BookieState {
-    adds: Connection,
-    reads: Option<Connection>,
+    /// The connections of each lane.
+    adds: Vec<Connection>,
+    reads: Vec<Option<Connection>>,
     failed: Option<Failure>,
     batches: Support,
     /// The add latency counters at the end of the previous window.
@@ -69,9 +78,14 @@ impl Drop for Shared {
 
 impl Pool {
     pub(crate) fn new(context: Context, slow: SlowConfig) -> Self {
+        let workers = tokio::runtime::Handle::current().metrics().num_workers();
+        let mut lanes = Vec::new();
+        for _ in 0..(workers / WORKERS_PER_LANE).clamp(1, LANES_MAX) {
+            lanes.push(Context { load: Arc::new(context.load.with_same_limit()), ..context.clone() });
+        }
         Self {
             shared: Arc::new(Shared {
-                context,
+                lanes,
                 members: Mutex::default(),
                 slow: Mutex::new(SlowBookies::new(slow)),
                 slow_version: watch::Sender::new(0),
@@ -83,25 +97,32 @@ impl Pool {
         }
     }
 
-    /// Returns the bookie's connection for adds and fencing reads.
-    pub(crate) fn get(&self, bookie: &BookieId) -> Connection {
-        self.with_member(bookie, |member| member.adds.clone())
+    /// Returns the bookie's connection for a ledger's adds and fencing reads.
+    pub(crate) fn get(&self, bookie: &BookieId, ledger: LedgerId) -> Connection {
+        self.with_member(bookie, |member| member.adds[self.lane_of(ledger)].clone())
     }
 
-    /// Returns the bookie's connection for plain (non-fencing) reads, and creates it on first use.
-    pub(crate) fn reading(&self, bookie: &BookieId) -> Connection {
-        let open = || Connection::open(bookie.clone(), self.shared.context.clone());
-        self.with_member(bookie, |member| member.reads.get_or_insert_with(open).clone())
+    /// Returns the bookie's connection for a ledger's plain (non-fencing) reads, and creates it on first use.
+    pub(crate) fn reading(&self, bookie: &BookieId, ledger: LedgerId) -> Connection {
+        let lane = self.lane_of(ledger);
+        let open = || Connection::open(bookie.clone(), self.shared.lanes[lane].clone());
+        self.with_member(bookie, |member| member.reads[lane].get_or_insert_with(open).clone())
     }
 
-    /// Returns the context that all bookie connections share.
+    fn lane_of(&self, ledger: LedgerId) -> usize {
+        // Topics and cursors often take ids in turns, so the remainder of the id itself would leave lanes idle.
+        let mixed = ledger.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+        mixed as usize % self.shared.lanes.len()
+    }
+
+    /// Returns the context for requests that do not use the pool's connections.
     pub(crate) fn context(&self) -> &Context {
-        &self.shared.context
+        &self.shared.lanes[0]
     }
 
-    /// Returns the counter of the bytes that all writers have in flight.
-    pub(crate) fn load(&self) -> Arc<Load> {
-        self.shared.context.load.clone()
+    /// Returns the counter of the bytes that the writers in a ledger's lane have in flight.
+    pub(crate) fn load(&self, ledger: LedgerId) -> Arc<Load> {
+        self.shared.lanes[self.lane_of(ledger)].load.clone()
     }
 
     /// Records that an add to the bookie failed or that the bookie did not respond.
@@ -124,7 +145,7 @@ impl Pool {
     }
 
     fn registration(&self, bookie: &BookieId) -> Option<u64> {
-        self.shared.context.directory.now().registration(bookie)
+        self.context().directory.now().registration(bookie)
     }
 
     /// Runs a closure that reads or updates whether the bookie supports batch reads.
@@ -156,7 +177,8 @@ impl Pool {
 
     /// Records that an entry was sent, and wakes the latency monitor if it is idle.
     pub(crate) fn note_activity(&self) {
-        if !self.shared.active.swap(true, Ordering::Relaxed) {
+        // The load keeps all threads from writing to the same cache line for each entry.
+        if !self.shared.active.load(Ordering::Relaxed) && !self.shared.active.swap(true, Ordering::Relaxed) {
             self.shared.wake.notify_one();
         }
     }
@@ -172,7 +194,8 @@ impl Pool {
         let now = self.now();
         let mut latencies = Vec::new();
         for (bookie, member) in self.members().iter_mut() {
-            let times = member.adds.add_times();
+            let times =
+                member.adds.iter().map(Connection::add_times).fold(AddTimes::default(), AddTimes::and);
             let answered = times.answered - member.times.answered;
             let took = times.took.saturating_sub(member.times.took);
             member.times = times;
@@ -190,7 +213,7 @@ impl Pool {
     }
 
     fn now(&self) -> Duration {
-        self.shared.context.env.clock.now()
+        self.context().env.clock.now()
     }
 
     fn members(&self) -> MutexGuard<'_, HashMap<BookieId, BookieState>> {
@@ -198,9 +221,10 @@ impl Pool {
     }
 
     fn with_member<T>(&self, bookie: &BookieId, access: impl FnOnce(&mut BookieState) -> T) -> T {
+        let lanes = &self.shared.lanes;
         let fresh = || BookieState {
-            adds: Connection::open(bookie.clone(), self.shared.context.clone()),
-            reads: None,
+            adds: lanes.iter().map(|context| Connection::open(bookie.clone(), context.clone())).collect(),
+            reads: vec![None; lanes.len()],
             failed: None,
             batches: Support::default(),
             times: AddTimes::default(),

@@ -212,7 +212,7 @@ impl Reader {
             let wire_bytes = bytes.saturating_add(count as usize * BODY_OVERHEAD).min(BATCH_BYTES_MAX);
             let (count_max, bytes_max) =
                 (i32::try_from(count).unwrap_or(i32::MAX), i64::try_from(wire_bytes).unwrap_or(i64::MAX));
-            let answer = pool.reading(bookie).read_batch(self.id, first, count_max, bytes_max).await;
+            let answer = pool.reading(bookie, self.id).read_batch(self.id, first, count_max, bytes_max).await;
             let now = clock.now();
             match &answer {
                 Some((Code::BadRequest | Code::BadVersion, _)) => {
@@ -232,7 +232,8 @@ impl Reader {
         }
         // If the bookie closed the read connection because of a batch read, that connection is in backoff, so
         // the add connection is used.
-        let connection = if may_batch(clock.now()) { pool.reading(bookie) } else { pool.get(bookie) };
+        let connection =
+            if may_batch(clock.now()) { pool.reading(bookie, self.id) } else { pool.get(bookie, self.id) };
         let fitting = (bytes / self.average_entry_bytes().max(1)) as u64;
         let count = count.min(fitting).clamp(1, SINGLE_READS_MAX / 4);
         let reads = (first.0..first.0 + count)

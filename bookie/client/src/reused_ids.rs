@@ -391,7 +391,7 @@ async fn read(
     entry: Option<EntryId>,
 ) -> crate::connection::ReadResponse {
     tokio::select! {
-        answer = client.pool().get(bookie).read(ledger, entry, Flags::NONE, None) => answer,
+        answer = client.pool().get(bookie, ledger).read(ledger, entry, Flags::NONE, None) => answer,
         () = client.env().clock.sleep(QUERY_TIMEOUT) => None,
     }
 }

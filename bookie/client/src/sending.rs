@@ -42,7 +42,7 @@ pub(crate) struct EnsembleSender {
     done: mpsc::UnboundedReceiver<AddDone>,
     received: Vec<AddDone>,
     load: Arc<Load>,
-    /// Number of bytes that this writer currently contributes to the client-wide in-flight total.
+    /// Number of bytes that this writer currently contributes to its lane's in-flight total.
     counted: usize,
 }
 
@@ -64,8 +64,8 @@ struct Slot {
 
 impl Slot {
     /// Creates the slot of a bookie that was just stored in the ledger's metadata.
-    fn new(pool: &Pool, bookie: &BookieId, generation: u64) -> Slot {
-        let connection = pool.get(bookie);
+    fn new(pool: &Pool, bookie: &BookieId, ledger: LedgerId, generation: u64) -> Slot {
+        let connection = pool.get(bookie, ledger);
         Slot {
             bookie: bookie.clone(),
             checked_socket: connection.sockets(),
@@ -87,8 +87,8 @@ impl EnsembleSender {
             flags,
             digest: Digest::new(record.digest, &record.password),
             master_key: master_key(&record.password),
-            slots: record.last_segment().1.iter().map(|bookie| Slot::new(&pool, bookie, 0)).collect(),
-            load: pool.load(),
+            slots: record.last_segment().1.iter().map(|bookie| Slot::new(&pool, bookie, ledger, 0)).collect(),
+            load: pool.load(ledger),
             counted: 0,
             pool,
             heads: BytesMut::new(),
@@ -131,11 +131,12 @@ impl EnsembleSender {
     /// Switches each slot in `changed` to the bookie that `ensemble` has in that slot.
     pub(crate) fn replace(&mut self, changed: Slots, ensemble: &[BookieId]) {
         for slot in changed.iter() {
-            self.slots[slot] = Slot::new(&self.pool, &ensemble[slot], self.slots[slot].generation + 1);
+            self.slots[slot] =
+                Slot::new(&self.pool, &ensemble[slot], self.ledger, self.slots[slot].generation + 1);
         }
     }
 
-    /// Updates this writer's share of the client-wide in-flight bytes. Must be called before entries are sent
+    /// Updates this writer's share of its lane's in-flight bytes. Must be called before entries are sent
     /// and after entries are acknowledged.
     pub(crate) fn count(&mut self, machine: &WriterMachine) {
         let overhead = machine.in_flight_entries().saturating_mul(ENTRY_OVERHEAD);

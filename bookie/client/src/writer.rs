@@ -13,7 +13,7 @@ use crate::sending::EnsembleSender;
 use crate::view::View;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use magnetar_common::bookies::BookieDirectory;
+use futures::stream::{self, BoxStream, SelectAll, StreamExt};
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
@@ -22,7 +22,6 @@ use magnetar_proto_bookkeeper::v2::Flags;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// An event that a ledger's writer reports to its caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,10 +60,16 @@ pub struct Writer {
     awaits_metadata: AwaitsMetadata,
     /// A future that resolves when a postponed ensemble change should be retried.
     postponed: Option<BoxFuture<'static, ()>>,
-    directory: BookieDirectory,
-    slow: watch::Receiver<u64>,
+    /// The changes that all writers of a client wait for. Polling one takes a lock that they share, and this collection
+    /// polls it only after it has been woken.
+    bookie_changes: SelectAll<BoxStream<'static, BookieChange>>,
     reported: Option<EntryId>,
     placement: Placement,
+}
+
+enum BookieChange {
+    Registrations,
+    Quarantine,
 }
 
 /// Whether the ledger's ensemble was chosen among all bookies that the cluster has now.
@@ -83,8 +88,7 @@ impl Writer {
             sending: EnsembleSender::new(client.pool().clone(), id, &current.metadata, Flags::NONE),
             view: Arc::new(View::new(current.metadata.clone(), None, 0)),
             machine: WriterMachine::new(quorum),
-            directory: client.directory().clone(),
-            slow: client.pool().slow_version(),
+            bookie_changes: bookie_changes(&client),
             placement: Placement::Current(client.directory().now().arrivals()),
             client,
             id,
@@ -114,7 +118,8 @@ impl Writer {
 
     fn on_directory_changed(&mut self) {
         self.machine.on_bookies_changed();
-        if matches!(self.placement, Placement::Current(known) if known != self.directory.now().arrivals()) {
+        if matches!(self.placement, Placement::Current(known) if known != self.client.directory().now().arrivals())
+        {
             self.placement = Placement::Outdated;
         }
     }
@@ -166,9 +171,11 @@ impl Writer {
                 change = finished(&mut self.change) => self.on_change(change),
                 checked = finished(&mut self.fence_check) => self.on_fence_check(checked),
                 () = self.sending.outcomes() => self.sending.apply_outcomes(&mut self.machine),
-                () = self.directory.changed() => self.on_directory_changed(),
+                Some(change) = self.bookie_changes.next() => match change {
+                    BookieChange::Registrations => self.on_directory_changed(),
+                    BookieChange::Quarantine => self.replace_slow(),
+                },
                 () = finished(&mut self.postponed) => self.machine.on_bookies_changed(),
-                () = slow_bookies_changed(&mut self.slow) => self.replace_slow(),
             }
             self.start_fence_check();
             self.run_actions();
@@ -353,9 +360,14 @@ async fn finished<T>(running: &mut Option<BoxFuture<'static, T>>) -> T {
     }
 }
 
-/// Waits until the set of slow bookies may have changed. Cancel-safe.
-async fn slow_bookies_changed(slow: &mut watch::Receiver<u64>) {
-    if slow.changed().await.is_err() {
-        std::future::pending::<()>().await;
-    }
+fn bookie_changes(client: &Client) -> SelectAll<BoxStream<'static, BookieChange>> {
+    let registrations = stream::unfold(client.directory().clone(), |mut directory| async move {
+        directory.changed().await;
+        Some((BookieChange::Registrations, directory))
+    });
+    let quarantine = stream::unfold(client.pool().slow_version(), |mut version| async move {
+        version.changed().await.ok()?;
+        Some((BookieChange::Quarantine, version))
+    });
+    stream::select_all([registrations.boxed(), quarantine.boxed()])
 }

@@ -2,12 +2,12 @@
 //!
 //! The caller's own limit bounds the unacknowledged entries, whose memory is shared by the requests to all
 //! bookies. Acknowledged entries stay in memory only for bookies that lag behind the ack quorum, up to
-//! `lag_bytes_max` per bookie. Beyond that limit, adds to the bookie fail.
+//! `lag_bytes_max` per bookie and lane. Beyond that limit, adds to the bookie fail.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The total bytes that all writers of a client have in flight, and the limit on a bookie's lag.
+/// The total bytes that the writers of one lane have in flight, and the limit on a bookie's lag.
 #[derive(Debug)]
 pub(crate) struct Load {
     /// Total bytes of all unacknowledged entries, counting each entry once rather than per replica.
@@ -18,6 +18,10 @@ pub(crate) struct Load {
 impl Load {
     pub(crate) fn new(lag_bytes_max: usize) -> Self {
         Self { in_flight: AtomicUsize::new(0), lag_bytes_max }
+    }
+
+    pub(crate) fn with_same_limit(&self) -> Self {
+        Self::new(self.lag_bytes_max)
     }
 
     /// Changes one writer's contribution to the in-flight total from `from` to `to` bytes.
@@ -40,6 +44,17 @@ pub(crate) struct AddTimes {
     pub(crate) took: Duration,
     /// The time since which pending adds have waited without any response, or `None` if no adds are pending.
     pub(crate) waiting_since: Option<Duration>,
+}
+
+impl AddTimes {
+    /// Combines the statistics of two connections to the same bookie.
+    pub(crate) fn and(self, other: AddTimes) -> AddTimes {
+        AddTimes {
+            answered: self.answered + other.answered,
+            took: self.took + other.took,
+            waiting_since: self.waiting_since.into_iter().chain(other.waiting_since).min(),
+        }
+    }
 }
 
 /// The counters for one connection's adds: the outstanding bytes, whether queued or sent, and the latency.

@@ -158,8 +158,12 @@ impl<'a> EntryCopier<'a> {
         for bookie in sources {
             let mut response = None;
             if !silent.lock().contains(bookie) {
-                response =
-                    self.client.pool().get(bookie).read(self.ledger, Some(entry), Flags::NONE, None).await;
+                response = self
+                    .client
+                    .pool()
+                    .get(bookie, self.ledger)
+                    .read(self.ledger, Some(entry), Flags::NONE, None)
+                    .await;
             }
             let failure = match response {
                 Some((Code::Ok, Some(body))) => {
@@ -192,7 +196,7 @@ impl<'a> EntryCopier<'a> {
         to: &BookieId,
     ) -> Result<(), CopyError> {
         let (sender, mut done) = mpsc::unbounded_channel();
-        let connection = self.client.pool().get(to);
+        let connection = self.client.pool().get(to, self.ledger);
         let mut left = bodies.len();
         for (entry, (head, payload)) in bodies {
             let mut packet = BytesMut::new();

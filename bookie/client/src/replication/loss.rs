@@ -137,7 +137,7 @@ async fn is_readable(
         if !inventory.includes(bookie) {
             continue;
         }
-        match client.pool().get(bookie).read(ledger, Some(entry), Flags::NONE, None).await {
+        match client.pool().get(bookie, ledger).read(ledger, Some(entry), Flags::NONE, None).await {
             Some((Code::Ok, Some(body))) => {
                 if digest.open(body, ledger, Some(entry)).is_ok() {
                     return Ok(true);
@@ -211,7 +211,7 @@ async fn fence(client: &Client, ledger: LedgerId, record: &LedgerMetadata) -> Re
     let bookies = client.directory().now();
     let key = Some(master_key(&record.password));
     for bookie in record.last_segment().1.iter().filter(|bookie| bookies.is_registered(bookie)) {
-        match client.pool().get(bookie).read(ledger, None, Flags::RECOVERY_READ, key).await {
+        match client.pool().get(bookie, ledger).read(ledger, None, Flags::RECOVERY_READ, key).await {
             Some((Code::Ok | Code::NoEntry | Code::NoLedger | Code::Io, _)) => {}
             _ => return Err(not_responding(ledger, bookie)),
         }

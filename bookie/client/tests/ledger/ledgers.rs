@@ -3,6 +3,7 @@
 use crate::cluster::{Cluster, append, failure, options, payload, payloads, read_all};
 use magnetar_ledger::LedgerError;
 use magnetar_proto_base::ids::EntryId;
+use std::sync::atomic::Ordering;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_entries_are_read_back_before_and_after_closing() {
@@ -116,4 +117,24 @@ async fn empty_deleted_and_foreign_ledgers_are_distinguished() {
     cluster.client.delete(id).await.expect("deleted");
     assert_eq!(cluster.client.delete(id).await, Err(LedgerError::NoSuchLedger(id)));
     assert_eq!(cluster.client.open(id, b"").await.err(), Some(LedgerError::NoSuchLedger(id)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 16)]
+async fn a_client_with_many_threads_spreads_its_ledgers_over_several_connections() {
+    let cluster = Cluster::start(3).await;
+    let proxy = cluster.proxy(0).await;
+    let client = Cluster::client(&cluster.metadata).await;
+    let mut writers = Vec::new();
+    for _ in 0..32 {
+        let mut writer = client.create(options()).await.expect("a ledger");
+        append(&mut writer, 0..50).await;
+        writers.push(writer);
+    }
+    assert_eq!(proxy.faults.writing_connections.load(Ordering::SeqCst), 4);
+    for mut writer in writers {
+        let reader = cluster.client.recover(writer.id(), b"").await.expect("recovered");
+        assert_eq!(read_all(&reader, 49).await, payloads(50));
+        writer.append(payload(50)).expect("the writer has not noticed the fence yet");
+        assert_eq!(failure(&mut writer).await, LedgerError::Fenced(writer.id()));
+    }
 }

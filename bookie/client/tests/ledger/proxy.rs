@@ -31,6 +31,8 @@ pub(crate) struct Faults {
     drops_v3: AtomicBool,
     /// Number of requests received, indexed by opcode.
     seen: [AtomicU64; 8],
+    /// Number of connections that have carried an add.
+    pub(crate) writing_connections: AtomicU64,
 }
 
 impl Faults {
@@ -102,6 +104,7 @@ async fn requests(
     let mut latest = Duration::ZERO;
     let mut head = [0; 8];
     let mut filled = 0;
+    let mut has_written = false;
     loop {
         let now = clock.now();
         while let Some(due) = waiting.first_entry().filter(|first| first.key().0 <= now) {
@@ -138,6 +141,9 @@ async fn requests(
                 }
                 let opcode = usize::from(head[5]).min(7);
                 faults.seen[opcode].fetch_add(1, Ordering::SeqCst);
+                if opcode == usize::from(ADD) && !std::mem::replace(&mut has_written, true) {
+                    faults.writing_connections.fetch_add(1, Ordering::SeqCst);
+                }
                 if faults.unknown.load(Ordering::SeqCst) == opcode as u64 {
                     return Ok(());
                 }
