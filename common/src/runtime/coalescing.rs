@@ -79,6 +79,10 @@ impl Coalescing {
         }
     }
 
+    pub(super) fn is_on(&self) -> bool {
+        matches!(self.mode, Mode::On { .. })
+    }
+
     /// Returns how long a worker without tasks should pause before it polls its sockets.
     pub(super) fn on_idle(&mut self, now: Duration, received: Received) -> Duration {
         if now >= self.window.at + WINDOW {
@@ -87,7 +91,7 @@ impl Coalescing {
         // A new pause requires a socket read since the last one, because a worker that found tasks after a
         // pause has not polled any socket yet.
         let has_read = received.reads > self.paused.received.reads;
-        if matches!(self.mode, Mode::On { .. }) && has_read && now >= self.paused.at {
+        if self.is_on() && has_read && now >= self.paused.at {
             self.paused = Sample { at: now + self.pause, received };
         }
         self.paused.at.saturating_sub(now)

@@ -5,10 +5,11 @@ mod chain;
 mod coalescing;
 mod workers;
 
+use std::cell::Cell;
 use std::io;
 use std::num::NonZeroUsize;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -22,8 +23,26 @@ use self::coalescing::{Coalescing, Received};
 pub use self::workers::{Job, JobFailed, Workers, in_background, install_workers, spawn_blocking};
 use crate::clock::{Clock, SystemClock};
 
+/// Minimum time between two turns of one worker at the coalescing lock while coalescing is off.
+const REPORT_INTERVAL: Duration = Duration::from_millis(1);
+/// Number of reads after which a worker that is never idle adds them to the totals.
+const UNREPORTED_READS_MAX: u64 = 64;
+
 static READS: AtomicU64 = AtomicU64::new(0);
 static BYTES: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    /// The reads of this thread that the totals do not include yet.
+    static UNREPORTED: Cell<Received> = const { Cell::new(Received { reads: 0, bytes: 0 }) };
+    static NEXT_REPORT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// The coalescing state that all workers of a runtime share.
+struct SharedCoalescing {
+    machine: Mutex<Coalescing>,
+    is_on: AtomicBool,
+    clock: SystemClock,
+}
 
 /// The settings of the async runtime.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,11 +61,14 @@ impl Settings {
         if let Some(threads) = self.threads {
             builder.worker_threads(threads.get());
         }
-        let clock = SystemClock::default();
-        let machine = (!self.coalescing.is_zero()).then(|| Mutex::new(Coalescing::new(self.coalescing)));
+        let coalescing = (!self.coalescing.is_zero()).then(|| SharedCoalescing {
+            machine: Mutex::new(Coalescing::new(self.coalescing)),
+            is_on: AtomicBool::new(false),
+            clock: SystemClock::default(),
+        });
         builder.on_thread_park(move || {
-            if let Some(machine) = &machine {
-                pause_if_coalescing(machine, &clock);
+            if let Some(coalescing) = &coalescing {
+                pause_if_coalescing(coalescing);
             }
             SLEEPING_WORKERS.fetch_add(1, Ordering::Relaxed);
         });
@@ -63,14 +85,35 @@ impl Settings {
     clippy::disallowed_methods,
     reason = "the thread must sleep, because an incoming packet would end a wait inside the runtime"
 )]
-fn pause_if_coalescing(machine: &Mutex<Coalescing>, clock: &SystemClock) {
+fn pause_if_coalescing(SharedCoalescing { machine, is_on, clock }: &SharedCoalescing) {
+    // While coalescing is on, the pauses limit how often a worker takes the lock.
+    if !is_on.load(Ordering::Relaxed) {
+        let now = clock.now();
+        if now < NEXT_REPORT.get() {
+            return;
+        }
+        NEXT_REPORT.set(now + REPORT_INTERVAL);
+    }
+    report_reads();
     let mut machine = machine.lock();
     // The clock and counters are read under the lock, so that `Coalescing` never sees them decrease.
     let received = Received { reads: READS.load(Ordering::Relaxed), bytes: BYTES.load(Ordering::Relaxed) };
     let pause = machine.on_idle(clock.now(), received);
+    if machine.is_on() != is_on.load(Ordering::Relaxed) {
+        is_on.store(machine.is_on(), Ordering::Relaxed);
+    }
     drop(machine);
     if !pause.is_zero() {
         std::thread::sleep(pause);
+    }
+}
+
+/// Adds this thread's reads to the totals.
+fn report_reads() {
+    let Received { reads, bytes } = UNREPORTED.take();
+    if reads > 0 {
+        READS.fetch_add(reads, Ordering::Relaxed);
+        BYTES.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
@@ -87,8 +130,11 @@ impl<R: AsyncRead + Unpin> AsyncRead for CountingReader<R> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.0).poll_read(context, buffer);
         if let bytes @ 1.. = buffer.filled().len() - before {
-            READS.fetch_add(1, Ordering::Relaxed);
-            BYTES.fetch_add(bytes as u64, Ordering::Relaxed);
+            let unreported = UNREPORTED.get();
+            UNREPORTED.set(Received { reads: unreported.reads + 1, bytes: unreported.bytes + bytes as u64 });
+            if unreported.reads >= UNREPORTED_READS_MAX {
+                report_reads();
+            }
         }
         read
     }

@@ -23,7 +23,8 @@ use futures::future::BoxFuture;
 use magnetar_broker_core::service;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::{Evicted, Intake, Received, Session};
-use magnetar_broker_topic::PUBLISH_COST_BYTES;
+use magnetar_broker_topic::{Handle, PUBLISH_COST_BYTES};
+use magnetar_common::budget::{Prepayment, Ticket};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::identity::Rejected;
 use magnetar_common::net::{Link, ReadHalf, Stream};
@@ -128,6 +129,7 @@ pub(crate) async fn serve(service: Arc<BrokerService>, stream: Stream, link: Lin
         link,
         guard: None,
         open_session: None,
+        prepayment: Prepayment::default(),
     };
     let end = reader.run(deadline).await;
     log_end(&outbound, &end);
@@ -176,6 +178,8 @@ struct Reader {
     guard: Option<Guard>,
     /// The session, if authentication is disabled. Set by CONNECT.
     open_session: Option<Session>,
+    /// The share of the publish budget for the messages that are still in the read buffer.
+    prepayment: Prepayment,
 }
 
 impl Reader {
@@ -213,11 +217,12 @@ impl Reader {
                 && let Some(frame) = decode(&mut decoder, &mut buffer)?
             {
                 let memory = intake.finish(&mut buffer);
-                self.on_frame(frame, memory).await?;
+                self.on_frame(frame, memory, buffer.len()).await?;
                 // Yielding periodically keeps a very fast producer from starving other connections on this
                 // thread.
                 tokio::task::consume_budget().await;
             }
+            self.prepayment.end();
             if let Some(frame_bytes) = large_frames::incomplete(&buffer, frame_bytes_max) {
                 if intake.needs_payer(&buffer) {
                     intake.charge_to(large_frames::payer(&self.context, &buffer));
@@ -248,7 +253,7 @@ impl Reader {
     /// Authenticates a new connection. Its first frame must be a small CONNECT with valid credentials.
     async fn admit(&mut self, buffer: &mut BytesMut) -> Result<(), CloseReason> {
         let frame = self.small_frame(buffer).await?;
-        let outcome = self.on_frame(frame, Received::default()).await;
+        let outcome = self.on_frame(frame, Received::default(), 0).await;
         if let Err(CloseReason::Rejected(rejected)) = &outcome
             && self.defers_login_error(rejected)
             && let Ok(frame) = self.small_frame(buffer).await
@@ -283,7 +288,13 @@ impl Reader {
         }
     }
 
-    async fn on_frame(&mut self, frame: Frame, memory: Received) -> Result<(), CloseReason> {
+    /// Handles a frame that is followed by `unread_bytes` in the read buffer.
+    async fn on_frame(
+        &mut self,
+        frame: Frame,
+        memory: Received,
+        unread_bytes: usize,
+    ) -> Result<(), CloseReason> {
         let Frame { command, payload } = frame;
         let route = route(command);
         if !self.connected && !matches!(route, Route::Handshake(_)) {
@@ -305,7 +316,7 @@ impl Reader {
                 self.context.outbound.note_pong();
                 Ok(())
             }
-            Route::Publish(send) => self.on_send(send, payload, memory).await,
+            Route::Publish(send) => self.on_send(send, payload, memory, unread_bytes).await,
             Route::Consumer(command) => match self.context.on_consumer_command(command) {
                 Some(topic) => self.pause(topic.ready_for_consumers()).await,
                 None => Ok(()),
@@ -385,6 +396,7 @@ impl Reader {
         send: api::CommandSend,
         message: Option<Bytes>,
         memory: Received,
+        unread_bytes: usize,
     ) -> Result<(), CloseReason> {
         let message = message
             .ok_or_else(|| CloseReason::Violation("the client sent SEND without a message".to_owned()))?;
@@ -392,16 +404,33 @@ impl Reader {
             SendAction::To(topic) => topic,
             SendAction::Done => return Ok(()),
         };
-        let budget = self.context.service.budget_for(&topic);
-        let bytes = message.len() + PUBLISH_COST_BYTES;
-        let ticket = match budget.try_acquire(bytes) {
-            Some(ticket) => ticket,
-            None => self.pause(budget.acquire(bytes)).await?,
-        };
+        let ticket = self.reserve(&topic, message.len(), unread_bytes).await?;
         // From here on the message counts against the publish budget instead of the request memory.
         drop(memory);
         self.context.publish(&topic, &send, message, ticket);
         self.pause(topic.ready()).await
+    }
+
+    /// Reserves a message's share of the publish budget, and stops reading until there is room.
+    async fn reserve(
+        &mut self,
+        topic: &Handle,
+        message_bytes: usize,
+        unread_bytes: usize,
+    ) -> Result<Ticket, CloseReason> {
+        let service = &self.context.service;
+        let bytes = message_bytes + PUBLISH_COST_BYTES;
+        let following = unread_bytes / message_bytes.max(1);
+        if !topic.is_limited()
+            && let Some(ticket) = self.prepayment.take(&service.publish_budget, bytes, following)
+        {
+            return Ok(ticket);
+        }
+        let budget = service.budget_for(topic);
+        match budget.try_acquire(bytes) {
+            Some(ticket) => Ok(ticket),
+            None => self.pause(budget.acquire(bytes)).await,
+        }
     }
 
     /// Stops reading until `wait` completes, without a timeout. Returns an error if the broker closes the
@@ -414,6 +443,7 @@ impl Reader {
             done = &mut wait => return Ok(done),
             () = std::future::ready(()) => {}
         }
+        self.prepayment.end();
         outbound.set_paused(true);
         loop {
             tokio::select! {

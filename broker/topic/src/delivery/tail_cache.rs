@@ -36,6 +36,9 @@ const ACKNOWLEDGED_BYTES_MAX: usize = 256 * 1024;
 /// there are.
 const SHARE_BYTES: usize = 64 * 1024;
 
+/// Cache size from which the charged amount may be off by 1/32.
+const EXACT_CHARGE_BYTES_MAX: usize = 2 * SHARE_BYTES;
+
 /// A memory budget that all topics of a broker share, either for their tail caches and runs or for their
 /// reads from bookies.
 #[derive(Debug)]
@@ -202,6 +205,10 @@ impl TailCache {
     fn charge(&mut self) {
         let spare = (self.entries.capacity() - self.entries.len()) * size_of::<Entry>();
         let charged = self.bytes + spare + self.borrowed.capacity() * size_of::<Position>();
+        // All topics share the budget's counter, so a large cache does not report each entry.
+        if charged >= EXACT_CHARGE_BYTES_MAX && charged.abs_diff(self.charged) < charged / 32 {
+            return;
+        }
         match charged.checked_sub(self.charged) {
             Some(more) => self.budget.take(more),
             None => self.budget.give_back(self.charged - charged),
