@@ -32,6 +32,9 @@ const USAGE: &str = "usage: bench pulsar [FLAG VALUE]...
   --seconds  duration of a turn (default 20)
   --warmup   seconds of JVM warm-up before each row, six times as long before the first (default 15)
 Needs Maven, and for Pulsar 5 a JDK 25. Writes up to 60 GB below TMPDIR. Set MAGNETAR_BIN to use another magnetar binary.";
+const COMPARE_USAGE: &str = "usage: bench compare OTHER_BINARY [FLAG VALUE]...
+Compares this build with another magnetar in turns. The flags are those of `bench pulsar`.";
+const COMPARE_FLAGS: &str = "--rows 1k,10k,topics,shared,small,batched --bookies 1 --rounds 2 --seconds 2";
 const HEAD: &str =
     "| 1 KiB, unbatched, unless noted | server CPU per message, µs | ratio (range) | msg/s in | out \
 | publish p50 ms | p99 | p99.9 | write amplification per replica | resident MB |
@@ -84,6 +87,18 @@ impl Options {
         options.rows.retain(|row| !options.pulsar_perf || row.backlog == 0);
         Ok(options)
     }
+}
+
+/// Implements `bench compare`, which is `bench pulsar` against another Magnetar, with settings that take about four minutes.
+pub(crate) fn compare(arguments: &[String]) -> Result<()> {
+    let Some((other, flags)) = arguments.split_first().filter(|(other, _)| !other.starts_with('-')) else {
+        bail!("{COMPARE_USAGE}");
+    };
+    let other = std::fs::canonicalize(other).with_context(|| format!("cannot find {other}"))?;
+    let mut all = vec!["--against".to_owned(), other.display().to_string()];
+    all.extend(COMPARE_FLAGS.split(' ').map(str::to_owned));
+    all.extend_from_slice(flags);
+    run(&all)
 }
 
 pub(crate) fn run(arguments: &[String]) -> Result<()> {
