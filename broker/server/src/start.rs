@@ -163,7 +163,7 @@ impl Broker {
             },
             config: config.managed_ledgers(),
             environment: environment.clone(),
-            limits: TopicLimits::default(),
+            limits: TopicLimits::with_tail_cache(config.tail_cache_bytes),
             names: Arc::new(ProducerNames::new(format!("{}-{start}", config.cluster))),
             broker: advertised.broker_url.as_str().into(),
             policies: policies.clone(),

@@ -42,9 +42,9 @@ pub(crate) struct Topic {
 }
 
 /// Runs the topic's event loop until the topic closes. Requests left in the mailbox are then dropped, and
-/// their callers get `NotReady`.
+/// their callers get `NotReady`. The topic is boxed, because the future would otherwise have room for three copies of it.
 pub(super) async fn run(
-    mut topic: Topic,
+    mut topic: Box<Topic>,
     mut mailbox: Mailbox,
     mut reported: mpsc::UnboundedReceiver<Event>,
 ) {
@@ -108,7 +108,7 @@ pub(super) async fn run(
         }
     };
     mailbox.close();
-    Box::pin(topic.close(closing)).await;
+    Box::pin(async move { topic.close(closing).await }).await;
 }
 
 impl Topic {
@@ -276,7 +276,9 @@ impl Topic {
                 .base
                 .fail(&format!("could not change the subscriptions of the replicators: {error}"));
         }
-        Box::pin(self.publishing.admit_waiting(&mut self.base)).await;
+        if self.publishing.has_producer_left() {
+            Box::pin(self.publishing.admit_waiting(&mut self.base)).await;
+        }
         if self.base.transactions.is_some() || self.base.is_sealing {
             self.maintain_transactions().await;
         }

@@ -1,12 +1,17 @@
 //! Carries messages from a [`Handle`](super::Handle) to the topic's task, with backpressure.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker, ready};
 
 use futures::future::BoxFuture;
 use magnetar_common::metadata::Op;
 use magnetar_proto_base::ids::Position;
-use tokio::sync::{Notify, mpsc, oneshot};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::coop;
 
 use super::actor::Topic;
 use super::client::ConnectionId;
@@ -74,25 +79,15 @@ const BATCH_MESSAGES_MAX: usize = 256;
 /// overtake all other messages and are never overtaken. Otherwise a flood of publishes would delay a
 /// consumer's permits so much that it could not keep up.
 pub(crate) fn mailbox() -> (Sender, Mailbox) {
-    let (consumers, from_consumers) = mpsc::unbounded_channel();
-    let (others, from_others) = mpsc::unbounded_channel();
     let shared = Arc::new(Shared::default());
-    let mailbox = Mailbox {
-        consumers: from_consumers,
-        others: from_others,
-        batch: Vec::new(),
-        consumer_messages_first: 0,
-        shared: shared.clone(),
-    };
-    (Sender { consumers, others, shared }, mailbox)
+    (Sender(Arc::new(Senders(Arc::clone(&shared)))), Mailbox { shared, turn: None })
 }
 
 #[derive(Clone)]
-pub(crate) struct Sender {
-    consumers: mpsc::UnboundedSender<Message>,
-    others: mpsc::UnboundedSender<Message>,
-    shared: Arc<Shared>,
-}
+pub(crate) struct Sender(Arc<Senders>);
+
+/// A guard that all senders share, and that notifies the topic's task when the last one is gone.
+struct Senders(Arc<Shared>);
 
 /// Lets the topic pause publishing connections, so that they do not read messages that the topic could only
 /// buffer.
@@ -106,97 +101,142 @@ impl Gate {
 
     /// Pauses publishing connections if `held` is true, and resumes them otherwise.
     pub(crate) fn hold(&self, held: bool) {
-        if self.0.others.held.swap(held, Ordering::AcqRel) && !held {
-            self.0.others.drained.notify_waiters();
+        if self.0.others.is_held.swap(held, Ordering::AcqRel) && !held {
+            self.0.others.opened.notify_waiters();
         }
     }
 }
 
 /// The receiving end of the mailbox, owned by the topic's task.
 pub(crate) struct Mailbox {
-    consumers: mpsc::UnboundedReceiver<Message>,
-    others: mpsc::UnboundedReceiver<Message>,
-    /// Messages taken from `others` and not yet passed to the actor. The buffer grows on demand, because most
-    /// topics never have more than a few queued requests.
-    batch: Vec<Message>,
-    /// Number of consumer messages that must be handled before `batch`, because they were already queued when
-    /// it was taken.
-    consumer_messages_first: usize,
     shared: Arc<Shared>,
+    turn: Option<Turn>,
+}
+
+/// The next batch of the other lane, while it waits for the consumer messages that were queued before it.
+struct Turn {
+    others: usize,
+    consumers_first: usize,
 }
 
 #[derive(Default)]
 struct Shared {
+    /// A channel would allocate room for 32 messages in each lane of every loaded topic.
+    queues: Mutex<Queues>,
     consumers: LaneState,
     others: LaneState,
-    closed: AtomicBool,
+    is_closed: AtomicBool,
     is_limited: AtomicBool,
+    ended: Notify,
+}
+
+#[derive(Default)]
+struct Queues {
+    consumers: VecDeque<Message>,
+    others: VecDeque<Message>,
+    receiver: Option<Waker>,
+    has_lost_senders: bool,
+    has_lost_receiver: bool,
 }
 
 /// The backpressure state of one lane.
 #[derive(Default)]
 struct LaneState {
-    /// Number of messages sent and not yet taken by the actor.
-    messages: AtomicUsize,
+    /// Whether the lane has [`QUEUED_MAX`] messages. It changes only while the queues are locked.
+    is_full: AtomicBool,
     /// Whether the [`Gate`] has paused this lane.
-    held: AtomicBool,
-    drained: Notify,
+    is_held: AtomicBool,
+    opened: Notify,
 }
 
 impl Sender {
+    fn shared(&self) -> &Shared {
+        &self.0.0
+    }
+
     /// Queues a message. If the topic has closed, the message is dropped; the topic has already notified its
     /// producers and consumers.
     pub(crate) fn send(&self, message: Message) {
-        let (lane, queued) = if message.is_from_consumer() {
-            (&self.consumers, &self.shared.consumers)
+        let shared = self.shared();
+        let mut queues = shared.queues.lock();
+        if queues.has_lost_receiver {
+            // Dropping a message may send another one.
+            drop(queues);
+            return;
+        }
+        let (queue, lane) = if message.is_from_consumer() {
+            (&mut queues.consumers, &shared.consumers)
         } else {
-            (&self.others, &self.shared.others)
+            (&mut queues.others, &shared.others)
         };
-        queued.messages.fetch_add(1, Ordering::AcqRel);
-        let _ = lane.send(message);
+        // Most topics never have more than one queued message.
+        if queue.capacity() == 0 {
+            queue.reserve_exact(1);
+        }
+        queue.push_back(message);
+        if queue.len() == QUEUED_MAX {
+            lane.is_full.store(true, Ordering::Release);
+        }
+        let receiver = queues.receiver.take();
+        drop(queues);
+        if let Some(receiver) = receiver {
+            receiver.wake();
+        }
     }
 
     /// Waits until a lane has capacity: the consumer lane if `for_consumer` is true, and otherwise the other
     /// lane. Cancel-safe.
     pub(crate) async fn ready(&self, for_consumer: bool) {
-        let queued = if for_consumer { &self.shared.consumers } else { &self.shared.others };
-        while queued.is_full() && !self.is_closed() {
-            let drained = queued.drained.notified();
-            tokio::pin!(drained);
-            drained.as_mut().enable();
-            if !queued.is_full() {
-                return;
-            }
-            tokio::select! {
-                _ = drained => {}
-                _ = self.others.closed() => {}
+        let lane = if for_consumer { &self.shared().consumers } else { &self.shared().others };
+        let must_wait = || lane.is_paused() && !self.is_closed();
+        while must_wait() {
+            let opened = lane.opened.notified();
+            if must_wait() {
+                opened.await;
             }
         }
     }
 
     /// Returns whether the topic's task has ended or is about to end.
     pub(crate) fn is_closed(&self) -> bool {
-        self.shared.closed.load(Ordering::Acquire) || self.others.is_closed()
+        self.shared().is_closed.load(Ordering::Acquire)
     }
 
     /// Resolves when the topic's task has ended.
     pub(crate) async fn closed(&self) {
-        self.others.closed().await;
+        let ended = self.shared().ended.notified();
+        if !self.shared().queues.lock().has_lost_receiver {
+            ended.await;
+        }
     }
 
     pub(crate) fn is_limited(&self) -> bool {
-        self.shared.is_limited.load(Ordering::Relaxed)
+        self.shared().is_limited.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_same(&self, other: &Sender) -> bool {
-        self.others.same_channel(&other.others)
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Drop for Senders {
+    fn drop(&mut self) {
+        let mut queues = self.0.queues.lock();
+        queues.has_lost_senders = true;
+        let receiver = queues.receiver.take();
+        drop(queues);
+        if let Some(receiver) = receiver {
+            receiver.wake();
+        }
     }
 }
 
 impl Mailbox {
     /// Frees the capacity that a burst has left.
     pub(crate) fn shrink(&mut self) {
-        self.batch.shrink_to_fit();
+        let mut queues = self.shared.queues.lock();
+        queues.consumers.shrink_to_fit();
+        queues.others.shrink_to_fit();
     }
 
     /// Waits for messages and appends a batch to `into`, consumer messages first. Returns `None` if all
@@ -204,34 +244,40 @@ impl Mailbox {
     ///
     /// Each sender's messages keep their order, except that consumer messages may overtake the others.
     pub(crate) async fn take(&mut self, into: &mut Vec<Message>) -> Option<BatchInfo> {
-        if self.batch.is_empty() {
-            tokio::select! {
-                biased;
-                others = self.others.recv_many(&mut self.batch, BATCH_MESSAGES_MAX) => {
-                    if others == 0 {
-                        return None;
-                    }
-                    self.consumer_messages_first = self.consumers.len();
-                }
-                // Both lanes close together, and the branch above detects that first.
-                consumers = self.consumers.recv_many(into, BATCH_MESSAGES_MAX) => {
-                    self.shared.consumers.took(consumers);
-                    return Some(BatchInfo { is_flooded: consumers == BATCH_MESSAGES_MAX });
-                }
+        poll_fn(|context| self.poll_take(context, into)).await
+    }
+
+    fn poll_take(&mut self, context: &mut Context<'_>, into: &mut Vec<Message>) -> Poll<Option<BatchInfo>> {
+        let budget = ready!(coop::poll_proceed(context));
+        let mut queues = self.shared.queues.lock();
+        if queues.consumers.is_empty() && queues.others.is_empty() {
+            if queues.has_lost_senders {
+                return Poll::Ready(None);
             }
+            if queues.receiver.as_ref().is_none_or(|known| !known.will_wake(context.waker())) {
+                queues.receiver = Some(context.waker().clone());
+            }
+            return Poll::Pending;
         }
-        let before = into.len();
-        into.extend((0..BATCH_MESSAGES_MAX).map_while(|_| self.consumers.try_recv().ok()));
-        let consumers = into.len() - before;
-        self.shared.consumers.took(consumers);
-        self.consumer_messages_first = self.consumer_messages_first.saturating_sub(consumers);
-        if self.consumer_messages_first > 0 && consumers == BATCH_MESSAGES_MAX {
-            return Some(BatchInfo { is_flooded: true });
+        budget.made_progress();
+        let mut turn = self.turn.take().filter(|turn| turn.others > 0).unwrap_or(Turn {
+            others: queues.others.len().min(BATCH_MESSAGES_MAX),
+            consumers_first: queues.consumers.len(),
+        });
+        let consumers = queues.consumers.len().min(BATCH_MESSAGES_MAX);
+        turn.consumers_first = turn.consumers_first.saturating_sub(consumers);
+        let others = if turn.consumers_first == 0 { turn.others } else { 0 };
+        self.turn = Some(turn).filter(|turn| turn.consumers_first > 0);
+        into.extend(queues.consumers.drain(..consumers));
+        into.extend(queues.others.drain(..others));
+        let lanes =
+            [(&self.shared.consumers, queues.consumers.len()), (&self.shared.others, queues.others.len())];
+        let opened = lanes.map(|(lane, queued)| lane.on_taken(queued).then_some(lane));
+        drop(queues);
+        for lane in opened.into_iter().flatten() {
+            lane.opened.notify_waiters();
         }
-        let others = self.batch.len();
-        self.shared.others.took(others);
-        into.append(&mut self.batch);
-        Some(BatchInfo { is_flooded: consumers.max(others) == BATCH_MESSAGES_MAX })
+        Poll::Ready(Some(BatchInfo { is_flooded: consumers.max(others) == BATCH_MESSAGES_MAX }))
     }
 
     pub(crate) fn gate(&self) -> Gate {
@@ -240,7 +286,20 @@ impl Mailbox {
 
     /// Makes callers see the topic as closed. Messages that are already queued stay in the mailbox.
     pub(crate) fn close(&self) {
-        self.shared.closed.store(true, Ordering::Release);
+        self.shared.is_closed.store(true, Ordering::Release);
+    }
+}
+
+impl Drop for Mailbox {
+    fn drop(&mut self) {
+        self.close();
+        let mut queues = self.shared.queues.lock();
+        let left = std::mem::replace(&mut *queues, Queues { has_lost_receiver: true, ..Queues::default() });
+        drop(queues);
+        for waiters in [&self.shared.consumers.opened, &self.shared.others.opened, &self.shared.ended] {
+            waiters.notify_waiters();
+        }
+        drop(left);
     }
 }
 
@@ -251,16 +310,17 @@ pub(crate) struct BatchInfo {
 }
 
 impl LaneState {
-    fn is_full(&self) -> bool {
-        self.messages.load(Ordering::Acquire) >= QUEUED_MAX || self.held.load(Ordering::Acquire)
+    fn is_paused(&self) -> bool {
+        self.is_full.load(Ordering::Acquire) || self.is_held.load(Ordering::Acquire)
     }
 
-    /// Records that the actor took `n` messages, and wakes paused senders if the lane has capacity again.
-    fn took(&self, n: usize) {
-        let before = self.messages.fetch_sub(n, Ordering::AcqRel);
-        if before >= QUEUED_MAX && before - n < QUEUED_MAX {
-            self.drained.notify_waiters();
+    /// Records that `queued` messages are left, and returns whether that has ended the state of being full.
+    fn on_taken(&self, queued: usize) -> bool {
+        let has_opened = queued < QUEUED_MAX && self.is_full.load(Ordering::Relaxed);
+        if has_opened {
+            self.is_full.store(false, Ordering::Release);
         }
+        has_opened
     }
 }
 
@@ -339,6 +399,22 @@ mod tests {
         assert!(ready.as_mut().now_or_never().is_none());
         gate.hold(false);
         ready.await;
+    }
+
+    #[tokio::test]
+    async fn the_end_of_the_task_releases_every_caller() {
+        let (sender, mailbox) = mailbox();
+        let (reply, replied) = oneshot::channel();
+        sender.send(Message::HandOver(reply));
+        mailbox.gate().hold(true);
+        let mut waiting = Box::pin(futures::future::join(sender.ready(false), sender.closed()));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        drop(mailbox);
+        assert!(waiting.now_or_never().is_some());
+        assert!(replied.await.is_err() && sender.is_closed());
+        let (reply, replied) = oneshot::channel();
+        sender.send(Message::HandOver(reply));
+        assert!(replied.await.is_err());
     }
 
     #[tokio::test]

@@ -89,6 +89,14 @@ pub struct TopicLimits {
     pub dispatch: Limits,
 }
 
+impl TopicLimits {
+    /// Returns the limits for a broker whose tail caches have `total_bytes` together.
+    pub fn with_tail_cache(total_bytes: usize) -> Self {
+        let defaults = TopicLimits::default();
+        TopicLimits { tail_cache_bytes: defaults.tail_cache_bytes.max(total_bytes / 16), ..defaults }
+    }
+}
+
 impl Default for TopicLimits {
     fn default() -> Self {
         TopicLimits {
@@ -262,7 +270,7 @@ async fn start(
     topic.write_gauges(None);
     let handle = Handle::new(status, sender);
     TOPIC_FAILURES.succeeded();
-    tokio::spawn(chained(run(topic, mailbox, reported)));
+    tokio::spawn(chained(run(Box::new(topic), mailbox, reported)));
     Ok(handle)
 }
 

@@ -126,6 +126,10 @@ impl Publishing {
         Ok(self.join(producer))
     }
 
+    pub(crate) fn has_producer_left(&self) -> bool {
+        self.producer_left
+    }
+
     /// Grants exclusive access to the longest-waiting producer, if no producer is connected.
     pub(crate) async fn admit_waiting(&mut self, base: &mut Base) {
         if !std::mem::take(&mut self.producer_left) {

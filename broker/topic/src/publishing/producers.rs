@@ -76,7 +76,8 @@ pub(super) enum Admission {
 /// connected.
 #[derive(Default)]
 pub(super) struct Producers {
-    connected: HashMap<ProducerKey, Producer>,
+    /// The producers are boxed, because the map has room for at least four.
+    connected: HashMap<ProducerKey, Box<Producer>>,
     by_name: HashMap<Name, ProducerKey>,
     exclusive: Option<ProducerKey>,
     waiting: VecDeque<Producer>,
@@ -173,7 +174,7 @@ impl Producers {
         match new.access_mode {
             AccessMode::Shared if free => Ok(Admission::Join),
             AccessMode::Shared => {
-                let holder = self.exclusive.and_then(|key| self.connected.get(&key));
+                let holder = self.exclusive.and_then(|key| self.get(key));
                 Err(busy("topic has an exclusive producer".into(), holder))
             }
             AccessMode::ExclusiveWithFencing => {
@@ -219,7 +220,7 @@ impl Producers {
             self.exclusive = Some(producer.key);
         }
         self.by_name.insert(producer.name.clone(), producer.key);
-        self.connected.insert(producer.key, producer);
+        self.connected.insert(producer.key, Box::new(producer));
     }
 
     pub(super) fn wait(&mut self, producer: Producer) {
@@ -241,7 +242,7 @@ impl Producers {
         self.exclusive = None;
         self.by_name.clear();
         self.transactional.clear();
-        self.connected.drain().map(|(_, p)| p).chain(self.waiting.drain(..)).collect()
+        self.connected.drain().map(|(_, p)| *p).chain(self.waiting.drain(..)).collect()
     }
 
     /// Rejects all producers that wait for exclusive access. Their requests would otherwise never get a
@@ -261,11 +262,11 @@ impl Producers {
     }
 
     pub(super) fn get(&self, key: ProducerKey) -> Option<&Producer> {
-        self.connected.get(&key)
+        self.connected.get(&key).map(Box::as_ref)
     }
 
     pub(super) fn get_mut(&mut self, key: ProducerKey) -> Option<&mut Producer> {
-        self.connected.get_mut(&key)
+        self.connected.get_mut(&key).map(Box::as_mut)
     }
 
     /// Removes a connected or waiting producer.
@@ -281,7 +282,7 @@ impl Producers {
         if self.exclusive == Some(key) {
             self.exclusive = None;
         }
-        Some(producer)
+        Some(*producer)
     }
 
     /// Returns the keys of a connection's producers, including waiting ones.
@@ -291,7 +292,7 @@ impl Producers {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Producer> {
-        self.connected.values_mut()
+        self.connected.values_mut().map(Box::as_mut)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -143,7 +143,9 @@ impl Subscription {
             self.drop_rest(cx);
         }
         if cx.topic.terminated && self.backlog(cx.ledgers()) == 0 {
-            self.consumers.values_mut().for_each(super::consumer::Consumer::send_end_of_topic);
+            for consumer in self.consumers.values_mut() {
+                consumer.send_end_of_topic();
+            }
         }
     }
 

@@ -299,7 +299,7 @@ impl Subscriptions {
     fn take_consumers(&mut self, name: &str, cx: &Context<'_>) -> Vec<RemovedClient> {
         let Some(subscription) = self.by_name.get_mut(name) else { return Vec::new() };
         let mut clients: Vec<RemovedClient> =
-            subscription.consumers.values().map(consumer::Consumer::removed_client).collect();
+            subscription.consumers.values().map(|consumer| consumer.removed_client()).collect();
         if let Some((id, client)) = subscription.queue.as_ref().map(|queue| queue.removed_client()) {
             subscription.remove_consumer(id, cx);
             clients.push(client);

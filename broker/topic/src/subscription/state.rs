@@ -80,7 +80,7 @@ pub(super) struct Subscription {
     /// consumer.
     pub(super) durability: Option<Durability>,
     pub(super) dispatcher: Dispatcher,
-    pub(super) consumers: HashMap<ConsumerId, Consumer>,
+    pub(super) consumers: HashMap<ConsumerId, Box<Consumer>>,
     /// The position from which dispatch looks for the next new entry.
     pub(super) read_position: Position,
     pub(super) reads: Reads,

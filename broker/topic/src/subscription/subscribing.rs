@@ -341,7 +341,7 @@ impl Subscriptions {
             Ok(actions) => actions,
             Err(JoinError::Ranges(conflict)) => return Err(TopicError::ConsumerAssign(conflict.to_string())),
             Err(JoinError::Busy { holder }) => {
-                return Err(taken_by(name, subscription.consumers.get(&holder)));
+                return Err(taken_by(name, subscription.consumers.get(&holder).map(Box::as_ref)));
             }
         };
         if request.kind == SubscriptionType::Exclusive {
@@ -349,7 +349,7 @@ impl Subscriptions {
         }
         self.consumers.insert(request.key, (name.clone(), id));
         subscription.add_wish(id, wish);
-        subscription.consumers.insert(id, Consumer::new(id, consumer_name, request, now, now_ms));
+        subscription.consumers.insert(id, Box::new(Consumer::new(id, consumer_name, request, now, now_ms)));
         subscription.reconnect_deadline = None;
         subscription.note_active(now_ms);
         subscription.apply(actions, list);
