@@ -1,7 +1,7 @@
 //! Detects the process's memory limit, and scales default sizes to fit it.
 //!
 //! Every default buffer and cache size goes through [`fitting`], so that all of them together fit into a
-//! small container.
+//! small container. Those that gain from more memory also grow with it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,6 +30,19 @@ pub fn limit() -> u64 {
 /// Returns `bytes`, scaled down proportionally if the memory limit is below [`COMFORTABLE_BYTES`].
 pub fn fitting(bytes: usize) -> usize {
     proportion(bytes, limit())
+}
+
+/// Returns [`fitting`] of `bytes`, plus half as much for each further [`COMFORTABLE_BYTES`] of the memory limit.
+#[doc(hidden)]
+pub fn growing(bytes: usize) -> usize {
+    // A limit that could not be detected says nothing about the machine.
+    if limit() == u64::MAX { bytes } else { grown(bytes, limit()) }
+}
+
+fn grown(bytes: usize, limit: u64) -> usize {
+    let further = u128::from(limit.saturating_sub(COMFORTABLE_BYTES));
+    let growth = further * bytes as u128 / u128::from(2 * COMFORTABLE_BYTES);
+    proportion(bytes, limit).saturating_add(usize::try_from(growth).unwrap_or(usize::MAX))
 }
 
 fn proportion(bytes: usize, limit: u64) -> usize {
@@ -100,6 +113,13 @@ mod tests {
         write("proc/self/cgroup", "4:memory:/docker/4711\n2:cpu,cpuacct:/\n");
         write("sys/fs/cgroup/memory/memory.limit_in_bytes", "536870912\n");
         assert_eq!(detect_limit(root.path()), Some(512 << 20));
+    }
+
+    #[test]
+    fn a_growing_size_takes_half_its_share_of_further_memory() {
+        assert_eq!(grown(256 << 20, 512 << 20), 64 << 20);
+        assert_eq!(grown(256 << 20, 2 << 30), 256 << 20);
+        assert_eq!(grown(256 << 20, 130 << 30), (256 << 20) + (8 << 30));
     }
 
     #[test]

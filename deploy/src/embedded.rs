@@ -158,6 +158,7 @@ fn config(directory: &Path) -> standalone::Config {
         http_port: 0,
         bookies: None,
         readmits: false,
+        buffers: Default::default(),
         advertise: None,
         cluster: BrokerConfig::default().cluster,
         tls: None,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use magnetar_broker_log::managed_ledger::{MlConfig, Quorums};
 use magnetar_common::identity::sign_on::SignOnConfig;
 use magnetar_common::identity::{AuthConfig, CredentialsFrom};
-use magnetar_common::memory::{self, fitting};
+use magnetar_common::memory::{self, growing};
 use magnetar_common::net::tls::{TlsClientConfig, TlsConfig};
 use magnetar_proto_pulsar::frame::{MAX_FRAME_SIZE, MAX_MESSAGE_SIZE};
 
@@ -42,7 +42,7 @@ pub struct TlsPorts {
 }
 
 /// The configuration of a broker. Sizes are in bytes. The defaults suit one broker with three bookies, and
-/// the default buffer sizes shrink on machines with little memory.
+/// the default buffer sizes follow the memory limit.
 #[derive(Clone, Debug)]
 pub struct BrokerConfig {
     /// The name of the cluster. The first broker to start writes it to the metadata store.
@@ -141,9 +141,9 @@ impl Default for BrokerConfig {
             ack_quorum: 2,
             max_message_bytes: MAX_MESSAGE_SIZE,
             memory_bytes: usize::try_from(memory::limit()).unwrap_or(usize::MAX),
-            publish_buffer_bytes: fitting(128 * 1024 * 1024),
-            tail_cache_bytes: fitting(256 * 1024 * 1024),
-            read_ahead_bytes: fitting(128 * 1024 * 1024),
+            publish_buffer_bytes: growing(128 * 1024 * 1024),
+            tail_cache_bytes: growing(256 * 1024 * 1024),
+            read_ahead_bytes: growing(128 * 1024 * 1024),
             keep_alive: Duration::from_secs(30),
             liveness_check: Duration::from_secs(5),
             auto_create_topics: true,

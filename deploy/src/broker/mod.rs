@@ -42,6 +42,7 @@ pub(crate) struct Config {
     pub(crate) ledger_entries_max: u64,
     pub(crate) ledger_age_max: Duration,
     pub(crate) idle_topics: Duration,
+    pub(crate) buffers: BufferSizes,
     pub(crate) tls: Option<TlsPorts>,
     pub(crate) protocols: Protocols,
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
@@ -49,6 +50,37 @@ pub(crate) struct Config {
     pub(crate) security: Security,
     pub(crate) logins: Logins,
     pub(crate) own_credentials: CredentialsFrom,
+}
+
+/// The sizes of a broker's buffers and caches, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BufferSizes {
+    pub(crate) tail_cache: usize,
+    pub(crate) publish_buffer: usize,
+    pub(crate) read_ahead: usize,
+}
+
+impl Default for BufferSizes {
+    fn default() -> Self {
+        let config = BrokerConfig::default();
+        BufferSizes {
+            tail_cache: config.tail_cache_bytes,
+            publish_buffer: config.publish_buffer_bytes,
+            read_ahead: config.read_ahead_bytes,
+        }
+    }
+}
+
+impl BufferSizes {
+    /// Returns the default configuration with these sizes.
+    pub(crate) fn broker_config(self) -> BrokerConfig {
+        BrokerConfig {
+            tail_cache_bytes: self.tail_cache,
+            publish_buffer_bytes: self.publish_buffer,
+            read_ahead_bytes: self.read_ahead,
+            ..BrokerConfig::default()
+        }
+    }
 }
 
 /// A running broker.
@@ -111,7 +143,7 @@ impl Role {
             sign_on: config.logins.sign_on,
             peer_tls: config.security.peer_tls.clone(),
             peer_credentials: config.own_credentials,
-            ..BrokerConfig::default()
+            ..config.buffers.broker_config()
         };
         let client = magnetar_ledger::ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let ledgers = magnetar_ledger::Client::new(store.clone(), env.clone(), client);

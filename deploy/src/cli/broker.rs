@@ -71,6 +71,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     memory: super::memory::Args,
     #[command(flatten)]
+    buffers: super::memory::Buffers,
+    #[command(flatten)]
     pub(super) runtime: super::runtime::Args,
     #[command(flatten)]
     log: super::telemetry::Log,
@@ -148,6 +150,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         ledger_entries_max: args.ledger_entries_max,
         ledger_age_max: args.ledger_age_max,
         idle_topics: args.idle_topics,
+        buffers: args.buffers.checked()?,
     };
     let role = tokio::select! {
         started = Role::start(config) => started?,

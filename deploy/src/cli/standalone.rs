@@ -48,6 +48,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     memory: super::memory::Args,
     #[command(flatten)]
+    buffers: super::memory::Buffers,
+    #[command(flatten)]
     pub(super) runtime: super::runtime::Args,
     #[command(flatten)]
     log: super::telemetry::Log,
@@ -102,6 +104,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         http_port: args.http_port,
         bookies: args.bookies,
         readmits: args.readmit,
+        buffers: args.buffers.checked()?,
         advertise: args.advertise.map(|host| host.to_string()),
         cluster: args.cluster,
     };

@@ -53,6 +53,7 @@ pub(crate) struct Config {
     pub(crate) bookies: Option<u32>,
     /// Whether empty or missing directories of known bookies are taken for replaced disks.
     pub(crate) readmits: bool,
+    pub(crate) buffers: crate::broker::BufferSizes,
     pub(crate) advertise: Option<String>,
     pub(crate) cluster: String,
     pub(crate) tls: Option<TlsPorts>,
@@ -133,7 +134,7 @@ impl Standalone {
             auth: config.auth,
             groups_claim: config.logins.groups_claim,
             sign_on: config.logins.sign_on,
-            ..BrokerConfig::default()
+            ..config.buffers.broker_config()
         };
         let mut recoveries = Vec::new();
         for bookie in &bookies {

@@ -132,7 +132,8 @@ impl Pool {
             Purpose::LargeConversions => (comfortable / 128, 4),
             Purpose::Clients => (memory / 5, 2),
             Purpose::Transactions => (comfortable / 16, 2),
-            Purpose::Topics => ((memory / 2).max(memory - comfortable), 2),
+            // The broker's caches and buffers grow into an eighth of the further memory.
+            Purpose::Topics => ((memory / 2).max((memory - comfortable) / 8 * 7), 2),
         };
         let share = share.max(1);
         let guaranteed = if purpose == Purpose::LargeConversions { 0 } else { GUARANTEED_BYTES };

@@ -6,14 +6,21 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use magnetar_bookie::{Config, JournalDevice};
+use magnetar_common::memory;
 
 use crate::cli::units;
+
+/// The size of each cache with 2 GiB of memory.
+const CACHE_BYTES: usize = 64 << 20;
+/// A larger write cache would stay empty, because the default `--journal-limit` causes a flush first.
+const DEFAULT_WRITE_CACHE_BYTES_MAX: usize = 256 << 20;
 
 /// The tuning flags of `magnetar bookie`.
 #[derive(Debug, clap::Args)]
 #[group(id = "tuning")]
 pub(super) struct Args {
-    /// I/O mode of the journal: auto (the best mode that the disk supports), direct or buffered
+    /// I/O mode of the journal: auto (the best mode that the disk supports), direct (without asynchronous writes)
+    /// or buffered
     #[arg(long, default_value_t = JournalDevice::Auto, value_name = "DEVICE")]
     journal_device: JournalDevice,
     /// Size of each journal segment file, in bytes or with a unit
@@ -24,11 +31,11 @@ pub(super) struct Args {
     #[arg(long, default_value = "256MiB", value_parser = units::bytes, value_name = "SIZE")]
     journal_limit: u64,
     /// Size of the write cache, which holds entries until they are flushed to an entry log, in bytes or with
-    /// a unit [default: 64MiB; smaller with less than 2 GiB of memory]
+    /// a unit [default: 64MiB with 2 GiB of memory, plus 1/64 of further memory, up to 256MiB]
     #[arg(long, value_parser = units::bytes, value_name = "SIZE")]
     write_cache: Option<u64>,
     /// Size of the read-ahead cache for sequential readers, in bytes or with a unit; 0 disables the cache
-    /// [default: 64MiB; smaller with less than 2 GiB of memory]
+    /// [default: 64MiB with 2 GiB of memory, plus 1/64 of further memory]
     #[arg(long, value_parser = units::bytes, value_name = "SIZE")]
     read_cache: Option<u64>,
     /// Free disk space below which the bookie becomes read-only, in bytes or with a unit; capped at a tenth
@@ -62,12 +69,14 @@ impl Args {
         // A size that overflows `usize` saturates, and the bookie's config validation then rejects it.
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let defaults = Config::new(journal_dir, ledger_dirs);
+        let cache_bytes = memory::growing(CACHE_BYTES);
+        let write_cache_bytes = cache_bytes.clamp(defaults.write_cache_bytes, DEFAULT_WRITE_CACHE_BYTES_MAX);
         Config {
             journal_device: self.journal_device,
             segment_bytes: self.journal_segment,
             journal_bytes: self.journal_limit,
-            write_cache_bytes: self.write_cache.map_or(defaults.write_cache_bytes, size),
-            read_cache_bytes: self.read_cache.map_or(defaults.read_cache_bytes, size),
+            write_cache_bytes: self.write_cache.map_or(write_cache_bytes, size),
+            read_cache_bytes: self.read_cache.map_or(cache_bytes, size),
             free_bytes_min: self.free_space_min,
             gc_interval: self.gc_interval,
             gc_grace: self.gc_grace,
@@ -97,9 +106,18 @@ mod tests {
     }
 
     #[test]
-    fn flag_defaults_equal_the_defaults_of_the_bookie_config() {
+    fn flag_defaults_equal_the_defaults_of_the_bookie_config_except_that_the_caches_grow() {
         let defaults = Config::new("/j".into(), vec!["/l".into()]);
-        assert_eq!(format!("{:?}", config("x")), format!("{defaults:?}"));
+        let found = config("x");
+        assert_eq!(found.read_cache_bytes, memory::growing(CACHE_BYTES));
+        assert!(
+            (defaults.write_cache_bytes..=DEFAULT_WRITE_CACHE_BYTES_MAX).contains(&found.write_cache_bytes)
+        );
+        let Config { read_cache_bytes, write_cache_bytes, .. } = found;
+        assert_eq!(
+            format!("{found:?}"),
+            format!("{:?}", Config { read_cache_bytes, write_cache_bytes, ..defaults })
+        );
     }
 
     #[test]
