@@ -2,10 +2,11 @@
 //! serve requests, and stop in the reverse order.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use magnetar_common::Environment;
 use magnetar_common::bookies::ServiceInfo;
 use magnetar_common::clock::SharedClock;
@@ -27,7 +28,6 @@ use crate::control::{BookieInfo, Control, GrpcPort, Guard, HttpPort, Phase, Port
 use crate::cookie::{self, LossPolicy};
 use crate::engine::background::Background;
 use crate::engine::compaction::{self, Compactor};
-use crate::engine::damage::EngineDamage;
 use crate::engine::gc;
 use crate::engine::scrub::Scrubber;
 use crate::engine::{Disk, Engine, Limits, Mode, ReadOnlyReason};
@@ -37,6 +37,8 @@ use crate::journal::{Complete, DeviceOptions};
 use crate::metrics::Metrics;
 use crate::registration::{Announcement, Registration};
 use crate::server::{self, Durable, Server, complete};
+use crate::shards::layout::{self, SHARDS_MAX};
+use crate::shards::{Shard, ShardDamage, Shards};
 
 /// Divisors of the journal disk's size. One segment uses at most 1/64 of the disk, and the journal between
 /// two checkpoints at most 1/16. The default sizes fit on disks of 4 GiB or more.
@@ -95,14 +97,14 @@ pub struct Bookie {
     local_addr: SocketAddr,
     http_addr: Option<SocketAddr>,
     grpc_addr: Option<SocketAddr>,
-    pub(crate) engine: Arc<Engine<Durable>>,
+    pub(crate) shards: Shards,
     control: Arc<Control>,
     components: Option<Components>,
 }
 
 /// A handle to the list of damaged entries found by scrubbing. The handle may outlive the bookie.
 #[derive(Clone)]
-pub struct FoundDamage(Arc<Engine<Durable>>);
+pub struct FoundDamage(Shards);
 
 impl FoundDamage {
     /// Returns up to 10,000 damaged entries that are not yet repaired, each with the id of its entry log.
@@ -117,9 +119,9 @@ struct Components {
     registration: Registration,
     background: Background,
     ports: Vec<Port>,
-    disks: JoinHandle<()>,
+    disks: Vec<JoinHandle<()>>,
     /// The directory locks, held until shutdown completes so that no other process can use the directories.
-    _locks: Locks,
+    _locks: Vec<Locks>,
 }
 
 impl Bookie {
@@ -145,7 +147,7 @@ impl Bookie {
         env: Environment,
         welcome: Welcome,
     ) -> Result<Bookie, StartError> {
-        Self::start_with(config, metadata, env, LossPolicy::Welcome(welcome), Engine::open).await
+        Self::start_with(config, Vec::new(), metadata, env, LossPolicy::Welcome(welcome), Engine::open).await
     }
 
     /// Starts the bookie like [`start`](Self::start), in a process that passes [`damage`](Self::damage) to
@@ -157,18 +159,34 @@ impl Bookie {
         metadata: SharedMetadata,
         env: Environment,
     ) -> Result<Bookie, StartError> {
-        Self::start_with(config, metadata, env, LossPolicy::Repair, Engine::open).await
+        Self::start_with_journals(config, Vec::new(), metadata, env).await
     }
 
-    /// Starts a bookie whose storage engine is opened by `open_engine`.
+    /// Starts the bookie like [`start_repairable`](Self::start_repairable), with a shard of its ledgers for each journal
+    /// directory. The number and the order of the directories must stay those of the first start.
+    #[doc(hidden)]
+    #[magnetar_common::boxed]
+    pub async fn start_with_journals(
+        config: Config,
+        extra_journal_dirs: Vec<PathBuf>,
+        metadata: SharedMetadata,
+        env: Environment,
+    ) -> Result<Bookie, StartError> {
+        Self::start_with(config, extra_journal_dirs, metadata, env, LossPolicy::Repair, Engine::open).await
+    }
+
+    /// Starts a bookie whose storage engines are opened by `open_engine`.
     pub(crate) async fn start_with(
         config: Config,
+        extra_journal_dirs: Vec<PathBuf>,
         metadata: SharedMetadata,
         env: Environment,
         policy: LossPolicy,
         open_engine: OpenEngine,
     ) -> Result<Bookie, StartError> {
         config.check().map_err(|error| StartError::Config(error.to_string()))?;
+        let journal_dirs = [vec![config.journal_dir.clone()], extra_journal_dirs].concat();
+        check_journal_dirs(&journal_dirs, &config.ledger_dirs)?;
         let authenticator = config.auth.clone().map(|auth| Authenticator::load(auth, env.clock.clone()));
         let authenticator = authenticator.transpose()?.map(Arc::new);
         let tls = tls(&config, authenticator.clone())?;
@@ -184,7 +202,7 @@ impl Bookie {
         let (host, port) = advertised(&config, local_addr)?;
         let claim = cookie::IdentityClaim {
             storage: storage.clone(),
-            journal_dir: config.journal_dir.clone(),
+            journal_dirs: journal_dirs.clone(),
             ledger_dirs: config.ledger_dirs.clone(),
             metadata: metadata.clone(),
             env: env.clone(),
@@ -193,37 +211,16 @@ impl Bookie {
         let address = format!("{host}:{port}");
         let (identity, locks) = claim.establish(config.bookie_id.clone(), &address, policy).await?;
 
-        let disk = Disk {
-            storage: storage.clone(),
-            journal_dir: config.journal_dir.clone(),
-            ledger_dirs: config.ledger_dirs.clone(),
-            instance: identity.instance,
-        };
-        let limits = Limits {
-            write_cache_bytes: config.write_cache_bytes,
-            read_cache_bytes: config.read_cache_bytes,
-            journal_bytes: config.journal_bytes,
-            segment_bytes: config.segment_bytes,
-            journal_device: DeviceOptions {
-                device: config.journal_device,
-                unsafe_no_sync: config.journal_unsafe_no_sync,
-            },
-            free_bytes_min: config.free_bytes_min,
-        };
-        let metrics = Metrics::new(env.clock.clone());
-        let counting = metrics.clone();
-        let durable: Complete<Durable> = Box::new(move |tokens| complete(tokens, &counting));
+        let mut disks = Vec::new();
+        for dirs in layout::shard_dirs(&journal_dirs, &config.ledger_dirs) {
+            let instance = dirs.convert(&identity).instance;
+            let (journal_dir, ledger_dirs) = (dirs.journal_dir, dirs.ledger_dirs);
+            disks.push(Disk { storage: storage.clone(), journal_dir, ledger_dirs, instance });
+        }
         let switch = Arc::new(ReadOnlySwitch::new(storage, config.journal_dir.clone()));
-        let restoring = switch.clone();
-        let open = spawn_blocking(move || {
-            let limits = fit_to_journal_disk(limits, &disk);
-            let engine = open_engine(disk, limits, metrics, durable)?;
-            restoring.restore(&engine).inspect_err(|_| engine.abandon())?;
-            Ok::<_, OpenError>(engine)
-        });
-        let engine = open.await.map_err(|_| StartError::Interrupted)??;
-        if is_repairable && engine.is_incomplete() {
-            limit_loss(&engine, &metadata, &env, &identity.bookie).await.inspect_err(|_| engine.abandon())?;
+        let shards = open_shards(disks, &config, &env, &switch, open_engine).await?;
+        if is_repairable && shards.all().iter().any(|shard| shard.is_incomplete()) {
+            limit_loss(&shards, &metadata, &env, &identity.bookie).await.inspect_err(|_| shards.abandon())?;
         }
 
         let info = BookieInfo {
@@ -232,32 +229,35 @@ impl Bookie {
             address,
             journal_dir: config.journal_dir.clone(),
         };
-        let control = Control::new(engine.clone(), env.clock.clone(), info, switch);
+        let control = Control::new(shards.clone(), env.clock.clone(), info, switch);
         let http = http.map(|http| HttpPort::start(control.clone(), http, http_guard));
         let grpc = grpc.map(|grpc| GrpcPort::start(control.clone(), grpc, grpc_guard));
         let (http_addr, grpc_addr) =
             (http.as_ref().map(Port::local_addr), grpc.as_ref().map(Port::local_addr));
         let ports = http.into_iter().chain(grpc).collect();
-        let server = Server::start(engine.clone(), wire_limits(&config), tls, listener, env.clock.clone());
+        let server = Server::start(shards.clone(), wire_limits(&config), tls, listener, env.clock.clone());
         let announcement = Announcement {
             metadata: metadata.clone(),
             clock: env.clock.clone(),
             bookie: identity.bookie.clone(),
             service: ServiceInfo { host, port, tls: config.tls.is_some(), rack: config.rack.clone() },
             ttl: config.lease_ttl,
-            mode: engine.mode(),
+            mode: shards.watch_mode(),
         };
         let registration = match announcement.start().await {
             Ok(registration) => registration,
             Err(error) => {
                 server.close().await;
-                engine.abandon();
+                shards.abandon();
                 return Err(error.into());
             }
         };
         control.advance_phase(Phase::Serving);
-        let background = start_background(&config, &engine, metadata, &env.clock, &identity, control.gc());
-        let disks = tokio::spawn(watch_disks(engine.clone(), env.clock.clone(), config.space_interval));
+        let background = start_background(&config, &shards, &metadata, &env.clock, &identity, &control);
+        let count = shards.all().len();
+        let watch =
+            |shard: &Shard| watch_disks(shard.clone(), count, env.clock.clone(), config.space_interval);
+        let disks = shards.all().iter().map(|shard| tokio::spawn(watch(shard))).collect();
         tracing::info!(
             bookie = %identity.bookie,
             address = %local_addr,
@@ -265,7 +265,7 @@ impl Bookie {
             "bookie is serving requests"
         );
         let components = Some(Components { server, registration, background, disks, ports, _locks: locks });
-        Ok(Bookie { id: identity.bookie, local_addr, http_addr, grpc_addr, engine, control, components })
+        Ok(Bookie { id: identity.bookie, local_addr, http_addr, grpc_addr, shards, control, components })
     }
 
     /// Returns the bookie id, which identifies this bookie in ledger metadata.
@@ -290,19 +290,19 @@ impl Bookie {
 
     /// Returns whether the bookie is writable or read-only, with the reasons for being read-only.
     pub fn mode(&self) -> Mode {
-        *self.engine.mode().borrow()
+        self.shards.mode()
     }
 
     /// Sets or clears the operator's read-only flag. While the flag is set, the bookie rejects ordinary adds
     /// and is registered as read-only. The flag does not survive a restart.
     pub fn set_read_only(&self, read_only: bool) {
-        self.engine.set_read_only(ReadOnlyReason::Operator, read_only);
+        self.shards.set_read_only(ReadOnlyReason::Operator, read_only);
     }
 
     /// Sets or clears the draining flag. While the flag is set, the bookie rejects ordinary adds so that its
     /// ledgers can be re-replicated to other bookies.
     pub fn set_draining(&self, draining: bool) {
-        self.engine.set_read_only(ReadOnlyReason::Draining, draining);
+        self.shards.set_read_only(ReadOnlyReason::Draining, draining);
     }
 
     /// Appends the output of `source`, in Prometheus text format, to the metrics served on the HTTP port.
@@ -314,19 +314,17 @@ impl Bookie {
     /// Waits until the bookie fails permanently, which happens when a journal write, a journal sync or a
     /// flush fails. A failed bookie sends no more responses, and its process should exit. Cancel-safe.
     pub async fn failed(&self) -> FatalError {
-        let mut failure = self.engine.failure();
-        let failed = failure.wait_for(Option::is_some).await.map(|failed| failed.clone());
-        failed.ok().flatten().unwrap_or(FatalError::Stopped)
+        self.shards.failed().await
     }
 
     /// Returns a handle to the damaged entries that scrubbing has found.
     pub fn found_damage(&self) -> FoundDamage {
-        FoundDamage(self.engine.clone())
+        FoundDamage(self.shards.clone())
     }
 
     /// Returns the bookie's damaged ledgers, for re-replication. The handle may outlive the bookie.
     pub fn damage(&self) -> Arc<dyn LocalDamage> {
-        Arc::new(EngineDamage(self.engine.clone()))
+        Arc::new(ShardDamage::new(self.shards.clone()))
     }
 
     /// Unregisters the bookie, closes its connections, flushes all entries to entry logs, writes a checkpoint
@@ -340,16 +338,16 @@ impl Bookie {
         };
         self.control.advance_phase(Phase::Stopping);
         background.end().await;
-        disks.abort();
+        disks.iter().for_each(JoinHandle::abort);
         registration.stop().await;
         server.close().await;
-        let engine = self.engine.clone();
-        let closed = spawn_blocking(move || engine.close()).await;
+        let closing = self.shards.all().iter().cloned().map(|shard| spawn_blocking(move || shard.close()));
+        let closed = join_all(closing).await;
         // The control ports close last, so that operators can monitor the shutdown.
         for port in ports {
             port.close().await;
         }
-        closed.map_err(|_| FatalError::Stopped)?
+        closed.into_iter().try_for_each(|closed| closed.map_err(|_| FatalError::Stopped)?)
     }
 }
 
@@ -357,16 +355,81 @@ impl Drop for Bookie {
     fn drop(&mut self) {
         if let Some(components) = self.components.take() {
             components.background.abort();
-            components.disks.abort();
+            components.disks.iter().for_each(JoinHandle::abort);
             components.server.abort();
-            self.engine.abandon();
+            self.shards.abandon();
         }
     }
 }
 
-/// Finds the ledgers that the lost records of an incomplete engine could have belonged to.
+fn check_journal_dirs(journal_dirs: &[PathBuf], ledger_dirs: &[PathBuf]) -> Result<(), StartError> {
+    if journal_dirs.len() > SHARDS_MAX {
+        return Err(StartError::Config(format!(
+            "a bookie can have at most {SHARDS_MAX} journal directories"
+        )));
+    }
+    for (at, dir) in journal_dirs.iter().enumerate() {
+        if journal_dirs[..at].contains(dir) || (journal_dirs.len() > 1 && ledger_dirs.contains(dir)) {
+            return Err(StartError::Config(format!(
+                "{} is listed twice; with --extra-journal-dir, each journal needs a directory of its own",
+                dir.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Opens the engines concurrently, and divides the caches among them.
+async fn open_shards(
+    disks: Vec<Disk>,
+    config: &Config,
+    env: &Environment,
+    switch: &Arc<ReadOnlySwitch>,
+    open_engine: OpenEngine,
+) -> Result<Shards, StartError> {
+    let limits = Limits {
+        write_cache_bytes: (config.write_cache_bytes / disks.len()).max(config.write_cache_bytes_min()),
+        read_cache_bytes: config.read_cache_bytes / disks.len(),
+        journal_bytes: config.journal_bytes,
+        segment_bytes: config.segment_bytes,
+        journal_device: DeviceOptions {
+            device: config.journal_device,
+            unsafe_no_sync: config.journal_unsafe_no_sync,
+        },
+        free_bytes_min: config.free_bytes_min,
+    };
+    let metrics = Metrics::new(env.clock.clone());
+    let open = |disk: Disk| {
+        let (metrics, switch) = (metrics.clone(), switch.clone());
+        spawn_blocking(move || {
+            let counting = metrics.clone();
+            let durable: Complete<Durable> = Box::new(move |tokens| complete(tokens, &counting));
+            let limits = fit_to_journal_disk(limits, &disk);
+            let engine = open_engine(disk, limits, metrics, durable)?;
+            switch.restore(&engine).inspect_err(|_| engine.abandon())?;
+            engine.start_journal_task();
+            Ok::<_, OpenError>(engine)
+        })
+    };
+    let mut engines = Vec::new();
+    let mut failure = None;
+    for opened in join_all(disks.into_iter().map(open)).await {
+        match opened {
+            Ok(Ok(engine)) => engines.push(engine),
+            Ok(Err(error)) => failure = failure.or(Some(error.into())),
+            Err(_) => failure = failure.or(Some(StartError::Interrupted)),
+        }
+    }
+    let Some(failure) = failure else { return Ok(Shards::new(engines)) };
+    for engine in engines {
+        engine.abandon();
+    }
+    Err(failure)
+}
+
+/// Finds the ledgers that the lost records of the incomplete engines could have belonged to.
 async fn limit_loss(
-    engine: &Arc<Engine<Durable>>,
+    shards: &Shards,
     metadata: &SharedMetadata,
     env: &Environment,
     bookie: &BookieId,
@@ -377,9 +440,14 @@ async fn limit_loss(
         ledgers = assigned.len(),
         "this bookie has lost data; it fences its ledgers, and their missing entries are restored from other bookies"
     );
-    let engine = engine.clone();
-    let limited = spawn_blocking(move || engine.limit_loss_to(&assigned));
-    Ok(limited.await.map_err(|_| StartError::Interrupted)?.map_err(OpenError::from)?)
+    for (number, shard) in shards.all().iter().enumerate().filter(|(_, shard)| shard.is_incomplete()) {
+        let own =
+            Vec::from_iter(assigned.iter().copied().filter(|ledger| shards.number_of(*ledger) == number));
+        let shard = shard.clone();
+        let limited = spawn_blocking(move || shard.limit_loss_to(&own));
+        limited.await.map_err(|_| StartError::Interrupted)?.map_err(OpenError::from)?;
+    }
+    Ok(())
 }
 
 fn tls(config: &Config, authenticator: Option<Arc<Authenticator>>) -> Result<Option<server::Tls>, TlsError> {
@@ -388,39 +456,43 @@ fn tls(config: &Config, authenticator: Option<Arc<Authenticator>>) -> Result<Opt
     Ok(Some(server::Tls { server, required: config.tls_required || authenticator.is_some(), authenticator }))
 }
 
-/// Starts garbage collection, compaction and scrubbing.
+/// Starts garbage collection, compaction and scrubbing for each shard. The shards divide the rates among them.
 fn start_background(
     config: &Config,
-    engine: &Arc<Engine<Durable>>,
-    metadata: SharedMetadata,
+    shards: &Shards,
+    metadata: &SharedMetadata,
     clock: &SharedClock,
     identity: &Identity,
-    sweep_request: Arc<gc::SweepRequest>,
+    control: &Control,
 ) -> Background {
     let mut background = Background::new();
-    let (clock, freed) = (clock.clone(), Arc::new(Notify::new()));
-    let collector = gc::Collector {
-        engine: engine.clone(),
-        metadata,
-        clock: clock.clone(),
-        identity: identity.clone(),
-        settings: gc::Settings { interval: config.gc_interval, grace: config.gc_grace },
-        freed: freed.clone(),
-        sweep_request,
-        stop: background.stop(),
-    };
-    background.spawn(collector.run());
-    let settings = compaction::Settings {
-        live_ratio: config.compaction_live_ratio,
-        bytes_per_second: config.compaction_bytes_per_second,
-        small_bytes: config.write_cache_bytes as u64 / compaction::SMALL_LOG_DIVISOR,
-    };
-    let (engine, stop) = (engine.clone(), background.stop());
-    let compactor =
-        Compactor { engine: engine.clone(), clock: clock.clone(), settings, freed, stop: stop.clone() };
-    background.spawn(compactor.run());
-    let bytes_per_second = config.scrub_bytes_per_second;
-    background.spawn(Scrubber { engine, clock, bytes_per_second, stop }.run());
+    let count = shards.all().len() as u64;
+    for (number, engine) in shards.all().iter().enumerate() {
+        let freed = Arc::new(Notify::new());
+        let collector = gc::Collector {
+            engine: engine.clone(),
+            metadata: metadata.clone(),
+            clock: clock.clone(),
+            identity: identity.clone(),
+            settings: gc::Settings { interval: config.gc_interval, grace: config.gc_grace },
+            freed: freed.clone(),
+            sweep_request: control.gc(number),
+            stop: background.stop(),
+        };
+        background.spawn(collector.run());
+        let settings = compaction::Settings {
+            live_ratio: config.compaction_live_ratio,
+            bytes_per_second: config.compaction_bytes_per_second.div_ceil(count),
+            small_bytes: config.write_cache_bytes as u64 / count / compaction::SMALL_LOG_DIVISOR,
+        };
+        let stop = background.stop();
+        let compactor =
+            Compactor { engine: engine.clone(), clock: clock.clone(), settings, freed, stop: stop.clone() };
+        background.spawn(compactor.run());
+        let bytes_per_second = config.scrub_bytes_per_second.div_ceil(count);
+        background
+            .spawn(Scrubber { engine: engine.clone(), clock: clock.clone(), bytes_per_second, stop }.run());
+    }
     background
 }
 
@@ -457,7 +529,7 @@ async fn bind(
 
 /// Checks every `interval` that the data directories still exist and have enough free space, and less often that
 /// the entry logs do. Runs until the task is aborted.
-async fn watch_disks(engine: Arc<Engine<Durable>>, clock: SharedClock, interval: Duration) {
+async fn watch_disks(engine: Shard, shards: usize, clock: SharedClock, interval: Duration) {
     let mut logs_checked = clock.now();
     loop {
         clock.sleep(interval).await;
@@ -473,7 +545,7 @@ async fn watch_disks(engine: Arc<Engine<Durable>>, clock: SharedClock, interval:
             if engine.failure().borrow().is_some() {
                 return;
             }
-            engine.check_space();
+            engine.check_shared_space(shards as u64);
             if checks_logs {
                 engine.check_log_files();
             }

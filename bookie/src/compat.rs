@@ -30,13 +30,13 @@ impl Bookie {
     /// file, but reads no entries.
     #[deprecated(note = "use `Explain` of the control service")]
     pub async fn explain(&self) -> io::Result<engine::SpaceReport> {
-        let engine = self.engine.clone();
-        spawn_blocking(move || engine.explain()).await.map_err(io::Error::other)?
+        let shards = self.shards.clone();
+        spawn_blocking(move || shards.explain()).await.map_err(io::Error::other)?
     }
 
     /// Returns the progress of scrubbing, and each damaged entry with the id of its entry log.
     #[deprecated(note = "use `Bookie::found_damage` and the bookie's metrics")]
     pub fn scrubbed(&self) -> (engine::ScrubCounts, Vec<(LedgerId, EntryId, u64)>) {
-        (self.engine.findings.counts(), self.found_damage().entries())
+        (self.shards.scrub_counts(), self.found_damage().entries())
     }
 }

@@ -153,14 +153,17 @@ impl Config {
         }
     }
 
+    /// One half of a write cache must hold a batch (up to 1 MiB plus one frame) while the other half is being flushed.
+    pub(crate) fn write_cache_bytes_min(&self) -> usize {
+        4 * self.frame_bytes_max.max(1 << 20)
+    }
+
     /// Checks that the settings are within their limits and consistent with each other.
     pub(crate) fn check(&self) -> Result<(), InvalidConfig> {
         if self.ledger_dirs.is_empty() {
             return Err(InvalidConfig::NoLedgerDir);
         }
-        // One half of the write cache must hold a batch (up to 1 MiB plus one frame) while the other half is
-        // being flushed.
-        let min = 4 * self.frame_bytes_max.max(1 << 20);
+        let min = self.write_cache_bytes_min();
         if !(min..=WRITE_CACHE_BYTES_MAX).contains(&self.write_cache_bytes) {
             return Err(InvalidConfig::WriteCacheSize { min });
         }

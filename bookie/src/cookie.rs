@@ -16,7 +16,9 @@ use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::cookie::Cookie;
 
 use crate::bookie::{StartError, Welcome};
-use crate::identity::{self, DataDir, FoundIdentity, Identity, IdentityError, InstanceId, data_dirs};
+use crate::identity::{self, FoundIdentity, Identity, IdentityError, InstanceId};
+use crate::shards::claim::{self, ShardClaim};
+use crate::shards::layout::shard_dirs;
 
 /// The way in which a bookie that lacks data is made safe.
 pub(crate) enum LossPolicy {
@@ -28,7 +30,7 @@ pub(crate) enum LossPolicy {
 
 pub(crate) struct IdentityClaim {
     pub(crate) storage: Arc<dyn Storage>,
-    pub(crate) journal_dir: PathBuf,
+    pub(crate) journal_dirs: Vec<PathBuf>,
     pub(crate) ledger_dirs: Vec<PathBuf>,
     pub(crate) metadata: SharedMetadata,
     pub(crate) env: Environment,
@@ -38,6 +40,7 @@ pub(crate) struct IdentityClaim {
 struct StoredCookie {
     value: Value,
     instance: String,
+    journal_dirs: usize,
     ledger_dirs: usize,
 }
 
@@ -53,10 +56,14 @@ impl IdentityClaim {
         configured: Option<BookieId>,
         advertised: &str,
         policy: LossPolicy,
-    ) -> Result<(Identity, identity::Locks), StartError> {
-        let mut dirs = data_dirs(&self.journal_dir, &self.ledger_dirs);
-        let peeked = self.with_dirs(&dirs, |storage, dirs| Ok(identity::peek(&**storage, dirs))).await?;
-        let bookie = choose_id(configured, peeked, &self.journal_dir, advertised)?;
+    ) -> Result<(Identity, Vec<identity::Locks>), StartError> {
+        let shards = shard_dirs(&self.journal_dirs, &self.ledger_dirs);
+        let mut shards = Vec::from_iter(shards.into_iter().map(ShardClaim::new));
+        let peeking = shards.clone();
+        let peeked =
+            self.on_disk(move |storage| Ok(peeking.iter().find_map(|shard| shard.peek(&**storage)))).await?;
+        let peeked_instance = peeked.as_ref().map(|identity| identity.instance.to_string());
+        let bookie = choose_id(configured, peeked, &self.journal_dirs[0], advertised)?;
         let mut cookie = read_cookie(&self.metadata, &bookie).await?;
         let readmission = match policy {
             LossPolicy::Repair => self.metadata.get(&layout::readmission(&bookie)).await?,
@@ -65,37 +72,33 @@ impl IdentityClaim {
         let mut is_readmitted = false;
         if let Some(cookie) = &cookie {
             is_readmitted = readmission.as_ref().is_some_and(|found| found.bytes == cookie.value.bytes);
-            for (at, dir) in dirs.iter_mut().enumerate() {
-                dir.may_be_new = is_readmitted || at > cookie.ledger_dirs;
+            // The count alone proves nothing, because the cookie counts a path with a comma as two.
+            let is_other = peeked_instance.is_some_and(|instance| instance != cookie.instance);
+            if is_other && cookie.journal_dirs != shards.len() {
+                return Err(StartError::Config(format!(
+                    "bookie {bookie} was created with {} journal directories, not {}; to change their number, drain and \
+                     forget the bookie, and start it with empty directories",
+                    cookie.journal_dirs,
+                    shards.len()
+                )));
+            }
+            for shard in &mut shards {
+                shard.allow_new_dirs(is_readmitted, cookie.ledger_dirs);
             }
         }
         let has_cookie = cookie.is_some();
-        let inspect = move |storage: &Arc<dyn Storage>, dirs: &[DataDir]| {
-            let dirs = identity::present(&**storage, dirs.to_vec());
-            identity::reject_foreign_dirs(&**storage, &dirs)?;
-            let locks = identity::lock(storage, &dirs)?;
-            let found = identity::inspect(storage, &dirs)?;
-            let mut has_journal = true;
-            for (at, dir) in dirs.iter().enumerate() {
-                if dir.inspect(&**storage)?.0.is_some() {
-                    continue;
-                }
-                // The cookie is written last, so this is no interrupted first start, even if the others hold no data.
-                if has_cookie && !dir.may_be_new && found != FoundIdentity::Empty {
-                    return Err(IdentityError::Missing { dir: dir.path.clone() });
-                }
-                has_journal &= at > 0;
-            }
-            Ok((dirs, locks, found, has_journal))
+        let inspect = move |storage: &Arc<dyn Storage>| {
+            let (locks, found) = claim::inspect(storage, &mut shards, has_cookie)?;
+            Ok((shards, locks, found))
         };
-        let (dirs, locks, found, has_journal) = self.with_dirs(&dirs, inspect).await?;
+        let (shards, locks, found) = self.on_disk(inspect).await?;
         if let Some(old) = cookie.take_if(|_| is_readmitted && found == FoundIdentity::Empty) {
             self.delete_cookie(&bookie, &old).await?;
         }
 
         let known = check_identity(&bookie, &found, cookie.as_ref().map(|cookie| cookie.instance.as_str()))?;
-        let has_lost_data = match (&known, policy) {
-            (Some(_), _) => is_readmitted && !has_journal,
+        let has_lost_all = match (&known, policy) {
+            (Some(_), _) => false,
             (None, LossPolicy::Repair) => {
                 !assigned_ledgers(&self.metadata, &self.env, &bookie).await?.is_empty()
             }
@@ -108,15 +111,19 @@ impl IdentityClaim {
             FoundIdentity::Stamped { identity, .. } => identity,
             FoundIdentity::Empty => Identity { instance: InstanceId::random(&*self.env.random), bookie },
         };
-        let stamps_new_dirs = known.is_none() || dirs.iter().any(|dir| dir.may_be_new);
+        let is_known = known.is_some();
+        let stamps_new_dirs = !is_known || shards.iter().any(ShardClaim::may_have_new_dirs);
         let stamped = identity.clone();
-        let stamp = move |storage: &Arc<dyn Storage>, dirs: &[DataDir]| {
-            if has_lost_data {
-                identity::mark_data_lost(&**storage, &dirs[0])?;
+        let stamp = move |storage: &Arc<dyn Storage>| {
+            // Every loss is recorded before any directory counts as initialised.
+            for shard in &shards {
+                if has_lost_all || (is_known && is_readmitted && !shard.has_journal()) {
+                    shard.mark_data_lost(&**storage)?;
+                }
             }
-            identity::stamp(storage, dirs, &stamped)
+            shards.iter().try_for_each(|shard| shard.stamp(storage, &stamped))
         };
-        self.with_dirs(&dirs, stamp).await?;
+        self.on_disk(stamp).await?;
         if stamps_new_dirs {
             crash_points::reached(CrashPoint::DirectoriesStamped).await;
         }
@@ -139,14 +146,12 @@ impl IdentityClaim {
     }
 
     /// Runs `work` on a thread that may block.
-    async fn with_dirs<R: Send + 'static>(
+    async fn on_disk<R: Send + 'static>(
         &self,
-        dirs: &[DataDir],
-        work: impl FnOnce(&Arc<dyn Storage>, &[DataDir]) -> Result<R, IdentityError> + Send + 'static,
+        work: impl FnOnce(&Arc<dyn Storage>) -> Result<R, IdentityError> + Send + 'static,
     ) -> Result<R, StartError> {
         let storage = self.storage.clone();
-        let dirs = dirs.to_vec();
-        Ok(spawn_blocking(move || work(&storage, &dirs)).await.map_err(|_| StartError::Interrupted)??)
+        Ok(spawn_blocking(move || work(&storage)).await.map_err(|_| StartError::Interrupted)??)
     }
 
     /// Deletes the cookie of a bookie that has lost every disk, so that it gets a new instance id. Its old disks are
@@ -163,7 +168,7 @@ impl IdentityClaim {
     async fn put_cookie(&self, identity: &Identity, expect: Expect) -> Result<(), StartError> {
         let cookie = Cookie {
             bookie_id: identity.bookie.to_string(),
-            journal_dirs: vec![self.journal_dir.display().to_string()],
+            journal_dirs: self.journal_dirs.iter().map(|dir| dir.display().to_string()).collect(),
             ledger_dirs: self.ledger_dirs.iter().map(|dir| dir.display().to_string()).collect(),
             index_dirs: None,
             instance_id: Some(identity.instance.to_string()),
@@ -262,5 +267,10 @@ async fn read_cookie(
     let text = std::str::from_utf8(&value.bytes).map_err(|_| corrupt())?;
     let cookie = Cookie::decode(text).map_err(|_| corrupt())?;
     let instance = cookie.instance_id.ok_or_else(corrupt)?;
-    Ok(Some(StoredCookie { value, instance, ledger_dirs: cookie.ledger_dirs.len() }))
+    Ok(Some(StoredCookie {
+        value,
+        instance,
+        journal_dirs: cookie.journal_dirs.len(),
+        ledger_dirs: cookie.ledger_dirs.len(),
+    }))
 }

@@ -131,7 +131,7 @@ pub(crate) enum FoundIdentity {
 }
 
 impl DataDir {
-    fn io(&self, error: io::Error) -> IdentityError {
+    pub(crate) fn io(&self, error: io::Error) -> IdentityError {
         let dir = self.path.clone();
         match error.kind() {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {

@@ -25,6 +25,7 @@ mod metrics;
 pub mod offline;
 mod registration;
 mod server;
+mod shards;
 #[doc(hidden)]
 pub mod simulated;
 #[cfg(test)]

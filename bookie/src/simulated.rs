@@ -24,6 +24,7 @@ use crate::identity::{self, FoundIdentity, Identity, InstanceId, Locks};
 use crate::journal::DeviceOptions;
 use crate::metrics::Metrics;
 use crate::server::{Call, SteppedServer, complete};
+use crate::shards::layout::{self, ShardDirs};
 
 /// Path of the journal directory in the simulated bookie's storage.
 pub const JOURNAL: &str = "/journal";
@@ -148,20 +149,32 @@ impl SteppedBookie {
 pub struct ThreadlessBookie(Bookie);
 
 impl ThreadlessBookie {
-    /// Starts the bookie as [`Bookie::start_repairable`] does.
+    /// Starts the bookie as [`Bookie::start_with_journals`] does.
     #[magnetar_common::boxed]
     pub async fn start(
         config: Config,
+        extra_journal_dirs: Vec<PathBuf>,
         metadata: SharedMetadata,
         env: Environment,
     ) -> Result<Self, StartError> {
-        Bookie::start_with(config, metadata, env, LossPolicy::Repair, Engine::open_stepped).await.map(Self)
+        Bookie::start_with(
+            config,
+            extra_journal_dirs,
+            metadata,
+            env,
+            LossPolicy::Repair,
+            Engine::open_stepped,
+        )
+        .await
+        .map(Self)
     }
 
     /// Makes the scrubber verify every entry log now, instead of in its next daily pass.
     pub fn scrub(&self) {
-        for log in self.0.engine.log_ids() {
-            self.0.engine.findings.suspect(log);
+        for shard in self.0.shards.all() {
+            for log in shard.log_ids() {
+                shard.findings.suspect(log);
+            }
         }
     }
 
@@ -172,24 +185,43 @@ impl ThreadlessBookie {
 
     /// Does the work of the journal thread: writes and syncs all queued records, and sends their responses.
     pub fn sync_journal(&self) {
-        while self.0.engine.step_journal() {}
+        for shard in self.0.shards.all() {
+            while shard.step_journal() {}
+        }
     }
 
     /// Does the work of the flush thread: writes the write cache to an entry log, and writes a checkpoint.
     pub fn flush(&self) {
-        if let Err(error) = self.0.engine.flush_now() {
-            self.0.engine.fail(error);
-        }
+        // A failed flush has failed the bookie.
+        let _ = self.0.shards.flush_now();
     }
 }
 
 /// A reader of the entries that a bookie would find on its disks after a restart.
-pub struct StoredEntries(Arc<Engine<()>>);
+pub struct StoredEntries(Vec<Option<Arc<Engine<()>>>>);
 
 impl StoredEntries {
     /// Opens a copy of a bookie's disks, which this changes. Returns `None` if they hold no bookie.
-    pub fn open(storage: Arc<dyn Storage>, config: &Config, clock: SharedClock) -> Option<Self> {
-        let (journal_dir, ledger_dirs) = (config.journal_dir.clone(), config.ledger_dirs.clone());
+    pub fn open(
+        storage: &Arc<dyn Storage>,
+        config: &Config,
+        extra_journal_dirs: Vec<PathBuf>,
+        clock: &SharedClock,
+    ) -> Option<Self> {
+        let journal_dirs = [vec![config.journal_dir.clone()], extra_journal_dirs].concat();
+        let mut engines = Vec::new();
+        for dirs in layout::shard_dirs(&journal_dirs, &config.ledger_dirs) {
+            engines.push(Self::open_shard(storage.clone(), config, dirs, clock.clone()));
+        }
+        engines.iter().any(Option::is_some).then_some(Self(engines))
+    }
+
+    fn open_shard(
+        storage: Arc<dyn Storage>,
+        config: &Config,
+        ShardDirs { journal_dir, ledger_dirs, .. }: ShardDirs,
+        clock: SharedClock,
+    ) -> Option<Arc<Engine<()>>> {
         let instance = identity::peek(&*storage, &identity::data_dirs(&journal_dir, &ledger_dirs))?.instance;
         storage.create_dir_all(&journal_dir).ok()?;
         let limits = Limits {
@@ -201,12 +233,13 @@ impl StoredEntries {
             free_bytes_min: 0,
         };
         let disk = Disk { storage, journal_dir, ledger_dirs, instance };
-        Engine::open_stepped(disk, limits, Metrics::new(clock), Box::new(Vec::clear)).ok().map(Self)
+        Engine::open_stepped(disk, limits, Metrics::new(clock), Box::new(Vec::clear)).ok()
     }
 
     /// Reads an entry and verifies its checksum. Returns `None` if it is absent or unreadable.
     pub fn read(&self, ledger: LedgerId, entry: EntryId) -> Option<Bytes> {
-        let found = self.0.turn().lookup(ledger, Some(entry));
+        let engine = self.0[layout::shard_of(ledger, self.0.len())].as_ref()?;
+        let found = engine.turn().lookup(ledger, Some(entry));
         match found {
             Lookup::Cached(body) => Some(body),
             Lookup::OnDisk(place) => place.read(1, 0).ok()?.pop(),

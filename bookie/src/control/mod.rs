@@ -24,11 +24,11 @@ pub(crate) use self::guard::Guard;
 pub(crate) use self::http::HttpPort;
 pub(crate) use self::port::Port;
 pub(crate) use self::switch::ReadOnlySwitch;
+use crate::engine::Mode;
 use crate::engine::gc::SweepRequest;
-use crate::engine::{Engine, Mode};
 use crate::identity::InstanceId;
 use crate::metrics::{Gauges, ServerStatus};
-use crate::server::Durable;
+use crate::shards::Shards;
 
 /// Time for which a health check waits for the journal to sync. Clients have already timed out when a sync
 /// takes longer than this.
@@ -74,29 +74,30 @@ enum SetReadOnlyError {
 
 /// The state shared by the HTTP and gRPC control ports.
 pub(crate) struct Control {
-    engine: Arc<Engine<Durable>>,
+    shards: Shards,
     clock: SharedClock,
     info: BookieInfo,
     switch: Arc<ReadOnlySwitch>,
-    gc: Arc<SweepRequest>,
+    /// The request for a garbage collection sweep of each shard.
+    gc: Vec<Arc<SweepRequest>>,
     phase: watch::Sender<Phase>,
     extra_metrics: OnceLock<ExtraMetrics>,
 }
 
 impl Control {
     pub(crate) fn new(
-        engine: Arc<Engine<Durable>>,
+        shards: Shards,
         clock: SharedClock,
         info: BookieInfo,
         switch: Arc<ReadOnlySwitch>,
     ) -> Arc<Self> {
         let (phase, _) = watch::channel(Phase::Starting);
         Arc::new(Control {
-            engine,
+            gc: shards.all().iter().map(|_| Arc::default()).collect(),
+            shards,
             clock,
             info,
             switch,
-            gc: Arc::default(),
             phase,
             extra_metrics: OnceLock::new(),
         })
@@ -116,9 +117,15 @@ impl Control {
         let _ = self.extra_metrics.set(source);
     }
 
-    /// Returns the handle through which operators trigger a garbage collection sweep.
-    pub(crate) fn gc(&self) -> Arc<SweepRequest> {
-        self.gc.clone()
+    /// Returns the handle through which operators trigger a garbage collection sweep of a shard.
+    pub(crate) fn gc(&self, shard: usize) -> Arc<SweepRequest> {
+        self.gc[shard].clone()
+    }
+
+    fn trigger_gc(&self) {
+        for request in &self.gc {
+            request.trigger();
+        }
     }
 
     fn phase(&self) -> Phase {
@@ -126,7 +133,7 @@ impl Control {
     }
 
     fn has_failed(&self) -> bool {
-        self.engine.failure().borrow().is_some()
+        self.shards.failure().is_some()
     }
 
     /// Returns whether the bookie is registered and serving requests.
@@ -137,7 +144,7 @@ impl Control {
     /// Returns a one-line explanation, with advice, of why the bookie cannot store ordinary entries, or
     /// `None` if it can. Waits up to [`JOURNAL_SYNC_TIMEOUT`] for the journal to sync.
     async fn why_not_storing(&self) -> Option<String> {
-        if let Some(failure) = &*self.engine.failure().borrow() {
+        if let Some(failure) = self.shards.failure() {
             return Some(format!("the bookie has failed: {failure}; check its disk and restart it"));
         }
         match self.phase() {
@@ -150,10 +157,11 @@ impl Control {
             let advice = if mode.is_low_on_space() { ": free some space, or add a disk" } else { "" };
             return Some(format!("the bookie is {mode}{advice}"));
         }
-        let (durable, since) = (self.engine.last_accepted(), self.clock.now());
-        while !self.engine.is_durable(durable) {
+        let since = self.clock.now();
+        let accepted = Vec::from_iter(self.shards.all().iter().map(|shard| (shard, shard.last_accepted())));
+        while let Some((shard, _)) = accepted.iter().find(|(shard, last)| !shard.is_durable(*last)) {
             if self.clock.now() - since > JOURNAL_SYNC_TIMEOUT {
-                let (dir, seconds) = (self.info.journal_dir.display(), JOURNAL_SYNC_TIMEOUT.as_secs());
+                let (dir, seconds) = (shard.journal_dir().display(), JOURNAL_SYNC_TIMEOUT.as_secs());
                 return Some(format!(
                     "the journal in {dir} has not completed a sync for {seconds} s: check its disk and the \
                      bookie's log"
@@ -169,7 +177,7 @@ impl Control {
         if let Some(reason) = self.why_not_storing().await {
             return Some(reason);
         }
-        let damaged = self.engine.damaged_ledger_count();
+        let damaged: usize = self.shards.all().iter().map(|shard| shard.damaged_ledger_count()).sum();
         (damaged > 0).then(|| {
             format!(
                 "the bookie accepts writes, but may have lost entries of {damaged} ledgers: check its disks, and \
@@ -179,7 +187,7 @@ impl Control {
     }
 
     fn mode(&self) -> Mode {
-        *self.engine.mode().borrow()
+        self.shards.mode()
     }
 
     fn status(&self) -> ServerStatus {
@@ -193,8 +201,8 @@ impl Control {
     /// Sets or clears the operator's read-only flag and persists it across restarts. Returns the resulting
     /// mode.
     async fn set_read_only(&self, on: bool) -> Result<Mode, SetReadOnlyError> {
-        let (engine, switch) = (self.engine.clone(), self.switch.clone());
-        let set = spawn_blocking(move || switch.set(&engine, on)).await;
+        let (shards, switch) = (self.shards.clone(), self.switch.clone());
+        let set = spawn_blocking(move || switch.set(&shards, on)).await;
         match set {
             Ok(Ok(())) => Ok(self.mode()),
             Ok(Err(error)) => {
@@ -206,7 +214,7 @@ impl Control {
 
     /// Returns the current values of the gauges, or `None` if the runtime is shutting down.
     async fn gauges(&self) -> Option<Gauges> {
-        let (engine, status) = (self.engine.clone(), self.status());
-        spawn_blocking(move || engine.gauges(status)).await.ok()
+        let (shards, status) = (self.shards.clone(), self.status());
+        spawn_blocking(move || shards.gauges(status)).await.ok()
     }
 }

@@ -1,5 +1,5 @@
 //! Persists the operator's read-only flag across restarts. The flag is set if an empty marker file exists in
-//! the journal directory, so a crash cannot leave it partly written.
+//! the first journal directory, so a crash cannot leave it partly written.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use magnetar_common::storage::Storage;
 
-use crate::engine::{Engine, ReadOnlyReason};
+use crate::engine::ReadOnlyReason;
+use crate::shards::{Shard, Shards};
 
 const NAME: &str = "READ_ONLY";
 
@@ -25,24 +26,24 @@ impl ReadOnlySwitch {
     }
 
     /// Makes the engine read-only if the marker file exists. Blocks on disk I/O.
-    pub(crate) fn restore<T: Send + 'static>(&self, engine: &Engine<T>) -> io::Result<()> {
+    pub(crate) fn restore(&self, shard: &Shard) -> io::Result<()> {
         if self.storage.exists(&self.dir.join(NAME))? {
-            engine.set_read_only(ReadOnlyReason::Operator, true);
+            shard.set_read_only(ReadOnlyReason::Operator, true);
         }
         Ok(())
     }
 
     /// Sets or clears the operator's read-only flag, in the engine and on disk. After an error the engine
     /// stays read-only, and the state after a restart is unknown. Idempotent. Blocks on disk I/O.
-    pub(super) fn set<T: Send + 'static>(&self, engine: &Engine<T>, on: bool) -> io::Result<()> {
+    pub(super) fn set(&self, shards: &Shards, on: bool) -> io::Result<()> {
         let _one_at_a_time = self.changing.lock().expect("the read-only switch lock is not poisoned");
         // The engine becomes read-only before the file is created, and writable only after the file is
         // removed. The engine therefore never accepts an add while the file exists.
         if on {
-            engine.set_read_only(ReadOnlyReason::Operator, true);
+            shards.set_read_only(ReadOnlyReason::Operator, true);
         }
         self.record(on)?;
-        engine.set_read_only(ReadOnlyReason::Operator, on);
+        shards.set_read_only(ReadOnlyReason::Operator, on);
         Ok(())
     }
 

@@ -56,7 +56,7 @@ use self::dirs::Dirs;
 pub(crate) use self::disk::Disk;
 use self::disk::OpenLog;
 use self::flush::FlushSignal;
-pub(crate) use self::listing::{LedgerSummary, LogSummary};
+pub(crate) use self::listing::{LedgerSummary, LogSummary, Page};
 pub use self::mode::{Mode, ReadOnlyReason};
 use self::presence::DirMonitor;
 pub(crate) use self::read::{EntryLocation, Lookup, is_entry};
@@ -171,10 +171,19 @@ impl<T: Send + 'static> Engine<T> {
         permit
     }
 
-    /// Writes and syncs at most one batch of accepted records and completes their tokens. Returns false if
+    /// Lets a task of the current runtime write the journal's small batches. Blocks while the journal is being written.
+    pub(crate) fn start_journal_task(&self) {
+        self.journal.start_task();
+    }
+
+    /// Writes and syncs some accepted records and completes their tokens. Returns false if
     /// there was nothing to do. Used only with an engine that has no threads. Blocks on disk I/O.
     pub(crate) fn step_journal(&self) -> bool {
         self.journal.step()
+    }
+
+    pub(crate) fn journal_dir(&self) -> &std::path::Path {
+        &self.disk.journal_dir
     }
 
     /// Returns the journal sequence number of the most recently accepted record.

@@ -77,6 +77,11 @@ impl Mode {
         ReadOnlyReason::ALL.into_iter().filter(move |reason| self.reasons & reason.bit() != 0)
     }
 
+    /// Returns the mode in which the reasons of both modes apply.
+    pub(crate) fn and(self, other: Mode) -> Mode {
+        Mode { reasons: self.reasons | other.reasons, exhausted: self.exhausted || other.exhausted }
+    }
+
     /// Returns this mode with `reason` added if `holds` is true, or removed otherwise.
     pub(super) fn with(mut self, reason: ReadOnlyReason, holds: bool) -> Self {
         self.reasons = if holds { self.reasons | reason.bit() } else { self.reasons & !reason.bit() };

@@ -46,6 +46,11 @@ impl<T: Send + 'static> Engine<T> {
     /// Checks the free space of every disk and updates the read-only mode accordingly. A disk whose free
     /// space cannot be read keeps its previous state. Blocks on disk I/O.
     pub(crate) fn check_space(&self) {
+        self.check_shared_space(1);
+    }
+
+    /// Works like [`check_space`](Self::check_space) for one of `engines` that write to the same disks.
+    pub(crate) fn check_shared_space(&self, engines: u64) {
         let was_low = self.mode.borrow().reasons().any(|reason| reason == ReadOnlyReason::LowSpace);
         let mut dirs: Vec<DiskSpace> = Vec::new();
         for dir in self.dirs.usable() {
@@ -68,7 +73,7 @@ impl<T: Send + 'static> Engine<T> {
             || disks().any(|disk_space| disk_space.free < disk_space.reserve / EXHAUSTED_DIVISOR);
         // Halve the spare space, because each entry is written to both the journal and an entry log, which
         // may be on the same disk.
-        let credit = disks().map(|disk_space| disk_space.spare() / 2).min();
+        let credit = disks().map(|disk_space| disk_space.spare() / 2 / engines).min();
         self.lock().space_credit = credit.unwrap_or(u64::MAX);
         if journal_low {
             self.journal.files.remove_excess_spares();

@@ -68,6 +68,12 @@ impl ActiveSegment {
         self.position
     }
 
+    /// Returns the size of the largest batch for which [`advance`](Self::advance) needs no I/O and no new segment.
+    pub(super) fn prepared_bytes(&self) -> usize {
+        let bytes = self.written.min(self.segment_bytes).saturating_sub(self.position);
+        bytes as usize / ALIGNMENT * ALIGNMENT
+    }
+
     /// Returns whether no record has been written to this segment.
     pub(super) fn is_empty(&self) -> bool {
         self.position == self.first_record

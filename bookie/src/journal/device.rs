@@ -31,14 +31,16 @@ use crate::files::create_direct_replacing;
 /// The configured I/O method for journal writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum JournalDevice {
-    /// Uses direct I/O if the journal's disk supports it, and buffered I/O otherwise.
+    /// Uses direct I/O if the journal's disk supports it, and buffered I/O otherwise. With direct I/O, small batches are
+    /// written asynchronously if the kernel allows it.
     #[default]
     Auto,
     /// Writes through the page cache and syncs after each batch. Works on every file system.
     Buffered,
-    /// Bypasses the page cache (`O_DIRECT`) and makes each write durable on its own (`RWF_DSYNC`).
+    /// Bypasses the page cache (`O_DIRECT`) and makes each write durable on its own (`RWF_DSYNC`). The journal
+    /// thread performs every write.
     Direct,
-    /// An alias of [`Direct`](Self::Direct) that logs a warning. It is accepted for compatibility with older
+    /// Direct I/O with asynchronous writes, which do not need io_uring. The name is accepted for compatibility with older
     /// configurations.
     Uring,
 }
@@ -117,9 +119,6 @@ pub(super) fn open(storage: &dyn Storage, dir: &Path, options: DeviceOptions) ->
         return Ok(Device::Unsynced);
     }
     let asked = options.device;
-    if asked == JournalDevice::Uring {
-        tracing::warn!("the journal device 'uring' is not supported; using 'direct' instead");
-    }
     let used = match asked {
         JournalDevice::Buffered => Device::Buffered,
         _ => probe(storage, dir, asked == JournalDevice::Auto)?,

@@ -10,7 +10,7 @@ use super::record::Record;
 use super::*;
 use crate::testing::{body, instance};
 
-const DEVICES: [JournalDevice; 2] = [JournalDevice::Buffered, JournalDevice::Direct];
+const DEVICES: [JournalDevice; 3] = [JournalDevice::Buffered, JournalDevice::Direct, JournalDevice::Uring];
 const DIR: &str = "/journal";
 const RECORDS: u64 = 16;
 const NOTHING: ReplayFrom = ReplayFrom { floor: None, sequence: 0 };

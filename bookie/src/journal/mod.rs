@@ -3,6 +3,8 @@
 //! never know about connections, caches, or the meaning of a record beyond an entry's ids.
 
 mod active;
+#[cfg(test)]
+mod async_tests;
 mod damage;
 pub(crate) mod device;
 #[cfg(test)]
@@ -33,6 +35,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use magnetar_common::runtime::chained;
 use magnetar_common::storage::{Storage, is_full};
 use parking_lot::Mutex;
 
@@ -57,8 +60,11 @@ pub(crate) struct Journal<T> {
     /// The live segment files and the spare files reserved for future segments.
     pub(crate) files: Arc<files::Files>,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    /// The writer of a stepped journal, which the caller drives instead of a thread.
-    stepped: Option<Mutex<Runner<T>>>,
+    runner: Arc<Runner<T>>,
+    /// Whether the caller drives the writer instead of a thread.
+    is_stepped: bool,
+    /// The storage that is asked for asynchronous writes, if the journal's device allows them.
+    async_storage: Option<Arc<dyn Storage>>,
 }
 
 /// The segment size and I/O settings of a journal.
@@ -70,8 +76,8 @@ pub(crate) struct Options {
     pub(crate) stepped: bool,
 }
 
-/// A callback that receives the tokens of each durable batch, in submission order. It runs on the journal
-/// thread and must not block.
+/// A callback that receives the tokens of each durable batch, in submission order. It runs on the journal's
+/// thread or in its task, and must not block.
 pub(crate) type Complete<T> = Box<dyn FnMut(&mut Vec<T>) + Send>;
 
 /// A callback that is called once if a journal write or sync fails. No token is completed afterwards.
@@ -109,6 +115,8 @@ impl<T: Send + 'static> Journal<T> {
             }
             opened => opened?,
         };
+        let is_async = device.is_direct() && options.device.device != JournalDevice::Direct;
+        let async_storage = is_async.then(|| storage.clone());
         let queue = Arc::new(queue::Queue::new(replayed.next_sequence));
         let (next_segment, unused) = (replayed.last_segment + 1, replayed.unused);
         let files =
@@ -136,31 +144,55 @@ impl<T: Send + 'static> Journal<T> {
             }
             begun => begun?,
         }
-        let mut journal =
-            Journal { queue: queue.clone(), files: files.clone(), threads: Mutex::default(), stepped: None };
+        if !options.stepped {
+            writer.wait_for_space();
+            files.keep_short_spare()?;
+        } else if let Some(Ok((device, _))) = async_storage.as_ref().map(|storage| storage.async_writer()) {
+            writer.enable_async_writes(device);
+        }
+        let runner = Arc::new(Runner::new(writer, queue.clone(), hooks));
+        let mut journal = Journal {
+            queue,
+            files,
+            threads: Mutex::default(),
+            runner: runner.clone(),
+            is_stepped: options.stepped,
+            async_storage,
+        };
         if options.stepped {
-            journal.stepped = Some(Mutex::new(Runner::new(writer, queue, hooks)));
             return Ok(journal);
         }
-        writer.wait_for_space();
-        files.keep_short_spare()?;
-        let runner = Runner::new(writer, queue, hooks);
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(name.into()).spawn(run)
         };
         let threads = [
             spawn("bookie-segments", Box::new(move || preallocation.run()))?,
-            spawn("bookie-journal", Box::new(move || runner.run()))?,
+            spawn("bookie-journal", Box::new(move || runner.run_thread()))?,
         ];
         journal.threads = Mutex::new(threads.into());
         Ok(journal)
     }
 
-    /// Writes and syncs at most one batch of queued records, and completes their tokens. Returns false if
+    /// Starts the task that writes small batches asynchronously, if the device and the kernel allow it. The task ends
+    /// with the journal. Needs a tokio runtime, and blocks while the journal thread is writing.
+    pub(crate) fn start_task(&self) {
+        let Some(storage) = self.async_storage.as_ref().filter(|_| !self.is_stepped) else { return };
+        match storage.async_writer() {
+            Ok((device, completions)) => {
+                let runner = self.runner.clone();
+                runner.enable_async_writes(device);
+                tokio::spawn(chained(async move { runner.run_task(completions).await }));
+            }
+            Err(error) => {
+                tracing::info!(%error, "asynchronous I/O is not available; a thread writes all of the journal");
+            }
+        }
+    }
+
+    /// Writes and syncs some queued records, and completes their tokens. Returns false if
     /// nothing is queued, the journal has failed, or the journal has its own thread. Blocks on disk I/O.
     pub(crate) fn step(&self) -> bool {
-        let stepped = self.stepped.as_ref();
-        stepped.is_some_and(|runner| runner.lock().step())
+        self.is_stepped && self.runner.step()
     }
 
     /// Writes the queued records, stops the journal's threads and waits for them to exit. Idempotent.

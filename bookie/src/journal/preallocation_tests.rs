@@ -166,8 +166,7 @@ fn a_failed_preallocation_behind_the_last_batch_is_a_failure_of_the_journal() {
             filled: false,
             keeps_last_spare: false,
         });
-        queue.stop();
-        assert_eq!(writer.run(&mut |tokens| completed.append(tokens)).is_err(), fails);
+        assert_eq!(writer.end().is_err(), fails);
         assert_eq!(completed, [1]);
     }
 }

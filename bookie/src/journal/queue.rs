@@ -1,13 +1,15 @@
 //! Queues the records that are waiting to be written, and tracks the sequence number up to which the journal
 //! is durable.
 //!
-//! Callers append under a briefly held lock, and the journal thread takes one batch at a time. The queue
-//! assigns the sequence numbers, so the journal order is the order of the calls to [`Queue::push`].
+//! Callers append under a briefly held lock, and the journal's thread or task takes one batch at a time. The
+//! queue assigns the sequence numbers, so the journal order is the order of the calls to [`Queue::push`].
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
+
+use tokio::sync::Notify;
 
 use super::placements::Placements;
 use super::record::Record;
@@ -22,6 +24,25 @@ pub(crate) struct Submission<T> {
     pub(crate) token: Option<T>,
 }
 
+/// The state of the journal thread.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Thread {
+    Asleep,
+    /// The thread must finish the write in progress and empty the queue, even if it has just done so.
+    Called,
+    /// The thread checks the queue again before it sleeps.
+    Working,
+}
+
+/// The result of asking for a batch of limited size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Taken {
+    Batch,
+    Nothing,
+    /// There is work that only the journal thread can do.
+    TooMuch,
+}
+
 struct State<T> {
     waiting: VecDeque<Submission<T>>,
     /// The number of waiting submissions after which the segment must end, if that was requested.
@@ -33,8 +54,9 @@ struct State<T> {
     /// Number of threads blocked in [`Queue::wait_durable`]. If there are none, the system call to wake them
     /// is skipped.
     waiting_for_progress: usize,
-    /// Whether the journal thread is waiting for work and has not been notified yet.
-    is_idle: bool,
+    thread: Thread,
+    /// Whether a task is notified of new submissions while the thread is asleep.
+    has_task: bool,
     /// Whether the journal thread is waiting for disk space.
     short_of_space: bool,
     stopping: bool,
@@ -71,6 +93,8 @@ pub(crate) struct Queue<T> {
     state: Mutex<State<T>>,
     /// Wakes the journal thread when there is work or the journal is stopping.
     work: Condvar,
+    /// Wakes the journal's task when there is work or the journal is stopping.
+    pub(super) task_work: Notify,
     /// Wakes the threads blocked in [`Queue::wait_durable`].
     progress: Condvar,
     /// Number of padding bytes written since the last call to [`Queue::take_padding_bytes`].
@@ -92,12 +116,14 @@ impl<T> Queue<T> {
                 next_sequence,
                 durable: next_sequence - 1,
                 waiting_for_progress: 0,
-                is_idle: false,
+                thread: Thread::Asleep,
+                has_task: false,
                 short_of_space: false,
                 stopping: false,
                 failed: false,
             }),
             work: Condvar::new(),
+            task_work: Notify::new(),
             progress: Condvar::new(),
             padding_bytes: AtomicU64::new(0),
             sync_time: SyncTime::default(),
@@ -127,12 +153,41 @@ impl<T> Queue<T> {
         state.next_sequence += submission.records.len() as u64;
         let last = state.next_sequence - 1;
         state.waiting.push_back(submission);
-        if std::mem::take(&mut state.is_idle) {
+        if state.thread != Thread::Asleep {
+            return last;
+        }
+        if !state.has_task {
+            state.thread = Thread::Called;
             // Release the lock first, so that the journal thread does not wake up only to block on it.
             drop(state);
             self.work.notify_one();
+        } else if state.waiting.len() == 1 {
+            drop(state);
+            self.task_work.notify_one();
         }
         last
+    }
+
+    /// Makes the journal thread finish the write in progress and write everything that is queued.
+    pub(super) fn call_thread(&self) {
+        self.call_thread_of(&mut self.lock());
+    }
+
+    fn call_thread_of(&self, state: &mut State<T>) {
+        if std::mem::replace(&mut state.thread, Thread::Called) == Thread::Asleep {
+            self.work.notify_one();
+        }
+    }
+
+    /// Sets whether a task writes the small batches. The thread takes over whatever a task has left.
+    pub(super) fn set_has_task(&self, has_task: bool) {
+        let mut state = self.lock();
+        state.has_task = has_task;
+        self.call_thread_of(&mut state);
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.lock().stopping
     }
 
     /// Asks the journal to start a new segment after the records that are queued now. Replaces an earlier
@@ -141,7 +196,7 @@ impl<T> Queue<T> {
         let mut state = self.lock();
         if !state.stopping {
             state.before_segment_end = Some(state.waiting.len());
-            self.work.notify_one();
+            self.call_thread_of(&mut state);
         }
     }
 
@@ -165,22 +220,41 @@ impl<T> Queue<T> {
         if state.expect("the journal queue lock is not poisoned").failed { Err(NotDurable) } else { Ok(()) }
     }
 
-    /// Blocks until there is work, and then moves a batch to `into`. The batch is empty if only the segment
-    /// must end. Returns false if the journal is stopping and has no work.
-    pub(super) fn take(&self, into: &mut Vec<Submission<T>>) -> bool {
+    /// Blocks the journal thread until it has work. Returns false if the journal is stopping, so that this is its last.
+    pub(super) fn wait_for_call(&self) -> bool {
         let mut state = self.lock();
-        while !state.has_work() {
-            if state.stopping {
-                return false;
-            }
-            state.is_idle = true;
+        if state.thread == Thread::Working && !state.has_work() {
+            state.thread = Thread::Asleep;
+        }
+        while state.thread == Thread::Asleep && !state.stopping {
             state = self.work.wait(state).expect("the journal queue lock is not poisoned");
         }
-        state.take(into);
-        true
+        state.thread = Thread::Working;
+        !state.stopping
     }
 
-    /// Moves one batch of queued submissions to `into` without blocking. Returns false if there is no work.
+    /// Moves all queued submissions to `into` if they have records of at most `bytes_max` in total.
+    pub(super) fn take_all_within(&self, bytes_max: usize, into: &mut Vec<Submission<T>>) -> Taken {
+        let mut state = self.lock();
+        if !state.has_work() {
+            return Taken::Nothing;
+        }
+        let mut bytes = 0;
+        for record in state.waiting.iter().flat_map(|submission| &submission.records) {
+            bytes += record.encoded_len();
+            if bytes > bytes_max {
+                return Taken::TooMuch;
+            }
+        }
+        if bytes == 0 || state.before_segment_end.is_some() {
+            return Taken::TooMuch;
+        }
+        into.extend(state.waiting.drain(..));
+        Taken::Batch
+    }
+
+    /// Moves one batch of queued submissions to `into` without blocking. The batch is empty if only the
+    /// segment must end. Returns false if there is no work.
     pub(super) fn try_take(&self, into: &mut Vec<Submission<T>>) -> bool {
         let mut state = self.lock();
         let has_work = state.has_work();
@@ -225,6 +299,10 @@ impl<T> Queue<T> {
             {
                 return Err(NotDurable);
             }
+            // The caller may be blocking the very thread on which the journal's task would run.
+            if state.has_task {
+                self.call_thread_of(&mut state);
+            }
             state.waiting_for_progress += 1;
             state = self.progress.wait(state).expect("the journal queue lock is not poisoned");
             state.waiting_for_progress -= 1;
@@ -255,6 +333,7 @@ impl<T> Queue<T> {
         state.waiting.clear();
         state.before_segment_end = None;
         self.work.notify_all();
+        self.task_work.notify_one();
         self.progress.notify_all();
     }
 
@@ -263,6 +342,7 @@ impl<T> Queue<T> {
     pub(super) fn stop(&self) {
         self.lock().stopping = true;
         self.work.notify_all();
+        self.task_work.notify_one();
         self.progress.notify_all();
     }
 }

@@ -6,12 +6,15 @@
 //! failed sync the kernel may have discarded the pages that it could not write. A full disk is detected
 //! before the batch is written. The writer then waits for space, which delays the responses to clients.
 
+mod asynchronous;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, is_full};
 
+use self::asynchronous::AsyncWrites;
 use super::active::ActiveSegment;
 use super::device::Device;
 use super::files::Files;
@@ -33,6 +36,16 @@ const SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A callback that receives the tokens of a durable batch and drains the vector.
 type CompleteRef<'a, T> = &'a mut dyn FnMut(&mut Vec<T>);
 
+/// A batch that has been encoded, and whose blocks are reserved.
+struct Write {
+    file: Arc<dyn File>,
+    offset: u64,
+    /// The size of the records without padding.
+    size: usize,
+    records: u64,
+    since: Duration,
+}
+
 pub(super) struct Writer<T> {
     queue: Arc<Queue<T>>,
     files: Arc<Files>,
@@ -51,6 +64,9 @@ pub(super) struct Writer<T> {
     next_sequence: u64,
     /// The sequence number after the last record whose write and sync have succeeded.
     synced_end: u64,
+    /// The submissions that have been taken from the queue and are not acknowledged yet.
+    batch: Vec<Submission<T>>,
+    async_writes: Option<AsyncWrites>,
     /// The reusable buffer in which each batch is encoded.
     buffer: AlignedBuffer,
     /// The entries of the batch that is being written, if the engine has asked for them.
@@ -81,6 +97,8 @@ impl<T> Writer<T> {
             waits_for_space: false,
             active: None,
             next_segment,
+            batch: Vec::new(),
+            async_writes: None,
             buffer: AlignedBuffer::default(),
             placed: Vec::new(),
             metrics,
@@ -92,61 +110,59 @@ impl<T> Writer<T> {
         self.waits_for_space = true;
     }
 
-    /// Writes batches until the queue is stopped and drained, or until a write fails.
-    pub(super) fn run(&mut self, complete: CompleteRef<'_, T>) -> io::Result<()> {
-        let mut batch = Vec::new();
-        while self.queue.take(&mut batch) {
-            self.write(&mut batch, complete)?;
-        }
-        // Report a failed preallocation even if no further batch arrives to detect it.
+    /// Reports a failed preallocation after the last batch, when no further batch would detect it.
+    pub(super) fn end(&mut self) -> io::Result<()> {
         self.preallocation.take().map(drop)
     }
 
-    /// Writes and syncs at most one batch of queued records. Returns false if nothing is queued.
+    /// Finishes the asynchronous write, or else writes and syncs one batch of queued records. Returns false if there is
+    /// nothing to do. Blocks on disk I/O.
     pub(super) fn step(&mut self, complete: CompleteRef<'_, T>) -> io::Result<bool> {
-        let mut batch = Vec::new();
-        let queued = self.queue.try_take(&mut batch);
-        if queued {
-            self.write(&mut batch, complete)?;
+        if self.finish_async_write(complete)? {
+            return Ok(true);
         }
-        Ok(queued)
-    }
-
-    fn write(&mut self, batch: &mut Vec<Submission<T>>, complete: CompleteRef<'_, T>) -> io::Result<()> {
-        let size: usize = batch.iter().flat_map(|s| &s.records).map(|r| r.encoded_len()).sum();
-        let first = self.next_sequence;
-        assert_eq!(
-            self.queue.durable() + 1,
-            first,
-            "all earlier records must be durable before a batch is written"
-        );
-        if size > 0 {
-            self.write_records(batch, size)?;
-            self.preallocate(size as u64)?;
+        if !self.queue.try_take(&mut self.batch) {
+            return Ok(false);
         }
-        let records: u64 = batch.iter().map(|s| s.records.len() as u64).sum();
-        assert_eq!(
-            self.synced_end,
-            first + records,
-            "every record of a batch must be synced before the batch is acknowledged"
-        );
-        let mut tokens = batch.drain(..).filter_map(|s| s.token).collect();
-        if self.queue.set_durable(self.next_sequence - 1) {
-            complete(&mut tokens);
+        if self.batch.iter().any(|submission| !submission.records.is_empty()) {
+            let (write, bytes) = self.prepare()?;
+            let written = self.device.write(&*write.file, &bytes, write.offset);
+            self.on_written(&write, bytes, written)?;
         }
+        self.acknowledge(complete);
         if self.queue.is_at_segment_end() {
             if self.active.as_ref().is_some_and(|active| !active.is_empty()) {
                 self.with_space(Self::begin_segment)?;
             }
             self.queue.set_segment_ended();
         }
-        Ok(())
+        Ok(true)
     }
 
-    /// Durably writes the records of a batch, whose encoded size is `size` bytes.
-    fn write_records(&mut self, batch: &[Submission<T>], size: usize) -> io::Result<()> {
+    /// Completes the tokens of the batch, whose records must be durable.
+    fn acknowledge(&mut self, complete: CompleteRef<'_, T>) {
+        let records: u64 = self.batch.iter().map(|s| s.records.len() as u64).sum();
+        assert_eq!(
+            self.synced_end,
+            self.queue.durable() + 1 + records,
+            "every record of a batch must be synced before the batch is acknowledged"
+        );
+        let mut tokens = self.batch.drain(..).filter_map(|s| s.token).collect();
+        if self.queue.set_durable(self.next_sequence - 1) {
+            complete(&mut tokens);
+        }
+    }
+
+    /// Reserves blocks for the batch and encodes it. Blocks on disk I/O unless the segment has prepared blocks for it.
+    fn prepare(&mut self) -> io::Result<(Write, AlignedBuffer)> {
+        assert_eq!(
+            self.queue.durable() + 1,
+            self.next_sequence,
+            "all earlier records must be durable before a batch is written"
+        );
+        let size: usize = self.batch.iter().flat_map(|s| &s.records).map(|r| r.encoded_len()).sum();
         let length = if self.device.is_direct() { size.next_multiple_of(ALIGNMENT) } else { size };
-        let records: u64 = batch.iter().map(|s| s.records.len() as u64).sum();
+        let records: u64 = self.batch.iter().map(|s| s.records.len() as u64).sum();
         if self.active.as_ref().is_none_or(|active| active.is_full(size as u64)) {
             self.with_space(Self::begin_segment)?;
         }
@@ -158,7 +174,7 @@ impl<T> Writer<T> {
         let mut bytes = std::mem::take(&mut self.buffer);
         bytes.clear();
         bytes.reserve(length);
-        self.encode(batch, offset, &mut bytes);
+        self.encode(offset, &mut bytes);
         if self.device.is_direct() {
             bytes.pad();
             self.queue.add_padding_bytes((length - size) as u64);
@@ -172,27 +188,31 @@ impl<T> Writer<T> {
             !self.device.is_direct() || offset.is_multiple_of(ALIGNMENT as u64),
             "a direct write must start on a block boundary, so that it never rewrites synced records"
         );
-        let since = self.metrics.now();
-        let written = self.device.write(&*file, &bytes, offset);
+        Ok((Write { file, offset, size, records, since: self.metrics.now() }, bytes))
+    }
+
+    /// Records the end of a write, and returns its error.
+    fn on_written(&mut self, write: &Write, bytes: AlignedBuffer, written: io::Result<()>) -> io::Result<()> {
         if written.is_ok() {
             self.synced_end = self.next_sequence;
-            self.queue.placements.add_batch(size as u64, &mut self.placed);
+            self.queue.placements.add_batch(write.size as u64, &mut self.placed);
         }
         let ended = self.metrics.now();
-        self.metrics.journal.synced(records, length as u64, ended - since, written.is_ok());
-        self.queue.sync_time.record(since, ended);
-        self.preallocation.journal_wrote(length as u64);
+        self.metrics.journal.synced(write.records, bytes.len() as u64, ended - write.since, written.is_ok());
+        self.queue.sync_time.record(write.since, ended);
+        self.preallocation.journal_wrote(bytes.len() as u64);
         if bytes.capacity() <= BUFFER_KEEP_BYTES {
             self.buffer = bytes;
         }
-        written
+        written?;
+        self.preallocate(write.size as u64)
     }
 
-    /// Encodes a batch that will be written at file offset `batch_at`.
-    fn encode(&mut self, batch: &[Submission<T>], batch_at: u64, bytes: &mut AlignedBuffer) {
+    /// Encodes the batch, which will be written at file offset `batch_at`.
+    fn encode(&mut self, batch_at: u64, bytes: &mut AlignedBuffer) {
         let reports_entries = self.queue.placements.is_enabled();
         let segment = self.active().segment;
-        for (batch_offset, record) in (0..).zip(batch.iter().flat_map(|s| &s.records)) {
+        for (batch_offset, record) in (0..).zip(self.batch.iter().flat_map(|s| &s.records)) {
             let place = RecordPosition { segment, sequence: self.next_sequence, batch_offset };
             if let Some((ledger, entry)) = record.entry_ids().filter(|_| reports_entries) {
                 let offset = batch_at + bytes.len() as u64;

@@ -23,6 +23,8 @@ mod verify;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use magnetar_common::storage::Storage;
+
 pub use self::inspect::{inspect, inspect_file, inspect_ledger};
 pub use self::inventory::{
     CheckpointState, FileState, IdentityState, Inventory, LedgerState, LogState, Records, RunState,
@@ -33,7 +35,8 @@ pub use self::report::{Finding, FindingKind, Severity, Verified};
 // `What` and `Weight` are the released names of these types.
 pub use self::report::{FindingKind as What, Severity as Weight};
 pub use self::verify::verify;
-use crate::identity::IdentityError;
+use crate::identity::{self, IdentityError};
+use crate::shards::layout::FOLDER_PREFIX;
 
 /// The data directories of one bookie, as given in its configuration.
 #[derive(Clone, Debug)]
@@ -47,6 +50,38 @@ impl Dirs {
     /// Returns every directory that holds a copy of the checkpoint, starting with the journal directory.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Path> {
         std::iter::once(&self.journal_dir).chain(&self.ledger_dirs).map(PathBuf::as_path)
+    }
+}
+
+/// Returns the directories of the shard that has `dirs.journal_dir`, and the name of its folders. Returns `None` if the
+/// ledger directories have no shards.
+#[doc(hidden)]
+pub fn shard_of_journal(storage: &dyn Storage, dirs: &Dirs) -> Result<Option<(Dirs, String)>, OfflineError> {
+    let all = identity::data_dirs(&dirs.journal_dir, &dirs.ledger_dirs);
+    let of_journal = identity::peek(storage, &all[..1]);
+    let mut example = None;
+    for disk in &dirs.ledger_dirs {
+        for name in
+            storage.list(disk).unwrap_or_default().into_iter().filter(|name| name.starts_with(FOLDER_PREFIX))
+        {
+            let ledger_dirs = Vec::from_iter(dirs.ledger_dirs.iter().map(|dir| dir.join(&name)));
+            let folders = identity::data_dirs(&dirs.journal_dir, &ledger_dirs);
+            if of_journal.is_some() && identity::peek(storage, &folders[1..]) == of_journal {
+                return Ok(Some((Dirs { journal_dir: dirs.journal_dir.clone(), ledger_dirs }, name)));
+            }
+            example.get_or_insert(disk.join(name));
+        }
+    }
+    match example {
+        None => Ok(None),
+        Some(example) => Err(OfflineError::File {
+            path: dirs.journal_dir.clone(),
+            reason: format!(
+                "this journal does not show to which shard it belongs; pass that shard's folders, such as {}, as the \
+                 ledger directories",
+                example.display()
+            ),
+        }),
     }
 }
 

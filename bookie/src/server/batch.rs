@@ -1,5 +1,5 @@
-//! Applies the requests from one socket read in a single engine turn, and decides when each response is sent.
-//! A successful add, and any response to a fencing read, is sent only after the journal is durable.
+//! Applies the requests from one socket read in a single turn of each engine, and decides when each response is
+//! sent. A successful add, and any response to a fencing read, is sent only after the journal is durable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,11 +63,26 @@ pub(crate) enum Request {
     StartTls {
         header: BkPacketHeader,
     },
-    /// A request whose response is sent once all earlier writes are durable.
+    /// A request whose response is sent once all earlier writes to the ledger are durable.
     Force {
+        ledger: LedgerId,
         reply: Response,
     },
     Ready(Reply),
+}
+
+impl Request {
+    fn ledger(&self) -> Option<LedgerId> {
+        match self {
+            Request::Add { add, .. } => Some(add.ledger),
+            Request::LongPoll(poll) => Some(poll.ledger),
+            Request::Read { ledger, .. }
+            | Request::WriteLac { ledger, .. }
+            | Request::Entries { ledger, .. }
+            | Request::Force { ledger, .. } => Some(*ledger),
+            Request::Info { .. } | Request::StartTls { .. } | Request::Ready(_) => None,
+        }
+    }
 }
 
 /// The protocol version in which the response to an add is encoded.
@@ -87,6 +102,13 @@ pub(crate) enum Fence {
 pub(super) struct Batch {
     shared: Arc<Shared>,
     peer: Arc<Peer>,
+    /// The requests for each shard.
+    parts: Vec<Part>,
+    is_full: bool,
+}
+
+#[derive(Default)]
+struct Part {
     requests: Vec<Request>,
     /// The write cache capacity that the adds in `requests` need, in bytes.
     add_bytes: usize,
@@ -94,7 +116,8 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) fn new(shared: Arc<Shared>, peer: Arc<Peer>) -> Self {
-        Batch { shared, peer, requests: Vec::new(), add_bytes: 0 }
+        let parts = shared.shards.all().iter().map(|_| Part::default()).collect();
+        Batch { shared, peer, parts, is_full: false }
     }
 
     pub(super) fn push(&mut self, request: Request) {
@@ -108,51 +131,61 @@ impl Batch {
             Request::StartTls { header } => Request::Ready(response::no_tls(&header)),
             request => request,
         };
+        let part = &mut self.parts[request.ledger().map_or(0, |ledger| self.shared.shards.number_of(ledger))];
         if let Request::Add { add, .. } = &request {
-            self.add_bytes += add.body.len() + ENTRY_OVERHEAD_BYTES;
+            part.add_bytes += add.body.len() + ENTRY_OVERHEAD_BYTES;
         }
-        self.requests.push(request);
+        part.requests.push(request);
+        self.is_full |= part.add_bytes >= TURN_BYTES || part.requests.len() >= TURN_REQUESTS;
     }
 
     /// Returns whether the batch has reached its size limit and must be applied.
     pub(super) fn is_full(&self) -> bool {
-        self.add_bytes >= TURN_BYTES || self.requests.len() >= TURN_REQUESTS
+        self.is_full
     }
 
-    /// Applies the requests in order and empties the batch. Waits for write cache capacity first. Returns
-    /// false if the batch was empty.
+    /// Applies the requests of each ledger in order and empties the batch. Waits for write cache capacity first.
+    /// Returns false if the batch was empty.
     pub(super) async fn apply(&mut self) -> bool {
-        if self.requests.is_empty() {
-            return false;
+        let mut has_applied = false;
+        for shard in 0..self.parts.len() {
+            if self.parts[shard].requests.is_empty() {
+                continue;
+            }
+            let received = self.shared.shards.metrics().now();
+            let permit = self.reserve_cache(shard).await;
+            self.take_turn(shard, permit, received);
+            has_applied = true;
         }
-        let received = self.shared.engine.metrics().now();
-        let permit = self.reserve_cache().await;
-        self.take_turn(permit, received);
-        true
+        self.is_full = false;
+        has_applied
     }
 
     /// Applies the batch like [`apply`](Self::apply), but rejects the adds instead of waiting if the write
     /// cache is full.
     pub(super) fn apply_at_once(&mut self) {
-        let permit = self.reserve_cache().now_or_never().flatten();
-        self.take_turn(permit, self.shared.engine.metrics().now());
+        for shard in 0..self.parts.len() {
+            let permit = self.reserve_cache(shard).now_or_never().flatten();
+            self.take_turn(shard, permit, self.shared.shards.metrics().now());
+        }
+        self.is_full = false;
     }
 
-    /// Waits for write cache capacity for the batch's adds. Returns `None` if there are no adds or the disks
+    /// Waits for write cache capacity for a shard's adds. Returns `None` if there are no adds or the disks
     /// are full.
-    async fn reserve_cache(&self) -> Option<OwnedSemaphorePermit> {
-        match self.add_bytes {
+    async fn reserve_cache(&self, shard: usize) -> Option<OwnedSemaphorePermit> {
+        match self.parts[shard].add_bytes {
             0 => None,
-            bytes => self.shared.engine.reserve_cache(bytes).await,
+            bytes => self.shared.shards.all()[shard].reserve_cache(bytes).await,
         }
     }
 
-    fn take_turn(&mut self, permit: Option<OwnedSemaphorePermit>, received: Duration) {
-        let adds = std::mem::take(&mut self.add_bytes) > 0;
-        let requests = std::mem::take(&mut self.requests);
-        let metrics = self.shared.engine.metrics();
+    fn take_turn(&mut self, shard: usize, permit: Option<OwnedSemaphorePermit>, received: Duration) {
+        let Part { requests, add_bytes } = std::mem::take(&mut self.parts[shard]);
+        let adds = add_bytes > 0;
+        let metrics = self.shared.shards.metrics();
         let mut output = TurnOutput::new(&self.shared, &self.peer, Tally::new(received, metrics.now()));
-        let mut turn = self.shared.engine.turn();
+        let mut turn = self.shared.shards.all()[shard].turn();
         if adds && permit.is_none() {
             turn.reject_adds();
         }
@@ -272,7 +305,7 @@ impl<'a> TurnOutput<'a> {
                     reply => self.reply(RequestKind::ListEntries, reply),
                 }
             }
-            Request::Force { reply } => {
+            Request::Force { reply, .. } => {
                 self.tally.when_durable(RequestKind::Force);
                 v3::encode(&reply, &mut self.frames);
             }

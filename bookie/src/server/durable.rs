@@ -1,4 +1,4 @@
-//! Holds the responses that wait for a journal sync, and delivers them from the journal thread.
+//! Holds the responses that wait for a journal sync, and delivers them from the journal's thread or task.
 
 use std::sync::Arc;
 

@@ -37,7 +37,7 @@ use self::long_poll::LongPolls;
 use self::outbound::Outbound;
 use self::read_queue::ReadQueue;
 pub(crate) use self::stepped::{Call, SteppedServer};
-use crate::engine::Engine;
+use crate::shards::Shards;
 
 /// Delay after a failed accept, so that a persistent error does not cause a busy loop.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -62,7 +62,7 @@ pub(crate) struct Tls {
 
 /// The state shared by all connections.
 pub(crate) struct Shared {
-    engine: Arc<Engine<Durable>>,
+    shards: Shards,
     clock: SharedClock,
     limits: Limits,
     /// The TLS settings, or `None` if only plaintext connections are supported.
@@ -82,9 +82,9 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    fn new(engine: Arc<Engine<Durable>>, limits: Limits, tls: Option<Tls>, clock: SharedClock) -> Self {
+    fn new(shards: Shards, limits: Limits, tls: Option<Tls>, clock: SharedClock) -> Self {
         Shared {
-            engine,
+            shards,
             clock,
             limits,
             tls,
@@ -121,13 +121,13 @@ pub(crate) struct Server {
 impl Server {
     /// Starts serving connections from `listener` until the server is closed.
     pub(crate) fn start(
-        engine: Arc<Engine<Durable>>,
+        shards: Shards,
         limits: Limits,
         tls: Option<Tls>,
         listener: Box<dyn Listener>,
         clock: SharedClock,
     ) -> Self {
-        let shared = Arc::new(Shared::new(engine, limits, tls, clock));
+        let shared = Arc::new(Shared::new(shards, limits, tls, clock));
         let accepting = tokio::spawn(accept(shared.clone(), listener));
         Server { shared, accepting }
     }
@@ -153,7 +153,6 @@ async fn wait_until<V>(value: &mut watch::Receiver<V>, wanted: impl FnMut(&V) ->
 async fn accept(shared: Arc<Shared>, listener: Box<dyn Listener>) {
     let mut connections = JoinSet::new();
     let mut closing = shared.closing.subscribe();
-    let mut failure = shared.engine.failure();
     let connections_max = shared.limits.connections_max;
     // This flag makes the warning appear once, instead of once for each rejected connection.
     let mut rejecting = false;
@@ -163,7 +162,7 @@ async fn accept(shared: Arc<Shared>, listener: Box<dyn Listener>) {
             () = wait_until(&mut closing, |closing| *closing) => break,
             // After a fatal error, stop serving even reads from memory, so that clients switch to other
             // bookies.
-            () = wait_until(&mut failure, Option::is_some) => {
+            _ = shared.shards.failed() => {
                 shared.closing.send_replace(true);
                 break;
             }

@@ -175,9 +175,9 @@ struct DiskView<'a> {
 
 impl DiskView<'_> {
     fn read(&mut self, ledger: LedgerId, place: &EntryLocation) -> Result<Bytes, Miss> {
-        let metrics = self.shared.engine.metrics();
+        let metrics = self.shared.shards.metrics();
         let begun = metrics.now();
-        let span = self.shared.engine.read(place, self.next_requested);
+        let span = self.shared.shards.of(ledger).read(place, self.next_requested);
         metrics.storage.read_log.ended(metrics.now() - begun, &span);
         let span = span.map_err(|error| {
             tracing::error!(
@@ -208,7 +208,7 @@ impl View for DiskView<'_> {
         {
             return Ok(body);
         }
-        let found = self.shared.engine.turn().lookup(ledger, entry);
+        let found = self.shared.shards.of(ledger).turn().lookup(ledger, entry);
         match found {
             Lookup::Cached(body) => Ok(body),
             Lookup::OnDisk(place) => self.read(ledger, &place),
@@ -217,11 +217,11 @@ impl View for DiskView<'_> {
     }
 
     fn last_add_confirmed(&mut self, ledger: LedgerId) -> Option<EntryId> {
-        self.shared.engine.turn().last_add_confirmed(ledger)
+        self.shared.shards.of(ledger).turn().last_add_confirmed(ledger)
     }
 
     fn explicit_lac(&mut self, ledger: LedgerId) -> Option<Bytes> {
-        self.shared.engine.turn().explicit_lac(ledger)
+        self.shared.shards.of(ledger).turn().explicit_lac(ledger)
     }
 }
 
@@ -234,7 +234,7 @@ pub(super) fn read_from_disk(
     is_closed: impl Fn() -> bool,
 ) -> Vec<Reply> {
     let mut view = DiskView { shared, next_requested: false, span: None };
-    let metrics = shared.engine.metrics();
+    let metrics = shared.shards.metrics();
     let (mut replies, mut bytes) = (Vec::new(), 0);
     while bytes < bytes_max && !is_closed() {
         let Some(QueuedRead { read, kind, since }) = reads.pop_front() else { break };

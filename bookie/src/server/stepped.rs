@@ -11,6 +11,7 @@ use magnetar_proto_bookkeeper::v2::{Response, decode_response};
 use super::batch::Batch;
 use super::{Durable, Limits, Peer, Shared, v2};
 use crate::engine::Engine;
+use crate::shards::Shards;
 
 /// Limits that are far above what a single simulated request needs.
 const LIMITS: Limits = Limits { frame_bytes_max: 1 << 20, in_flight_bytes_max: 64 << 20, connections_max: 1 };
@@ -23,11 +24,11 @@ pub(crate) struct Call(Arc<Peer>);
 
 impl SteppedServer {
     pub(crate) fn new(engine: Arc<Engine<Durable>>, clock: SharedClock) -> Self {
-        SteppedServer(Arc::new(Shared::new(engine, LIMITS, None, clock)))
+        SteppedServer(Arc::new(Shared::new(Shards::new(vec![engine]), LIMITS, None, clock)))
     }
 
     pub(crate) fn engine(&self) -> &Arc<Engine<Durable>> {
-        &self.0.engine
+        &self.0.shards.all()[0]
     }
 
     /// Applies the V2 request in `frame`. Returns `None` if the frame cannot be decoded. An add is rejected

@@ -4,7 +4,9 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use magnetar_common::storage::{DirLock, File, MemoryStorage, Space, Storage, Unsynced};
+use magnetar_common::storage::{
+    AsyncWriter, Completions, DirLock, File, MemoryStorage, Space, Storage, Unsynced,
+};
 
 #[derive(Clone)]
 pub(crate) struct SnapshottingStorage {
@@ -51,6 +53,10 @@ impl SnapshottingStorage {
 }
 
 impl Storage for SnapshottingStorage {
+    fn async_writer(&self) -> io::Result<(Box<dyn AsyncWriter>, Completions)> {
+        self.inner.async_writer()
+    }
+
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.snapshot();
         Ok(self.file(self.inner.create(path)?))

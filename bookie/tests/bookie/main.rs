@@ -4,6 +4,7 @@ mod grpc;
 mod http;
 mod limits;
 mod long_poll;
+mod shards;
 mod start;
 mod support;
 mod tls;

@@ -4,12 +4,16 @@
 //! the kernel may have dropped the pages that it could not write, and only the caller knows the consequences.
 
 mod aligned;
+mod async_writer;
+mod linux_aio;
 mod mapped;
 mod memory;
 mod real;
 mod sparing;
 
 pub use aligned::{ALIGNMENT, AlignedBuffer, align_up};
+#[doc(hidden)]
+pub use async_writer::{AsyncWriter, Completions, WriteOutcome};
 pub use mapped::map_sealed;
 pub use memory::{MemoryStorage, Unsynced};
 pub use real::RealStorage;
@@ -118,6 +122,11 @@ pub trait Storage: Send + Sync + 'static {
     /// Takes an exclusive lock on the file `path`, creating it if it is missing. Fails with `WouldBlock` if
     /// another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>>;
+    /// Creates a writer for files that this storage has opened for direct IO. The real file system needs a tokio runtime.
+    #[doc(hidden)]
+    fn async_writer(&self) -> io::Result<(Box<dyn AsyncWriter>, Completions)> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// An open file. Reads and writes take an offset, so threads can share the file.

@@ -1,6 +1,6 @@
 //! Implements [`Storage`] on the operating system's file system.
 
-use super::{DirLock, File, FileId, Space, Storage};
+use super::{AsyncWriter, Completions, DirLock, File, FileId, Space, Storage};
 use rustix::fs::OFlags;
 use rustix::io::{Errno, ReadWriteFlags};
 use std::fs;
@@ -30,6 +30,10 @@ fn open_existing(path: &Path) -> io::Result<fs::File> {
 }
 
 impl Storage for RealStorage {
+    fn async_writer(&self) -> io::Result<(Box<dyn AsyncWriter>, Completions)> {
+        super::linux_aio::open()
+    }
+
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         Ok(Arc::new(create_new(path)?))
     }

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use self::long::{CachedFile, DescriptorCache};
-use super::{DirLock, File, FileId, Space, Storage};
+use super::{AsyncWriter, Completions, DirLock, File, FileId, Space, Storage};
 use crate::open_files;
 
 /// Number of descriptors reserved for durable writes. This is twice what a journal segment, an entry log, a
@@ -126,6 +126,10 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
 }
 
 impl Storage for SparingStorage {
+    fn async_writer(&self) -> io::Result<(Box<dyn AsyncWriter>, Completions)> {
+        self.below.async_writer()
+    }
+
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.shared.with_descriptor(Purpose::Durability, || self.below.create(path))
     }

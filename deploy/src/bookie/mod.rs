@@ -8,6 +8,7 @@ pub(crate) mod recovery;
 pub(crate) mod start;
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -34,6 +35,7 @@ pub(crate) struct Config {
     pub(crate) metadata: metadata::Settings,
     /// The directories and all other settings that are local to this bookie.
     pub(crate) bookie: magnetar_bookie::Config,
+    pub(crate) extra_journal_dirs: Vec<PathBuf>,
     pub(crate) security: Security,
     pub(crate) bind: IpAddr,
     pub(crate) port: u16,
@@ -91,7 +93,7 @@ impl Role {
         let client = ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let client = Client::new(store.clone(), env.clone(), client).await?;
         let if_lost = |id: &str| format!("run `magnetar bookie readmit {id}`, then start the bookie again");
-        let bookie = start::start(bookie, &store, &env, if_lost).await?;
+        let bookie = start::start(bookie, config.extra_journal_dirs, &store, &env, if_lost).await?;
         let recovery = Recovery::start(client, &bookie, config.auto_recovery).await?;
         Ok(Self { bookie, recovery, advertised: advertise, _metadata: store })
     }

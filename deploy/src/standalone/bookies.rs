@@ -65,7 +65,8 @@ pub(super) async fn start(
         let (metadata, env) = (metadata.clone(), env.clone());
         starting.spawn(async move {
             let started =
-                start::start(config, &metadata, &env, |_| "start once with --readmit".to_owned()).await;
+                start::start(config, Vec::new(), &metadata, &env, |_| "start once with --readmit".to_owned())
+                    .await;
             started.with_context(|| format!("bookie {number}"))
         });
     }

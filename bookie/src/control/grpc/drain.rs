@@ -22,14 +22,8 @@ pub(super) fn start(control: Arc<Control>) -> BoxStream<'static, Result<DrainPro
 }
 
 async fn run(control: Arc<Control>, reports: mpsc::Sender<Result<DrainProgress, Status>>) {
-    let engine = control.engine.clone();
-    let mut flush = spawn_blocking(move || {
-        let flushed = engine.flush_now();
-        if let Err(error) = &flushed {
-            engine.fail(error.clone());
-        }
-        flushed
-    });
+    let shards = control.shards.clone();
+    let mut flush = spawn_blocking(move || shards.flush_now());
     loop {
         if reports.send(report(&control, false).await).await.is_err() {
             return;
@@ -58,8 +52,8 @@ async fn run(control: Arc<Control>, reports: mpsc::Sender<Result<DrainProgress, 
 }
 
 async fn report(control: &Control, done: bool) -> Result<DrainProgress, Status> {
-    let engine = control.engine.clone();
-    let held = spawn_blocking(move || engine.unflushed()).await;
+    let shards = control.shards.clone();
+    let held = spawn_blocking(move || shards.unflushed()).await;
     let (write_cache_bytes, write_cache_entries, journal_bytes) = held.map_err(|_| {
         Status::unavailable("the bookie is shutting down; drain again after it has restarted")
     })?;

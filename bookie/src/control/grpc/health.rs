@@ -36,23 +36,21 @@ async fn set_status(reporter: &HealthReporter, (ready, writable): (bool, bool)) 
 
 async fn follow(control: Arc<Control>, reporter: HealthReporter) {
     let mut phase = control.phase.subscribe();
-    let mut failure = control.engine.failure();
-    let mut mode = control.engine.mode();
+    let mut mode = control.shards.watch_mode();
     let mut reported = (false, false);
     loop {
         phase.mark_unchanged();
-        failure.mark_unchanged();
+        let has_failed = control.has_failed();
         let read_only = mode.borrow_and_update().is_read_only();
         let now = (control.is_ready(), control.is_ready() && !read_only);
         if now != reported {
             set_status(&reporter, now).await;
             reported = now;
         }
-        // None of these channels can close, because `control` owns the phase sender and the engine owns the
-        // other two senders.
+        // Neither channel can close, because `control` keeps both senders alive.
         tokio::select! {
             _ = phase.changed() => {}
-            _ = failure.changed() => {}
+            _ = control.shards.failed(), if !has_failed => {}
             _ = mode.changed() => {}
         }
     }

@@ -16,9 +16,8 @@ use crate::control_api::{
     ListLedgersResponse, ListLogsRequest, ListLogsResponse, SetReadOnlyRequest, SetReadOnlyResponse, State,
     TriggerGcRequest, TriggerGcResponse,
 };
-use crate::engine::Engine;
 use crate::metrics::ServerStatus;
-use crate::server::Durable;
+use crate::shards::Shards;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -27,13 +26,13 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Runs `query` against the engine on a blocking thread and returns its result.
-    async fn with_engine<T: Send + 'static>(
+    /// Runs `query` against the shards on a blocking thread and returns its result.
+    async fn with_shards<T: Send + 'static>(
         &self,
-        query: impl FnOnce(&Engine<Durable>) -> T + Send + 'static,
+        query: impl FnOnce(&Shards) -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let engine = self.control.engine.clone();
-        let result = spawn_blocking(move || query(&engine)).await;
+        let shards = self.control.shards.clone();
+        let result = spawn_blocking(move || query(&shards)).await;
         result.map_err(|_| Status::unavailable("the bookie is shutting down; retry after it has restarted"))
     }
 
@@ -54,7 +53,7 @@ impl Service {
 impl BookieControl for Service {
     async fn get_info(&self, _: Request<GetInfoRequest>) -> RpcResult<GetInfoResponse> {
         let status = self.control.status();
-        let gauges = self.with_engine(move |engine| engine.gauges(status)).await?;
+        let gauges = self.with_shards(move |shards| shards.gauges(status)).await?;
         let info = &self.control.info;
         Ok(Response::new(GetInfoResponse {
             bookie_id: info.bookie.to_string(),
@@ -78,7 +77,11 @@ impl BookieControl for Service {
     async fn list_ledgers(&self, request: Request<ListLedgersRequest>) -> RpcResult<ListLedgersResponse> {
         let request = request.into_inner();
         let (from, max) = convert::page(request.page_size, &request.page_token)?;
-        let page = self.with_engine(move |engine| engine.ledger_page(from, max)).await?;
+        let page = self
+            .with_shards(move |shards| {
+                shards.page(from, max, |shard, from, max| shard.ledger_page(from, max))
+            })
+            .await?;
         Ok(Response::new(ListLedgersResponse {
             ledgers: page.items.into_iter().map(convert::ledger).collect(),
             next_page_token: convert::token(page.next),
@@ -87,8 +90,10 @@ impl BookieControl for Service {
 
     async fn get_ledger(&self, request: Request<GetLedgerRequest>) -> RpcResult<GetLedgerResponse> {
         let ledger = LedgerId(request.into_inner().ledger_id);
-        let facts =
-            self.with_engine(move |engine| engine.ledger_summary(ledger)).await?.ok_or_else(|| {
+        let facts = self
+            .with_shards(move |shards| shards.of(ledger).ledger_summary(ledger))
+            .await?
+            .ok_or_else(|| {
                 let hint = "the ledger's metadata lists the bookies that store it";
                 Status::not_found(format!("ledger {ledger} is not known to this bookie; {hint}"))
             })?;
@@ -98,7 +103,9 @@ impl BookieControl for Service {
     async fn list_logs(&self, request: Request<ListLogsRequest>) -> RpcResult<ListLogsResponse> {
         let request = request.into_inner();
         let (from, max) = convert::page(request.page_size, &request.page_token)?;
-        let page = self.with_engine(move |engine| engine.log_page(from, max)).await?;
+        let page = self
+            .with_shards(move |shards| shards.page(from, max, |shard, from, max| shard.log_page(from, max)))
+            .await?;
         Ok(Response::new(ListLogsResponse {
             logs: page.items.into_iter().map(convert::log).collect(),
             next_page_token: convert::token(page.next),
@@ -106,13 +113,13 @@ impl BookieControl for Service {
     }
 
     async fn trigger_gc(&self, _: Request<TriggerGcRequest>) -> RpcResult<TriggerGcResponse> {
-        self.control.gc.trigger();
+        self.control.trigger_gc();
         Ok(Response::new(TriggerGcResponse {}))
     }
 
     async fn explain(&self, request: Request<ExplainRequest>) -> RpcResult<ExplainResponse> {
         let ledgers_max = space::ledgers_max(request.into_inner().ledgers_max)?;
-        let report = self.with_engine(Engine::explain).await?.map_err(|error| {
+        let report = self.with_shards(Shards::explain).await?.map_err(|error| {
             Status::unavailable(format!("cannot read the data directories: {error}; check the disks"))
         })?;
         Ok(Response::new(space::explain(&report, ledgers_max)))
@@ -121,7 +128,7 @@ impl BookieControl for Service {
     async fn list_damaged(&self, request: Request<ListDamagedRequest>) -> RpcResult<ListDamagedResponse> {
         let request = request.into_inner();
         let (from, max) = convert::page(request.page_size, &request.page_token)?;
-        let page = self.with_engine(move |engine| space::damaged(engine, from, max)).await?;
+        let page = self.with_shards(move |shards| space::damaged(shards, from, max)).await?;
         Ok(Response::new(page))
     }
 

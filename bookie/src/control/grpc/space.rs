@@ -5,8 +5,8 @@ use tonic::Status;
 use super::convert;
 use crate::bookie::LISTED_DAMAGED_ENTRIES_MAX;
 use crate::control_api::{DamagedEntry, ExplainResponse, LedgerSpace, ListDamagedResponse};
-use crate::engine::{Engine, SpaceReport};
-use crate::server::Durable;
+use crate::engine::SpaceReport;
+use crate::shards::Shards;
 
 const LEDGERS_DEFAULT: u32 = 100;
 const LEDGERS_MAX: u32 = 10_000;
@@ -49,9 +49,9 @@ pub(super) fn explain(report: &SpaceReport, ledgers_max: usize) -> ExplainRespon
 }
 
 /// Returns one page of damaged entries. The page token is the number of entries on the earlier pages.
-pub(super) fn damaged(engine: &Engine<Durable>, from: u64, max: usize) -> ListDamagedResponse {
-    let counts = engine.findings.counts();
-    let all = engine.bad_copies(LISTED_DAMAGED_ENTRIES_MAX);
+pub(super) fn damaged(shards: &Shards, from: u64, max: usize) -> ListDamagedResponse {
+    let counts = shards.scrub_counts();
+    let all = shards.bad_copies(LISTED_DAMAGED_ENTRIES_MAX);
     let from = usize::try_from(from).unwrap_or(usize::MAX).min(all.len());
     let to = all.len().min(from.saturating_add(max));
     let entries = all[from..to].iter().map(|(ledger, entry, log)| DamagedEntry {

@@ -70,13 +70,13 @@ async fn set_read_only(State(control): State<Arc<Control>>, body: String) -> Res
 /// Reports whether a requested garbage collection is pending. The boolean is sent as a string, as in
 /// BookKeeper.
 async fn gc(State(control): State<Arc<Control>>) -> Json<Value> {
-    Json(json!({ "is_in_force_gc": control.gc.is_pending().to_string() }))
+    Json(json!({ "is_in_force_gc": control.gc.iter().any(|request| request.is_pending()).to_string() }))
 }
 
 /// Triggers garbage collection. The request body, with which BookKeeper selects the type of compaction, is
 /// ignored.
 async fn trigger_gc(State(control): State<Arc<Control>>) -> Json<Value> {
-    control.gc.trigger();
+    control.trigger_gc();
     Json(json!(format!("Triggered GC on BookieServer: {}", control.info.bookie)))
 }
 

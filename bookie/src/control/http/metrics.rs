@@ -19,7 +19,7 @@ pub(super) fn routes() -> Routes {
 async fn scrape(State(control): State<Arc<Control>>) -> Response {
     match control.gauges().await {
         Some(gauges) => {
-            let mut text = control.engine.metrics().render(&gauges);
+            let mut text = control.shards.metrics().render(&gauges);
             text.extend(control.extra_metrics.get().map(|more| more()));
             text.push_str(&magnetar_common::telemetry::process::metrics(false));
             ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()

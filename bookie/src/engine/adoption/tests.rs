@@ -15,7 +15,7 @@ use crate::journal::{DeviceOptions, JournalDevice};
 use crate::offline::{self, Dirs, FindingKind, Repair};
 use crate::testing::{JOURNAL, KEY, LEDGERS, SnapshottingStorage, add, body, files, instance};
 
-const DEVICES: [JournalDevice; 2] = [JournalDevice::Buffered, JournalDevice::Direct];
+const DEVICES: [JournalDevice; 3] = [JournalDevice::Buffered, JournalDevice::Direct, JournalDevice::Uring];
 const SEGMENT_BYTES: u64 = 512 << 10;
 /// The ledgers that [`Bookie::load`] writes: large entries in long stretches, and small ones between them.
 const BUSY: u64 = 1;

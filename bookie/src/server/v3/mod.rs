@@ -54,7 +54,7 @@ fn operation(header: &BkPacketHeader, packet: &Packet) -> Result<Request, Code> 
         }
         OperationType::ForceLedger => {
             let ledger = ledger(packet.force_ledger_request.as_ref().ok_or(Code::BadRequest)?.ledger_id)?;
-            Ok(Request::Force { reply: response::forced(header, ledger) })
+            Ok(Request::Force { ledger, reply: response::forced(header, ledger) })
         }
         OperationType::GetListOfEntriesOfLedger => {
             let request = packet.get_list_of_entries_of_ledger_request.as_ref().ok_or(Code::BadRequest)?;
@@ -151,9 +151,10 @@ fn write_lac(header: &BkPacketHeader, request: &WriteLacRequest) -> Result<Reque
 pub(super) fn info(shared: &Shared, header: &BkPacketHeader, requested: i64) -> Reply {
     const TOTAL: i64 = 1;
     const FREE: i64 = 2;
-    let metrics = shared.engine.metrics();
+    let metrics = shared.shards.metrics();
     let begun = metrics.now();
-    let space = shared.engine.space();
+    // All shards have their ledgers on the same disks.
+    let space = shared.shards.all()[0].space();
     metrics.server.ended(RequestKind::Info, space.is_ok(), metrics.now() - begun);
     match space {
         Ok((free, total)) => {

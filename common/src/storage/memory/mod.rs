@@ -1,13 +1,15 @@
 //! Implements an in-memory file system that loses unsynced data in a simulated crash, for durability tests.
 
+mod deferred;
 mod faults;
 mod file;
 #[cfg(test)]
 mod tests;
 
+use self::deferred::DeferredWriter;
 use self::faults::Disk;
 use self::file::{CrashPolicy, DirectFile, MemoryFile, OpenFile};
-use super::{DirLock, File, FileId, Space, Storage};
+use super::{AsyncWriter, Completions, DirLock, File, FileId, Space, Storage};
 use crate::random::SeededRandom;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -212,6 +214,10 @@ impl MemoryStorage {
 }
 
 impl Storage for MemoryStorage {
+    fn async_writer(&self) -> io::Result<(Box<dyn AsyncWriter>, Completions)> {
+        Ok((Box::new(DeferredWriter::default()), Box::pin(futures::stream::pending())))
+    }
+
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let descriptor = self.disk.clone().open_file()?;
         Ok(Arc::new(OpenFile::new(self.add(path)?, descriptor)))

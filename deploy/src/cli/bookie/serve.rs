@@ -26,6 +26,10 @@ pub(super) struct Args {
     /// exist
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<PathBuf>,
+    /// Further journal directories, comma-separated, for more disks or more cores; each gets a shard of the ledgers.
+    /// Their number and order must never change
+    #[arg(long, value_name = "DIR", value_delimiter = ',')]
+    extra_journal_dir: Vec<PathBuf>,
     /// Directories for ledger storage, comma-separated, ideally one per disk; required, and created if they
     /// do not exist. Their order must never change; add a new one at the end
     #[arg(long, value_name = "DIR", value_delimiter = ',')]
@@ -108,6 +112,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         security,
         metadata: args.metadata.into(),
         bookie: args.tuning.config(journal_dir, args.ledger_dir),
+        extra_journal_dirs: args.extra_journal_dir,
         bind: args.bind,
         port: args.port,
         grpc_port: args.grpc_port,

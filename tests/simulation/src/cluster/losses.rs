@@ -33,7 +33,10 @@ impl Cluster {
         let dice = &self.world.dice;
         let disk = self.bookies[bookie].state.lock().disk.clone();
         let ledger_dir = dice.pick(&config.ledger_dirs);
-        let all_dirs = [std::slice::from_ref(&config.journal_dir), &config.ledger_dirs].concat();
+        let journal_dirs =
+            [vec![config.journal_dir], roles::extra_journal_dirs(&self.bookies[bookie])].concat();
+        let journal_dir = dice.pick(&journal_dirs);
+        let all_dirs = [journal_dirs, config.ledger_dirs].concat();
         tracing::info!(bookie, ?loss, entries = held.len(), "a bookie loses storage");
         match loss {
             StorageLoss::Machine => {
@@ -45,7 +48,7 @@ impl Cluster {
                 wait_until("the lost bookie could be forgotten", is_forgotten).await?;
             }
             StorageLoss::AllDisks => self.readmit(&inspector, bookie, &all_dirs).await?,
-            StorageLoss::JournalDisk => self.readmit(&inspector, bookie, &all_dirs[..1]).await?,
+            StorageLoss::JournalDisk => self.readmit(&inspector, bookie, &[journal_dir]).await?,
             StorageLoss::LedgerDisk => {
                 self.readmit(&inspector, bookie, std::slice::from_ref(&ledger_dir)).await?
             }
@@ -58,7 +61,7 @@ impl Cluster {
             }
             StorageLoss::BytesOfJournal => {
                 self.kill(Node::Bookie(bookie), Duration::ZERO);
-                damage_journal(&disk, &config.journal_dir, dice);
+                damage_journal(&disk, &journal_dir, dice);
             }
         }
         self.wait_for_repair(&inspector, bookie, loss, held).await?;
@@ -166,6 +169,9 @@ fn garble(bytes: &mut [u8], dice: &Dice) {
 }
 
 fn damage_log(disk: &MemoryStorage, dir: &Path, loss: StorageLoss, dice: &Dice) {
+    let mut shards = disk.list(dir).unwrap_or_default();
+    shards.retain(|name| name.starts_with("shard-"));
+    let dir = &if shards.is_empty() { dir.to_owned() } else { dir.join(dice.pick(&shards)) };
     let mut logs = files(disk, dir, ".elog");
     logs.retain(|(_, bytes)| used_length(bytes) > 0);
     if logs.is_empty() {

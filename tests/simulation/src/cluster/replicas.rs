@@ -10,7 +10,7 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::ledger_scan::LedgerScan;
 use magnetar_common::metadata::SharedMetadata;
-use magnetar_common::storage::Unsynced;
+use magnetar_common::storage::{Storage, Unsynced};
 use magnetar_ledger::Client;
 use magnetar_ledger::replication::census::{self, Census};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -116,10 +116,11 @@ impl<'a> Inspector<'a> {
     fn disks(&self, unsynced: Unsynced) -> Disks {
         let mut disks = BTreeMap::new();
         for (index, server) in self.cluster.bookies.iter().enumerate() {
-            let copy = Arc::new(server.state.lock().disk.crash(unsynced));
+            let copy: Arc<dyn Storage> = Arc::new(server.state.lock().disk.crash(unsynced));
             let config = roles::bookie_config(server, &self.cluster.plan.cluster);
             disks.extend(
-                StoredEntries::open(copy, &config, self.clock.clone()).map(|stored| (self.id(index), stored)),
+                StoredEntries::open(&copy, &config, roles::extra_journal_dirs(server), &self.clock)
+                    .map(|stored| (self.id(index), stored)),
             );
         }
         Disks(disks)

@@ -2,9 +2,11 @@
 
 use std::error::Error;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_bookie::JournalDevice;
 use magnetar_bookie::simulated::ThreadlessBookie;
 use magnetar_broker_core::config::{BrokerConfig, Membership};
 use magnetar_broker_log::offload::MemoryObjects;
@@ -89,12 +91,19 @@ pub(super) fn bookie_config(server: &Server, plan: &ClusterPlan) -> magnetar_boo
         bind: SocketAddr::new(server.host.address, BOOKIE_PORT),
         rack: (plan.racks > 1).then(|| format!("/rack-{}", index % plan.racks)),
         segment_bytes: 64 << 10,
+        // The second bookie uses direct I/O with asynchronous writes, and the others buffered writes.
+        journal_device: if index == 1 { JournalDevice::Uring } else { JournalDevice::Auto },
         free_bytes_min: 1 << 20,
         gc_interval: plan.gc_interval,
         gc_grace: Duration::from_secs(3),
         lease_ttl: plan.lease,
         ..magnetar_bookie::Config::new("/journal".into(), ledger_dirs)
     }
+}
+
+/// The third bookie has two journals, and so two shards.
+pub(super) fn extra_journal_dirs(server: &Server) -> Vec<PathBuf> {
+    if matches!(server.node, Node::Bookie(2)) { vec!["/extra-journal".into()] } else { Vec::new() }
 }
 
 async fn run_bookie(
@@ -105,7 +114,13 @@ async fn run_bookie(
     ledgers: Client,
 ) -> Exit {
     let dice = Dice::new(environment.random.next_u64());
-    let bookie = ThreadlessBookie::start(bookie_config(server, plan), metadata, environment).await?;
+    let bookie = ThreadlessBookie::start(
+        bookie_config(server, plan),
+        extra_journal_dirs(server),
+        metadata,
+        environment,
+    )
+    .await?;
     let defaults = Settings::default();
     let settings = Settings {
         lost_bookie_delay: plan.lost_bookie_delay,

@@ -33,7 +33,9 @@ pub(in crate::cli::bookie) fn run(args: &Args) -> ExitCode {
 }
 
 fn inspect(args: &Args) -> Result<(), OfflineError> {
-    let (storage, dirs, json) = (args.common.storage(), args.common.dirs(), args.common.json());
+    let storage = args.common.storage();
+    let dirs = args.common.dirs()?;
+    let json = args.common.json();
     let lines = if let Some(ledger) = args.ledger {
         let found = offline::inspect_ledger(&storage, &dirs, LedgerId(ledger))?;
         if json {

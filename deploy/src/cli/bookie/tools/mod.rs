@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use magnetar_bookie::offline::{Dirs, OfflineError};
+use magnetar_bookie::offline::{self, Dirs, OfflineError};
 use magnetar_common::storage::{RealStorage, Storage};
 use serde::Serialize;
 
@@ -23,7 +23,7 @@ const FAILED: u8 = 2;
 /// Flags shared by the offline tools: the bookie's directories and the output format.
 #[derive(Debug, clap::Args)]
 pub(super) struct Common {
-    /// Journal directory of the bookie
+    /// Journal directory of the bookie; with several, run the command once for each
     #[arg(long, value_name = "DIR", env = "MAGNETAR_BOOKIE_JOURNAL_DIR")]
     journal_dir: PathBuf,
     /// Ledger directories of the bookie, comma-separated, in the order in which the bookie is configured
@@ -51,8 +51,13 @@ impl Common {
         Arc::new(RealStorage)
     }
 
-    fn dirs(&self) -> Dirs {
-        Dirs { journal_dir: self.journal_dir.clone(), ledger_dirs: self.ledger_dir.clone() }
+    fn dirs(&self) -> Result<Dirs, OfflineError> {
+        let dirs = Dirs { journal_dir: self.journal_dir.clone(), ledger_dirs: self.ledger_dir.clone() };
+        let Some((dirs, shard)) = offline::shard_of_journal(&RealStorage, &dirs)? else { return Ok(dirs) };
+        output::note(&format!(
+            "This run covers only {shard}; run the command once for each journal directory."
+        ));
+        Ok(dirs)
     }
 
     fn json(&self) -> bool {

@@ -25,7 +25,8 @@ pub(in crate::cli::bookie) fn run(args: &Args) -> ExitCode {
     let json = args.common.json();
     let how = Repair { write: args.write, accept_loss: args.accept_loss };
     let mut report = |step: Step| if json { print_json(&step) } else { print_line(&text(&step, args.write)) };
-    match offline::repair(&args.common.storage(), &args.common.dirs(), how, &mut report) {
+    match args.common.dirs().and_then(|dirs| offline::repair(&args.common.storage(), &dirs, how, &mut report))
+    {
         Ok(repaired) => {
             if json {
                 print_json(&json!({ "repaired": repaired }));
