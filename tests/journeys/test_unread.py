@@ -44,7 +44,10 @@ class Unread(unittest.TestCase):
     def test_a_kafka_group_holds_what_it_has_not_committed(self):
         on = self.on
         on.admin("topics create-subscription t -s queue")
-        records.produce(on, "t", VALUES)
+        # A full ledger takes entries until the next one exists, so only an unload ends it at a known offset.
+        for first in range(0, len(VALUES), 10):
+            on.admin("topics unload t")
+            records.produce(on, "t", VALUES[first : first + 10])
         group = records.consumer(on, "g")
         self.addCleanup(group.close)
         group.commit(offsets=[rdkafka.TopicPartition("t", 0, 15)], asynchronous=False)
