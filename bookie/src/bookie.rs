@@ -369,9 +369,11 @@ fn check_journal_dirs(journal_dirs: &[PathBuf], ledger_dirs: &[PathBuf]) -> Resu
         )));
     }
     for (at, dir) in journal_dirs.iter().enumerate() {
-        if journal_dirs[..at].contains(dir) || (journal_dirs.len() > 1 && ledger_dirs.contains(dir)) {
+        let is_among_ledgers = ledger_dirs.iter().any(|ledgers| dir.starts_with(ledgers));
+        if journal_dirs[..at].contains(dir) || (journal_dirs.len() > 1 && is_among_ledgers) {
             return Err(StartError::Config(format!(
-                "{} is listed twice; with --extra-journal-dir, each journal needs a directory of its own",
+                "{} is listed twice or lies in a ledger directory; with --extra-journal-dir, each journal needs a \
+                 directory of its own",
                 dir.display()
             )));
         }

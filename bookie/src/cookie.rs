@@ -76,8 +76,8 @@ impl IdentityClaim {
             let is_other = peeked_instance.is_some_and(|instance| instance != cookie.instance);
             if is_other && cookie.journal_dirs != shards.len() {
                 return Err(StartError::Config(format!(
-                    "bookie {bookie} was created with {} journal directories, not {}; to change their number, drain and \
-                     forget the bookie, and start it with empty directories",
+                    "bookie {bookie} was created with {} journal directories, not {}; list them with \
+                     --journal-dir and --extra-journal-dir as at its first start",
                     cookie.journal_dirs,
                     shards.len()
                 )));

@@ -20,6 +20,7 @@ mod store;
 mod tests;
 mod verify;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -36,7 +37,7 @@ pub use self::report::{Finding, FindingKind, Severity, Verified};
 pub use self::report::{FindingKind as What, Severity as Weight};
 pub use self::verify::verify;
 use crate::identity::{self, IdentityError};
-use crate::shards::layout::FOLDER_PREFIX;
+use crate::shards::layout::count_in;
 
 /// The data directories of one bookie, as given in its configuration.
 #[derive(Clone, Debug)]
@@ -53,16 +54,39 @@ impl Dirs {
     }
 }
 
+/// Returns the directories of each shard of a bookie. Fails unless every journal is given, because a tool would
+/// otherwise report on a part of the bookie as if it were the whole.
+#[doc(hidden)]
+pub fn shards(
+    storage: &dyn Storage,
+    dirs: &Dirs,
+    extra_journal_dirs: &[PathBuf],
+) -> Result<Vec<Dirs>, OfflineError> {
+    let mut shards = BTreeMap::new();
+    let mut count = 1;
+    for journal_dir in std::iter::once(&dirs.journal_dir).chain(extra_journal_dirs) {
+        let own = Dirs { journal_dir: journal_dir.clone(), ledger_dirs: dirs.ledger_dirs.clone() };
+        let (own, name) = shard_of_journal(storage, &own)?.unwrap_or((own, String::new()));
+        count = count_in(&name).unwrap_or(1);
+        shards.insert(name, own);
+    }
+    if shards.len() != count || extra_journal_dirs.len() + 1 != count {
+        let reason = format!(
+            "this bookie has {count} journals; pass each once, with --journal-dir and --extra-journal-dir"
+        );
+        return Err(OfflineError::File { path: dirs.journal_dir.clone(), reason });
+    }
+    Ok(shards.into_values().collect())
+}
+
 /// Returns the directories of the shard that has `dirs.journal_dir`, and the name of its folders. Returns `None` if the
 /// ledger directories have no shards.
-#[doc(hidden)]
-pub fn shard_of_journal(storage: &dyn Storage, dirs: &Dirs) -> Result<Option<(Dirs, String)>, OfflineError> {
+fn shard_of_journal(storage: &dyn Storage, dirs: &Dirs) -> Result<Option<(Dirs, String)>, OfflineError> {
     let all = identity::data_dirs(&dirs.journal_dir, &dirs.ledger_dirs);
     let of_journal = identity::peek(storage, &all[..1]);
     let mut example = None;
     for disk in &dirs.ledger_dirs {
-        for name in
-            storage.list(disk).unwrap_or_default().into_iter().filter(|name| name.starts_with(FOLDER_PREFIX))
+        for name in storage.list(disk).unwrap_or_default().into_iter().filter(|name| count_in(name).is_some())
         {
             let ledger_dirs = Vec::from_iter(dirs.ledger_dirs.iter().map(|dir| dir.join(&name)));
             let folders = identity::data_dirs(&dirs.journal_dir, &ledger_dirs);
@@ -77,7 +101,7 @@ pub fn shard_of_journal(storage: &dyn Storage, dirs: &Dirs) -> Result<Option<(Di
         Some(example) => Err(OfflineError::File {
             path: dirs.journal_dir.clone(),
             reason: format!(
-                "this journal does not show to which shard it belongs; pass that shard's folders, such as {}, as the \
+                "this journal does not show to which shard it belongs; pass it alone, with its folders such as {} as the \
                  ledger directories",
                 example.display()
             ),

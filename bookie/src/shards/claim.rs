@@ -1,12 +1,13 @@
 //! Locks the directories of all shards at startup, checks that they belong together, and initialises the new ones.
 //! Every function blocks on disk I/O.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use magnetar_common::storage::Storage;
 
-use super::layout::{FOLDER_PREFIX, ShardDirs};
+use super::layout::{ShardDirs, count_in};
 use crate::identity::{self, DataDir, FoundIdentity, Identity, IdentityError, Locks};
 
 /// The directories of one shard, starting with its journal directory.
@@ -65,21 +66,54 @@ impl ShardClaim {
         folders.filter_map(|dir| Some((dir, dir.path.parent()?)))
     }
 
-    /// Fails if a ledger directory holds other files than the folders of shards. Returns the first one that should have a
-    /// folder of this shard and has none, which may be the mount point of a disk that is not mounted.
+    /// Fails if a ledger directory holds other files than the folders of this bookie's shards. Returns the first missing
+    /// folder of this shard, or its ledger directory if that is empty, like the mount point of a disk that is not mounted.
     fn check_folders(&self, storage: &dyn Storage) -> Result<Option<&Path>, IdentityError> {
         let mut incomplete = None;
         for (dir, disk) in self.folders() {
             let Ok(names) = storage.list(disk) else { continue };
-            if names.iter().any(|name| !name.starts_with(FOLDER_PREFIX) && name != "lost+found") {
-                return Err(IdentityError::NotOurs { dir: disk.to_owned() });
+            if let Some(name) =
+                names.iter().find(|name| !self.shard.is_sibling(name) && *name != "lost+found")
+            {
+                let Some(count) = count_in(name) else {
+                    return Err(IdentityError::NotOurs { dir: disk.to_owned() });
+                };
+                return Err(unusable(
+                    disk,
+                    format!("it holds {name}, which belongs to a bookie with {count} journals"),
+                ));
             }
             if !dir.may_be_new && !names.iter().any(|name| dir.path.ends_with(name)) {
-                incomplete = incomplete.or(Some(disk));
+                let has_shards = names.iter().any(|name| self.shard.is_sibling(name));
+                incomplete = incomplete.or(Some(if has_shards { &*dir.path } else { disk }));
             }
         }
         Ok(incomplete)
     }
+
+    /// Adds the likely remedy to an error about a shard's folder.
+    fn explain(&self, error: IdentityError) -> IdentityError {
+        match error {
+            IdentityError::Mixed { first, other } if self.shard.has_own_folders() => unusable(
+                &first,
+                format!(
+                    "it does not belong with {}; list this bookie's journal directories in the order of its first start",
+                    other.display()
+                ),
+            ),
+            IdentityError::NotOurs { dir } if self.folders().any(|(folder, _)| folder.path == dir) => unusable(
+                &dir,
+                "it lacks the identity file for its place in --ledger-dir; list the ledger directories in the order of \
+                 the bookie's first start"
+                    .into(),
+            ),
+            error => error,
+        }
+    }
+}
+
+fn unusable(dir: &Path, reason: String) -> IdentityError {
+    IdentityError::Io { dir: dir.to_owned(), error: io::Error::other(reason) }
 }
 
 /// Locks the directories, leaves out those on failed disks, and returns the identity of the whole bookie.
@@ -95,14 +129,14 @@ pub(crate) fn inspect(
             return Err(IdentityError::Missing { dir: disk.to_owned() });
         }
         shard.dirs = identity::present(&**storage, std::mem::take(&mut shard.dirs));
-        identity::reject_foreign_dirs(&**storage, &shard.dirs)?;
+        identity::reject_foreign_dirs(&**storage, &shard.dirs).map_err(|error| shard.explain(error))?;
     }
     let mut locks = Vec::new();
     let mut whole = FoundIdentity::Empty;
     let mut first = None;
-    for shard in shards {
+    for shard in &mut *shards {
         locks.push(identity::lock(storage, &shard.dirs)?);
-        let found = identity::inspect(storage, &shard.dirs)?;
+        let found = identity::inspect(storage, &shard.dirs).map_err(|error| shard.explain(error))?;
         for (at, dir) in shard.dirs.iter().enumerate() {
             if dir.inspect(&**storage)?.0.is_some() {
                 continue;
@@ -126,5 +160,7 @@ pub(crate) fn inspect(
             }
         }
     }
+    // A journal that has just been created in a ledger directory, under any spelling, would fail every later start.
+    shards[0].check_folders(&**storage)?;
     Ok((locks, whole))
 }

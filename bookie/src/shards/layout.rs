@@ -12,13 +12,18 @@ use crate::identity::{Identity, InstanceId};
 pub(crate) const SHARDS_MAX: usize = 64;
 
 /// The start of the name of a shard's folder in a ledger directory.
-pub(crate) const FOLDER_PREFIX: &str = "shard-";
+const FOLDER_PREFIX: &str = "shard-";
 
 /// Returns the number of the shard that stores a ledger.
 pub(crate) fn shard_of(ledger: LedgerId, count: usize) -> usize {
     // Topics and cursors often take ids in turns, so the remainder of the id itself would leave shards idle.
     let mixed = ledger.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
     mixed as usize % count
+}
+
+/// Returns the number of shards according to the name of one shard's folder, or `None` for any other name.
+pub(crate) fn count_in(name: &str) -> Option<usize> {
+    name.strip_prefix(FOLDER_PREFIX)?.split_once("-of-")?.1.parse().ok()
 }
 
 /// The directories of one shard. They look like those of a bookie with a single journal.
@@ -48,6 +53,11 @@ pub(crate) fn shard_dirs(journal_dirs: &[PathBuf], ledger_dirs: &[PathBuf]) -> V
 impl ShardDirs {
     pub(crate) fn has_own_folders(&self) -> bool {
         self.count > 1
+    }
+
+    /// Returns whether a folder has the name of any shard of this bookie.
+    pub(crate) fn is_sibling(&self, name: &str) -> bool {
+        count_in(name) == Some(self.count)
     }
 
     /// Converts the bookie's identity into the one in this shard's files, or back.

@@ -133,16 +133,16 @@ async fn entries_and_fences_of_every_shard_survive_a_crash_and_a_shutdown() {
     }
     let storage: Arc<dyn Storage> = Arc::new(RealStorage);
     let mut ledgers = 0;
-    for journal in ["j1", "j2", "j3"] {
-        let dirs = Dirs {
-            journal_dir: disks.path(journal),
-            ledger_dirs: vec![disks.path("disk-a"), disks.path("disk-b")],
-        };
-        let (dirs, _) = offline::shard_of_journal(&*storage, &dirs).unwrap().unwrap();
+    let whole =
+        Dirs { journal_dir: disks.path("j1"), ledger_dirs: vec![disks.path("disk-a"), disks.path("disk-b")] };
+    for partial in [vec![], vec![disks.path("j2")], vec![disks.path("j2"), disks.path("j2")]] {
+        assert!(offline::shards(&*storage, &whole, &partial).is_err(), "a tool must cover the whole bookie");
+    }
+    for dirs in offline::shards(&*storage, &whole, &[disks.path("j2"), disks.path("j3")]).unwrap() {
         let is_there =
             |ledger: &u64| offline::inspect_ledger(&storage, &dirs, LedgerId(*ledger)).unwrap().known;
         let own = (0..LEDGERS).filter(is_there).count();
-        assert!(own > 0, "{journal} has a share of the ledgers");
+        assert!(own > 0, "{dirs:?} has a share of the ledgers");
         ledgers += own;
     }
     assert_eq!(ledgers as u64, LEDGERS);
@@ -209,4 +209,16 @@ async fn the_loss_of_any_journal_fails_the_whole_bookie() {
     std::fs::rename(disks.path("j3"), disks.path("gone")).unwrap();
     let failure = bookie.failed().await.to_string();
     assert!(failure.contains("j3"), "{failure}");
+}
+
+#[tokio::test]
+async fn a_first_start_is_refused_if_a_ledger_directory_would_hold_anything_but_its_shards() {
+    for journals in [["j1", "disk-a/j2"], ["disk-b/j1", "j2"], ["j1", "j1/../disk-a/j2"]] {
+        assert!(Disks::new().start(&journals).await.is_err(), "{journals:?}");
+    }
+    let (disks, bookie) = Disks::filled().await;
+    bookie.shutdown().await.unwrap();
+    let in_other_cluster = Disks { fixture: Fixture::new(), root: disks.root };
+    let refused = in_other_cluster.start(&["new-1", "new-2"]).await.err().unwrap().to_string();
+    assert!(refused.contains("belongs to a bookie with 3 journals"), "{refused}");
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use magnetar_bookie::offline::{
-    self, CheckpointState, FileState, IdentityState, Inventory, LedgerState, LogState, OfflineError,
+    self, CheckpointState, Dirs, FileState, IdentityState, Inventory, LedgerState, LogState, OfflineError,
     RunState, SegmentState,
 };
 use magnetar_proto_base::ids::LedgerId;
@@ -26,30 +26,38 @@ pub(in crate::cli::bookie) struct Args {
 }
 
 pub(in crate::cli::bookie) fn run(args: &Args) -> ExitCode {
-    match inspect(args) {
+    let tool = |dirs: &Dirs| match inspect(args, dirs) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => failed(&error),
+    };
+    // Shards have files of the same names, so only a path tells which one is meant.
+    let has_file = |dirs: &Dirs| {
+        let mut all = dirs.ledger_dirs.iter().chain([&dirs.journal_dir]);
+        args.file.as_ref().is_some_and(|file| all.any(|dir| file.starts_with(dir)))
+    };
+    match args.common.shards().unwrap_or_default().into_iter().find(has_file) {
+        Some(dirs) => tool(&dirs),
+        None => args.common.for_each_shard(tool),
     }
 }
 
-fn inspect(args: &Args) -> Result<(), OfflineError> {
+fn inspect(args: &Args, dirs: &Dirs) -> Result<(), OfflineError> {
     let storage = args.common.storage();
-    let dirs = args.common.dirs()?;
     let json = args.common.json();
     let lines = if let Some(ledger) = args.ledger {
-        let found = offline::inspect_ledger(&storage, &dirs, LedgerId(ledger))?;
+        let found = offline::inspect_ledger(&storage, dirs, LedgerId(ledger))?;
         if json {
             print_json(&found);
         }
         ledger_lines(&found)
     } else if let Some(file) = &args.file {
-        let found = offline::inspect_file(&storage, &dirs, file)?;
+        let found = offline::inspect_file(&storage, dirs, file)?;
         if json {
             print_json(&found);
         }
         file_lines(&found)
     } else {
-        let found = offline::inspect(&storage, &dirs)?;
+        let found = offline::inspect(&storage, dirs)?;
         if json {
             print_json(&found);
         }

@@ -23,9 +23,12 @@ const FAILED: u8 = 2;
 /// Flags shared by the offline tools: the bookie's directories and the output format.
 #[derive(Debug, clap::Args)]
 pub(super) struct Common {
-    /// Journal directory of the bookie; with several, run the command once for each
+    /// Journal directory of the bookie
     #[arg(long, value_name = "DIR", env = "MAGNETAR_BOOKIE_JOURNAL_DIR")]
     journal_dir: PathBuf,
+    /// Further journal directories of the bookie, comma-separated
+    #[arg(long, value_name = "DIR", value_delimiter = ',', env = "MAGNETAR_BOOKIE_EXTRA_JOURNAL_DIR")]
+    extra_journal_dir: Vec<PathBuf>,
     /// Ledger directories of the bookie, comma-separated, in the order in which the bookie is configured
     #[arg(
         long,
@@ -51,13 +54,28 @@ impl Common {
         Arc::new(RealStorage)
     }
 
-    fn dirs(&self) -> Result<Dirs, OfflineError> {
+    fn shards(&self) -> Result<Vec<Dirs>, OfflineError> {
         let dirs = Dirs { journal_dir: self.journal_dir.clone(), ledger_dirs: self.ledger_dir.clone() };
-        let Some((dirs, shard)) = offline::shard_of_journal(&RealStorage, &dirs)? else { return Ok(dirs) };
-        output::note(&format!(
-            "This run covers only {shard}; run the command once for each journal directory."
-        ));
-        Ok(dirs)
+        offline::shards(&RealStorage, &dirs, &self.extra_journal_dir)
+    }
+
+    /// Runs a tool on each shard, and returns the highest exit code.
+    fn for_each_shard(&self, mut tool: impl FnMut(&Dirs) -> ExitCode) -> ExitCode {
+        let shards = match self.shards() {
+            Ok(shards) => shards,
+            Err(error) => return failed(&error),
+        };
+        let mut highest = ExitCode::SUCCESS;
+        for dirs in &shards {
+            if shards.len() > 1 && !self.json() {
+                print_line(&format!("shard of the journal {}", dirs.journal_dir.display()));
+            }
+            let code = tool(dirs);
+            if highest == ExitCode::SUCCESS || code == ExitCode::from(FAILED) {
+                highest = code;
+            }
+        }
+        highest
     }
 
     fn json(&self) -> bool {

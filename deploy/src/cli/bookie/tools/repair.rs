@@ -25,8 +25,7 @@ pub(in crate::cli::bookie) fn run(args: &Args) -> ExitCode {
     let json = args.common.json();
     let how = Repair { write: args.write, accept_loss: args.accept_loss };
     let mut report = |step: Step| if json { print_json(&step) } else { print_line(&text(&step, args.write)) };
-    match args.common.dirs().and_then(|dirs| offline::repair(&args.common.storage(), &dirs, how, &mut report))
-    {
+    args.common.for_each_shard(|dirs| match offline::repair(&args.common.storage(), dirs, how, &mut report) {
         Ok(repaired) => {
             if json {
                 print_json(&json!({ "repaired": repaired }));
@@ -36,7 +35,7 @@ pub(in crate::cli::bookie) fn run(args: &Args) -> ExitCode {
             code(&repaired)
         }
         Err(error) => failed(&error),
-    }
+    })
 }
 
 fn code(repaired: &Repaired) -> ExitCode {

@@ -17,7 +17,7 @@ pub(in crate::cli::bookie) struct Args {
 pub(in crate::cli::bookie) fn run(args: &Args) -> ExitCode {
     let json = args.common.json();
     let mut find = |finding: Finding| if json { print_json(&finding) } else { print_line(&text(&finding)) };
-    match args.common.dirs().and_then(|dirs| offline::verify(&args.common.storage(), &dirs, &mut find)) {
+    args.common.for_each_shard(|dirs| match offline::verify(&args.common.storage(), dirs, &mut find) {
         Ok(verified) => {
             if json {
                 print_json(&json!({ "verified": verified }));
@@ -27,7 +27,7 @@ pub(in crate::cli::bookie) fn run(args: &Args) -> ExitCode {
             code(&verified)
         }
         Err(error) => failed(&error),
-    }
+    })
 }
 
 fn code(verified: &Verified) -> ExitCode {
