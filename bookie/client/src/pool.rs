@@ -112,7 +112,7 @@ impl Pool {
     fn lane_of(&self, ledger: LedgerId) -> usize {
         // Topics and cursors often take ids in turns, so the remainder of the id itself would leave lanes idle.
         let mixed = ledger.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
-        mixed as usize % self.shared.lanes.len()
+        ((mixed * self.shared.lanes.len() as u64) >> 32) as usize
     }
 
     /// Returns the context for requests that do not use the pool's connections.
