@@ -89,7 +89,7 @@ impl Options {
     }
 }
 
-/// Implements `bench compare`, which is `bench pulsar` against another Magnetar, with settings that take about four minutes.
+/// Implements `bench compare`, which is `bench pulsar` against another Magnetar, with settings that take about three minutes.
 pub(crate) fn compare(arguments: &[String]) -> Result<()> {
     let Some((other, flags)) = arguments.split_first().filter(|(other, _)| !other.starts_with('-')) else {
         bail!("{COMPARE_USAGE}");
