@@ -338,7 +338,9 @@ impl Bookie {
         };
         self.control.advance_phase(Phase::Stopping);
         background.end().await;
-        disks.iter().for_each(JoinHandle::abort);
+        for watcher in disks {
+            watcher.abort();
+        }
         registration.stop().await;
         server.close().await;
         let closing = self.shards.all().iter().cloned().map(|shard| spawn_blocking(move || shard.close()));
@@ -355,7 +357,9 @@ impl Drop for Bookie {
     fn drop(&mut self) {
         if let Some(components) = self.components.take() {
             components.background.abort();
-            components.disks.iter().for_each(JoinHandle::abort);
+            for watcher in &components.disks {
+                watcher.abort();
+            }
             components.server.abort();
             self.shards.abandon();
         }
