@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::clock::SharedClock;
+use magnetar_common::runtime::chained;
 use magnetar_common::shutdown::Signal;
 
 use crate::service::BrokerService;
@@ -64,13 +65,13 @@ pub fn spawn<J: Job>(service: &Arc<BrokerService>, stop: &Signal, mut job: J) {
 pub fn spawn_until(stop: &Signal, work: impl Future<Output = ()> + Send + 'static) {
     let stop = stop.clone();
     let work = Box::pin(work);
-    tokio::spawn(async move {
+    tokio::spawn(chained(async move {
         tokio::select! {
             biased;
             () = work => {}
             () = stop.given() => {}
         }
-    });
+    }));
 }
 
 /// Returns the result of `work`, or `None` if it takes longer than `timeout`.

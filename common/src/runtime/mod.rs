@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::runtime::{Builder, Runtime};
 
-use self::chain::SLEEPING_WORKERS;
 pub use self::chain::chained;
 use self::coalescing::{Coalescing, Received};
 pub use self::workers::{Job, JobFailed, Workers, in_background, install_workers, spawn_blocking};
@@ -70,11 +69,9 @@ impl Settings {
             if let Some(coalescing) = &coalescing {
                 pause_if_coalescing(coalescing);
             }
-            SLEEPING_WORKERS.fetch_add(1, Ordering::Relaxed);
+            chain::on_park();
         });
-        builder.on_thread_unpark(|| {
-            SLEEPING_WORKERS.fetch_sub(1, Ordering::Relaxed);
-        });
+        builder.on_thread_unpark(chain::on_unpark);
         builder.enable_all().build()
     }
 }
