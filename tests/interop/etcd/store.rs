@@ -167,3 +167,34 @@ async fn concurrent_requests_are_combined_and_keep_their_own_outcomes() -> Resul
     ran("combined requests");
     Ok(())
 }
+
+#[tokio::test]
+async fn concurrent_listings_are_combined_and_complete() -> Result<()> {
+    let Some(etcd) = etcd()? else { return Ok(()) };
+    let store = store(&etcd.address()).await;
+    let names = |count: usize| Vec::from_iter((0..count).map(|number| format!("{number:03}")));
+    // The sizes lie on both sides of the number of keys that a combined request lists.
+    let sizes = [0, 1, 7, 8, 9, 200];
+    for size in sizes {
+        for name in names(size) {
+            store.put(&format!("/of-{size}/{name}"), name.into(), Expect::Missing).await?;
+        }
+    }
+    let check = async |size: usize| {
+        let prefix = format!("/of-{size}/");
+        let (children, scanned, second) = tokio::join!(
+            store.children(&prefix),
+            store.scan(&prefix, None, usize::MAX),
+            store.scan(&prefix, Some("/of-9/000"), 1)
+        );
+        assert_eq!(children.unwrap(), names(size));
+        assert_eq!(Vec::from_iter(scanned.unwrap().into_iter().map(|(_, value)| value.bytes)), names(size));
+        let second = Vec::from_iter(second.unwrap().into_iter().map(|(key, _)| key));
+        assert_eq!(second, if size == 9 { &["/of-9/001"][..] } else { &[] });
+    };
+    let requests_before = etcd.metric("grpc_server_started_total");
+    join_all(vec![7; 200].into_iter().chain(sizes).map(check)).await;
+    assert!(etcd.metric("grpc_server_started_total") - requests_before < 100.0);
+    ran("combined listings");
+    Ok(())
+}

@@ -2,13 +2,13 @@
 //!
 //! A request costs etcd far more than a further key in it, and a broker that takes over thousands of topics has many
 //! small requests at the same time. Each part keeps its own conditions and its own outcome. While few requests are in
-//! progress, each is sent alone and without delay.
+//! progress, each is sent alone and without delay. Equal reads that wait together are sent once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{KvClient, ResponseHeader, Txn, TxnOp, TxnOpResponse, TxnResponse};
+use etcd_client::{GetOptions, KvClient, ResponseHeader, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::super::ops::Op;
@@ -25,6 +25,8 @@ const PARTS_MAX: usize = 64;
 const OPS_MAX: usize = 32;
 /// Maximum size of the keys and values in a combined transaction.
 const BYTES_MAX: usize = 128 << 10;
+/// Maximum number of keys that one part lists. Most listings are shorter, and a longer one continues alone.
+const LISTED_KEYS_MAX: usize = 8;
 
 /// A request that may be combined with others.
 pub(super) struct Part {
@@ -32,11 +34,47 @@ pub(super) struct Part {
     /// The keys of a write's conditions, each with whether it is also changed.
     keys: Vec<(String, bool)>,
     bytes: usize,
+    /// The parameters of a read, or `None` for a write.
+    read: Option<Read>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Read {
+    Key(String),
+    Page(PageRequest),
+}
+
+/// The request for a page of the keys in `[from, end)`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PageRequest {
+    pub(super) from: Vec<u8>,
+    pub(super) end: Vec<u8>,
+    pub(super) limit: usize,
+    pub(super) has_values: bool,
+}
+
+impl PageRequest {
+    pub(super) fn options(&self) -> GetOptions {
+        let options = GetOptions::new().with_range(self.end.clone()).with_limit(self.limit as i64);
+        if self.has_values { options } else { options.with_keys_only() }
+    }
 }
 
 impl Part {
     pub(super) fn read(key: &str) -> Self {
-        Part { op: TxnOp::get(key, None), keys: Vec::new(), bytes: key.len() }
+        let read = Some(Read::Key(key.to_owned()));
+        Part { op: TxnOp::get(key, None), keys: Vec::new(), bytes: key.len(), read }
+    }
+
+    /// Returns a part that reads the beginning of a page.
+    pub(super) fn page(request: &PageRequest) -> Self {
+        let request = PageRequest { limit: request.limit.min(LISTED_KEYS_MAX), ..request.clone() };
+        Part {
+            op: TxnOp::get(request.from.clone(), Some(request.options())),
+            keys: Vec::new(),
+            bytes: request.from.len() + request.end.len(),
+            read: Some(Read::Page(request)),
+        }
     }
 
     /// Returns `None` for a transaction that is large, or whose lease could make etcd reject all parts.
@@ -56,7 +94,7 @@ impl Part {
         if ops.len() > OPS_MAX || bytes > BYTES_MAX / 4 {
             return None;
         }
-        Some(Part { op: TxnOp::txn(request.clone()), keys, bytes })
+        Some(Part { op: TxnOp::txn(request.clone()), keys, bytes, read: None })
     }
 }
 
@@ -70,7 +108,8 @@ pub(super) enum Sending {
 
 struct Waiting {
     part: Part,
-    reply: oneshot::Sender<Result<Sending>>,
+    /// The callers that wait for the response. Only a read has more than one.
+    replies: Vec<oneshot::Sender<Result<Sending>>>,
 }
 
 /// Combines requests that have the same retry policy. Its task ends when it is dropped.
@@ -98,7 +137,7 @@ impl Combiner {
         let Some(part) = part() else { return Ok(Sending::Alone { _permit: None }) };
         let (reply, replied) = oneshot::channel();
         // Both calls fail only if the runtime is shutting down.
-        let _ = self.waiting.send(Waiting { part, reply });
+        let _ = self.waiting.send(Waiting { part, replies: vec![reply] });
         replied.await.map_err(|_| MetadataError::Unavailable("etcd: the client is shutting down".into()))?
     }
 }
@@ -117,11 +156,28 @@ async fn combine(
             waiting.push(next);
         }
         // A caller that has given up may already be checking what became of its write.
-        waiting.retain(|waiting| !waiting.reply.is_closed());
-        for group in grouped(waiting) {
+        waiting.retain(|waiting| waiting.replies.iter().any(|reply| !reply.is_closed()));
+        for group in grouped(merged(waiting)) {
             tokio::spawn(send_group(link.clone(), retry, group, permit.take()));
         }
     }
+}
+
+/// Merges equal reads. Each caller has asked before the request is sent, so the response is current for all of them.
+fn merged(all: Vec<Waiting>) -> Vec<Waiting> {
+    let mut distinct: Vec<Waiting> = Vec::new();
+    let mut places = BTreeMap::new();
+    for mut waiting in all {
+        let mut place = distinct.len();
+        if let Some(read) = waiting.part.read.take() {
+            place = *places.entry(read).or_insert(place);
+        }
+        match distinct.get_mut(place) {
+            Some(earlier) => earlier.replies.append(&mut waiting.replies),
+            None => distinct.push(waiting),
+        }
+    }
+    distinct
 }
 
 /// Divides the requests into transactions. etcd evaluates the conditions of all parts before it applies any, so no part
@@ -153,21 +209,24 @@ fn grouped(all: Vec<Waiting>) -> Vec<Vec<Waiting>> {
 
 async fn send_group(link: Link, retry: Retry, group: Vec<Waiting>, _permit: Option<OwnedSemaphorePermit>) {
     let (ops, replies): (Vec<_>, Vec<_>) =
-        group.into_iter().map(|waiting| (waiting.part.op, waiting.reply)).unzip();
+        group.into_iter().map(|waiting| (waiting.part.op, waiting.replies)).unzip();
     match send_ops(&link, retry, ops).await {
         Ok((responses, revision)) => {
-            for (reply, response) in replies.into_iter().zip(responses) {
-                let _ = reply.send(Ok(Sending::Combined { response: Box::new(response), revision }));
+            for (replies, response) in replies.into_iter().zip(responses) {
+                let copies = std::iter::repeat_n(Box::new(response), replies.len());
+                for (reply, response) in replies.into_iter().zip(copies) {
+                    let _ = reply.send(Ok(Sending::Combined { response, revision }));
+                }
             }
         }
         // Nothing was written, and the reason may lie with a single part, such as a key without permission.
         Err(MetadataError::Refused(_)) => {
-            for reply in replies {
+            for reply in replies.into_iter().flatten() {
                 let _ = reply.send(Ok(Sending::Alone { _permit: None }));
             }
         }
         Err(error) => {
-            for reply in replies {
+            for reply in replies.into_iter().flatten() {
                 let _ = reply.send(Err(error.clone()));
             }
         }
@@ -208,10 +267,8 @@ mod tests {
     }
 
     fn group_sizes(transactions: impl IntoIterator<Item = Vec<Op>>) -> Vec<usize> {
-        let waiting = |ops: Vec<Op>| Waiting {
-            part: Part::write(&ops, &Txn::new()).unwrap(),
-            reply: oneshot::channel().0,
-        };
+        let waiting =
+            |ops: Vec<Op>| Waiting { part: Part::write(&ops, &Txn::new()).unwrap(), replies: Vec::new() };
         grouped(transactions.into_iter().map(waiting).collect()).iter().map(Vec::len).collect()
     }
 
@@ -221,6 +278,28 @@ mod tests {
         assert_eq!(group_sizes([vec![put("/a")], vec![put("/a")]]), [1, 1]);
         assert_eq!(group_sizes([vec![put("/a")], vec![put("/b")], vec![check("/a")]]), [2, 1]);
         assert_eq!(group_sizes([vec![check("/a")], vec![put("/a")], vec![put("/b")]]), [1, 2]);
+    }
+
+    #[test]
+    fn only_equal_reads_are_merged() {
+        let page = |limit, has_values| {
+            Part::page(&PageRequest { from: "/a".into(), end: "/b".into(), limit, has_values })
+        };
+        let write = || Part::write(&[put("/a")], &Txn::new()).unwrap();
+        let parts = [
+            Part::read("/a"),
+            write(),
+            page(100, true),
+            Part::read("/b"),
+            write(),
+            page(100, false),
+            page(1, true),
+            Part::read("/a"),
+            page(100, true),
+        ];
+        let all = parts.map(|part| Waiting { part, replies: vec![oneshot::channel().0] });
+        let callers = Vec::from_iter(merged(all.into()).iter().map(|waiting| waiting.replies.len()));
+        assert_eq!(callers, [2, 1, 2, 1, 1, 1, 1]);
     }
 
     #[test]

@@ -123,7 +123,7 @@ impl MetadataStore for EtcdStore {
     }
 
     fn children<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
-        Box::pin(range::children(&self.link, key))
+        Box::pin(range::children(&self.link, &self.reads, key))
     }
 
     fn scan<'a>(
@@ -132,7 +132,7 @@ impl MetadataStore for EtcdStore {
         start_after: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<(String, Value)>>> {
-        Box::pin(range::scan(&self.link, prefix, start_after, limit))
+        Box::pin(range::scan(&self.link, &self.reads, prefix, start_after, limit))
     }
 
     fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {

@@ -3,11 +3,12 @@
 use super::super::Result;
 use super::super::error::MetadataError;
 use super::super::ops::Value;
+use super::combiner::{Combiner, PageRequest, Part, Sending, wrong_response};
 use super::link::{Link, no_header};
 use super::transaction::version_of;
 use crate::metadata::LeaseId;
 use bytes::Bytes;
-use etcd_client::{GetOptions, KeyValue, KvClient};
+use etcd_client::{KeyValue, KvClient, TxnOpResponse};
 use std::collections::BTreeSet;
 
 /// Number of keys per page when only keys are listed.
@@ -51,6 +52,7 @@ fn just_after(key: &[u8]) -> Vec<u8> {
 /// A paged listing of the keys in `[from, end)`, at the revision of its first page.
 struct Listing<'a> {
     link: &'a Link,
+    reads: &'a Combiner,
     from: Vec<u8>,
     end: Vec<u8>,
     revision: Option<i64>,
@@ -67,12 +69,23 @@ enum Page {
 }
 
 impl<'a> Listing<'a> {
-    fn new(link: &'a Link, from: Vec<u8>, end: Vec<u8>) -> Self {
-        Self { link, from, end, revision: None }
+    fn new(link: &'a Link, reads: &'a Combiner, from: Vec<u8>, end: Vec<u8>) -> Self {
+        Self { link, reads, from, end, revision: None }
     }
 
-    async fn page(&mut self, options: GetOptions) -> Result<Page> {
-        let options = options.with_range(self.end.clone()).with_revision(self.revision.unwrap_or(0));
+    /// Reads up to `limit` keys. The first page may be shorter although more keys follow.
+    async fn page(&mut self, limit: usize, has_values: bool) -> Result<Page> {
+        let request = PageRequest { from: self.from.clone(), end: self.end.clone(), limit, has_values };
+        let part = || self.revision.is_none().then(|| Part::page(&request));
+        let _permit = match self.reads.send(part).await? {
+            Sending::Alone { _permit } => _permit,
+            Sending::Combined { response, revision } => {
+                let TxnOpResponse::Get(mut response) = *response else { return Err(wrong_response()) };
+                self.revision = Some(revision);
+                return Ok(Page::Read { more: response.more(), found: response.take_kvs() });
+            }
+        };
+        let options = request.options().with_revision(self.revision.unwrap_or(0));
         let read = |mut kv: KvClient| {
             let (from, options) = (self.from.clone(), options.clone());
             async move { kv.get(from, Some(options)).await }
@@ -100,17 +113,16 @@ async fn restarting<T, F: Future<Output = Result<Option<T>>>>(list: impl Fn() ->
 
 /// Implements [`MetadataStore::children`](super::super::MetadataStore::children). The rest of a child's
 /// subtree is skipped at the end of each page, so a large subtree costs at most one page.
-pub(super) async fn children(link: &Link, key: &str) -> Result<Vec<String>> {
+pub(super) async fn children(link: &Link, reads: &Combiner, key: &str) -> Result<Vec<String>> {
     let prefix = format!("{}/", key.trim_end_matches('/'));
-    restarting(|| children_once(link, &prefix)).await
+    restarting(|| children_once(link, reads, &prefix)).await
 }
 
-async fn children_once(link: &Link, prefix: &str) -> Result<Option<Vec<String>>> {
-    let mut listing = Listing::new(link, prefix.into(), after_prefix(prefix.as_bytes()));
-    let options = || GetOptions::new().with_keys_only().with_limit(NAMES_PAGE as i64);
+async fn children_once(link: &Link, reads: &Combiner, prefix: &str) -> Result<Option<Vec<String>>> {
+    let mut listing = Listing::new(link, reads, prefix.into(), after_prefix(prefix.as_bytes()));
     let mut names = BTreeSet::new();
     loop {
-        let Page::Read { found, more } = listing.page(options()).await? else { return Ok(None) };
+        let Page::Read { found, more } = listing.page(NAMES_PAGE, false).await? else { return Ok(None) };
         let mut next = None;
         for key in &found {
             let key = key_of(key)?;
@@ -131,6 +143,7 @@ async fn children_once(link: &Link, prefix: &str) -> Result<Option<Vec<String>>>
 /// Implements [`MetadataStore::scan`](super::super::MetadataStore::scan) with paged reads at one revision.
 pub(super) async fn scan(
     link: &Link,
+    reads: &Combiner,
     prefix: &str,
     start_after: Option<&str>,
     limit: usize,
@@ -144,15 +157,14 @@ pub(super) async fn scan(
     if limit == 0 || (end != [0] && from >= end) {
         return Ok(Vec::new());
     }
-    restarting(|| scan_once(Listing::new(link, from.clone(), end.clone()), limit)).await
+    restarting(|| scan_once(Listing::new(link, reads, from.clone(), end.clone()), limit)).await
 }
 
 async fn scan_once(mut listing: Listing<'_>, limit: usize) -> Result<Option<Vec<(String, Value)>>> {
     let mut all: Vec<(String, Value)> = Vec::new();
     loop {
         let page = VALUES_PAGE.min(limit - all.len());
-        let options = GetOptions::new().with_limit(page as i64);
-        let Page::Read { found, more } = listing.page(options).await? else { return Ok(None) };
+        let Page::Read { found, more } = listing.page(page, true).await? else { return Ok(None) };
         for found in found {
             all.push((key_of(&found)?, value_of(found)));
         }
