@@ -19,6 +19,10 @@ use std::collections::VecDeque;
 #[expect(deprecated, reason = "re-exported at the paths of earlier releases")]
 pub use crate::compat::recovery::{Answer, FenceMachine, FoundEntry, Probe, ProbeMachine, Progress};
 
+/// Number of entries that are probed at first. Most ledgers end right after their last add confirmed, so the window
+/// grows only with each entry that is found.
+const FIRST_WINDOW: u64 = 4;
+
 /// An I/O action that the caller must perform for the recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
@@ -77,8 +81,10 @@ pub enum RecoveryFailure {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RecoveryMachine {
     quorum: Quorum,
-    /// Maximum number of entries that are probed or rewritten concurrently. It is at least 1.
+    /// Maximum number of entries that are probed or rewritten concurrently, now and at most.
+    /// `1 <= window <= window_max` always holds.
     window: u64,
+    window_max: u64,
     phase: Phase,
     actions: VecDeque<Action>,
 }
@@ -107,7 +113,8 @@ impl RecoveryMachine {
     pub fn new(quorum: Quorum, last_segment_start: EntryId, window: u64) -> Self {
         let phase = Phase::Fencing(fencing::FenceMachine::new(quorum, last_segment_start));
         let actions = (0..quorum.ensemble()).map(|slot| Action::Ask { slot, entry: None }).collect();
-        Self { quorum, window: window.max(1), phase, actions }
+        let window_max = window.max(1);
+        Self { quorum, window: window_max.min(FIRST_WINDOW), window_max, phase, actions }
     }
 
     /// Records the response to an `Ask` action, or its failure. The caller must report each request exactly
@@ -178,9 +185,11 @@ impl RecoveryMachine {
 
     fn advance(&mut self) {
         let Phase::Copying(copying) = &mut self.phase else { return };
+        let before = copying.front();
         if let Err(failure) = copying.rewrite_found() {
             return self.end(Err(failure));
         }
+        self.window = self.window_max.min(self.window + (copying.front().0 - before.0));
         if let Some(recovered) = copying.recovered() {
             return self.end(Ok(recovered));
         }
@@ -317,6 +326,25 @@ mod tests {
         absent(&mut machine, 5);
         let end = Recovered { last_entry: Some(EntryId(4)), length: None };
         assert_eq!(machine.outcome(), Some(Ok(end)));
+    }
+
+    #[test]
+    fn a_large_window_starts_small_and_grows_with_the_entries_that_are_found() {
+        let mut machine = RecoveryMachine::new(Quorum::new(1, 1, 1).expect("valid"), EntryId::ZERO, 20);
+        actions(&mut machine);
+        machine.on_answer(0, None, entry(0, None));
+        let mut rounds = Vec::new();
+        for _ in 0..5 {
+            let mut asked = 0;
+            for action in actions(&mut machine) {
+                let Action::Ask { entry: Some(id), .. } = action else { continue };
+                asked += 1;
+                machine.on_answer(0, Some(id), entry(id.0, None));
+                machine.tell_writer(|writer| writer.on_added(0, id, AddOutcome::Stored));
+            }
+            rounds.push(asked);
+        }
+        assert_eq!(rounds, [4, 8, 16, 20, 20]);
     }
 
     #[test]
