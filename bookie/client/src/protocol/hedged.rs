@@ -2,7 +2,8 @@
 //! when to fail.
 //!
 //! A read is hedged once it takes longer than the 95th percentile of recent reads. Only a small share of
-//! reads may be hedged, because hedging would double the load when all bookies are slow.
+//! reads may be hedged, because hedging would double the load when all bookies are slow. A read that has waited for
+//! [`HEDGE_DELAY_MAX`] is hedged in any case, because its bookie has probably stopped.
 
 use super::quorum::Quorum;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -136,6 +137,8 @@ pub struct HedgedRead {
     /// Number of requests that are waiting for a response.
     waiting: usize,
     hedge_at: Option<Duration>,
+    /// The time from which a hedged read needs no budget.
+    overdue_at: Duration,
     unreadable: bool,
 }
 
@@ -144,7 +147,8 @@ impl HedgedRead {
     pub fn new(mut slots: Vec<usize>, now: Duration, speculation: &mut Speculation) -> Self {
         slots.reverse();
         speculation.on_read();
-        Self { left: slots, waiting: 0, hedge_at: Some(now + speculation.wait()), unreadable: false }
+        let hedge_at = Some(now + speculation.wait());
+        Self { left: slots, waiting: 0, hedge_at, overdue_at: now + HEDGE_DELAY_MAX, unreadable: false }
     }
 
     /// Records that a replica did not return the entry.
@@ -156,13 +160,11 @@ impl HedgedRead {
     /// Returns the next step of the read. Call this at the start, after each miss, and at the time given by
     /// [`Step::Wait`].
     pub fn poll(&mut self, now: Duration, speculation: &mut Speculation) -> Step {
-        let second = self.waiting == 1 && self.hedge_at.is_some_and(|at| now >= at);
-        if second {
-            // A read gets one chance to hedge. Otherwise a slow read without budget would be polled
-            // continuously.
-            self.hedge_at = None;
+        let mut ask = self.waiting == 0;
+        if self.waiting == 1 && !self.left.is_empty() && self.hedge_at.is_some_and(|at| now >= at) {
+            ask = now >= self.overdue_at || speculation.take();
+            self.hedge_at = if ask { None } else { Some(self.overdue_at) };
         }
-        let ask = self.waiting == 0 || (second && !self.left.is_empty() && speculation.take());
         if let Some(slot) = self.left.pop_if(|_| ask) {
             self.waiting += 1;
             return Step::Ask(slot);
@@ -260,6 +262,22 @@ mod tests {
             }
         }
         assert!((100..=500 + HEDGE_BURST).contains(&seconds), "{seconds} of 10,000 reads were hedged");
+    }
+
+    #[test]
+    fn a_read_without_budget_is_hedged_after_the_maximum_delay() {
+        for mut speculation in [Speculation::default(), Speculation { budget: 0, ..learned() }] {
+            let mut now = Duration::ZERO;
+            let mut read = HedgedRead::new(vec![0, 1], now, &mut speculation);
+            assert_eq!(read.poll(now, &mut speculation), Step::Ask(0));
+            let step = loop {
+                match read.poll(now, &mut speculation) {
+                    Step::Wait(Some(at)) => now = at,
+                    step => break step,
+                }
+            };
+            assert_eq!((step, now), (Step::Ask(1), HEDGE_DELAY_MAX));
+        }
     }
 
     #[test]
