@@ -18,7 +18,7 @@ pub struct ClientConfig {
     /// with a smaller limit of its own never reaches it.
     pub ledger_bytes_max: usize,
     /// Maximum bytes by which one bookie may lag behind the ack quorum, summed over the ledgers that share a
-    /// connection. A client has one connection to a bookie for every four worker threads. Beyond this
+    /// connection. A client has one connection to a bookie for every two worker threads. Beyond this
     /// limit, adds to that bookie fail and the ledgers replace it. This bounds the memory that an
     /// unresponsive bookie can hold. Default 64 MiB.
     pub lag_bytes_max: usize,

@@ -10,6 +10,8 @@ use crate::pool::Pool;
 use crate::protocol::slow_bookies::Verdict;
 use crate::protocol::writer::AddOutcome;
 use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
+use futures::channel::mpsc;
 use magnetar_common::metadata::MetadataError;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest, DigestType};
@@ -18,7 +20,7 @@ use magnetar_proto_bookkeeper::{BookieId, master_key};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{OnceCell, mpsc};
+use tokio::sync::OnceCell;
 
 /// Length of the window over which each bookie's latency is measured before the bookies are compared.
 const WINDOW: Duration = Duration::from_millis(250);
@@ -111,12 +113,12 @@ impl Probes {
         let sealed = Digest::new(DigestType::Crc32c, b"").seal(&header, &payload);
         let mut head = BytesMut::new();
         v2::encode_add_header(&master_key(b""), Flags::NONE, sealed.as_ref(), payload.len(), &mut head);
-        let (to, mut done) = mpsc::unbounded_channel();
+        let (to, mut done) = mpsc::unbounded();
         let reply = AddReply::new(to, 0, 0, entry, payload.len());
         let clock = &pool.context().env.clock;
         let sent = clock.now();
         pool.get(bookie, ledger).add(Add { ledger, entry, head: head.freeze(), payload, reply });
-        let stored = done.recv().await.is_some_and(|done| done.outcome == AddOutcome::Stored);
+        let stored = done.next().await.is_some_and(|done| done.outcome == AddOutcome::Stored);
         stored.then(|| clock.now().saturating_sub(sent))
     }
 

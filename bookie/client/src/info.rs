@@ -92,7 +92,7 @@ fn new_request(operation: OperationType) -> Request {
 
 async fn send_request(context: &Context, address: &str, request: &Request) -> Result<Response, InfoError> {
     let exchange = async {
-        let Stream { mut reader, mut writer, .. } = context.dial(address).await?;
+        let (Stream { mut reader, mut writer, .. }, _) = context.dial(address).await?;
         let mut buffer = BytesMut::new();
         v3::encode(request, &mut buffer);
         writer.write_all(&buffer).await?;

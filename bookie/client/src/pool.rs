@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 const AVOID_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
 /// Number of worker threads that one lane can keep busy, and the maximum number of lanes.
-const WORKERS_PER_LANE: usize = 4;
+const WORKERS_PER_LANE: usize = 2;
 const LANES_MAX: usize = 16;
 
 /// A connection pool with two connections per bookie and lane. One carries adds and recovery requests, and keeps a

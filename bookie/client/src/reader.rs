@@ -34,7 +34,7 @@ impl Reader {
             LedgerState::Open | LedgerState::InRecovery => (None, 0),
         };
         let (quorum, digest) = (quorum_of(id, &record)?, Digest::new(record.digest, &record.password));
-        Ok(Self::new(client, id, quorum, digest, Arc::new(View::new(record, last_entry, length))))
+        Ok(Self::new(client, id, quorum, digest, Arc::new(View::new(Arc::new(record), last_entry, length))))
     }
 
     pub(crate) fn new(client: Client, id: LedgerId, quorum: Quorum, digest: Digest, view: Arc<View>) -> Self {

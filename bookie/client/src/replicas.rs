@@ -116,7 +116,7 @@ impl Reader {
         };
         let changed = self.view.record().segments != fresh.segments;
         if changed {
-            self.view.set_record(fresh);
+            self.view.set_record(fresh.into());
         }
         Ok(changed)
     }

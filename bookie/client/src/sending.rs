@@ -6,6 +6,8 @@ use crate::pool::Pool;
 use crate::protocol::quorum::Slots;
 use crate::protocol::writer::{AddOutcome, PendingEntry, WriterMachine};
 use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
+use futures::channel::mpsc;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest};
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
@@ -13,9 +15,9 @@ use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey};
 use magnetar_proto_bookkeeper::{BookieId, master_key};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::task::coop;
 
-/// Maximum number of add outcomes that are received from the channel in one call.
+/// Maximum number of add outcomes that are applied in one call.
 const OUTCOMES_MAX: usize = 1024;
 /// Size of the first buffer for encoded add headers. Headers share a buffer to avoid one allocation per
 /// entry. The first buffer is small because most ledgers are written rarely, and each later buffer doubles in
@@ -38,9 +40,10 @@ pub(crate) struct EnsembleSender {
     last_head: Option<(EntryId, Bytes)>,
     done_sender: mpsc::UnboundedSender<AddDone>,
     /// The receiver of add outcomes. Its length is bounded by the adds that are outstanding on the bookie
-    /// connections.
+    /// connections. Tokio's channel would keep two blocks of 32 outcomes for every idle ledger.
     done: mpsc::UnboundedReceiver<AddDone>,
-    received: Vec<AddDone>,
+    /// The outcome that [`Self::outcomes`] has waited for.
+    received: Option<AddDone>,
     load: Arc<Load>,
     /// Number of bytes that this writer currently contributes to its lane's in-flight total.
     counted: usize,
@@ -81,7 +84,7 @@ impl Slot {
 impl EnsembleSender {
     /// Creates a sender for the ensemble of the last segment in `record`.
     pub(crate) fn new(pool: Pool, ledger: LedgerId, record: &LedgerMetadata, flags: Flags) -> Self {
-        let (done_sender, done) = mpsc::unbounded_channel();
+        let (done_sender, done) = mpsc::unbounded();
         Self {
             ledger,
             flags,
@@ -96,7 +99,7 @@ impl EnsembleSender {
             last_head: None,
             done_sender,
             done,
-            received: Vec::new(),
+            received: None,
         }
     }
 
@@ -155,15 +158,18 @@ impl EnsembleSender {
         connection.add(Add { ledger: self.ledger, entry: entry.id, head, payload: entry.payload, reply });
     }
 
-    /// Waits for add outcomes and buffers them for [`apply_outcomes`](Self::apply_outcomes). Cancel-safe.
+    /// Waits until [`apply_outcomes`](Self::apply_outcomes) has an outcome to apply. Cancel-safe.
     pub(crate) async fn outcomes(&mut self) {
-        self.done.recv_many(&mut self.received, OUTCOMES_MAX).await;
+        if self.received.is_none() {
+            self.received = coop::cooperative(self.done.next()).await;
+        }
     }
 
-    /// Passes the buffered add outcomes to the writer state machine. Outcomes from bookies that have since
+    /// Passes the received add outcomes to the writer state machine. Outcomes from bookies that have since
     /// been replaced are discarded.
     pub(crate) fn apply_outcomes(&mut self, machine: &mut WriterMachine) {
-        for done in self.received.drain(..) {
+        let queued = std::iter::from_fn(|| self.done.try_recv().ok());
+        for done in self.received.take().into_iter().chain(queued).take(OUTCOMES_MAX) {
             let slot = &mut self.slots[done.slot];
             if slot.generation != done.generation {
                 continue;
@@ -263,13 +269,13 @@ impl Drop for EnsembleSender {
     /// bookies would appear to lag as soon as the writer is dropped.
     fn drop(&mut self) {
         let (load, counted) = (self.load.clone(), self.counted);
-        let (_, closed) = mpsc::unbounded_channel();
+        let (_, closed) = mpsc::unbounded();
         let mut done = std::mem::replace(&mut self.done, closed);
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) if counted > 0 => drop(runtime.spawn(async move {
                 // The loop ends after the last add's outcome. Every add has an outcome within the
                 // connection's response timeout.
-                while done.recv().await.is_some() {}
+                while done.next().await.is_some() {}
                 load.change(counted, 0);
             })),
             _ => load.change(counted, 0),

@@ -17,9 +17,9 @@ pub(crate) struct View {
 }
 
 impl View {
-    pub(crate) fn new(record: LedgerMetadata, last_entry: Option<EntryId>, length: u64) -> Self {
+    pub(crate) fn new(record: Arc<LedgerMetadata>, last_entry: Option<EntryId>, length: u64) -> Self {
         Self {
-            record: RwLock::new(Arc::new(record)),
+            record: RwLock::new(record),
             last_entry: AtomicI64::new(EntryId::option_to_wire(last_entry)),
             length: AtomicU64::new(length),
         }
@@ -29,8 +29,8 @@ impl View {
         self.record.read().clone()
     }
 
-    pub(crate) fn set_record(&self, record: LedgerMetadata) {
-        *self.record.write() = Arc::new(record);
+    pub(crate) fn set_record(&self, record: Arc<LedgerMetadata>) {
+        *self.record.write() = record;
     }
 
     pub(crate) fn last_entry(&self) -> Option<EntryId> {

@@ -14,7 +14,7 @@ use crate::view::View;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, SelectAll, StreamExt};
-use magnetar_common::metadata::{Expect, Op};
+use magnetar_common::metadata::{Expect, Op, Version};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::paths::ledger_path;
@@ -51,7 +51,9 @@ pub struct Writer {
     client: Client,
     id: LedgerId,
     machine: WriterMachine,
-    current: VersionedMetadata,
+    /// The metadata that this writer has stored last, and its version.
+    record: Arc<LedgerMetadata>,
+    version: Version,
     /// The metadata and last add confirmed that this writer publishes to the ledger's readers.
     view: Arc<View>,
     sending: EnsembleSender,
@@ -84,15 +86,17 @@ enum Placement {
 
 impl Writer {
     pub(crate) fn new(client: Client, id: LedgerId, quorum: Quorum, current: VersionedMetadata) -> Self {
+        let record = Arc::new(current.metadata);
         Self {
-            sending: EnsembleSender::new(client.pool().clone(), id, &current.metadata, Flags::NONE),
-            view: Arc::new(View::new(current.metadata.clone(), None, 0)),
+            sending: EnsembleSender::new(client.pool().clone(), id, &record, Flags::NONE),
+            view: Arc::new(View::new(Arc::clone(&record), None, 0)),
             machine: WriterMachine::new(quorum),
             bookie_changes: bookie_changes(&client),
             placement: Placement::Current(client.directory().now().arrivals()),
             client,
             id,
-            current,
+            record,
+            version: current.version,
             change: None,
             fence_check: None,
             awaits_metadata: AwaitsMetadata::default(),
@@ -235,7 +239,7 @@ impl Writer {
         let close = |record: &LedgerMetadata| {
             record::close_written(record, state).map_err(|_| LedgerError::Fenced(id))
         };
-        metadata::update(self.client.metadata_store(), id, self.current, close).await?;
+        metadata::update(self.client.metadata_store(), id, self.current(), close).await?;
         Ok(closed)
     }
 
@@ -250,9 +254,13 @@ impl Writer {
         }
         let closed = self.end();
         let state = LedgerState::Closed { last_entry: closed.last_entry, length: closed.length };
-        let record = record::close_written(&self.current.metadata, state).ok()??;
-        let (key, expect) = (ledger_path(self.id), Expect::Version(self.current.version));
+        let record = record::close_written(&self.record, state).ok()??;
+        let (key, expect) = (ledger_path(self.id), Expect::Version(self.version));
         Some((closed, Op::Put { key, value: record.encode(), expect, lease: None }))
+    }
+
+    fn current(&self) -> VersionedMetadata {
+        VersionedMetadata { metadata: LedgerMetadata::clone(&self.record), version: self.version }
     }
 
     fn end(&self) -> ClosedLedger {
@@ -268,8 +276,9 @@ impl Writer {
         match change {
             ChangeOutcome::Stored { current, slots } => {
                 self.sending.replace(slots, current.metadata.last_segment().1);
-                self.view.set_record(current.metadata.clone());
-                self.current = current;
+                self.record = Arc::new(current.metadata);
+                self.version = current.version;
+                self.view.set_record(Arc::clone(&self.record));
                 self.machine.on_ensemble_changed(slots);
             }
             ChangeOutcome::NoReplacement => self.machine.on_no_replacement(),
@@ -325,7 +334,7 @@ impl Writer {
                         self.change.is_none(),
                         "an ensemble change must finish before the next one starts"
                     );
-                    let (client, current) = (self.client.clone(), self.current.clone());
+                    let (client, current) = (self.client.clone(), self.current());
                     let request = ensemble_change::Request { id: self.id, first_entry, failed, required };
                     let change =
                         ensemble_change::change(client, current, request, self.awaits_metadata.clone());

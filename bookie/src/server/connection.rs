@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::net::{Buffers, Stream, WriteHalf, vectored};
+use magnetar_common::runtime::chained;
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 
@@ -23,6 +24,7 @@ use super::{Peer, Shared, wait_until};
 /// shuts down.
 pub(super) async fn serve(shared: Arc<Shared>, stream: Stream, buffers: Option<Buffers>) {
     let peer = Arc::new(Peer::new(stream.peer.clone()));
+    peer.outbound.set_attachments(buffers.as_ref().and_then(Buffers::attachments));
     let mut closing = shared.closing.subscribe();
     // `tasks` holds the writer task and the read queue task. Both are aborted when this function returns.
     let mut tasks = JoinSet::new();
@@ -73,7 +75,7 @@ async fn read(
         return Ok(());
     };
     peer.outbound.open(writer, plain);
-    tasks.spawn(write(peer.clone(), shared.clock.clone()));
+    tasks.spawn(chained(write(peer.clone(), shared.clock.clone())));
     tasks.spawn(peer.reads.clone().run(shared.clone(), peer.outbound.clone()));
     let mut batch = Batch::new(shared.clone(), peer.clone());
     if let Some(first) = first {

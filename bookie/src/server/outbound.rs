@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes, BytesMut};
 use magnetar_common::budget::Ticket;
-use magnetar_common::net::WriteHalf;
+use magnetar_common::net::{Attachments, WriteHalf};
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 
@@ -36,6 +36,14 @@ const COPY_BYTES_MAX: usize = 2 << 10;
 /// content.
 const TAIL_BYTES_MAX: usize = 64 << 10;
 
+/// Minimum size of the entries that are attached to a response, and minimum average size of their runs in memory. The
+/// client keeps each run's whole buffer of up to 1 MiB alive, so fewer or scattered entries are copied.
+const ATTACHED_BYTES_MIN: usize = 512 << 10;
+const ATTACHED_RUN_BYTES_MIN: usize = 128 << 10;
+
+/// Maximum distance in memory between two entries of a run.
+const RUN_GAP_BYTES_MAX: usize = 256;
+
 /// Maximum number of bytes that the queueing thread writes to the socket itself. Larger responses are left to
 /// the connection's writer task.
 const WRITE_NOW_BYTES_MAX: usize = 2 << 10;
@@ -52,6 +60,8 @@ pub(super) struct Queue {
     writer: Option<WriteHalf>,
     /// Whether threads other than the connection's writer task may write to the socket.
     shares_writer: bool,
+    /// The attachments of a client in this process.
+    attachments: Option<Attachments>,
 }
 
 /// The chunks taken from a queue, with the socket to write them to.
@@ -100,6 +110,19 @@ impl Queue {
             self.chunks.push_back(full.freeze());
         }
         bytes
+    }
+
+    /// Takes the entries of a batch read out of its response, if the client can receive them without a copy.
+    pub(super) fn attach(&self, request_id: i64, bodies: &mut Vec<Bytes>) {
+        let Some(attachments) = &self.attachments else { return };
+        let is_adjacent = |one: &Bytes, next: &Bytes| {
+            next.as_ptr().addr().wrapping_sub(one.as_ptr_range().end.addr()) <= RUN_GAP_BYTES_MAX
+        };
+        let runs = bodies.chunk_by(is_adjacent).count();
+        let bytes: usize = bodies.iter().map(Bytes::len).sum();
+        if bytes >= ATTACHED_BYTES_MIN.max(runs * ATTACHED_RUN_BYTES_MIN) {
+            attachments.attach(request_id, std::mem::take(bodies));
+        }
     }
 
     fn hold(&mut self, ticket: Ticket) {
@@ -153,6 +176,10 @@ impl Outbound {
     pub(super) fn open(&self, writer: WriteHalf, shared: bool) {
         let mut queue = self.lock();
         (queue.writer, queue.shares_writer) = (Some(writer), shared);
+    }
+
+    pub(super) fn set_attachments(&self, attachments: Option<Attachments>) {
+        self.lock().attachments = attachments;
     }
 
     /// Wakes the connection's writer task.
@@ -426,6 +453,23 @@ mod tests {
         outbound.push(responses.into_iter().map(Reply::V2), None);
         outbound.push_frames(b"frames");
         assert_eq!(outbound.take().await.unwrap().bytes(), expected);
+    }
+
+    #[tokio::test]
+    async fn only_many_entries_that_fill_their_buffer_are_attached() {
+        let buffer = Bytes::from(vec![7; 4 << 20]);
+        for (count, step, is_attached) in [(1_000, 1_050, true), (100, 1_050, false), (1_000, 4_000, false)] {
+            let (outbound, attachments) = (opened(), Attachments::default());
+            outbound.set_attachments(Some(attachments.clone()));
+            let bodies = Vec::from_iter((0..count).map(|n| buffer.slice(n * step..n * step + 1_000)));
+            let (ledger_id, first_entry) = (LedgerId(1), EntryId(2));
+            let batch = Response::BatchRead { code: Code::Ok, ledger_id, first_entry, request_id: 3, bodies };
+            outbound.push([Reply::V2(batch)], None);
+            let written = outbound.take().await.unwrap().bytes().len();
+            assert_eq!(written < 1_000, is_attached);
+            let attached = attachments.take(3).map(|bodies| (bodies.len(), bodies[0].as_ptr()));
+            assert_eq!(attached, is_attached.then_some((count, buffer.as_ptr())));
+        }
     }
 
     #[tokio::test]

@@ -65,7 +65,8 @@ impl Reply {
                 let bytes = body.len();
                 queue.push(|out| v2::encode_read_header(code, ledger_id, entry_id, bytes, out), Some(body))
             }
-            Reply::V2(v2::Response::BatchRead { code, ledger_id, first_entry, request_id, bodies }) => {
+            Reply::V2(v2::Response::BatchRead { code, ledger_id, first_entry, request_id, mut bodies }) => {
+                queue.attach(request_id, &mut bodies);
                 let bytes = bodies.iter().map(|body| BATCH_ENTRY_BYTES + body.len()).sum();
                 let header = |out: &mut BytesMut| {
                     v2::encode_batch_read_header(code, ledger_id, first_entry, request_id, bytes, out);

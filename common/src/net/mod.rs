@@ -1,6 +1,7 @@
 //! Abstracts the network behind one trait, implemented by TCP and by in-process pipes. TLS and QUIC provide
 //! the same stream type.
 
+mod attachments;
 pub mod http;
 mod link;
 mod pipe;
@@ -9,6 +10,8 @@ pub mod quic;
 pub mod tls;
 pub mod vectored;
 
+#[doc(hidden)]
+pub use attachments::Attachments;
 pub use link::{ADMISSION_TIME, Link};
 pub use pipe::Buffers;
 pub use private::PrivateNetwork;
@@ -44,6 +47,14 @@ pub struct Stream {
 pub trait Network: Send + Sync + 'static {
     /// Connects to `host:port`. Cancel-safe. The caller must apply its own timeout.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
+    /// Connects like [`connect`](Self::connect). A server in this process may then use the returned [`Attachments`].
+    #[doc(hidden)]
+    fn connect_with_attachments<'a>(
+        &'a self,
+        address: &'a str,
+    ) -> BoxFuture<'a, io::Result<(Stream, Option<Attachments>)>> {
+        Box::pin(async move { Ok((self.connect(address).await?, None)) })
+    }
     /// Listens on `address` for peers of the class [`Peers::Bookies`]. Port 0 selects any free port.
     fn bind(&self, address: SocketAddr) -> BoxFuture<'_, Result<Box<dyn Listener>, BindError>>;
     /// Listens like [`bind`](Self::bind) for the given class of [`Peers`], which decides how early

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop;
 
+use super::Attachments;
+
 /// Number of unread bytes at which writes wait. It fits what a busy writer produces in one poll, and is small
 /// enough to stay in the CPU cache until it is read. It is also the most that is taken from one slice, so a
 /// pipe holds less than twice as much.
@@ -51,7 +53,10 @@ pub(super) struct Writer {
 
 /// Receives the buffers of an in-process connection without copying them. It takes from the same bytes as
 /// the connection's reading half, so the two may be used in turns, but not concurrently.
-pub struct Buffers(SharedPipe);
+pub struct Buffers {
+    pipe: SharedPipe,
+    attachments: Option<Attachments>,
+}
 
 pub(super) fn pipe() -> (Writer, Reader) {
     let pipe = SharedPipe::default();
@@ -63,7 +68,13 @@ impl Buffers {
     /// the connection, which the caller then reads in the usual way. Cancel-safe.
     pub async fn next_large(&self) -> Option<BytesMut> {
         let take = |buffer: &mut BytesMut| (buffer.len() >= LARGE_BYTES).then(|| std::mem::take(buffer));
-        poll_fn(|context| poll_take(&self.0, context, take)).await.flatten()
+        poll_fn(|context| poll_take(&self.pipe, context, take)).await.flatten()
+    }
+
+    /// Returns the attachments of the responses on this connection, or `None` if the client does not take any.
+    #[doc(hidden)]
+    pub fn attachments(&self) -> Option<Attachments> {
+        self.attachments.clone()
     }
 }
 
@@ -105,8 +116,8 @@ fn close(pipe: &SharedPipe) {
 }
 
 impl Reader {
-    pub(super) fn buffers(&self) -> Buffers {
-        Buffers(Arc::clone(&self.0))
+    pub(super) fn buffers(&self, attachments: Option<Attachments>) -> Buffers {
+        Buffers { pipe: Arc::clone(&self.0), attachments }
     }
 }
 
@@ -231,7 +242,7 @@ mod tests {
             }
             vectored::write_all(&mut writer, &mut slices).await.expect("written");
         });
-        let (buffers, mut received, mut few) = (reader.buffers(), Vec::new(), [0; 1000]);
+        let (buffers, mut received, mut few) = (reader.buffers(None), Vec::new(), [0; 1000]);
         while let bytes @ 1.. = reader.read(&mut few).await.expect("read") {
             received.extend_from_slice(&few[..bytes]);
             received.extend_from_slice(&buffers.next_large().await.unwrap_or_default());

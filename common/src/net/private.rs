@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::pipe::{Reader, Writer, pipe};
-use super::{BACKLOG, BindError, Buffers, Listener, Network, Stream};
+use super::{Attachments, BACKLOG, BindError, Buffers, Listener, Network, Stream};
 
 /// An in-process network. It assigns port numbers sequentially from 1, and ignores host names.
 #[derive(Default)]
 pub struct PrivateNetwork(Mutex<Vec<mpsc::Sender<Dialled>>>);
 
 /// The ends of a new connection that belong to the listener.
-type Dialled = (Reader, Writer);
+type Dialled = (Reader, Writer, Option<Attachments>);
 
 struct Port {
     address: SocketAddr,
@@ -29,16 +29,28 @@ impl PrivateNetwork {
         let number: usize = address.rsplit_once(':')?.1.parse().ok()?;
         self.0.lock().get(number.checked_sub(1)?).cloned()
     }
+
+    async fn dial(&self, address: &str, attachments: Option<Attachments>) -> io::Result<Stream> {
+        let port = self.port(address).ok_or(io::ErrorKind::ConnectionRefused)?;
+        // Each direction has its own pipe, so that dropping one half closes only that direction.
+        let (there, back) = (pipe(), pipe());
+        port.send((there.1, back.0, attachments)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        Ok(stream(back.1, there.0))
+    }
 }
 
 impl Network for PrivateNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(self.dial(address, None))
+    }
+
+    fn connect_with_attachments<'a>(
+        &'a self,
+        address: &'a str,
+    ) -> BoxFuture<'a, io::Result<(Stream, Option<Attachments>)>> {
         Box::pin(async move {
-            let port = self.port(address).ok_or(io::ErrorKind::ConnectionRefused)?;
-            // Each direction has its own pipe, so that dropping one half closes only that direction.
-            let (there, back) = (pipe(), pipe());
-            port.send((there.1, back.0)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
-            Ok(stream(back.1, there.0))
+            let attachments = Some(Attachments::default());
+            Ok((self.dial(address, attachments.clone()).await?, attachments))
         })
     }
 
@@ -64,10 +76,10 @@ impl Listener for Port {
     fn accept_with_buffers(&self) -> BoxFuture<'_, io::Result<(Stream, Option<Buffers>)>> {
         Box::pin(async {
             // Once the network has been dropped, nobody can connect any more. That is normal during a shutdown.
-            let Some((reader, writer)) = self.dialled.lock().await.recv().await else {
+            let Some((reader, writer, attachments)) = self.dialled.lock().await.recv().await else {
                 return std::future::pending().await;
             };
-            let buffers = reader.buffers();
+            let buffers = reader.buffers(attachments);
             Ok((stream(reader, writer), Some(buffers)))
         })
     }

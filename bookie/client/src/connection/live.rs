@@ -7,7 +7,7 @@ use super::request::{OutgoingRequest, RequestKey};
 use crate::protocol::writer::AddOutcome;
 use bytes::{Bytes, BytesMut};
 use magnetar_common::Environment;
-use magnetar_common::net::{ReadHalf, Stream, WriteHalf, vectored};
+use magnetar_common::net::{Attachments, ReadHalf, Stream, WriteHalf, vectored};
 use magnetar_proto_bookkeeper::v2::{self, Response};
 use magnetar_proto_bookkeeper::{Code, frame};
 use parking_lot::{Mutex, MutexGuard};
@@ -36,16 +36,19 @@ pub(super) struct ActiveConnection<'a> {
     /// counts from here.
     progress: Mutex<Duration>,
     sent: Notify,
+    /// The entries that a bookie in this process has left out of its responses to batch reads.
+    attachments: Option<Attachments>,
 }
 
 impl<'a> ActiveConnection<'a> {
-    pub(super) fn new(shared: &'a Shared, env: &'a Environment) -> Self {
+    pub(super) fn new(shared: &'a Shared, env: &'a Environment, attachments: Option<Attachments>) -> Self {
         Self {
             shared,
             env,
             outstanding: Mutex::default(),
             progress: Mutex::new(env.clock.now()),
             sent: Notify::new(),
+            attachments,
         }
     }
 
@@ -119,7 +122,12 @@ impl<'a> ActiveConnection<'a> {
         }
     }
 
-    fn complete(&self, response: Response, now: Duration) -> io::Result<()> {
+    fn complete(&self, mut response: Response, now: Duration) -> io::Result<()> {
+        if let Response::BatchRead { request_id, bodies, .. } = &mut response
+            && let Some(attached) = self.attachments.as_ref().and_then(|all| all.take(*request_id))
+        {
+            *bodies = attached;
+        }
         let key = match &response {
             Response::Add { ledger_id, entry_id, .. } => RequestKey::Add(*ledger_id, *entry_id),
             Response::Read { ledger_id, entry_id, .. } => RequestKey::Read(*ledger_id, *entry_id),

@@ -18,8 +18,8 @@ pub(crate) use request::{Add, AddDone, AddReply, BatchReadResponse, ENTRY_OVERHE
 
 use magnetar_common::Environment;
 use magnetar_common::bookies::BookieDirectory;
-use magnetar_common::net::Stream;
 use magnetar_common::net::tls::TlsClient;
+use magnetar_common::net::{Attachments, Stream};
 use magnetar_common::runtime::chained;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
@@ -48,13 +48,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Context {
     /// Connects to the bookie at `host:port`, and upgrades the connection to TLS if TLS is configured.
-    pub(crate) async fn dial(&self, address: &str) -> io::Result<Stream> {
+    pub(crate) async fn dial(&self, address: &str) -> io::Result<(Stream, Option<Attachments>)> {
         let connected = async {
-            let stream = self.env.network.connect(address).await?;
-            match &self.tls {
-                Some(tls) => start_tls::start(stream, address, tls).await,
-                None => Ok(stream),
+            let (mut stream, attachments) = self.env.network.connect_with_attachments(address).await?;
+            if let Some(tls) = &self.tls {
+                stream = start_tls::start(stream, address, tls).await?;
             }
+            Ok((stream, attachments))
         };
         tokio::select! {
             stream = connected => stream,

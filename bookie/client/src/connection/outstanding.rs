@@ -137,9 +137,9 @@ mod tests {
     use super::*;
     use crate::protocol::writer::AddOutcome;
     use bytes::Bytes;
+    use futures::channel::mpsc;
     use magnetar_proto_base::ids::{EntryId, LedgerId};
     use magnetar_proto_bookkeeper::v2::Flags;
-    use tokio::sync::mpsc;
 
     const AT: Duration = Duration::from_secs(1);
 
@@ -149,7 +149,7 @@ mod tests {
     }
 
     fn add() -> (OutgoingRequest, mpsc::UnboundedReceiver<AddDone>) {
-        let (to, done) = mpsc::unbounded_channel();
+        let (to, done) = mpsc::unbounded();
         let reply = AddReply::new(to, 2, 0, EntryId(5), 7);
         let (head, payload) = (Bytes::from_static(b"head"), Bytes::from_static(b"payload"));
         (OutgoingRequest::Add(Add { ledger: LedgerId(1), entry: EntryId(5), head, payload, reply }), done)

@@ -2,10 +2,11 @@
 
 use crate::protocol::writer::AddOutcome;
 use bytes::{Bytes, BytesMut};
+use futures::channel::mpsc;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::Code;
 use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey, Request};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 /// Estimated memory of a pending entry in addition to its payload: the encoded header, and its slots in
 /// queues and maps.
@@ -60,7 +61,7 @@ impl AddReply {
     fn send(&mut self, outcome: AddOutcome) {
         if let Some(to) = self.to.take() {
             // The send fails only if the writer has been dropped, in which case the outcome is not needed.
-            let _ = to.send(AddDone { outcome, ..self.done });
+            let _ = to.unbounded_send(AddDone { outcome, ..self.done });
         }
     }
 }
@@ -171,7 +172,7 @@ mod tests {
     #[test]
     fn the_payload_that_is_written_to_the_socket_is_the_callers_own_memory() {
         let payload = Bytes::from(vec![7; 100_000]);
-        let (to, _done) = mpsc::unbounded_channel();
+        let (to, _done) = mpsc::unbounded();
         let mut slices = Vec::new();
         for slot in 0..3 {
             let add = Add {

@@ -5,7 +5,7 @@ use super::live::ActiveConnection;
 use super::request::OutgoingRequest;
 use super::{Context, Shared};
 use magnetar_common::backoff::Backoff;
-use magnetar_common::net::Stream;
+use magnetar_common::net::{Attachments, Stream};
 use magnetar_proto_bookkeeper::BookieId;
 use std::io;
 use std::sync::Arc;
@@ -32,10 +32,10 @@ pub(super) async fn run(bookie: BookieId, shared: Arc<Shared>) {
             continue;
         }
         match connect(&bookie, &context).await {
-            Ok(stream) => {
+            Ok((stream, attachments)) => {
                 backoff.reset();
                 shared.sockets.fetch_add(1, Ordering::Release);
-                let error = ActiveConnection::new(&shared, env).serve(stream, &mut batch).await;
+                let error = ActiveConnection::new(&shared, env, attachments).serve(stream, &mut batch).await;
                 if let Err(error) = error {
                     tracing::info!(%bookie, %error, "lost the connection to a bookie; its pending requests fail, and a later request \
                          reconnects");
@@ -58,7 +58,7 @@ fn fail(shared: &Shared, batch: &mut Vec<OutgoingRequest>) {
     batch.drain(..).for_each(|request| shared.fail(request));
 }
 
-async fn connect(bookie: &BookieId, context: &Context) -> io::Result<Stream> {
+async fn connect(bookie: &BookieId, context: &Context) -> io::Result<(Stream, Option<Attachments>)> {
     let address = context.directory.resolve(bookie);
     let address =
         address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the bookie is not registered"))?;

@@ -9,6 +9,8 @@ use crate::connection::{Add, AddReply};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::writer::AddOutcome;
 use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
+use futures::channel::mpsc;
 use futures::future::join_all;
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -18,7 +20,6 @@ use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey};
 use magnetar_proto_bookkeeper::{BookieId, Code, master_key};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use tokio::sync::mpsc;
 
 /// The flags for re-replication adds. A fenced ledger accepts them, and they have normal priority.
 const FLAGS: Flags = Flags { fencing: false, recovery_add: true, high_priority: false };
@@ -195,7 +196,7 @@ impl<'a> EntryCopier<'a> {
         bodies: Vec<(EntryId, (Bytes, Bytes))>,
         to: &BookieId,
     ) -> Result<(), CopyError> {
-        let (sender, mut done) = mpsc::unbounded_channel();
+        let (sender, mut done) = mpsc::unbounded();
         let connection = self.client.pool().get(to, self.ledger);
         let mut left = bodies.len();
         for (entry, (head, payload)) in bodies {
@@ -206,7 +207,7 @@ impl<'a> EntryCopier<'a> {
         }
         drop(sender);
         let mut first_error = None;
-        while let Some(answer) = done.recv().await {
+        while let Some(answer) = done.next().await {
             match answer.outcome {
                 AddOutcome::Stored => {
                     left -= 1;

@@ -119,7 +119,7 @@ async fn empty_deleted_and_foreign_ledgers_are_distinguished() {
     assert_eq!(cluster.client.open(id, b"").await.err(), Some(LedgerError::NoSuchLedger(id)));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 16)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 8)]
 async fn a_client_with_many_threads_spreads_its_ledgers_over_several_connections() {
     let cluster = Cluster::start(3).await;
     let proxy = cluster.proxy(0).await;
