@@ -70,6 +70,11 @@ pub fn shards(
         count = count_in(&name).unwrap_or(1);
         shards.insert(name, own);
     }
+    if count == 1 && !extra_journal_dirs.is_empty() {
+        let reason = "the ledger directories have no folders of shards; check that they are mounted and readable, or \
+                      leave out --extra-journal-dir if this bookie has one journal";
+        return Err(OfflineError::File { path: dirs.journal_dir.clone(), reason: reason.into() });
+    }
     if shards.len() != count || extra_journal_dirs.len() + 1 != count {
         let reason = format!(
             "this bookie has {count} journals; pass each once, with --journal-dir and --extra-journal-dir"
