@@ -4,10 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::channel::mpsc;
+use futures::{FutureExt, StreamExt};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MlEvent;
 use magnetar_proto_base::ids::Position;
-use tokio::sync::mpsc;
+use tokio::task::coop;
 
 use super::base::Base;
 use super::closing::CloseRequest;
@@ -18,7 +20,7 @@ use super::gauges::GaugeWriter;
 use super::mailbox::{Mailbox, Message};
 use super::publishing::{DEDUPLICATION_CURSOR, Publishing};
 use super::request::{AddProducer, Name, Origin, ProducerReady, SeekTarget, Subscribe};
-use super::subscription::{Context, CursorWriteDone, Subscriptions};
+use super::subscription::{Context, CursorWriteReady, Subscriptions};
 use super::timer::Timer;
 use super::upkeep::{TopicParts, Upkeep};
 use crate::replication::is_replicator;
@@ -65,7 +67,7 @@ pub(super) async fn run(
         gauges_due.set(topic.meter.deadline().into_iter().chain(topic.base.cache.deadline()).min());
         tokio::select! {
             event = topic.base.log.next() => topic.on_ledger(event),
-            Some(event) = reported.recv() => topic.on_event(event).await,
+            Some(event) = coop::cooperative(reported.next()) => topic.on_event(event).await,
             taken = mailbox.take(&mut batch) => {
                 let Some(taken) = taken else { break None };
                 is_flooded = taken.is_flooded;
@@ -80,6 +82,13 @@ pub(super) async fn run(
                 mailbox.shrink();
                 batch.shrink_to_fit();
             }
+        }
+        // Messages that are already waiting share the turn of another event.
+        if batch.is_empty()
+            && topic.base.failed.is_none()
+            && let Some(Some(taken)) = mailbox.take(&mut batch).now_or_never()
+        {
+            is_flooded = taken.is_flooded;
         }
         let mut close = None;
         for message in batch.drain(..) {
@@ -175,7 +184,7 @@ impl Topic {
             Event::Prepared(name) => self.subscriptions.on_prepared(&name),
             Event::HolesAllowed => self.upkeep.allow_holes(&mut self.base),
             Event::GroupsAnswer(answer) => self.base.on_groups_answer(*answer),
-            Event::CursorWriteDone(CursorWriteDone(name)) => self.on_stored(&name).await,
+            Event::CursorWriteReady(CursorWriteReady(name)) => self.continue_cursor_write(&name).await,
             Event::AgeCheckDone(age_check) => {
                 let (upkeep, mut parts) = self.upkeep_parts();
                 upkeep.on_age_check_done(*age_check, &mut parts);
@@ -223,7 +232,7 @@ impl Topic {
         }
     }
 
-    async fn on_stored(&mut self, name: &Name) {
+    async fn continue_cursor_write(&mut self, name: &Name) {
         let now = self.base.now();
         let durability = match &**name {
             DEDUPLICATION_CURSOR => self.publishing.deduplication_mut().map(|d| d.durability_mut()),
@@ -232,6 +241,9 @@ impl Topic {
             name => self.subscriptions.durability_mut(name),
         };
         let Some(durability) = durability else { return };
+        if !durability.advance_write() {
+            return;
+        }
         match durability.on_stored(now).await {
             Ok(more) => {
                 self.base.due.trim |= more;
@@ -305,8 +317,10 @@ impl Topic {
     }
 
     fn deliver(&mut self) {
-        let (subscriptions, cx) = self.parts();
-        subscriptions.dispatch_due(&cx);
+        if self.subscriptions.is_dispatch_due() {
+            let (subscriptions, cx) = self.parts();
+            subscriptions.dispatch_due(&cx);
+        }
     }
 
     async fn add_producer(

@@ -8,7 +8,7 @@ use magnetar_proto_base::ids::Position;
 
 use super::compaction::Compaction;
 use super::converter::Converter;
-use super::delivery::{Entries, Source, TailCache};
+use super::delivery::{SharedReads, Source, TailCache};
 use super::error::TopicError;
 use super::event::Events;
 use super::index::Index;
@@ -47,6 +47,8 @@ pub(super) struct Base {
     pub(super) cache: TailCache,
     /// The converter for this topic's entries, created on first use; see [`Self::converter`].
     pub(super) converter: OnceLock<Converter>,
+    /// The reads that readers share while they catch up, created on first use.
+    pub(super) shared_reads: OnceLock<Arc<SharedReads>>,
     /// Samples of the times at which entries were stored.
     pub(super) ages: StorageTimes,
     /// The channel on which background tasks report to the topic's task.
@@ -93,6 +95,10 @@ impl Base {
     pub(super) fn converter(&self) -> &Converter {
         self.converter
             .get_or_init(|| self.env.read_budget.converters(&self.env.accounts).for_topic(&self.name))
+    }
+
+    pub(super) fn shared_reads(&self) -> &Arc<SharedReads> {
+        self.shared_reads.get_or_init(|| SharedReads::new(&self.env.read_budget))
     }
 
     /// Returns the number of clients that read by index (Kafka consumers).
@@ -146,22 +152,11 @@ impl Base {
     }
 
     /// Returns the topic state that subscriptions borrow while they handle an event.
-    pub(super) fn context(&self, compaction: Option<&Compaction>) -> Context<'_> {
-        let source = |reader, up_to| Source {
-            reader,
-            done: self.events.clone(),
-            up_to,
-            bytes_max: self.env.limits.read_ahead_bytes,
-        };
-        let entries = || match &self.log {
-            Log::Stored(ml) => Entries::Topic(ml.reader()),
-            Log::Nothing(_) => self.log.in_memory().cloned().map_or(Entries::Nothing, Entries::Memory),
-        };
+    pub(super) fn context<'a>(&'a self, compaction: Option<&'a Compaction>) -> Context<'a> {
         let compacted = compaction.and_then(Compaction::compacted);
         Context {
-            source: self.readable_up_to().map(|up_to| source(entries(), up_to)),
-            compacted: compacted
-                .map(|compacted| source(Entries::Compacted(compacted.clone()), compacted.horizon())),
+            source: self.readable_up_to().map(|up_to| Source { topic: self, compacted: None, up_to }),
+            compacted: compacted.map(|ledger| Source { topic: self, compacted, up_to: ledger.horizon() }),
             topic: self,
             now: self.now(),
             now_ms: self.now_ms(),

@@ -1,14 +1,14 @@
 //! Defines the events that background tasks report to a topic's task.
 //!
-//! All events share one channel and are kept small, because a channel allocates a block of them on creation
-//! and a broker has one channel for every loaded topic.
+//! A broker has one channel for every loaded topic, so all events share a kind of channel that is small while it is
+//! empty.
 
-use tokio::sync::mpsc;
+use futures::channel::mpsc;
 
 use super::compaction;
 use super::delivery::ReadDone;
 use super::request::Name;
-use super::subscription::{CursorWriteDone, DeadLetterDone};
+use super::subscription::{CursorWriteReady, DeadLetterDone};
 use super::upkeep::{AgeCheckDone, GroupsAnswer, ReviewDone};
 use crate::transactions;
 
@@ -18,7 +18,7 @@ use crate::transactions;
 /// request, and one cursor write for each subscription that they end in.
 pub(super) enum Event {
     Read(Box<ReadDone>),
-    CursorWriteDone(CursorWriteDone),
+    CursorWriteReady(CursorWriteReady),
     AgeCheckDone(Box<AgeCheckDone>),
     ReviewDone(Box<ReviewDone>),
     Compaction(Box<compaction::Event>),
@@ -31,21 +31,19 @@ pub(super) enum Event {
     Transaction(Box<transactions::Event>),
 }
 
-const _: () = assert!(size_of::<Event>() <= 24);
-
 /// The sender of the topic's event channel.
 #[derive(Clone)]
 pub(super) struct Events(mpsc::UnboundedSender<Event>);
 
 impl Events {
     pub(super) fn new() -> (Events, mpsc::UnboundedReceiver<Event>) {
-        let (sender, receiver) = mpsc::unbounded_channel();
+        let (sender, receiver) = mpsc::unbounded();
         (Events(sender), receiver)
     }
 
     /// Sends an event to the topic's task. Returns false if the topic has closed.
     pub(super) fn send(&self, event: impl Into<Event>) -> bool {
-        self.0.send(event.into()).is_ok()
+        self.0.unbounded_send(event.into()).is_ok()
     }
 }
 
@@ -55,9 +53,9 @@ impl From<ReadDone> for Event {
     }
 }
 
-impl From<CursorWriteDone> for Event {
-    fn from(stored: CursorWriteDone) -> Event {
-        Event::CursorWriteDone(stored)
+impl From<CursorWriteReady> for Event {
+    fn from(ready: CursorWriteReady) -> Event {
+        Event::CursorWriteReady(ready)
     }
 }
 

@@ -234,6 +234,7 @@ async fn start(
         log,
         index: None,
         converter: std::sync::OnceLock::new(),
+        shared_reads: std::sync::OnceLock::new(),
         ages: StorageTimes::default(),
         events,
         // The previous owner may have stopped before it finished trimming.

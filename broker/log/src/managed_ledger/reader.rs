@@ -4,11 +4,11 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures::channel::mpsc;
 use magnetar_ledger::replication::loss::LOST_ENTRIES;
 use magnetar_ledger::{Client, LedgerError, Reader};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::mpsc;
 
 use super::error::MlError;
 use super::ledger_list::{LedgerInfo, LedgerList};
@@ -38,7 +38,7 @@ pub(super) struct Shared {
     view: Mutex<View>,
     /// Cached readers of closed ledgers, least recently used first.
     cache: Mutex<Vec<Reader>>,
-    missing_ledgers: mpsc::Sender<LedgerId>,
+    missing_ledgers: Mutex<mpsc::Sender<LedgerId>>,
     /// The broker's object stores, if it has any, and the managed ledger's name.
     pub(super) tier: OnceLock<(Arc<Tier>, String)>,
 }
@@ -66,7 +66,7 @@ impl Shared {
                 password,
                 view: Mutex::new(view),
                 cache: Mutex::default(),
-                missing_ledgers,
+                missing_ledgers: Mutex::new(missing_ledgers),
                 tier: OnceLock::new(),
             }),
             receiver,
@@ -159,7 +159,7 @@ impl Shared {
         };
         if is_missing {
             // If the channel is full, the next failed read reports the ledger again.
-            _ = self.missing_ledgers.try_send(id);
+            _ = self.missing_ledgers.lock().try_send(id);
         }
     }
 }

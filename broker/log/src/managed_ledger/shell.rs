@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::channel::mpsc;
 use futures::future::{BoxFuture, FutureExt};
 use magnetar_ledger::{ClosedLedger, Draft, LedgerError, Writer};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
-use tokio::sync::mpsc;
 
 use super::append_queue::AppendQueue;
 use super::config::{MlConfig, MlEnv};
@@ -263,7 +264,7 @@ impl ManagedLedger {
                 Step::Drafted(drafted)
             }
             recorded = self.info.next(), if self.failed.is_none() => Step::Recorded(recorded),
-            Some(ledger) = self.missing_ledgers.recv() => Step::LedgerMissing(ledger),
+            Some(ledger) = self.missing_ledgers.next() => Step::LedgerMissing(ledger),
             outcome = or_pending(offloading) => Step::Offloaded(outcome),
             event = self.tail.next() => Step::Tail(event),
         }

@@ -6,13 +6,15 @@ mod footprint;
 mod history;
 mod reads;
 mod runs;
+mod shared_reads;
 mod tail_cache;
 
 pub use backlog::Backlog;
 pub(super) use backlog::peeked;
 pub(super) use finder::Finder;
 pub use history::History;
-pub(super) use reads::{Entries, ReadAhead, ReadDone, Reads, Source, after};
+pub(super) use reads::{ReadAhead, ReadDone, Reads, Source, after};
 pub(super) use runs::{RunRequest, RunSlice, Runs};
+pub(super) use shared_reads::{CatchUp, ReadRange, SharedReads};
 pub use tail_cache::TailBudget;
 pub(super) use tail_cache::{TailCache, expired_before_ms};

@@ -16,10 +16,11 @@ use magnetar_ledger::LedgerError;
 use magnetar_proto_base::ids::{EntryId, Position};
 
 use super::footprint::{ENTRY_BYTES, Slack, cost, detach_sparse};
+use super::shared_reads::{CatchUp, ReadRange};
 use super::tail_cache::TailBudget;
+use crate::base::Base;
 use crate::compaction::Compacted;
-use crate::event::Events;
-use crate::log::MemoryLog;
+use crate::log::{Log, MemoryLog};
 use crate::request::Name;
 
 /// Maximum number of entries per read, so that a subscription with tiny messages does not occupy the reader
@@ -57,9 +58,10 @@ enum ReadError {
 }
 
 /// The storage from which a subscription reads entries.
-#[derive(Clone)]
-pub(crate) enum Entries {
+enum Entries {
     Topic(MlReader),
+    /// The topic's log, for a subscription that shares its reads with others.
+    Shared(MlReader, Arc<CatchUp>),
     Compacted(Compacted),
     Memory(MemoryLog),
     /// The topic is non-persistent, so an entry that is not in memory cannot be read.
@@ -76,6 +78,9 @@ impl Entries {
     ) -> Result<Vec<(Position, Bytes)>, ReadError> {
         match self {
             Entries::Topic(reader) => Ok(reader.read(from, entries_max, bytes_max, up_to).await?),
+            Entries::Shared(reader, catch_up) => {
+                Ok(catch_up.read(reader, ReadRange { from, up_to, entries_max, bytes_max }).await?)
+            }
             Entries::Compacted(compacted) => Ok(compacted.read(from, entries_max, bytes_max).await?),
             Entries::Memory(log) => Ok(log.read(from, entries_max, bytes_max, up_to)),
             Entries::Nothing => Ok(Vec::new()),
@@ -84,12 +89,27 @@ impl Entries {
 }
 
 /// The parameters of reads from bookies, which are the same for all subscriptions of a topic.
-pub(crate) struct Source {
-    pub reader: Entries,
-    pub done: Events,
+pub(crate) struct Source<'a> {
+    pub topic: &'a Base,
+    /// The compacted ledger, if it is read instead of the log.
+    pub compacted: Option<&'a Compacted>,
     /// The last position that may be read: the last readable entry, or the horizon of the compacted ledger.
     pub up_to: Position,
-    pub bytes_max: usize,
+}
+
+impl Source<'_> {
+    fn entries(&self) -> Entries {
+        let log = &self.topic.log;
+        match (self.compacted, log) {
+            (Some(compacted), _) => Entries::Compacted(compacted.clone()),
+            (None, Log::Stored(ml)) => Entries::Topic(ml.reader()),
+            (None, Log::Nothing(_)) => log.in_memory().cloned().map_or(Entries::Nothing, Entries::Memory),
+        }
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.topic.env.limits.read_ahead_bytes
+    }
 }
 
 /// The result of looking up the next entry at or after a position.
@@ -141,6 +161,8 @@ pub(crate) struct Reads {
     /// An inclusive range of positions in which a read-ahead found no entries.
     nothing: Option<(Position, Position)>,
     reading_ahead: bool,
+    /// The subscription's part in the topic's shared reads, while it is catching up.
+    catch_up: Option<Arc<CatchUp>>,
     replay: BTreeMap<Position, Entry>,
     replay_charge: Charge,
     reading_replay: bool,
@@ -161,6 +183,7 @@ impl Reads {
             ahead_charge: charge(),
             nothing: None,
             reading_ahead: false,
+            catch_up: None,
             replay: BTreeMap::new(),
             replay_charge: charge(),
             reading_replay: false,
@@ -198,6 +221,7 @@ impl Reads {
         if !self.reading_ahead {
             if self.ahead.is_empty() {
                 self.ahead = VecDeque::new();
+                self.catch_up = None;
             }
             self.ahead_charge.set(self.ahead_held());
         }
@@ -222,7 +246,7 @@ impl Reads {
 
     /// Returns the next entry at or after `position`, and starts a read if needed. `position` must not
     /// decrease between two calls of `clear`.
-    pub(crate) fn ahead(&mut self, position: Position, source: &Source) -> ReadAhead {
+    pub(crate) fn ahead(&mut self, position: Position, source: &Source<'_>) -> ReadAhead {
         self.pass(position);
         if let Some((from, up_to)) = self.nothing
             && from <= position
@@ -231,7 +255,7 @@ impl Reads {
             return ReadAhead::NothingUpTo(up_to);
         }
         let next = self.ahead.back().map_or(position, |last| after(last.position));
-        let bytes_max = self.ahead_charge.allowed(source.bytes_max / 2);
+        let bytes_max = self.ahead_charge.allowed(source.bytes_max() / 2);
         // Repeating a read that found nothing would keep the topic busy while the buffered entries wait for a consumer.
         let is_known_empty = self.nothing.is_some_and(|(from, up_to)| (from..=up_to).contains(&next));
         if self.ahead_bytes < bytes_max && next <= source.up_to && !is_known_empty {
@@ -243,13 +267,18 @@ impl Reads {
         }
     }
 
-    fn read_ahead(&mut self, from: Position, bytes_max: usize, source: &Source) {
+    fn read_ahead(&mut self, from: Position, bytes_max: usize, source: &Source<'_>) {
         if self.reading_ahead || self.retry_at.is_some() {
             return;
         }
         self.reading_ahead = true;
         let (subscription, token) = (self.subscription.clone(), self.token);
-        let (reader, done) = (source.reader.clone(), source.done.clone());
+        let mut reader = source.entries();
+        if let Entries::Topic(log) = reader {
+            let catch_up = self.catch_up.get_or_insert_with(|| source.topic.shared_reads().join());
+            reader = Entries::Shared(log, Arc::clone(catch_up));
+        }
+        let done = source.topic.events.clone();
         let up_to = source.up_to;
         self.ahead_charge.set(self.ahead_held() + bytes_max);
         tokio::spawn(async move {
@@ -280,7 +309,7 @@ impl Reads {
     }
 
     /// Starts reading entries for replay. `wanted` must be sorted and not empty.
-    pub(crate) fn read_replay(&mut self, wanted: Vec<Position>, source: &Source) {
+    pub(crate) fn read_replay(&mut self, wanted: Vec<Position>, source: &Source<'_>) {
         if self.reading_replay || self.retry_at.is_some() {
             return;
         }
@@ -288,8 +317,9 @@ impl Reads {
         self.replay.clear();
         self.reading_replay = true;
         let (subscription, token) = (self.subscription.clone(), self.token);
-        let (reader, done, bytes_max) =
-            (source.reader.clone(), source.done.clone(), self.replay_charge.allowed(source.bytes_max));
+        let reader = source.entries();
+        let done = source.topic.events.clone();
+        let bytes_max = self.replay_charge.allowed(source.bytes_max());
         self.replay_charge.set(bytes_max);
         tokio::spawn(async move {
             let (missing, mut result) = match read_scattered(reader, wanted, bytes_max).await {

@@ -65,7 +65,7 @@ impl TailBudget {
 
     /// Returns whether more than three quarters of the budget are used. The last quarter is reserved for the
     /// topics' guaranteed shares.
-    fn is_scarce(&self) -> bool {
+    pub(super) fn is_scarce(&self) -> bool {
         self.used.load(Ordering::Relaxed) > self.max - self.max / 4
     }
 

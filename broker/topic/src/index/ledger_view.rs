@@ -1,5 +1,7 @@
 //! Reads the durable entries of one ledger by message index, outside the topic's task.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::{Indexes, LedgerList, ManagedLedger, MlReader};
 use magnetar_broker_message::Entry;
@@ -7,6 +9,7 @@ use magnetar_broker_message::entry::parse;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_pulsar::stamp::Stamp;
 
+use crate::delivery::{CatchUp, ReadRange};
 use crate::error::TopicError;
 
 /// Maximum number of entries per read. `READ_BYTES` limits their size.
@@ -36,6 +39,8 @@ pub(super) struct LedgerView {
     /// Number of durable entries in the ledger, at least one.
     entries: u64,
     reader: MlReader,
+    /// The consumer's part in the topic's shared reads, or `None` if its reads are not shared.
+    pub(super) catch_up: Option<Arc<CatchUp>>,
 }
 
 impl LedgerView {
@@ -48,7 +53,7 @@ impl LedgerView {
     /// expired entries, because the index has its own start.
     pub(super) fn within(list: &LedgerList, reader: MlReader, id: LedgerId) -> Option<LedgerView> {
         let entries = list.confirmed_count(id);
-        (entries > 0).then(|| LedgerView { id, entries, reader: reader.with_expired() })
+        (entries > 0).then(|| LedgerView { id, entries, reader: reader.with_expired(), catch_up: None })
     }
 
     /// Returns the newest ledger that starts at or before `index`, with its index range.
@@ -73,7 +78,13 @@ impl LedgerView {
         entries_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<(Position, Bytes)>, TopicError> {
-        let read = self.reader.read(from, entries_max, bytes_max, self.last()).await;
+        let up_to = self.last();
+        let read = match &self.catch_up {
+            Some(catch_up) => {
+                catch_up.read(&self.reader, ReadRange { from, up_to, entries_max, bytes_max }).await
+            }
+            None => self.reader.read(from, entries_max, bytes_max, up_to).await,
+        };
         let read = read.map_err(|error| TopicError::Persistence(error.to_string()))?;
         match read.first() {
             Some((first, _)) if *first == from => Ok(read),

@@ -18,6 +18,7 @@ use super::{Bounds, Index, START_PROPERTY};
 use crate::actor::Topic;
 use crate::compaction::Compacted;
 use crate::converter::Converter;
+use crate::delivery::CatchUp;
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::transactions::PositionSet;
@@ -34,6 +35,8 @@ pub struct IndexReader {
     converter: Option<Converter>,
     /// The read from an object store that runs in the background, with its first index.
     cold: Option<(u64, MaybeDone<RemoteHandle<LedgerRead>>)>,
+    /// The reader's part in the topic's shared reads, while it is catching up.
+    catch_up: Option<Arc<CatchUp>>,
     _place: Arc<()>,
 }
 
@@ -147,6 +150,7 @@ impl Handle {
             recent: Vec::new(),
             converter: None,
             cold: None,
+            catch_up: None,
             _place: place.await?,
         })
     }
@@ -233,11 +237,19 @@ impl IndexReader {
         cold: Cold,
     ) -> Result<Read, TopicError> {
         let (entries, amount, visible) = loop {
+            let catch_up = self.catch_up.take();
             let plan = self.topic.run_sync(move |topic| {
                 let visible = topic.visible(isolation)?;
-                Ok((topic.plan(from, bytes_max.max(1), is_delivery, &visible)?, visible))
+                let mut plan = topic.plan(from, bytes_max.max(1), is_delivery, &visible)?;
+                if let Plan::Ledger(view, ..) = &mut plan {
+                    view.catch_up = catch_up.or_else(|| Some(topic.base.shared_reads().join()));
+                }
+                Ok((plan, visible))
             });
             let (plan, visible) = plan.await?;
+            if let Plan::Ledger(view, ..) = &plan {
+                self.catch_up = view.catch_up.clone();
+            }
             if matches!(plan, Plan::Ledger(..) | Plan::Done(Read::Entries(_))) {
                 self.cold = None;
             }
@@ -289,6 +301,9 @@ impl IndexReader {
                 return Ok(Read::Gap(from));
             }
         };
+        if entries.last().is_none_or(|last| last.end_index() >= visible.end) {
+            self.catch_up = None;
+        }
         // The ledger may return durable entries beyond the end index that the topic has published so far.
         let entries = amount.of(visible.filter(entries));
         if is_delivery {

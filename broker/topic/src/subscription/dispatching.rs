@@ -31,10 +31,14 @@ pub(super) enum Outcome {
 }
 
 impl Subscriptions {
+    pub(crate) fn is_dispatch_due(&self) -> bool {
+        self.by_name.active().any(|subscription| subscription.due)
+    }
+
     /// Dispatches for every subscription that is due, and drops the cached runs that all subscriptions have
     /// passed.
     pub(crate) fn dispatch_due(&mut self, cx: &Context<'_>) {
-        if !self.by_name.active().any(|s| s.due) {
+        if !self.is_dispatch_due() {
             return;
         }
         if self.throttle.is_limited() {
@@ -344,12 +348,12 @@ impl Subscription {
         }
     }
 
-    fn reads_from(&self, compacted: &Source) -> bool {
+    fn reads_from(&self, compacted: &Source<'_>) -> bool {
         self.read_compacted && self.read_position <= compacted.up_to
     }
 
     /// Dispatches the next entry of the compacted ledger. Returns false if no progress is possible now.
-    fn dispatch_compacted(&mut self, compacted: &Source, cx: &Context<'_>) -> bool {
+    fn dispatch_compacted(&mut self, compacted: &Source<'_>, cx: &Context<'_>) -> bool {
         let (end, entry) = match self.reads.ahead(self.read_position, compacted) {
             ReadAhead::Wait => return false,
             ReadAhead::NothingUpTo(last) => (after(last), None),

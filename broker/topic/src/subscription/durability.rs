@@ -4,16 +4,22 @@
 //! whose client waits for a response is written at once; others are written about once per
 //! [`PERSIST_INTERVAL`]. A large write delays the next one, so that a cursor with a million holes cannot
 //! monopolise the bookies.
+//!
+//! The topic's task drives the write, as it drives the topic's own ledger. The cursors of all topics that are due at the
+//! same step are therefore written in one turn, and share one write to each bookie's socket and one sync.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::{BoxFuture, MaybeDone, maybe_done};
 use magnetar_broker_log::cursor::{Cursor, CursorError, CursorHoles, CursorStore, Written};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::{MarkDelete, Unused};
 use magnetar_proto_base::ids::LedgerId;
-use tokio::task::JoinHandle;
+use parking_lot::Mutex;
 
 use crate::client::{AckError, Client};
 use crate::error::TopicError;
@@ -45,8 +51,8 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 static WRITE_FAILURES: FailureLog = FailureLog::new("make acknowledgements durable");
 
-/// The event that the write of the named cursor has finished, successfully or not.
-pub(crate) struct CursorWriteDone(pub Name);
+/// The event that the write of the named cursor can continue; see [`Durability::advance_write`].
+pub(crate) struct CursorWriteReady(pub Name);
 
 /// A client that waits for its acknowledgement to become durable. Dropping the waiter sends the client an
 /// error, because some clients block, and do not even reconnect, until they get a response.
@@ -88,14 +94,34 @@ impl Drop for AckWaiter {
     }
 }
 
-type Write = JoinHandle<(CursorStore, Result<Written, CursorError>)>;
+type WriteOutcome = (CursorStore, Result<Written, CursorError>);
+
+/// A write in progress, which returns the store when it ends.
+struct Write {
+    /// The mutex is never locked. It only lets other threads refer to the subscription.
+    future: Mutex<MaybeDone<BoxFuture<'static, WriteOutcome>>>,
+    waker: Waker,
+}
+
+/// The waker of a write, which tells the topic's task which cursor to poll.
+struct WriteWaker {
+    name: Name,
+    events: Events,
+}
+
+impl Wake for WriteWaker {
+    fn wake(self: Arc<Self>) {
+        // The event is dropped if the topic has closed meanwhile.
+        self.events.send(CursorWriteReady(self.name.clone()));
+    }
+}
 
 /// The persistence state of one cursor. Versions count the cursor's changes, and
 /// `durable <= writing <= version` always holds.
 pub(crate) struct Durability {
     /// The cursor's store. It is `None` exactly while `write` is in progress and owns it.
     store: Option<CursorStore>,
-    write: Option<Write>,
+    write: Option<Box<Write>>,
     version: u64,
     writing: u64,
     durable: u64,
@@ -247,7 +273,7 @@ impl Durability {
         self.write.is_none() && self.due.is_some_and(|due| due.max(self.not_before) <= now)
     }
 
-    /// Starts a background write of the cursor if one is due.
+    /// Starts a write of the cursor if one is due.
     pub(crate) fn write_if_due(&mut self, cursor: &Cursor, name: &Name, events: &Events, now: Duration) {
         if !self.is_write_due(now) {
             return;
@@ -255,13 +281,22 @@ impl Durability {
         let Some(mut store) = self.store.take() else { return };
         self.due = None;
         self.begin(cursor);
-        let (snapshot, name, events) = (cursor.snapshot(), name.clone(), events.clone());
-        self.write = Some(tokio::spawn(async move {
+        let snapshot = cursor.snapshot();
+        let future = async move {
             let result = store.persist(snapshot).await;
-            // The event is dropped if the topic has closed meanwhile.
-            events.send(CursorWriteDone(name));
             (store, result)
-        }));
+        };
+        let waker = Waker::from(Arc::new(WriteWaker { name: name.clone(), events: events.clone() }));
+        self.write = Some(Box::new(Write { future: Mutex::new(maybe_done(future.boxed())), waker }));
+        if self.advance_write() {
+            events.send(CursorWriteReady(name.clone()));
+        }
+    }
+
+    /// Continues the write in progress. Returns true if it has ended, so that [`Self::on_stored`] does not wait.
+    pub(crate) fn advance_write(&mut self) -> bool {
+        let Some(write) = &mut self.write else { return false };
+        write.future.get_mut().poll_unpin(&mut Context::from_waker(&write.waker)).is_ready()
     }
 
     fn begin(&mut self, cursor: &Cursor) {
@@ -274,9 +309,11 @@ impl Durability {
     /// failure schedules a retry.
     pub(crate) async fn on_stored(&mut self, now: Duration) -> Result<bool, TopicError> {
         let Some(write) = self.write.take() else { return Ok(false) };
-        let (store, result) = write.await.map_err(|error| {
-            TopicError::Persistence(format!("the task that writes the cursor failed: {error}"))
-        })?;
+        let (store, result) = match write.future.into_inner() {
+            MaybeDone::Future(future) => future.await,
+            MaybeDone::Done(outcome) => outcome,
+            MaybeDone::Gone => unreachable!("only this function takes the outcome of a write"),
+        };
         self.store = Some(store);
         match result {
             Ok(written) => {

@@ -39,7 +39,7 @@ pub use dead_letter::{
     DeadLetterError, DeadLetterWriter, Returned, notes as dead_letter_notes, returned, returned_within,
 };
 pub use durability::AckWaiter;
-pub(super) use durability::{CursorWriteDone, Durability};
+pub(super) use durability::{CursorWriteReady, Durability};
 pub(super) use filter::Filters;
 pub use name::check_subscription_name;
 pub(super) use pending_acks::AckReply;
@@ -67,9 +67,9 @@ use crate::policies::Rate;
 pub(super) struct Context<'a> {
     pub(super) topic: &'a Base,
     /// The source for reading the log, or `None` while the topic has no readable entry.
-    pub(super) source: Option<Source>,
+    pub(super) source: Option<Source<'a>>,
     /// The source for reading the compacted ledger, or `None` if the topic has none.
-    pub(super) compacted: Option<Source>,
+    pub(super) compacted: Option<Source<'a>>,
     pub(super) now: Duration,
     pub(super) now_ms: u64,
 }

@@ -13,6 +13,31 @@ fn texts(range: std::ops::Range<u32>) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn subscriptions_that_catch_up_together_each_get_the_whole_backlog() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let names = ["first", "second", "late"];
+    for name in names {
+        Peer::new(&topic).join(0, name, SubscriptionType::Exclusive, 0).await;
+    }
+    let backlog = Vec::from_iter((0..300).map(|n| format!("{n:020000}")));
+    let mut producer = Peer::producing(&topic).await;
+    producer.send_all(&backlog).await;
+    let topic = world.reload(&topic).await;
+
+    let mut peers = names.map(|_| Peer::new(&topic));
+    for (peer, name) in peers.iter().zip(names) {
+        peer.join(0, name, SubscriptionType::Exclusive, 1).await;
+    }
+    let mut received = names.map(|_| Vec::new());
+    for (reader, count) in [(0, 120), (1, 40), (0, 180), (1, 260), (2, 300)] {
+        topic.flow(peers[reader].consumer(0), count as u32);
+        received[reader].extend(peers[reader].texts(count).await);
+    }
+    assert!(received.iter().all(|texts| *texts == backlog));
+}
+
+#[tokio::test]
 async fn every_subscription_gets_all_of_it_whatever_the_others_have_done() {
     let world = World::start().await;
     let topic = world.named("persistent://public/default/t-partition-2").await;

@@ -299,9 +299,8 @@ impl Upkeep {
     }
 
     fn plan(&mut self, parts: &mut TopicParts<'_>) {
-        let now = parts.base.now();
-        if self.quota_at().is_some_and(|at| at <= now) {
-            (self.quota_due, self.quota_checked_at) = (false, Some(now));
+        if self.quota_at().is_some_and(|at| at <= parts.base.now()) {
+            (self.quota_due, self.quota_checked_at) = (false, Some(parts.base.now()));
             self.check_storage_quota(parts);
         }
         if std::mem::take(&mut self.plan_due)
