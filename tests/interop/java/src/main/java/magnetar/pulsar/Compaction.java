@@ -4,6 +4,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import magnetar.Check;
 import org.apache.pulsar.client.api.Message;
@@ -46,6 +47,14 @@ final class Compaction {
                 expected.put("k1", "new");
                 for (TableView<String> each : List.of(before, view)) {
                     each.refresh();
+                    // The client notes a message's position before it applies it, so a refresh can return too early.
+                    CompletableFuture<Void> applied = new CompletableFuture<>();
+                    each.forEachAndListen((key, value) -> {
+                        if ("new".equals(value)) {
+                            applied.complete(null);
+                        }
+                    });
+                    applied.get(30, TimeUnit.SECONDS);
                     Check.equal("a view after more", expected, content(each));
                     each.close();
                 }
