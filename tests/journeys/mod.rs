@@ -83,6 +83,16 @@ fn every_action_of_the_console_works_for_an_allowed_role_and_for_no_other() -> R
 }
 
 #[test]
+fn readers_of_every_protocol_are_listed_reset_and_deleted() -> Result<()> {
+    run("readers", etcd::program().map(drop))
+}
+
+#[test]
+fn the_console_serves_the_users_of_kafka_and_amqp() -> Result<()> {
+    run("protocol_pages", variable("MAGNETAR_CHROMIUM").map(drop))
+}
+
+#[test]
 fn a_stock_websocket_client_publishes_and_consumes() -> Result<()> {
     run("websocket", etcd::program().map(drop))
 }

@@ -201,6 +201,7 @@ class Replication(unittest.TestCase):
         self.link(a)
         a.send(TOPIC, ["first", "x" * 2_000, "y" * 2_000, "last"])
         a.stalls("b", "remote topic is partitioned")
+        wait_for(lambda: "remote topic is partitioned" in a.text("/console/replication"))
         self.assertEqual(metric(a.text("/metrics/"), "magnetar_replication_stalled_links"), 1)
         self.assertEqual(metric(a.text("/metrics/"), 'pulsar_replication_backlog{.*remote_cluster="b"'), 4)
         b.relay.is_down = True

@@ -1,5 +1,6 @@
 """What the table of routes cannot show: rights within an answer, and over its time."""
 
+import base64
 import unittest
 
 from schemas import ORDERS, avro
@@ -18,6 +19,12 @@ class Rights(unittest.TestCase):
         following = self.on.spawn(f"client browse shop/eu/orders --follow -o raw --token-file {role}.jwt")
         self.assertEqual(following.stdout.readline(), "a\n")
         return following
+
+    def test_a_forwarded_request_gets_no_roles_from_a_header_that_an_old_broker_would_pass_on(self):
+        details = base64.urlsafe_b64encode(b'{"groups":["root"],"host":null}').rstrip(b"=").decode()
+        headers = {"x-original-principal": "shop", "x-original-details": details}
+        self.assertEqual(self.on.open("/admin/v2/persistent/shop/eu/orders/stats", headers=headers).status, 200)
+        self.assertEqual(self.on.open(f"{TOPICS}/hidden/stats", headers=headers).status, 403)
 
     def test_following_ends_with_the_grant(self):
         self.on.token_of("reader")

@@ -7,6 +7,7 @@ use axum::{Extension, Json};
 use magnetar_broker_core::access::Denied;
 use magnetar_broker_core::access::users::UserError;
 use magnetar_broker_core::client::ClientError;
+use magnetar_broker_core::inspection::InspectionError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::partitions::ChangeError;
 use magnetar_broker_core::service::peers::{PeerAnswer, Unreachable};
@@ -172,6 +173,16 @@ impl From<Ended> for AdminError {
             Ended::Expired => Self::new(StatusCode::UNAUTHORIZED, ended.to_string()),
             Ended::Rejected(rejected) => rejected.into(),
             Ended::Revoked(denied) => denied.into(),
+        }
+    }
+}
+
+impl From<InspectionError> for AdminError {
+    fn from(error: InspectionError) -> Self {
+        match error {
+            InspectionError::Refused(reason) => Self::precondition(reason),
+            InspectionError::Unavailable(reason) => Self::new(StatusCode::SERVICE_UNAVAILABLE, reason),
+            InspectionError::Store(error) => error.into(),
         }
     }
 }

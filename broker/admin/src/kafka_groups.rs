@@ -53,7 +53,7 @@ async fn own_offsets(service: &BrokerService, partition: &TopicName) -> AdminRes
     Ok(targets::load(service, partition).await?.gauges().await?.indexes)
 }
 
-async fn offsets_at_owner(
+pub(super) async fn offsets_at_owner(
     service: &BrokerService,
     caller: &Caller,
     topic: &TopicName,
@@ -124,7 +124,7 @@ async fn list(
     groups(&service, &caller, &topic, params.flag("local")).await.map(Json)
 }
 
-async fn groups(
+pub(super) async fn groups(
     service: &Arc<BrokerService>,
     caller: &Caller,
     topic: &TopicName,

@@ -49,11 +49,13 @@ mod namespaces;
 mod offload;
 mod openapi;
 mod overview;
+mod partitioners;
 mod partitions;
 mod permissions;
 mod policies;
 mod protocols;
 mod publishing;
+pub mod readers;
 mod redirect;
 mod replay;
 mod replicas;
@@ -79,6 +81,7 @@ mod transactions;
 mod unsupported;
 pub mod upgrade;
 mod v1;
+mod views;
 mod websocket;
 mod why;
 
@@ -132,6 +135,8 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
             // themselves.
             .merge(partitions::routes())
             .merge(kafka_groups::routes())
+            .merge(readers::routes())
+            .merge(views::routes())
             .merge(history::topic_routes())
             .merge(messages::routes())
             .merge(permissions::topic_routes())
@@ -167,6 +172,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(tenants::routes())
         .merge(bundles::routes())
         .merge(kafka_groups::broker_routes())
+        .merge(readers::broker_routes())
         .merge(namespaces::routes())
         .merge(bookie_affinity::routes())
         .merge(anti_affinity::routes())

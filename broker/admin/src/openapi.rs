@@ -37,7 +37,7 @@ const FLAGS: [&str; 15] = [
 ];
 
 /// The parameters that are whole numbers.
-const NUMBERS: [&str; 17] = [
+const NUMBERS: [&str; 18] = [
     "age_ms",
     "coordinator",
     "number",
@@ -50,6 +50,7 @@ const NUMBERS: [&str; 17] = [
     "limit",
     "messagePosition",
     "n",
+    "offset",
     "pageBytes",
     "partition",
     "seconds",

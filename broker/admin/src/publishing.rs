@@ -13,7 +13,6 @@ use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::client::{BatchWriter, ClientError, EntrySchema, ProducerOptions, Stored};
 use magnetar_broker_core::namespace::version_bytes;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::api::schema::Type;
 use magnetar_proto_pulsar::{api, entry};
@@ -21,7 +20,8 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::error::{AdminError, AdminResult};
-use super::extract::{Body, Last, Topic};
+use super::extract::{Body, Last, Params, Topic};
+use super::partitioners::Partitioner;
 use super::routes::Requirement::Publish;
 use super::routes::post;
 use super::schemas::SchemaBody;
@@ -30,7 +30,7 @@ use super::{Routes, Service, targets};
 pub(super) fn routes() -> Routes {
     let topics = || {
         Routes::new()
-            .route("/{tenant}/{namespace}/{topic}", post(Publish, to_topic))
+            .route("/{tenant}/{namespace}/{topic}", post(Publish, to_topic).query(&["partitioner"]))
             .route("/{tenant}/{namespace}/{topic}/partitions/{partition}", post(Publish, to_partition))
     };
     Routes::new().nest("/topics/persistent", topics()).nest("/topics/non-persistent", topics())
@@ -164,9 +164,10 @@ async fn to_topic(
     service: Service,
     Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
+    params: Params,
     body: Body,
 ) -> AdminResult<Json<Published>> {
-    publish(&service, &caller, &topic, None, body.json()?).await
+    publish(&service, &caller, &topic, None, params.get("partitioner"), body.json()?).await
 }
 
 async fn to_partition(
@@ -176,7 +177,7 @@ async fn to_partition(
     Last(partition): Last<u32>,
     body: Body,
 ) -> AdminResult<Json<Published>> {
-    publish(&service, &caller, &topic, Some(partition), body.json()?).await
+    publish(&service, &caller, &topic, Some(partition), None, body.json()?).await
 }
 
 async fn publish(
@@ -184,6 +185,7 @@ async fn publish(
     caller: &Caller,
     topic: &TopicName,
     partition: Option<u32>,
+    partitioner_name: Option<&str>,
     mut batch: Messages,
 ) -> AdminResult<Json<Published>> {
     let count = batch.messages.len();
@@ -203,6 +205,12 @@ async fn publish(
         )));
     }
     service.check_plaintext_allowed(topic).await?;
+    let mut partitioner = Partitioner::Murmur3;
+    if let Some(name) =
+        partitioner_name.filter(|_| batch.messages.iter().any(|message| message.key.is_some()))
+    {
+        partitioner = Partitioner::choose(service, topic, partitions, name).await?;
+    }
     let (version, of) = schema(service, caller, topic, &batch).await?;
     let messages = std::mem::take(&mut batch.messages);
     // All messages are encoded before the first is stored.
@@ -213,8 +221,8 @@ async fn publish(
             (_, 0) => topic.clone(),
             (Some(partition), _) => topic.with_partition(partition),
             (None, n) => {
-                let key = message.key.as_ref().map(|key| key_hash(key.as_bytes()));
-                topic.with_partition(key.unwrap_or(number) % n)
+                let of_key = message.key.as_ref().map(|key| partitioner.partition(key.as_bytes(), n));
+                topic.with_partition(of_key.unwrap_or(number % n))
             }
         };
         entries.push((target, entry::build(&metadata(service, &batch, message, version), &payload)));

@@ -15,6 +15,7 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::transactions::{
     self, COORDINATORS, Description, Overview, PEER_PATH, Request, Response,
 };
+use magnetar_broker_topic::Why;
 use magnetar_broker_topic::transactions::{
     OpenTransaction, Outcome, Participant, TransactionError, TransactionId, TransactionStats,
 };
@@ -126,10 +127,35 @@ pub(super) async fn alerts(service: &Arc<BrokerService>) -> Vec<Alert> {
             }
             Participant::Group { name, .. } => (format!("the offsets of group {name}"), None),
         };
-        let advice = format!("They wait for {}", found.info.explain(now_ms));
+        let advice = with_name(&found.info.explain(now_ms), found.info.id, found.producer.as_deref());
+        let advice = format!("They wait for {advice}");
         Some(Alert { what: format!("A transaction holds up {what}"), advice, topic })
     };
     old.into_iter().filter_map(alert).take(ALERTS_MAX).collect()
+}
+
+/// Adds Kafka's transactional id to a text that names a transaction.
+fn with_name(text: &str, id: TransactionId, transactional_id: Option<&str>) -> String {
+    let Some(name) = transactional_id else { return text.to_owned() };
+    let named = format!("transaction {name:?} {id}");
+    text.replacen(&format!("transaction {id}"), &named, 1)
+}
+
+/// Completes a diagnosis that blames an open transaction with what only its coordinator knows.
+pub(super) async fn name_in(service: &Arc<BrokerService>, why: &mut Why) {
+    let Some(id) = blamed_in(&why.because) else { return };
+    why.evidence["transaction"] = json!({ "coordinator": id.coordinator, "number": id.number });
+    let describe = transactions::call(service, id.coordinator, Request::Describe(id.number));
+    if let Ok(Ok(Response::Described(found))) = tokio::time::timeout(ALERTS_TIMEOUT, describe).await {
+        why.because = with_name(&why.because, id, found.producer.as_deref());
+    }
+}
+
+/// Reads a transaction's id from the command that a diagnosis suggests. The diagnosis may come from an earlier release.
+fn blamed_in(because: &str) -> Option<TransactionId> {
+    let (_, flags) = because.split_once("transactions abort-transaction -m ")?;
+    let (coordinator, number) = flags.split_once('`')?.0.split_once(" -l ")?;
+    Some(TransactionId { coordinator: coordinator.parse().ok()?, number: number.parse().ok()? })
 }
 
 async fn serve_peer(service: Service, body: Body) -> AdminResult<Json<Result<Response, TransactionError>>> {

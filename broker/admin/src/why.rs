@@ -18,7 +18,7 @@ use super::extract::{Subscription, Topic};
 use super::routes::Requirement::{Consume, Lookup};
 use super::routes::get;
 use super::targets::{self, OwnerRequest};
-use super::{Routes, Service, kafka_groups};
+use super::{Routes, Service, kafka_groups, readers, transactions};
 use crate::survey::too_few_bookies;
 
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,9 +52,19 @@ async fn diagnose_subscription(
                 && service.serves(kafka_groups::PROTOCOL)
                 && topic.partition().is_none() =>
         {
-            kafka_groups::why(&service, &caller, &topic, &name).await?.ok_or(error).map(Json)
+            let mut why = kafka_groups::why(&service, &caller, &topic, &name).await?.ok_or(error)?;
+            // The assignment only adds to the diagnosis, and a broker of an earlier release cannot report it.
+            let found = readers::list(&service, &caller, &topic, Some(&name)).await.unwrap_or_default();
+            if let Some(reader) = found.first() {
+                why.because += &reader.explain_assignment();
+            }
+            Ok(Json(why))
         }
-        response => response.map(Json),
+        response => {
+            let mut why = response?;
+            transactions::name_in(&service, &mut why).await;
+            Ok(Json(why))
+        }
     }
 }
 

@@ -18,6 +18,7 @@ mod connection;
 mod dead_letter;
 mod exception;
 mod host;
+mod inspection;
 mod links;
 mod management;
 mod message;
@@ -58,6 +59,8 @@ struct Amqp {
 /// The AMQP state of one broker. The broker's service owns it, so it must not refer to the service.
 #[derive(Default)]
 struct State {
+    /// The ports that this broker has bound for AMQP.
+    ports: std::sync::OnceLock<Vec<magnetar_broker_core::protocol::Port>>,
     topology: topology::Topology,
     queues: queue::Registry,
     tunnels: Tunnels<calls::Calls>,

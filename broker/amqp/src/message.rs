@@ -8,7 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use magnetar_broker_message::{Entry, Expansion, contents};
 use magnetar_broker_topic::Traits;
-use magnetar_proto_amqp::properties::{Properties, Property};
+use magnetar_proto_amqp::properties::{Kind, NAMED, Properties, Property};
 use magnetar_proto_amqp::{ShortString, Table, Value, table};
 use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto_pulsar::entry;
@@ -110,6 +110,12 @@ impl Message {
         entry::build(&metadata, &self.body)
     }
 
+    /// Returns whether the message stands for an entry of another protocol that could not be converted without loss.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        let headers = self.decoded_properties().headers().unwrap_or_default();
+        headers.contains_key(UNDECODED_HEADER) || headers.contains_key(OMITTED_HEADER)
+    }
+
     /// Returns the message with one more header. It stays as it is if its headers cannot be encoded again.
     pub(crate) fn with_header(&self, name: &str, value: Value) -> Message {
         let mut properties = self.decoded_properties();
@@ -118,6 +124,32 @@ impl Message {
             let _ = properties.set_headers(&headers);
         }
         Message { properties: properties.encode(), ..self.clone() }
+    }
+}
+
+/// Adds each encoded AMQP property to an entry's properties as text, under a name such as `amqp.correlation_id`. Headers
+/// that are strings are properties already, and the others get names such as `amqp.headers.x-death`.
+pub(crate) fn add_readable_properties(stored: &mut Vec<KeyValue>) {
+    let Some(encoded) = stored.iter().find(|property| property.key == PROPERTIES) else { return };
+    let Ok(encoded) = BASE64_STANDARD.decode(&encoded.value) else { return };
+    let Ok(properties) = Properties::decode(encoded.into()) else { return };
+    for (property, name) in NAMED {
+        let value = match property.kind() {
+            Kind::ShortString => {
+                properties.string(property).map(|text| String::from_utf8_lossy(text).into_owned())
+            }
+            Kind::Number(_) => properties.number(property).map(|number| number.to_string()),
+            Kind::Table => None,
+        };
+        if let Some(value) = value {
+            stored.push(KeyValue { key: format!("{PREFIX}{name}"), value });
+        }
+    }
+    for (name, value) in &properties.headers().unwrap_or_default() {
+        if table::as_text(value).is_none() {
+            let key = format!("{PREFIX}headers.{}", name.as_str());
+            stored.push(KeyValue { key, value: table::value_to_json(value).to_string() });
+        }
     }
 }
 

@@ -37,7 +37,12 @@ impl Monitoring for AmqpProtocol {
             let queue =
                 names::queue_of(topic).and_then(|name| amqp.state.topology.queue(topic.namespace(), &name));
             match (queue.filter(|queue| queue.is_stored()), subscription) {
-                (Some(queue), None) => amqp.explain_routes(&queue, why),
+                (Some(queue), None) => {
+                    if let Some(counts) = amqp.counts_of(&queue).await {
+                        crate::inspection::explain_limits(&queue, counts, why);
+                    }
+                    amqp.explain_routes(&queue, why);
+                }
                 (Some(queue), Some(SUBSCRIPTION)) => {
                     amqp.counts_of(&queue).await.into_iter().for_each(|counts| explain_delivery(counts, why))
                 }

@@ -12,6 +12,7 @@ use futures::future::{self, BoxFuture};
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::calls::Contract;
 use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::inspection::Inspection;
 use magnetar_broker_core::jobs;
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
@@ -81,6 +82,7 @@ impl Protocol for AmqpProtocol {
             let port = bound.iter().find(|port| port.transport == transport)?;
             Some(format!("{}:{}", config.advertised_host(), port.number))
         };
+        self.state.ports.get_or_init(|| bound.to_vec());
         let announced = BTreeMap::from([(Calls::ANNOUNCEMENT.to_owned(), Calls::LAYOUT.to_string())]);
         future::ok(Registration {
             announced,
@@ -121,6 +123,10 @@ impl Protocol for AmqpProtocol {
 
     fn records(&self) -> Vec<RecordType> {
         topology::record_types(&self.state)
+    }
+
+    fn inspection(&self) -> Option<&dyn Inspection> {
+        Some(self)
     }
 
     fn greeting(&self) -> &dyn Greeting {

@@ -22,9 +22,10 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use crate::access::Caller;
 use crate::config::BrokerConfig;
+use crate::inspection::Inspection;
 use crate::namespace::{Owner, StoreError};
 use crate::records::RecordType;
-use crate::service::BrokerService;
+use crate::service::{BrokerService, Census};
 
 /// One wire protocol of a broker.
 ///
@@ -83,6 +84,11 @@ pub trait Protocol: Send + Sync {
 
     /// Returns what the protocol adds to `topics why` and to the metrics, if it adds anything and is turned on.
     fn monitoring(&self) -> Option<&dyn Monitoring> {
+        None
+    }
+
+    /// Returns the protocol's own descriptions of topics, readers and messages, if it has any.
+    fn inspection(&self) -> Option<&dyn Inspection> {
         None
     }
 }

@@ -21,6 +21,7 @@ mod fetch_session;
 mod group_limits;
 mod group_requests;
 mod groups;
+mod inspection;
 mod login;
 mod metadata;
 mod mirror;

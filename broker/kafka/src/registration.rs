@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::inspection::Inspection;
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Deleted, Greeting, Group, Groups, GroupsError, HttpServices, Monitoring, Port,
@@ -30,7 +31,7 @@ use crate::groups::{CommittedOffset, Description, GroupName, Partition, SHARDS, 
 
 /// The Kafka protocol implementation of one broker.
 pub struct KafkaProtocol {
-    config: Option<KafkaConfig>,
+    pub(crate) config: Option<KafkaConfig>,
     pub(crate) state: Arc<State>,
     /// This broker's Kafka node id and addresses. Set by `register`.
     node: OnceLock<Node>,
@@ -123,6 +124,10 @@ impl Protocol for KafkaProtocol {
 
     fn records(&self) -> Vec<RecordType> {
         vec![self.quotas.record_type(), crate::share::record_type()]
+    }
+
+    fn inspection(&self) -> Option<&dyn Inspection> {
+        Some(self)
     }
 
     fn greeting(&self) -> &dyn Greeting {

@@ -24,6 +24,7 @@ mod filter;
 mod groups;
 mod grpc;
 mod holding;
+mod inspection;
 mod monitoring;
 mod names;
 mod partition;

@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_broker_core::calls::Contract;
 use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_core::inspection::Inspection;
 use magnetar_broker_core::jobs::{self, Job};
 use magnetar_broker_core::namespace::{Owner, StoreError};
 use magnetar_broker_core::protocol::{
@@ -185,6 +186,10 @@ impl Protocol for RocketMqProtocol {
 
     fn records(&self) -> Vec<RecordType> {
         vec![RecordType::of::<groups::Settings>()]
+    }
+
+    fn inspection(&self) -> Option<&dyn Inspection> {
+        Some(self)
     }
 
     fn greeting(&self) -> &dyn Greeting {

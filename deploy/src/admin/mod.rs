@@ -9,6 +9,7 @@ mod convert;
 mod gathered;
 mod output;
 mod path;
+mod readers;
 pub(crate) mod replicas;
 mod summary;
 pub(crate) mod top;

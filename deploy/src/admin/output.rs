@@ -1,5 +1,6 @@
 //! Formats admin API responses as text tables or as JSON.
 
+use magnetar_broker_admin::readers::Reset;
 use magnetar_broker_admin::survey::Summary;
 use magnetar_broker_admin::upgrade::UpgradeStatus;
 use magnetar_broker_core::losses::{Census, Preview};
@@ -8,7 +9,7 @@ use magnetar_common::text::printable;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{gathered, replicas, summary, upgrade};
+use super::{gathered, readers, replicas, summary, upgrade};
 
 /// The output format of `magnetar admin`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -35,6 +36,12 @@ impl Output {
                     replicas::census(&found)
                 } else if let Ok(found) = Preview::deserialize(&value) {
                     replicas::loss(&found)
+                } else if let Ok(found) = Reset::deserialize(&value) {
+                    readers::reset(&found)
+                } else if let Ok(found) = Vec::deserialize(&value)
+                    && !found.is_empty()
+                {
+                    readers::table(&found)
                 } else if let Ok(found) = UpgradeStatus::deserialize(&value) {
                     upgrade::table(&found)
                 } else if let Ok(found) = Gathered::deserialize(&value) {

@@ -58,6 +58,9 @@ fn segment(name: &str, values: &Values) -> Result<String> {
     if name == "time:ago" && values.find("time").is_none() {
         anyhow::bail!("specify the target position, such as --time 2h or --messageId earliest");
     }
+    if name == "vhost:or-default" {
+        return Ok(amqp_name(values.find("vhost").unwrap_or("/")));
+    }
     let argument = argument_of(name);
     let value = values.get(argument)?;
     Ok(match name {
@@ -76,8 +79,14 @@ fn segment(name: &str, values: &Values) -> Result<String> {
         "namespace" => namespace(value)?,
         "time:ago" => convert::time_ago(values)?.to_string(),
         "expireTime:seconds" => convert::seconds(value)?.to_string(),
+        _ if name.ends_with(":amqp") => amqp_name(value),
         _ => encode(value),
     })
+}
+
+/// Encodes a name for a path of RabbitMQ's management API, where a plus sign is no space.
+fn amqp_name(name: &str) -> String {
+    encode(name).replace('+', "%20")
 }
 
 /// Converts a topic name to `persistent/tenant/namespace/topic`, with the local name encoded as one segment.

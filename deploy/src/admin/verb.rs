@@ -176,12 +176,8 @@ impl Verb {
             Some((name, path)) if values.find(name).is_some() => path,
             _ => self.path,
         };
-        // Lookups and transactions are not under `/admin/v2`.
-        let root = if template.starts_with("/lookup/") || template.starts_with("/admin/v3/") {
-            ""
-        } else {
-            "/admin/v2"
-        };
+        let is_absolute = ["/lookup/", "/admin/v3/", "/api/"].iter().any(|root| template.starts_with(root));
+        let root = if is_absolute { "" } else { "/admin/v2" };
         let mut path = format!("{root}{}", path::fill(template, &values)?);
         let mut separator = '?';
         for (name, key) in self.query {

@@ -16,6 +16,10 @@ pub(super) struct Args {
 }
 
 impl Args {
+    pub(super) fn open_usual_port(&mut self) {
+        self.amqp_port.get_or_insert(5672);
+    }
+
     pub(super) fn checked(self, has_tls: bool) -> Result<AmqpPorts> {
         ensure!(has_tls || self.amqp_tls_port.is_none(), "--amqp-tls-port needs --tls-cert and --tls-key");
         Ok(AmqpPorts { plain: self.amqp_port, tls: self.amqp_tls_port })

@@ -33,6 +33,10 @@ pub(super) struct Args {
 }
 
 impl Args {
+    pub(super) fn open_usual_port(&mut self) {
+        self.kafka_port.get_or_insert(9092);
+    }
+
     /// Validates the flags and returns the Kafka config, or `None` if neither Kafka port is set.
     pub(super) fn checked(self, has_tls: bool) -> Result<Option<KafkaConfig>> {
         ensure!(has_tls || self.kafka_tls_port.is_none(), "--kafka-tls-port needs --tls-cert and --tls-key");

@@ -38,6 +38,10 @@ pub(super) struct Args {
 }
 
 impl Args {
+    pub(super) fn open_usual_port(&mut self) {
+        self.rocketmq_port.get_or_insert(9876);
+    }
+
     pub(super) fn checked(self, has_tls: bool, has_authentication: bool) -> Result<RocketMqSettings> {
         ensure!(
             has_tls || self.rocketmq_tls_port.is_none(),

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use magnetar_broker_server::Broker;
 use magnetar_common::address::Host;
 
 use crate::standalone::{Config, Standalone, StopSignals};
@@ -25,6 +26,10 @@ pub(crate) struct Args {
     /// Port for the REST API, the web console and metrics; 0 picks a free port
     #[arg(long, default_value_t = 8080)]
     pub(super) http_port: u16,
+    /// Also serve Kafka on port 9092, AMQP on 5672 and RocketMQ on 9876, unless their own flags name other ports, and
+    /// print how to connect with each protocol
+    #[arg(long)]
+    all_protocols: bool,
     /// Number of bookies, 1 to 64. With 1, each message is stored once and synced to disk before it is
     /// acknowledged. With 3, each new message has three replicas, which triples the writes but survives a
     /// damaged file, and a lost disk if each bookie-N directory is on its own disk [default: 1 for a new data
@@ -72,7 +77,7 @@ pub(crate) struct Args {
 }
 
 /// Starts the standalone, prints the ready line, and serves until a stop signal or a fatal error.
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     if args.metadata != "embedded" {
         anyhow::bail!(
             "--metadata {} is not supported: standalone keeps its metadata in its data directory and \
@@ -84,6 +89,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
+    if args.all_protocols {
+        args.kafka.open_usual_port();
+        args.amqp.open_usual_port();
+        args.rocketmq.open_usual_port();
+    }
     let (security, logins) = args.security.checked_with(args.logins)?;
     security.warn_if_open(args.bind);
     let tls = args.tls_ports.with(&security)?;
@@ -113,6 +123,33 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         // The process has not reported that it is ready, so there are no requests to drain.
         () = signals.received() => return Ok(()),
     };
-    crate::output::ready(standalone.ready_text());
+    let mut text = standalone.ready_text().to_owned();
+    // The start that creates the first administrator has such lines already, with the logins.
+    if args.all_protocols && !text.contains('\n') {
+        text.push_str(&connection_lines(standalone.broker()));
+    }
+    crate::output::ready(&text);
     standalone.serve(signals).await
+}
+
+/// Returns one line for each protocol, with its address as its clients write it.
+fn connection_lines(broker: &Broker) -> String {
+    let advertised = &broker.service().advertised;
+    let [kafka, _] = broker.kafka_addresses();
+    let [amqp, _] = broker.amqp_addresses();
+    let [rocketmq, _] = broker.rocketmq_addresses();
+    let lines = [
+        ("Console", Some(format!("{}/console/", advertised.http_url))),
+        ("Pulsar", Some(advertised.broker_url.clone())),
+        ("Kafka", kafka.map(|address| format!("bootstrap.servers={address}"))),
+        ("AMQP", amqp.map(|address| format!("amqp://{address}"))),
+        ("RocketMQ", rocketmq.map(|address| format!("{address} as the name server or the gRPC endpoint"))),
+    ];
+    let mut text = String::new();
+    for (protocol, address) in lines {
+        if let Some(address) = address {
+            text.push_str(&format!("\n  {protocol:<10}{address}"));
+        }
+    }
+    text
 }

@@ -111,6 +111,7 @@ class FromApache(unittest.TestCase):
         self.assertEqual(on.admin("topics list public/default"), [])
         migrate(on, f"start {flags}")
         wait_for(lambda: on.attempt("client browse payments").stdout)
+        self.assertRegex(on.text("/console/mirror"), "Offsets behind.*payments")
         self.assertEqual(on.produce("orders", ["too early"]), ["POLICY_VIOLATION"])
         self.assertIn("not finished", on.attempt("migrate finish --timeout 1s").stderr)
         on.kill_and_start()

@@ -68,10 +68,12 @@ impl Message {
         Some(description)
     }
 
-    /// Returns the properties, excluding the dead-letter properties that [`Self::death`] describes.
+    /// Returns the properties, excluding the dead-letter properties that [`Self::death`] describes, and the encoded form of
+    /// AMQP's properties.
     pub fn own_properties(&self) -> impl Iterator<Item = (&String, &String)> {
         let is_dead = self.properties.contains_key(notes::REAL_TOPIC);
-        self.properties.iter().filter(move |(key, _)| !is_dead || !notes::ALL.contains(&key.as_str()))
+        let readable = self.properties.iter().filter(|(key, _)| *key != "amqp.properties");
+        readable.filter(move |(key, _)| !is_dead || !notes::ALL.contains(&key.as_str()))
     }
 
     /// Returns the approximate memory size of the message in bytes.

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use bytes::Bytes;
+use magnetar_broker_core::inspection::PropertyDecoder;
 use magnetar_broker_message::schemas::{Codec, Format};
 use magnetar_broker_message::selector::Selector;
 use magnetar_broker_topic::timestamp::iso8601;
@@ -49,6 +50,7 @@ pub(crate) struct Search {
     codecs: Vec<(Option<SchemaRef>, Codec)>,
     /// The highest id in the namespace's schema registry. A payload that begins with a higher one does so by chance.
     pub(crate) last_registered_id: u32,
+    pub(crate) decoders: Vec<PropertyDecoder>,
     work: usize,
     page_bytes: usize,
 }
@@ -80,6 +82,7 @@ impl Search {
             filter,
             codecs: vec![(None, Codec::default())],
             last_registered_id: 0,
+            decoders: Vec::new(),
             work: 0,
             page_bytes: 0,
         }
@@ -122,12 +125,15 @@ impl Search {
             self.page.searched += u64::from(entry.count().saturating_sub(first));
             (self.page.reached_ms, parts) = (entry.metadata.publish_time, None);
         }
-        for (index, part) in (0..).zip(parts.iter_mut().flatten()).skip(first as usize) {
+        for (index, mut part) in (0..).zip(parts.iter_mut().flatten()).skip(first as usize) {
             self.page.next = Id { position, index: (entry.count() > 1).then_some(index), ..from };
             if self.is_full() {
                 return Ok(());
             }
             if !is_acked(index) {
+                for decode in &self.decoders {
+                    decode(&mut part.metadata.properties);
+                }
                 self.search_message(&entry, &part, state)?;
                 self.page.searched += 1;
             }

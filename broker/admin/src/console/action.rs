@@ -73,6 +73,16 @@ pub(super) fn number(label: &str, name: &str, min: i64, value: Option<i64>) -> M
     html! { label { (label) input name=(name) type="number" min=(min) value=[value] required; } }
 }
 
+/// Renders a text that may stay empty.
+pub(super) fn optional_text(label: &str, name: &str, example: &str) -> Markup {
+    html! { label { (label) input name=(name) placeholder=(example); } }
+}
+
+/// Renders a field for a JSON object, which is empty unless the visitor fills it in.
+pub(super) fn json_object(label: &str, name: &str, example: &str) -> Markup {
+    html! { label.wide { (label) textarea name=(name) data-json rows="2" placeholder=(example) spellcheck="false" {} } }
+}
+
 pub(super) fn checkbox(label: &str, name: &str, is_checked: bool) -> Markup {
     html! { label.check { input name=(name) type="checkbox" checked[is_checked]; (label) } }
 }

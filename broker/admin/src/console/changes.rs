@@ -26,7 +26,7 @@ pub(super) fn of_topic(visit: &PageRequest, topic: &TopicName, partitions: u32) 
     let publish = Action::new(
         "Publish",
         "POST",
-        path.replacen("/admin/v2/", "/topics/", 1),
+        path.replacen("/admin/v2/", "/topics/", 1) + "?partitioner=auto",
         "The message was published.",
     );
     let message = html! {

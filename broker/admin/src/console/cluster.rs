@@ -6,11 +6,13 @@ use magnetar_common::text::{count, size};
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
+use super::action::Action;
 use super::layout::Content;
-use super::parts::{USAGE, rate, table, tiles, topic_table, usage_cells};
+use super::parts::{USAGE, cluster_head, rate, table, tiles, topic_table, usage_cells};
 use super::topics::summary;
 use super::visit::PageRequest;
 use crate::survey::{Bookie, BookieState, Overview, Row};
+use crate::upgrade::UpgradeStatus;
 
 const TENANTS_MAX: usize = 100;
 
@@ -51,6 +53,7 @@ pub(super) async fn overview(visit: PageRequest) -> Content {
 pub(super) async fn members(visit: PageRequest) -> Content {
     let Overview { summary, storage, .. } = visit.get("/admin/v2/broker-stats/overview?limit=0").await?;
     let census = visit.get::<Census>("/admin/v2/bookies/replicas?cached=true").await;
+    let upgrade = visit.get::<UpgradeStatus>("/admin/v2/upgrade").await;
     let brokers = html! {
         @for broker in &summary.brokers {
             tr {
@@ -61,7 +64,7 @@ pub(super) async fn members(visit: PageRequest) -> Content {
         }
     };
     Ok(html! {
-        h1 { "Cluster" }
+        (cluster_head(&visit, "cluster"))
         div #fresh {
             h2 { "Brokers" }
             (table("Brokers", &[&["Broker", "State", "Version", "Topics"][..], &USAGE].concat(), brokers))
@@ -70,6 +73,11 @@ pub(super) async fn members(visit: PageRequest) -> Content {
                 p.alert { "The metadata store is unavailable: " (error) }
             } @else {
                 (bookies(&storage.bookies))
+                h2 { "Upgrade" }
+                @match &upgrade {
+                    Ok(status) => (upgrade_state(status)),
+                    Err(error) => p.alert { (error.reason) },
+                }
                 h2 { "Replicas" }
                 @match &census {
                     Ok(census) => (replicas(census)),
@@ -78,6 +86,40 @@ pub(super) async fn members(visit: PageRequest) -> Content {
             }
         }
     })
+}
+
+fn upgrade_state(status: &UpgradeStatus) -> Markup {
+    let finalise = Action::new(
+        "Finalise the upgrade",
+        "POST",
+        "/admin/v2/upgrade/finalize".into(),
+        "The upgrade was finalised.",
+    )
+    .destructive("Finalise the upgrade? It can then no longer be rolled back.".into());
+    let rows = html! {
+        @for server in &status.servers {
+            tr {
+                th scope="row" { (server.name) }
+                @if let Some(format) = server.format_version {
+                    td { (server.version.as_deref().unwrap_or("not announced")) } td { (format) }
+                } @else {
+                    td { "not running" } td { "unknown" }
+                }
+            }
+        }
+    };
+    html! {
+        @if status.format_version < status.newest_format_version {
+            p.state {
+                "The upgrade is not finalised, so it can be rolled back, and some features are off. The format version is "
+                (status.format_version) ", and becomes " (status.newest_format_version) "."
+            }
+            (table("Releases", &["Server", "Release", "Newest format"], rows))
+            (finalise.form("Finalise", html! {}))
+        } @else {
+            p.state.good { "No upgrade waits to be finalised. The format version is " (status.format_version) "." }
+        }
+    }
 }
 
 fn replicas(census: &Census) -> Markup {

@@ -13,11 +13,13 @@ use super::visit::{PageError, PageRequest};
 
 pub(super) type Content = Result<Markup, PageError>;
 
-const SECTIONS: [(&str, &str); 8] = [
+const SECTIONS: [(&str, &str); 10] = [
     ("", "Overview"),
     ("topics", "Topics"),
+    ("readers", "Readers"),
     ("queues", "Queues"),
     ("dead-letters", "Dead letters"),
+    ("schemas", "Schemas"),
     ("cluster", "Cluster"),
     ("tenants", "Tenants"),
     ("connections", "Connections"),

@@ -6,22 +6,30 @@
 
 mod access;
 mod action;
+mod backups;
 mod changes;
 mod cluster;
 mod connections;
+mod exchange;
 mod graphs;
 mod json;
 mod layout;
 mod message;
 mod messages;
 mod parts;
+mod queue;
 mod queues;
+mod readers;
+mod registry;
+mod replication;
 mod schema;
 mod settings;
 mod timeline;
 mod topic;
 mod topics;
+mod transactions;
 mod users;
+mod views;
 mod visit;
 
 use axum::Router;
@@ -49,6 +57,15 @@ pub fn beside(rest: Router) -> Router {
         .route("/console/topics", page("Topics", topics::all))
         .route("/console/dead-letters", page("Dead letters", topics::dead_letter_topics))
         .route("/console/queues", page("Queues", queues::all))
+        .route("/console/queue", page("Queues", queue::show))
+        .route("/console/exchange", page("Queues", exchange::show))
+        .route("/console/readers", page("Readers", readers::all))
+        .route("/console/reader", page("Readers", readers::show))
+        .route("/console/schemas", page("Schemas", registry::show))
+        .route("/console/transactions", page("Cluster", transactions::all))
+        .route("/console/backups", page("Cluster", backups::all))
+        .route("/console/replication", page("Cluster", replication::links))
+        .route("/console/mirror", page("Cluster", replication::mirror))
         .route("/console/connections", page("Connections", connections::all))
         .route("/console/users", page("Access", users::all))
         .route("/console/rules", page("Access", access::rules))

@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use magnetar_common::text::{age, count, size};
 use magnetar_common::topic_name::TopicName;
 use maud::{Markup, html};
+use serde_json::Value;
 
 use super::visit::PageRequest;
 use crate::survey::{Row, Usage};
@@ -60,6 +61,53 @@ pub(super) fn unreachable(brokers: &[String]) -> Markup {
 /// Renders a time in ms since the Unix epoch like [`time`].
 pub(super) fn unix_time(unix_ms: u64) -> Markup {
     time(&humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string())
+}
+
+/// Renders the heading and the tabs of the pages about the cluster.
+pub(super) fn cluster_head(visit: &PageRequest, current: &str) -> Markup {
+    let pages = [
+        ("cluster", "Servers"),
+        ("transactions", "Transactions"),
+        ("backups", "Backups"),
+        ("replication", "Replication"),
+        ("mirror", "Kafka mirror"),
+    ];
+    html! {
+        h1 { "Cluster" }
+        nav.tabs aria-label="Cluster" {
+            @for (page, name) in pages {
+                a href=(visit.link(page, &[])) aria-current=[(page == current).then_some("page")] { (name) }
+            }
+        }
+    }
+}
+
+/// Renders the members of a JSON object as labels.
+pub(super) fn chips(object: &Value) -> Markup {
+    html! {
+        @for (name, value) in object.as_object().into_iter().flatten() {
+            " " bdi.chip.muted { (name) "=" (plain(value)) }
+        }
+    }
+}
+
+/// Returns a JSON string without its quotation marks, nothing for null, and any other value as JSON.
+pub(super) fn plain(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Null => String::new(),
+        other => other.to_string(),
+    }
+}
+
+/// Formats a number of a response, in which it may be missing.
+pub(super) fn figure(value: &Value) -> String {
+    value.as_u64().map_or_else(|| "unknown".to_owned(), count)
+}
+
+/// Returns the items of a JSON array, or none for any other value.
+pub(super) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 pub(super) const USAGE: [&str; 4] = ["Backlog", "Size", "In/s", "Out/s"];

@@ -9,6 +9,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use super::action::{Action, in_path, json_object, select, text};
 use super::layout::Content;
 use super::parts::{field, more, table};
 use super::visit::PageRequest;
@@ -70,26 +71,78 @@ pub(super) async fn all(visit: PageRequest) -> Content {
     let bindings: Vec<Binding> = visit.get(&format!("/api/bindings{host}")).await?;
     Ok(html! {
         h1 { "Queues" }
+        (declarations(&visit))
         form.fields role="search" action="/console/queues" {
             (field(&visit, "Name contains", "match", ""))
             (field(&visit, "Virtual host", "vhost", "all"))
             button { "Filter" }
         }
         div #fresh {
-            @if queues.items.is_empty() { p.empty { "No matching queues." } } @else { (queue_table(&visit, &queues.items)) }
+            @if queues.items.is_empty() { p.empty { "No matching queues." } } @else { (queue_table(&visit, &queues.items, false)) }
             (more(queues.filtered_count, ROWS_MAX))
             h2 { "Exchanges" }
-            (exchange_table(&exchanges, &bindings, text))
+            (exchange_table(&visit, &exchanges, &bindings, text))
         }
     })
 }
 
-fn queue_table(visit: &PageRequest, queues: &[Queue]) -> Markup {
+/// Renders the queues that get the dead letters of other queues, if there are any.
+pub(super) async fn of_dead_letters(visit: &PageRequest) -> Markup {
+    let host = visit.parameter("in").filter(|scope| scope.contains('/'));
+    let host = host.map(|namespace| format!("/{}", in_path(namespace))).unwrap_or_default();
+    match visit
+        .get::<Queues>(&format!("/api/queues{host}?page=1&page_size={ROWS_MAX}&dead_letters=true"))
+        .await
+    {
+        Ok(queues) if queues.items.is_empty() => html! {},
+        Ok(queues) => html! {
+            h2 { "AMQP's dead-letter queues" }
+            (queue_table(visit, &queues.items, true))
+            (more(queues.filtered_count, ROWS_MAX))
+        },
+        // AMQP is off.
+        Err(error) if error.status == StatusCode::NOT_FOUND => html! {},
+        Err(error) => html! { p.alert { "AMQP's dead-letter queues are missing: " (error.reason) } },
+    }
+}
+
+fn declarations(visit: &PageRequest) -> Markup {
+    let place = html! {
+        label { "Virtual host" input name="vhost" value=(visit.parameter("vhost").unwrap_or("/")) required; }
+        (text("Name", "name", "orders"))
+    };
+    let queue =
+        Action::new("Declare a queue", "PUT", "/api/queues/{vhost}/{name}".into(), "The queue was declared.");
+    let of_queue = html! {
+        (place)
+        (select("Type", ".type", &["classic", "quorum", "stream"].map(|kind| (kind, kind)), ""))
+        (json_object("Arguments as JSON", ".arguments", r#"{"x-max-length": 1000}"#))
+    };
+    let exchange = Action::new(
+        "Declare an exchange",
+        "PUT",
+        "/api/exchanges/{vhost}/{name}".into(),
+        "The exchange was declared.",
+    );
+    let of_exchange = html! {
+        (place)
+        (select("Type", ".type", &["direct", "topic", "fanout", "headers"].map(|kind| (kind, kind)), ""))
+        (json_object("Arguments as JSON", ".arguments", r#"{"alternate-exchange": "unrouted"}"#))
+    };
+    html! { div.actions { (queue.folded("Declare", of_queue)) (exchange.folded("Declare", of_exchange)) } }
+}
+
+/// Renders a table of queues. Each name links to the queue's dead letters if `shows_letters` is set.
+fn queue_table(visit: &PageRequest, queues: &[Queue], shows_letters: bool) -> Markup {
     let rows = html! {
         @for queue in queues {
             tr {
                 th scope="row" {
-                    @if let Some(topic) = &queue.topic { a href=(visit.link("topic", &[("topic", topic)])) { (queue.name) } } @else { (queue.name) }
+                    @let link = match queue.topic.as_deref().filter(|_| shows_letters) {
+                        Some(topic) => visit.link("letters", &[("topic", topic)]),
+                        None => visit.link("queue", &[("vhost", &queue.vhost), ("name", &queue.name)]),
+                    };
+                    a href=(link) { (queue.name) }
                     @if !queue.durable { " " span.chip.muted { "not durable" } }
                     (arguments(&queue.arguments))
                 }
@@ -105,7 +158,7 @@ fn queue_table(visit: &PageRequest, queues: &[Queue]) -> Markup {
 
 /// Lists the exchanges whose name, or the name of one of whose destinations, contains `text`. Unused predeclared
 /// exchanges are left out.
-fn exchange_table(exchanges: &[Exchange], bindings: &[Binding], text: &str) -> Markup {
+fn exchange_table(visit: &PageRequest, exchanges: &[Exchange], bindings: &[Binding], text: &str) -> Markup {
     let mut by_source: BTreeMap<(&str, &str), Vec<&Binding>> = BTreeMap::new();
     for binding in bindings {
         by_source.entry((&binding.vhost, &binding.source)).or_default().push(binding);
@@ -122,7 +175,9 @@ fn exchange_table(exchanges: &[Exchange], bindings: &[Binding], text: &str) -> M
     let rows = html! {
         @for (exchange, own) in listed.iter().take(ROWS_MAX) {
             tr {
-                th scope="row" { (exchange.name) (arguments(&exchange.arguments)) }
+                th scope="row" {
+                    a href=(visit.link("exchange", &[("vhost", &exchange.vhost), ("name", &exchange.name)])) { (exchange.name) }
+                    (arguments(&exchange.arguments)) }
                 td { (exchange.vhost) }
                 td { (exchange.kind) }
                 td {

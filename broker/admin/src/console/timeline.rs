@@ -9,7 +9,8 @@ use super::parts::time;
 /// Minimum width of a drawn range, so that one entry among millions is still visible.
 const WIDTH_PERCENT_MIN: f64 = 0.3;
 
-pub(super) fn axis(line: &Timeline) -> Markup {
+/// Renders the stored entries. The retention is left out for a topic of Kafka's, whose own settings say what it keeps.
+pub(super) fn axis(line: &Timeline, shows_retention: bool) -> Markup {
     let retention = match (line.retention_seconds, line.retention_bytes) {
         (Some(0), _) | (_, Some(0)) => "are deleted".to_owned(),
         (seconds, bytes) => {
@@ -24,7 +25,7 @@ pub(super) fn axis(line: &Timeline) -> Markup {
                 @for (name, at) in ["oldest stored", "middle", "newest"].iter().zip(&line.times) { span { (name) br; (time(at)) } }
             }
         }
-        p.facts { span { (count(line.entries)) " entries; acknowledged entries " (retention) } span { "times in UTC" } }
+        p.facts { span { (count(line.entries)) " entries" @if shows_retention { "; acknowledged entries " (retention) } } span { "times in UTC" } }
     }
 }
 

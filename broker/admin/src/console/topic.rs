@@ -2,20 +2,20 @@
 //! diagnosis.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 use magnetar_broker_core::service::peers::topic_path;
 use magnetar_broker_topic::{Timeline, Why, is_internal_cursor};
 use magnetar_common::text::{count, size};
-use magnetar_common::topic_name::{Domain, encode};
+use magnetar_common::topic_name::{Domain, TopicName, encode};
 use maud::{Markup, html};
 use serde_json::Value;
 
 use super::layout::Content;
 use super::parts::{rate, tiles, topic_head};
 use super::visit::PageRequest;
-use super::{changes, graphs, timeline};
+use super::{changes, graphs, readers, timeline, transactions, views};
 use crate::KafkaGroup;
+use crate::readers::{Reader, ReaderKind};
 
 const SUBSCRIPTIONS_MAX: usize = 50;
 const CONSUMERS_SHOWN: usize = 3;
@@ -34,9 +34,13 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     let mut subscriptions = Vec::from_iter(stats["subscriptions"].as_object().into_iter().flatten());
     subscriptions.retain(|(name, _)| !is_internal_cursor(name));
     subscriptions.sort_by_key(|(_, stats)| Reverse(number(&stats["msgBacklog"])));
-    let groups: Vec<KafkaGroup> = visit.get(&format!("{path}/kafkaGroups")).await.unwrap_or_default();
-    let backlog = match groups.iter().map(|group| group.lag).max().filter(|_| subscriptions.is_empty()) {
-        Some(lag) => ("Largest lag", count(lag)),
+    let views = visit.get::<Value>(&format!("{path}/views")).await.unwrap_or_default();
+    // A broker of an earlier release cannot list the readers. The page then has only the statistics.
+    let listed = visit.get::<Vec<Reader>>(&format!("{path}/readers")).await;
+    let all_readers = listed.as_deref().unwrap_or_default();
+    let groups = Vec::from_iter(all_readers.iter().filter(|reader| reader.kind == ReaderKind::KafkaGroup));
+    let backlog = match all_readers.first() {
+        Some(slowest) => ("Largest lag in messages", slowest.lag.to_string()),
         None => ("Largest backlog", size(number(&stats["backlogSize"]))),
     };
     let figures = [
@@ -47,6 +51,10 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     ];
 
     let is_refreshed = subscriptions.len().max(1) * partitions.max(1) as usize <= REFRESHED_MAX;
+    let mut diagnoses: Vec<KafkaGroup> = Vec::new();
+    if !groups.is_empty() {
+        diagnoses = visit.get(&format!("{path}/kafkaGroups")).await.unwrap_or_default();
+    }
     let publishing = why(&visit, &path).await;
     let durability: Value = visit.get(&format!("{path}/durability")).await.unwrap_or_default();
     Ok(html! {
@@ -55,11 +63,13 @@ pub(super) async fn show(visit: PageRequest) -> Content {
         div id=[is_refreshed.then_some("fresh")] {
             (tiles(&figures))
             (graphs::of(&visit, &path).await)
+            @if let Err(error) = &listed { p.alert { "The readers could not be listed: " (error.reason) } }
+            (views::cards(&visit, &views))
             @if !is_refreshed { p.muted { "This topic has too many partitions or subscriptions for automatic refresh; reload the \
                  page to update it." } }
             section.card {
                 h2 { "Publishing" }
-                @if let Some(line) = &line { (timeline::axis(line)) }
+                @if let Some(line) = &line { (timeline::axis(line, views.get("kafka").is_none())) }
                 @if partitions > 0 {
                     p {
                         "Timeline of partition"
@@ -71,23 +81,30 @@ pub(super) async fn show(visit: PageRequest) -> Content {
                 (publishing)
                 @if let Some(warning) = durability["warning"].as_str() { p.state { (warning) } }
             }
-            @if subscriptions.is_empty() && groups.is_empty() { p.empty { "No subscriptions: messages are deleted unless a retention policy keeps them." } }
+            @if subscriptions.is_empty() && groups.is_empty() && views.get("kafka").is_none() { p.empty { "No subscriptions: messages are deleted unless a retention policy keeps them." } }
             @for (name, stats) in subscriptions.iter().take(SUBSCRIPTIONS_MAX) {
                 @let why = why(&visit, &format!("{path}/subscription/{}", encode(name))).await;
                 section.card aria-label={ "Subscription " (name) } {
                     h2 { (name) }
                     @if let Some(line) = &line { (timeline::lane(line, name)) }
                     (why)
-                    (facts(stats, &visit.link("messages", &[("topic", topic.as_str()), ("subscription", name)])))
+                    @let reader = all_readers.iter().find(|reader| reader.name == **name && reader.group_namespace.is_none());
+                    @if let Some(reader) = reader { (facts(&visit, &topic, reader, stats)) }
                     @if topic.domain() == Domain::Persistent { (changes::of_subscription(&topic, partitions, name)) }
                 }
             }
             @for group in groups.iter().take(SUBSCRIPTIONS_MAX) {
-                @let why = group.why();
-                section.card {
-                    h2 { (group.group) }
-                    p.state.good[why.flowing] { (why.because) }
-                    p.facts { span { "lag " (count(group.lag)) } span { (group.state) } span { "namespace " (group.namespace) } }
+                section.card aria-label={ "Kafka group " (group.name) } {
+                    h2 { (group.name) }
+                    @if let Some(why) = diagnoses.iter().find(|found| is_same(found, group)).map(KafkaGroup::why) {
+                        p.state.good[why.flowing] { (why.because) (group.explain_assignment()) }
+                    }
+                    p.facts {
+                        a href=(readers::link(&visit, &topic, group)) { "Kafka group" }
+                        span { "lag " (group.lag) }
+                        span { (group.state.as_deref().unwrap_or_default()) }
+                        span { "namespace " (group.group_namespace.as_deref().unwrap_or_default()) }
+                    }
                 }
             }
             @if subscriptions.len() > SUBSCRIPTIONS_MAX {
@@ -97,27 +114,35 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     })
 }
 
-async fn why(visit: &PageRequest, path: &str) -> Markup {
+pub(super) async fn why(visit: &PageRequest, path: &str) -> Markup {
     match visit.get::<Why>(&format!("{path}/why")).await {
-        Ok(why) => html! { p.state.good[why.flowing] { (why.because) } },
+        Ok(why) => html! {
+            p.state.good[why.flowing] { (why.because) }
+            @if let Some(id) = why.evidence.get("transaction") {
+                (transactions::abort(&id["coordinator"].to_string(), &id["number"].to_string()))
+            }
+        },
         Err(page_error) => html! { p.muted { (page_error.reason) } },
     }
 }
 
-fn facts(stats: &Value, backlog_link: &str) -> Markup {
-    // A consumer of a partitioned topic is in the statistics once for each partition.
-    let consumers = stats["consumers"].as_array().into_iter().flatten();
-    let host = |consumer| text(consumer).rsplit_once(':').map_or(text(consumer), |(host, _)| host);
-    let consumers = BTreeSet::from_iter(
-        consumers.map(|consumer| (text(&consumer["consumerName"]), host(&consumer["address"]))),
-    );
+fn is_same(diagnosed: &KafkaGroup, group: &Reader) -> bool {
+    diagnosed.group == group.name && Some(&diagnosed.namespace) == group.group_namespace.as_ref()
+}
+
+fn facts(visit: &PageRequest, topic: &TopicName, reader: &Reader, stats: &Value) -> Markup {
+    let backlog_link = visit.link("messages", &[("topic", topic.as_str()), ("subscription", &reader.name)]);
+    let shown = reader.members.len().min(CONSUMERS_SHOWN) as u64;
     html! {
         p.facts {
-            a href=(backlog_link) { "backlog " (count(number(&stats["msgBacklog"]))) }
+            a href=(readers::link(visit, topic, reader)) { (reader.kind.name()) }
+            a href=(backlog_link) { "backlog " (reader.lag) }
             span { (per_second(&stats["msgRateOut"])) " out/s" }
-            @if !consumers.is_empty() { span { (text(&stats["type"])) } }
-            @for (name, host) in consumers.iter().take(CONSUMERS_SHOWN) { span { (name) " at " (host) } }
-            @if consumers.len() > CONSUMERS_SHOWN { span { (consumers.len() - CONSUMERS_SHOWN) " more consumers" } }
+            @if let Some(mode) = &reader.state { span { (mode) } }
+            @for member in reader.members.iter().take(CONSUMERS_SHOWN) { span { (member.name) " at " (member.address) } }
+            @if reader.member_count > shown {
+                span { (count(reader.member_count - shown)) @if shown > 0 { " more" } " consumers" }
+            }
         }
     }
 }
@@ -128,8 +153,4 @@ fn number(value: &Value) -> u64 {
 
 fn per_second(value: &Value) -> String {
     rate(value.as_f64().unwrap_or(0.0))
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

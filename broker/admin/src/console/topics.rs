@@ -1,7 +1,7 @@
 //! Renders the console's topic lists.
 
 use magnetar_common::text::{count, size};
-use magnetar_common::topic_name::encode;
+use magnetar_common::topic_name::{TopicName, encode};
 use maud::{Markup, html};
 
 use super::layout::Content;
@@ -10,6 +10,8 @@ use super::visit::{PageError, PageRequest};
 use crate::survey::{Sort, Summary};
 
 const NAMESPACES_SHOWN: usize = 50;
+const SEARCHED_TOPICS: usize = 200;
+const ASKED_TOPICS_MAX: usize = 25;
 
 /// Fetches the summary of the tenant or namespace that the visitor selected, or of the whole cluster.
 pub(super) async fn summary(visit: &PageRequest, query: &str) -> Result<Summary, PageError> {
@@ -21,6 +23,27 @@ pub(super) async fn summary(visit: &PageRequest, query: &str) -> Result<Summary,
         }
     };
     visit.get(&format!("/admin/v2/{of}/summary?whole=true&{query}")).await
+}
+
+/// Returns the matching topics that have readers and the largest backlogs, with a remark on those that are left out. A
+/// page that asks each of them loads it, so there are few.
+pub(super) async fn topics_with_readers(visit: &PageRequest) -> Result<(Vec<TopicName>, Markup), PageError> {
+    let text = encode(visit.parameter("match").unwrap_or_default());
+    let found = summary(visit, &format!("limit={SEARCHED_TOPICS}&sort=backlog&match={text}")).await?;
+    let with_readers = found.topics.iter().filter(|row| row.usage.subscriptions > 0);
+    let mut topics = Vec::from_iter(with_readers.filter_map(|row| row.name.parse().ok()));
+    let is_cut =
+        topics.len() > ASKED_TOPICS_MAX || found.topics.len() == SEARCHED_TOPICS || found.unmeasured > 0;
+    topics.truncate(ASKED_TOPICS_MAX);
+    let remark = html! {
+        @for broker in found.brokers.iter().filter(|broker| broker.error.is_some()) {
+            p.alert { "Broker " (broker.id) " is not responding, so its topics are not listed." }
+        }
+        @if is_cut {
+            p.muted { "Only the " (topics.len()) " topics with the largest backlogs were asked. Use the filter to find others." }
+        }
+    };
+    Ok((topics, remark))
 }
 
 pub(super) async fn all(visit: PageRequest) -> Content {
@@ -78,6 +101,7 @@ async fn namespaces(visit: &PageRequest) -> Markup {
 
 pub(super) async fn dead_letter_topics(visit: PageRequest) -> Content {
     let found = summary(&visit, "limit=100&match=DLQ").await?;
+    let queues = super::queues::of_dead_letters(&visit).await;
     Ok(html! {
         h1 { "Dead letters" }
         div #fresh {
@@ -87,6 +111,7 @@ pub(super) async fn dead_letter_topics(visit: PageRequest) -> Content {
                 (topic_table(&visit, &found.topics, "letters"))
             }
         }
+        (queues)
         form.fields action="/console/letters" {
             (field(&visit, "Dead-letter topic with another name", "topic", "shop/orders/failed"))
             (hidden_fields(&visit, &["in"]))

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use magnetar_broker_core::access::ORIGINAL_DETAILS;
 use magnetar_broker_core::service::peers::{ORIGINAL_PRINCIPAL, topic_path};
 use magnetar_common::net::Link;
-use magnetar_common::topic_name::{TopicName, encode};
+use magnetar_common::topic_name::{NamespaceName, TopicName, encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tower::ServiceExt;
@@ -66,6 +66,14 @@ impl PageRequest {
 
     pub(super) fn topic(&self) -> Result<TopicName, PageError> {
         self.parameter("topic").unwrap_or_default().parse().map_err(PageError::bad_request)
+    }
+
+    /// Returns the namespace that the visitor has entered or selected, or else the default one.
+    pub(super) fn namespace(&self) -> Result<NamespaceName, PageError> {
+        let name = self.parameter("namespace").or(self.parameter("in").filter(|scope| scope.contains('/')));
+        name.map_or(Ok(NamespaceName::default_namespace()), |name| {
+            name.parse().map_err(PageError::bad_request)
+        })
     }
 
     /// Builds a link to a console page that preserves the visitor's selected tenant or namespace.
@@ -131,7 +139,10 @@ impl PageRequest {
         let error_body: Value = serde_json::from_slice(&body).unwrap_or_default();
         Err(PageError {
             status,
-            reason: error_body["reason"].as_str().map_or_else(|| status.to_string(), str::to_owned),
+            reason: error_body["reason"]
+                .as_str()
+                .or(error_body["message"].as_str())
+                .map_or_else(|| status.to_string(), str::to_owned),
         })
     }
 }

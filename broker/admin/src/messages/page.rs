@@ -51,6 +51,7 @@ impl Browser {
         let end = Id { position: history.end(), partition: topic.partition(), index: None };
         let first = beginning(&history, query, end, clock.unix_ms()).await?;
         let (mut search, deadline) = (Search::new(query.clone(), first, end), clock.now() + PAGE_TIME);
+        search.decoders = self.service.property_decoders();
         let mut entries = history.read(first.position, search.page_bytes_max().min(FIRST_READ_BYTES)).await?;
         while let Some(last) = entries.last().map(|entry| entry.position) {
             let next = history.ledgers().next_valid(last);

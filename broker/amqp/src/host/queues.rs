@@ -54,6 +54,12 @@ impl Host {
             self.check(Permission::Forward(self.namespace.clone())).await?;
         }
         self.check_queue_limit(planned)?;
+        if let Some(name) = Settings::new_argument(&planned.record.arguments) {
+            self.amqp
+                .service
+                .check_format_allows(&format!("this value of the queue argument {name:?}"))
+                .await?;
+        }
         let mut received = planned.record.clone();
         let mut lease = None;
         if !planned.is_stored() {

@@ -6,9 +6,11 @@
 mod administration;
 mod connections;
 mod definitions;
+mod health;
 mod imported_settings;
 mod listing;
 mod messages;
+mod moving;
 mod objects;
 mod policies;
 mod users;
@@ -39,6 +41,15 @@ pub const MANAGEMENT_ROUTES: &[(&str, &str)] = &[
     ("GET", "whoami"),
     ("GET", "health/checks/alarms"),
     ("GET", "health/checks/local-alarms"),
+    ("GET", "health/checks/is-in-service"),
+    ("GET", "health/checks/ready-to-serve-clients"),
+    ("GET", "health/checks/virtual-hosts"),
+    ("GET", "health/checks/metadata-store/initialized"),
+    ("GET", "health/checks/metadata-store/initialized/with-data"),
+    ("GET", "health/checks/node-is-quorum-critical"),
+    ("GET", "health/checks/port-listener/{key}"),
+    ("GET", "health/checks/protocol-listener/{key}"),
+    ("GET", "healthchecks/node"),
     ("GET", "aliveness-test/{vhost}"),
     ("GET", "vhosts"),
     ("GET", "vhosts/{vhost}"),
@@ -83,6 +94,7 @@ pub const MANAGEMENT_ROUTES: &[(&str, &str)] = &[
     ("DELETE", "queues/{vhost}/{queue}"),
     ("DELETE", "queues/{vhost}/{queue}/contents"),
     ("POST", "queues/{vhost}/{queue}/get"),
+    ("POST", "queues/{vhost}/{queue}/move"),
     ("GET", "queues/{vhost}/{queue}/bindings"),
     ("GET", "exchanges"),
     ("GET", "exchanges/{vhost}"),
@@ -90,6 +102,7 @@ pub const MANAGEMENT_ROUTES: &[(&str, &str)] = &[
     ("PUT", "exchanges/{vhost}/{exchange}"),
     ("DELETE", "exchanges/{vhost}/{exchange}"),
     ("POST", "exchanges/{vhost}/{exchange}/publish"),
+    ("GET", "exchanges/{vhost}/{exchange}/route"),
     ("GET", "exchanges/{vhost}/{exchange}/bindings/source"),
     ("GET", "bindings"),
     ("GET", "bindings/{vhost}"),
@@ -105,6 +118,8 @@ pub const MANAGEMENT_ROUTES: &[(&str, &str)] = &[
 enum Answer {
     Json(Value),
     Listed(Listing),
+    /// A health check has failed for this reason.
+    Unhealthy(String),
     /// The request has created something, or has found it as it should be.
     Done {
         is_created: bool,
@@ -135,6 +150,10 @@ pub(crate) async fn serve(amqp: Amqp, caller: Caller, request: Request<Bytes>) -
     match call.route(head.method.as_str(), &Vec::from_iter(parts.iter().map(String::as_str))).await {
         Ok(Answer::Json(value)) => Json(value).into_response(),
         Ok(Answer::Listed(listing)) => listing.into_response(),
+        Ok(Answer::Unhealthy(reason)) => {
+            (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "status": "failed", "reason": reason })))
+                .into_response()
+        }
         Ok(Answer::Done { is_created: true }) => StatusCode::CREATED.into_response(),
         Ok(Answer::Done { is_created: false }) => StatusCode::NO_CONTENT.into_response(),
         Err(exception) => {
@@ -177,9 +196,8 @@ impl Call {
         match (method, path) {
             ("GET", ["overview"]) => self.overview().await,
             ("GET", ["whoami"]) => self.whoami().await,
-            ("GET", ["health", "checks", "alarms" | "local-alarms"]) => {
-                Ok(Answer::Json(json!({ "status": "ok" })))
-            }
+            ("GET", ["health", "checks", check @ ..]) => Ok(self.check_health(check).await),
+            ("GET", ["healthchecks", "node"]) => Ok(self.check_health(&["alarms"]).await),
             ("GET", ["aliveness-test", host]) => {
                 self.host(host).await.map(|_| Answer::Json(json!({ "status": "ok" })))
             }
@@ -206,6 +224,8 @@ impl Call {
             ("DELETE", ["queues", host, name]) => self.delete_queue(host, name).await,
             ("DELETE", ["queues", host, name, "contents"]) => self.purge(host, name).await,
             ("POST", ["queues", host, name, "get"]) => self.get_messages(host, name).await,
+            ("POST", ["queues", host, name, "move"]) => Box::pin(self.move_messages(host, name)).await,
+            ("GET", ["exchanges", host, name, "route"]) => self.show_route(host, exchange_name(name)).await,
             ("GET", ["queues", host, name, "bindings"]) => {
                 self.list_bindings(Some(host), None, Some(destination("q", name))).await
             }

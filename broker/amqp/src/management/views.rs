@@ -186,7 +186,14 @@ impl Call {
     /// Lists queues. With `page`, the answer is one page of those whose names contain or match `name`.
     pub(super) async fn list_queues(&self, host: Option<&str>) -> Answered {
         let hosts = self.members(host).await?;
-        let mut found = Vec::from_iter(hosts.iter().flat_map(queues));
+        let mut found = Vec::new();
+        for host in &hosts {
+            if self.flag("dead_letters") {
+                found.extend(super::moving::dead_letter_queues(host).await);
+            } else {
+                found.extend(queues(host));
+            }
+        }
         let total = found.len();
         if let Some(name) = self.parameter("name") {
             let pattern = if self.flag("use_regex") { name.to_owned() } else { regex::escape(name) };

@@ -79,6 +79,18 @@ impl ClassicAssignment {
     }
 }
 
+impl super::MemberDescription {
+    /// Returns the member's partitions of the topic with this id, whichever protocol has assigned them.
+    pub(crate) fn partitions_of(&self, topic_id: u128, is_its_name: impl Fn(&str) -> bool) -> Vec<u32> {
+        let mut assigned = self.assigned.clone();
+        if let Some(classic) = ClassicAssignment::read(&self.assignment) {
+            assigned.extend(classic.partitions.by_id(|name| is_its_name(name).then_some(topic_id)));
+        }
+        let of_topic = assigned.into_iter().filter(|(id, _)| *id == topic_id);
+        of_topic.filter_map(|(_, number)| u32::try_from(number).ok()).collect()
+    }
+}
+
 /// Encodes the partitions that belong to `topics`, in version 0, which every client reads.
 pub(super) fn write_assignment(partitions: &Partitions, topics: &[SubscribedTopic]) -> Bytes {
     let numbers =

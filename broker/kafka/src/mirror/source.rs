@@ -47,7 +47,7 @@ pub(super) struct Settings {
     topics: Option<String>,
     /// The regular expression that the whole name of a topic matches if it is left out.
     #[serde(skip_serializing_if = "Option::is_none")]
-    exclude: Option<String>,
+    pub(super) exclude: Option<String>,
     #[serde(default)]
     tls: bool,
     tls_ca: Option<PathBuf>,

@@ -14,7 +14,7 @@ mod settings;
 pub(crate) use fetching::ShareSessions;
 pub(crate) use offsets::{PEER_PATH, serve_peer};
 pub(crate) use queue::Queues;
-pub(crate) use settings::record_type;
+pub(crate) use settings::{ShareGroup, record_type};
 
 /// The name and the level of the feature with which a cluster announces share groups.
 pub(crate) const FEATURE: (&str, i16) = ("share.version", 1);

@@ -12,6 +12,8 @@ mod namespaces;
 mod offload;
 mod permissions;
 mod policies;
+mod queues;
+mod readers;
 mod resource_groups;
 mod scalable_topics;
 mod schemas;
@@ -71,6 +73,17 @@ pub(in crate::admin) const NOUNS: &[Noun] = &[
         "resourcegroups",
         "Manage resource groups: rate limits that several namespaces share",
         &[resource_groups::VERBS],
+    ),
+    (
+        "readers",
+        "List, reset and delete the subscriptions, groups and queues of any protocol",
+        &[readers::VERBS],
+    ),
+    ("queues", "Manage AMQP's queues and their bindings", &[queues::QUEUE_VERBS]),
+    (
+        "exchanges",
+        "Manage AMQP's exchanges, publish to them and test their routing",
+        &[queues::EXCHANGE_VERBS],
     ),
     ("users", "Manage the users that log in with a password or an access key", &[users::VERBS]),
     ("rules", "Manage the rules that allow or deny operations in a namespace", &[access::RULE_VERBS]),

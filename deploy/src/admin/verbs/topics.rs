@@ -88,6 +88,12 @@ pub(super) const VERBS: &[Verb] = &[
     )
     .or("subscription", "/{topic}/subscription/{subscription}/why"),
     get(
+        "views",
+        "/{topic}/views",
+        &[TOPIC],
+        "Show a topic's offsets, and its settings in the terms of Kafka and AMQP",
+    ),
+    get(
         "durability",
         "/{topic}/durability",
         &[TOPIC],

@@ -132,10 +132,41 @@ function fail(reason) {
   throw new Error(reason);
 }
 
+function valueOf(field) {
+  if (field.type === "checkbox") return field.checked;
+  if (field.type === "number") return field.value === "" ? null : Number(field.value);
+  if (!("json" in field.dataset)) return field.value;
+  try {
+    const value = JSON.parse(field.value.trim() || "{}");
+    if (value?.constructor === Object) return value;
+  } catch {
+    // The error below names the field.
+  }
+  fail(`${field.labels[0].firstChild.textContent}: enter an object in curly braces.`);
+}
+
+// Returns the JSON of a response. A job such as a backup sends one line each second, and its outcome in the last.
+async function outcomeOf(response) {
+  const lines = (await response.text()).trim().split("\n");
+  try {
+    return JSON.parse(lines.at(-1)) ?? {};
+  } catch {
+    return {};
+  }
+}
+
+// Returns the reason why a request has not done what it should, which some responses give with the status of a success.
+function failureOf(response, outcome) {
+  if (!response.ok) return outcome.reason ?? `The broker responded with ${response.status}.`;
+  if (outcome.routed === false) return "The message has reached no queue.";
+  const isJob = response.headers.get("content-type") === "application/x-ndjson";
+  if (isJob) return outcome.error ?? ("result" in outcome ? null : "The job has ended without a result.");
+  return outcome.messagePublishResults?.[0].errorMsg;
+}
+
 // Builds the REST call of a form. broker/admin/src/console/action.rs describes the names of its fields.
 function callOf(form) {
-  const value = (field) => (field.type === "checkbox" ? field.checked : field.type === "number" ? Number(field.value) : field.value);
-  const values = Object.fromEntries([...form.querySelectorAll("[name]")].map((field) => [field.name, value(field)]));
+  const values = Object.fromEntries([...form.querySelectorAll("[name]")].map((field) => [field.name, valueOf(field)]));
   const url = form.dataset.url.replace(/\{(\w+)\}/g, (_, name) => encodeURIComponent(values[name]));
   const properties = Object.entries(values).filter(([name]) => name.startsWith("."));
   const body = properties.length ? JSON.stringify(values["."] ?? Object.fromEntries(properties.map(([name, value]) => [name.slice(1), value]))) : undefined;
@@ -157,10 +188,10 @@ async function act(form) {
   showNotice("Sending…");
   try {
     const response = await call(built.url, { method: form.dataset.method, body: built.body });
-    const { reason, messagePublishResults } = (await response.json().catch(() => null)) ?? {};
-    const failure = response.ok ? messagePublishResults?.[0].errorMsg : (reason ?? `The broker responded with ${response.status}.`);
+    const outcome = await outcomeOf(response);
+    const failure = failureOf(response, outcome);
     if (failure) showNotice(failure);
-    else await show(built.next, form.dataset.done);
+    else await show(built.next, outcome.left ? `Moved ${outcome.moved}, and ${outcome.left} are left.` : form.dataset.done);
   } catch (error) {
     showNotice(`No response (${error.message}). Check whether the operation succeeded before you retry.`);
   } finally {

@@ -117,6 +117,8 @@ impl Requests for Management {
         let outcome = self.http.call(method, &format!("/api/{}", path(pattern, topic)), body).await;
         if pattern.contains("{connection}") {
             assert!(outcome.is_err(), "{method} {pattern}");
+        } else if pattern.contains("-listener/") {
+            assert!(outcome.is_err(), "{pattern} has found a listener that does not exist");
         } else if *method == "GET" && !pattern.contains('{') {
             let listed = outcome.expect(pattern).to_string();
             assert!(!listed.contains("acme"), "{pattern} shows {listed}");

@@ -1,0 +1,203 @@
+//! Resets and deletes a reader of any kind.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::response::NoContent;
+use axum::{Extension, Json};
+use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::{Caller, Object};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::topic_name::TopicName;
+
+use super::measuring::{Place, Target};
+use super::owner::{Work, at_coordinator, at_owner};
+use super::{PartitionReset, Reader, ReaderKind, Reset, list};
+use crate::browse::Query;
+use crate::error::{AdminError, AdminResult};
+use crate::extract::{Params, Subscription, Topic};
+use crate::{Service, targets};
+
+pub(super) async fn preview_reset(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    params: Params,
+) -> AdminResult<Json<Reset>> {
+    let target = target(&service, &params)?;
+    let chosen = Chosen::find(&service, &caller, topic, &name, &params, Operation::Read).await?;
+    Ok(Json(Reset { is_applied: false, partitions: chosen.plan(target, &params).await? }))
+}
+
+pub(super) async fn reset(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    params: Params,
+) -> AdminResult<Json<Reset>> {
+    let target = target(&service, &params)?;
+    let chosen = Chosen::find(&service, &caller, topic, &name, &params, Operation::Read).await?;
+    let partitions = chosen.plan(target, &params).await?;
+    if chosen.reader.kind == ReaderKind::KafkaGroup {
+        let offsets = partitions.iter().filter_map(|plan| Some((plan.partition.cast_signed(), plan.offset?)));
+        chosen.change_offsets(Some(offsets.collect())).await?;
+    } else {
+        let numbers = Vec::from_iter(partitions.iter().map(|plan| plan.partition));
+        chosen.in_partitions(numbers, &|| Work::Move { subscription: name.clone(), target }).await?;
+    }
+    Ok(Json(Reset { is_applied: true, partitions }))
+}
+
+/// Deletes a subscription, or the offsets that a Kafka group has in the topic.
+pub(super) async fn remove(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    params: Params,
+) -> AdminResult<NoContent> {
+    if topic.partition().is_some() {
+        return Err(AdminError::precondition("a reader is deleted in all partitions; name the whole topic"));
+    }
+    let chosen = Chosen::find(&service, &caller, topic, &name, &params, Operation::Delete).await?;
+    let reader = &chosen.reader;
+    match reader.kind {
+        ReaderKind::KafkaGroup => chosen.change_offsets(None).await?,
+        ReaderKind::Queue => {
+            return Err(AdminError::precondition(
+                "the reader is a queue; delete it with `magnetar admin queues delete`",
+            ));
+        }
+        kind if reader.member_count > 0 && !params.flag("force") => {
+            let kind = kind.name();
+            return Err(AdminError::precondition(format!(
+                "the {kind} has members; stop them, or use --force"
+            )));
+        }
+        // A queue's engine stays attached for a while after its last member has left.
+        kind => {
+            let force = params.flag("force") || kind != ReaderKind::Subscription;
+            let numbers = Vec::from_iter(reader.partitions.iter().map(|lag| lag.partition));
+            chosen.in_partitions(numbers, &|| Work::Delete { subscription: name.clone(), force }).await?;
+        }
+    }
+    Ok(NoContent)
+}
+
+fn number<T: std::str::FromStr>(name: &str, text: &str) -> AdminResult<T> {
+    text.parse().map_err(|_| AdminError::bad_request(format!("{name} must be a whole number, not {text:?}")))
+}
+
+fn target(service: &BrokerService, params: &Params) -> AdminResult<Target> {
+    let missing = || {
+        AdminError::bad_request(
+            "name one target: --to earliest, --to latest, --since TIME or --offset NUMBER",
+        )
+    };
+    match (params.get("to"), params.get("since"), params.get("offset")) {
+        (Some("earliest"), None, None) => Ok(Target::Earliest),
+        (Some("latest"), None, None) => Ok(Target::Latest),
+        (None, Some(since), None) => {
+            let query = Query::parse(vec![("since".to_owned(), since.to_owned())])?;
+            query.since_ms(service.clock.unix_ms())?.map(Target::Time).ok_or_else(missing)
+        }
+        (None, None, Some(offset)) => number("offset", offset).map(Target::Offset),
+        _ => Err(missing()),
+    }
+}
+
+/// The reader that a request names.
+struct Chosen<'a> {
+    service: &'a Arc<BrokerService>,
+    topic: TopicName,
+    /// The topic that stores each partition.
+    partitions: BTreeMap<u32, TopicName>,
+    reader: Reader,
+}
+
+impl<'a> Chosen<'a> {
+    /// Finds the reader, and checks the permission for a group. The route has checked that for the topic.
+    async fn find(
+        service: &'a Arc<BrokerService>,
+        caller: &Caller,
+        topic: TopicName,
+        name: &str,
+        params: &Params,
+        operation: Operation,
+    ) -> AdminResult<Chosen<'a>> {
+        let mut readers = list(service, caller, &topic, Some(name)).await?;
+        match params.get("groupNamespace") {
+            Some("none") => readers.retain(|reader| reader.group_namespace.is_none()),
+            Some(namespace) => readers.retain(|reader| reader.group_namespace.as_deref() == Some(namespace)),
+            None => {}
+        }
+        let reader =
+            readers.pop().ok_or_else(|| AdminError::not_found(format!("reader {name:?} of {topic}")))?;
+        if !readers.is_empty() {
+            return Err(AdminError::conflict(format!(
+                "several readers are named {name:?}; set --group-namespace to a Kafka group's namespace, or to none"
+            )));
+        }
+        if let Some(namespace) = &reader.group_namespace {
+            let permission = Object::Group(namespace.parse()?, name.to_owned()).permission(operation);
+            service.access.check(caller, &permission).await?;
+        }
+        let names = targets::expand(service, &topic).await?;
+        let partitions = names.into_iter().map(|name| (name.partition().unwrap_or(0), name)).collect();
+        Ok(Chosen { service, topic, partitions, reader })
+    }
+
+    fn partition(&self, number: u32) -> AdminResult<&TopicName> {
+        self.partitions.get(&number).ok_or_else(|| AdminError::not_found(format!("partition {number}")))
+    }
+
+    /// Finds the target in each partition. It changes nothing, so an invalid target leaves the reader where it is.
+    async fn plan(&self, target: Target, params: &Params) -> AdminResult<Vec<PartitionReset>> {
+        let mut lags = self.reader.partitions.clone();
+        if let Some(only) = params.get("partition") {
+            let only: u32 = number("partition", only)?;
+            lags.retain(|lag| lag.partition == only);
+            if lags.is_empty() {
+                return Err(AdminError::not_found(format!("a position of the reader in partition {only}")));
+            }
+        } else if matches!(target, Target::Offset(_)) && self.partitions.len() > 1 {
+            return Err(AdminError::bad_request("an offset belongs to one partition; add --partition"));
+        }
+        let needs_offset = self.reader.kind == ReaderKind::KafkaGroup;
+        let mut plans = Vec::new();
+        for lag in lags {
+            let work = Work::Locate { target, needs_offset };
+            let place: Place = at_owner(self.service, self.partition(lag.partition)?, work).await?;
+            plans.push(PartitionReset {
+                partition: lag.partition,
+                lag_before: lag.lag,
+                lag_after: place.lag,
+                offset: place.offset,
+            });
+        }
+        Ok(plans)
+    }
+
+    async fn in_partitions(&self, numbers: Vec<u32>, work: &(dyn Fn() -> Work + Sync)) -> AdminResult<()> {
+        for (done, number) in numbers.into_iter().enumerate() {
+            match at_owner::<()>(self.service, self.partition(number)?, work()).await {
+                Ok(()) => {}
+                Err(error) if done == 0 => return Err(error),
+                Err(error) => {
+                    return Err(error.with_hint(format!("only the partitions before {number} were changed")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn change_offsets(&self, offsets: Option<BTreeMap<i32, u64>>) -> AdminResult<()> {
+        let namespace = self.reader.group_namespace.as_deref().unwrap_or_default();
+        let group = format!("{namespace}/{}", self.reader.name);
+        let topic = self.topic.without_partition().to_string();
+        at_coordinator(self.service, &group, Work::ChangeOffsets { group: group.clone(), topic, offsets })
+            .await
+    }
+}

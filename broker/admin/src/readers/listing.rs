@@ -1,0 +1,207 @@
+//! Combines the surveys of a topic's partitions with what the protocols know about its readers.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::{Extension, Json};
+use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::inspection::Clients;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::topic_name::{Domain, TopicName};
+
+use super::measuring::{SAMPLES_MAX, Survey};
+use super::owner::{Work, at_coordinator, at_owner};
+use super::{Lag, MEMBERS_MAX, Member, PartitionLag, Reader, ReaderKind};
+use crate::error::AdminResult;
+use crate::extract::{Params, Topic};
+use crate::targets::TOPICS_AT_A_TIME;
+use crate::{KafkaGroup, Service, kafka_groups, targets};
+
+/// The survey of each partition that has been used, by its number.
+type Surveys = Vec<(u32, Survey)>;
+
+pub(super) async fn serve(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Topic(topic): Topic,
+    params: Params,
+) -> AdminResult<Json<Vec<Reader>>> {
+    list(&service, &caller, &topic, params.get("name")).await.map(Json)
+}
+
+/// Returns the readers of a topic or a partition, or those with the name `only`, with the largest lag first.
+pub(crate) async fn list(
+    service: &Arc<BrokerService>,
+    caller: &Caller,
+    topic: &TopicName,
+    only: Option<&str>,
+) -> AdminResult<Vec<Reader>> {
+    let mut groups = Vec::new();
+    if topic.domain() == Domain::Persistent {
+        groups = kafka_groups::groups(service, caller, topic, false).await?;
+        groups.retain(|group| only.is_none_or(|only| only == group.group));
+    }
+    let partitions = stream::iter(targets::used(service, topic).await?);
+    let surveys = partitions.map(|partition| survey(service, partition, only, &groups));
+    let surveys: Surveys = surveys.buffered(TOPICS_AT_A_TIME).try_collect().await?;
+
+    let now_ms = service.clock.unix_ms();
+    let mut readers = subscriptions(&surveys, now_ms);
+    for group in groups {
+        readers.push(kafka_group(group, &surveys, now_ms));
+    }
+    let completed = stream::iter(readers).map(|reader| with_members(service, topic, reader));
+    let mut readers: Vec<Reader> = completed.buffered(TOPICS_AT_A_TIME).try_collect().await?;
+    readers.sort_by_key(|reader| Reverse(reader.lag.messages));
+    Ok(readers)
+}
+
+async fn survey(
+    service: &Arc<BrokerService>,
+    partition: TopicName,
+    only: Option<&str>,
+    groups: &[KafkaGroup],
+) -> AdminResult<(u32, Survey)> {
+    let number = partition.partition().unwrap_or(0);
+    let mut offsets = Vec::new();
+    for group in groups.iter().take(SAMPLES_MAX) {
+        if let Some(offset) = group.offsets.get(&number.cast_signed()) {
+            offsets.push(u64::try_from(*offset).unwrap_or(0));
+        }
+    }
+    let work = Work::Survey { only: only.map(str::to_owned), offsets };
+    Ok((number, at_owner(service, &partition, work).await?))
+}
+
+impl Reader {
+    fn new(name: String, kind: ReaderKind) -> Reader {
+        Reader {
+            name,
+            kind,
+            group_namespace: None,
+            state: None,
+            member_count: 0,
+            members: Vec::new(),
+            lag: Lag::default(),
+            age_seconds: None,
+            partitions: Vec::new(),
+        }
+    }
+
+    fn add_partition(&mut self, partition: PartitionLag, oldest_ms: Option<u64>, now_ms: u64) {
+        self.lag.add(partition.lag);
+        self.partitions.push(partition);
+        let age_seconds = oldest_ms.map(|oldest_ms| now_ms.saturating_sub(oldest_ms) / 1_000);
+        self.age_seconds = self.age_seconds.max(age_seconds);
+    }
+
+    fn set_members(&mut self, mut members: Vec<Member>) {
+        self.member_count = members.len() as u64;
+        members.truncate(MEMBERS_MAX);
+        self.members = members;
+    }
+}
+
+fn subscriptions(surveys: &Surveys, now_ms: u64) -> Vec<Reader> {
+    // A consumer of a partitioned topic is attached to each partition, over connections to several brokers. So its name and
+    // its host identify it, and its number among the consumers of a partition that have the same ones.
+    type Identity<'a> = (&'a str, &'a str, usize);
+    let mut by_name = BTreeMap::<&str, (Reader, BTreeMap<Identity<'_>, Member>)>::new();
+    for (partition, survey) in surveys {
+        for found in &survey.subscriptions {
+            let new = || (Reader::new(found.name.clone(), ReaderKind::Subscription), BTreeMap::new());
+            let (reader, members) = by_name.entry(&found.name).or_insert_with(new);
+            let lag = PartitionLag { partition: *partition, lag: found.backlog.lag, offset: None };
+            reader.add_partition(lag, found.backlog.oldest_ms, now_ms);
+            let mut namesakes = BTreeMap::new();
+            for consumer in &found.consumers {
+                let host = consumer.address.rsplit_once(':').map_or(&*consumer.address, |(host, _)| host);
+                let number = namesakes.entry((&consumer.name, host)).or_insert(0);
+                *number += 1;
+                let member = members.entry((&consumer.name, host, *number));
+                member
+                    .or_insert_with(|| Member { address: host.to_owned(), ..consumer.clone() })
+                    .partitions
+                    .push(*partition);
+                reader.state = Some(found.mode.clone());
+            }
+        }
+    }
+    let mut readers = Vec::new();
+    for (mut reader, members) in by_name.into_values() {
+        reader.set_members(members.into_values().collect());
+        readers.push(reader);
+    }
+    readers
+}
+
+fn kafka_group(group: KafkaGroup, surveys: &Surveys, now_ms: u64) -> Reader {
+    let mut reader = Reader::new(group.group, ReaderKind::KafkaGroup);
+    reader.group_namespace = Some(group.namespace);
+    reader.state = Some(group.state);
+    reader.member_count = group.members as u64;
+    for (partition, survey) in surveys {
+        let Some(committed) = group.offsets.get(&partition.cast_signed()) else { continue };
+        let offset = u64::try_from(*committed).ok();
+        let (start, end) = survey.offsets;
+        let lag = Lag::exact(end.saturating_sub(start.max(offset.unwrap_or(0))));
+        let oldest_ms = survey.times_ms.get(&offset.unwrap_or(0)).copied();
+        reader.add_partition(PartitionLag { partition: *partition, lag, offset }, oldest_ms, now_ms);
+    }
+    reader
+}
+
+/// Replaces a subscription's consumers with the clients of the protocol that uses it, and finds a group's members.
+async fn with_members(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    mut reader: Reader,
+) -> AdminResult<Reader> {
+    let whole = topic.without_partition();
+    if let Some(namespace) = &reader.group_namespace {
+        if reader.member_count > 0 {
+            let members = group_members(service, format!("{namespace}/{}", reader.name), &whole).await?;
+            reader.set_members(members);
+        }
+        return Ok(reader);
+    }
+    let mut found = None;
+    for (_, inspection) in service.inspections() {
+        if found.is_none() && topic.domain() == Domain::Persistent {
+            found = inspection.clients(service, &whole, &reader.name).await?;
+        }
+    }
+    match found {
+        None => return Ok(reader),
+        Some(Clients::Queue { consumers, messages }) => {
+            reader.kind = ReaderKind::Queue;
+            reader.members.clear();
+            reader.member_count = consumers;
+            reader.lag = Lag::exact(messages);
+            for partition in &mut reader.partitions {
+                partition.lag = reader.lag;
+            }
+        }
+        Some(Clients::ShareGroup(group)) => {
+            reader.kind = ReaderKind::ShareGroup;
+            reader.set_members(group_members(service, group, &whole).await?);
+        }
+        Some(Clients::RocketmqGroup(members)) => {
+            reader.kind = ReaderKind::RocketmqGroup;
+            reader.set_members(members);
+        }
+    }
+    reader.state = None;
+    Ok(reader)
+}
+
+async fn group_members(
+    service: &Arc<BrokerService>,
+    group: String,
+    topic: &TopicName,
+) -> AdminResult<Vec<Member>> {
+    let work = Work::Members { group: group.clone(), topic: topic.to_string() };
+    at_coordinator(service, &group, work).await
+}

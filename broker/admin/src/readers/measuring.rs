@@ -1,0 +1,222 @@
+//! Measures lags in messages, and finds the targets of resets, in one partition that this broker owns.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use magnetar_broker_topic::{
+    Handle, History, Read, SeekTarget, StartPosition, TopicError, is_internal_cursor,
+};
+use magnetar_proto_base::ids::Position;
+use serde::{Deserialize, Serialize};
+
+use super::{Lag, Member};
+use crate::error::{AdminError, AdminResult};
+
+/// Size of the read at the start of a backlog, from which the number of its messages is extrapolated.
+const SAMPLE_BYTES: usize = 128 << 10;
+/// Maximum number of subscriptions, and of offsets, at which one survey reads.
+pub(super) const SAMPLES_MAX: usize = 50;
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Survey {
+    pub(super) subscriptions: Vec<Surveyed>,
+    /// The first offset and the offset after the last message. Both are 0 if the messages have no offsets.
+    pub(super) offsets: (u64, u64),
+    /// The publish time of the first message from each requested offset on, in ms since 1970.
+    pub(super) times_ms: BTreeMap<u64, u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Surveyed {
+    pub(super) name: String,
+    pub(super) mode: String,
+    pub(super) consumers: Vec<Member>,
+    pub(super) backlog: Backlog,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Backlog {
+    pub(super) lag: Lag,
+    /// The publish time of the first message, in ms since 1970.
+    pub(super) oldest_ms: Option<u64>,
+}
+
+pub(super) async fn survey(topic: &Handle, only: Option<&str>, wanted: Vec<u64>) -> AdminResult<Survey> {
+    let offsets = topic.gauges().await?.indexes;
+    let mut all = Vec::from_iter(topic.stats().await?.subscriptions);
+    all.retain(|(name, _)| !is_internal_cursor(name) && only.is_none_or(|only| only == name));
+    all.sort_by_key(|(_, stats)| Reverse(stats.msg_backlog));
+    let mut subscriptions = Vec::new();
+    for (name, stats) in all {
+        let entries = stats.msg_backlog;
+        let mut backlog =
+            Backlog { lag: Lag { messages: entries, is_estimate: entries > 0 }, oldest_ms: None };
+        if entries > 0 && subscriptions.len() < SAMPLES_MAX {
+            let history = match topic.history(Some(&name)).await {
+                Err(TopicError::SubscriptionNotFound(_)) => continue,
+                history => history?,
+            };
+            // An unreadable backlog is the one that an operator most wants to see, so it keeps its estimate.
+            if let Ok(measured) = measure(&history, history.first(), entries, offsets).await {
+                backlog = measured;
+            }
+        }
+        let mut consumers = Vec::new();
+        for consumer in stats.consumers {
+            consumers.push(Member {
+                name: consumer.consumer_name,
+                address: consumer.address,
+                ..Member::default()
+            });
+        }
+        subscriptions.push(Surveyed { name, mode: stats.kind, consumers, backlog });
+    }
+    let times_ms = times_at(topic, wanted, offsets).await?;
+    Ok(Survey { subscriptions, offsets, times_ms })
+}
+
+/// Counts the unacknowledged messages from a position on, which lie in this number of entries.
+async fn measure(
+    history: &History,
+    from: Position,
+    entries: u64,
+    offsets: (u64, u64),
+) -> AdminResult<Backlog> {
+    let mut backlog = Backlog::default();
+    let sample = history.read(from, SAMPLE_BYTES).await?;
+    let mut counted_entries = 0;
+    let mut sampled_messages = 0;
+    for entry in &sample {
+        let is_delivered = entry.summary.marker_type.is_none() && !history.is_aborted(entry.position);
+        let size = if is_delivered { entry.summary.num_messages.max(1) } else { 0 };
+        sampled_messages += u64::from(size);
+        if history.is_acked(entry.position) {
+            continue;
+        }
+        let is_acked = history.acknowledged(entry.position);
+        // A producer can claim any size, so only the start of a batch is checked for acknowledgements.
+        let acked = (0..size.min(u32::from(u16::MAX))).filter(|index| is_acked(*index)).count();
+        backlog.lag.messages += u64::from(size) - acked as u64;
+        counted_entries += 1;
+        if is_delivered && backlog.oldest_ms.is_none() {
+            backlog.oldest_ms = Some(entry.summary.publish_time);
+        }
+    }
+    let rest = entries.saturating_sub(counted_entries);
+    if rest == 0 {
+        return Ok(backlog);
+    }
+    match sample.last() {
+        // The offsets count the rest, unless some of it is acknowledged.
+        Some(last) if last.index > 0 && history.left_from(last.position) == rest + 1 => {
+            backlog.lag.messages += offsets.1.saturating_sub(last.end_index());
+        }
+        Some(_) => {
+            let messages = rest.saturating_mul(sampled_messages) / sample.len() as u64;
+            backlog.lag.add(Lag { messages, is_estimate: true });
+        }
+        None => backlog.lag.add(Lag { messages: rest, is_estimate: true }),
+    }
+    Ok(backlog)
+}
+
+/// Returns the publish times at the offsets that have a message behind them, and can be read.
+async fn times_at(
+    topic: &Handle,
+    wanted: Vec<u64>,
+    (start, end): (u64, u64),
+) -> AdminResult<BTreeMap<u64, u64>> {
+    let mut times_ms = BTreeMap::new();
+    if wanted.iter().all(|offset| start.max(*offset) >= end) {
+        return Ok(times_ms);
+    }
+    let mut reader = topic.index_reader().await?;
+    for offset in wanted.into_iter().take(SAMPLES_MAX) {
+        let Some(bounds) = reader.bounds() else { break };
+        let from = offset.max(bounds.start);
+        if from < bounds.stable.min(end)
+            && let Ok(Read::Entries(entries)) = reader.peek(from, 1).await
+            && let Some(first) = entries.first()
+        {
+            times_ms.insert(offset, first.summary.publish_time);
+        }
+    }
+    Ok(times_ms)
+}
+
+/// The first message that a reader gets after a reset.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Target {
+    Earliest,
+    Latest,
+    /// The first message from this time on, in ms since 1970.
+    Time(u64),
+    Offset(u64),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Place {
+    pub(super) offset: Option<u64>,
+    pub(super) lag: Lag,
+}
+
+impl Target {
+    pub(super) async fn locate(self, topic: &Handle, needs_offset: bool) -> AdminResult<Place> {
+        let offsets = topic.gauges().await?.indexes;
+        let history = topic.history(None).await?;
+        let position = match self {
+            _ if needs_offset => return self.locate_offset(topic).await,
+            // Reading by offset would give the topic offsets for good, which a preview must not do.
+            Target::Offset(_) if offsets.1 == 0 => {
+                return Err(AdminError::precondition(format!(
+                    "the messages of {} have no offsets, because no Kafka or RocketMQ client has used it; name a time",
+                    topic.name()
+                )));
+            }
+            Target::Offset(_) => return self.locate_offset(topic).await,
+            Target::Latest => return Ok(Place { offset: None, lag: Lag::exact(0) }),
+            Target::Earliest => history.first(),
+            Target::Time(unix_ms) => history.since(unix_ms).await?,
+        };
+        let backlog = measure(&history, position, history.left_from(position), offsets).await?;
+        Ok(Place { offset: None, lag: backlog.lag })
+    }
+
+    async fn locate_offset(self, topic: &Handle) -> AdminResult<Place> {
+        let mut reader = topic.index_reader().await?;
+        let bounds = reader.bounds().ok_or_else(|| TopicError::NotReady("the topic is closing".into()))?;
+        let offset = match self {
+            Target::Earliest => bounds.start,
+            Target::Latest => bounds.stable,
+            Target::Time(unix_ms) => {
+                let search = tokio::time::timeout(SEARCH_TIMEOUT, reader.first_since(unix_ms)).await;
+                let found =
+                    search.map_err(|_| TopicError::NotReady("the search by time has timed out".into()))??;
+                found.map_or(bounds.stable, |(offset, _)| offset.min(bounds.stable))
+            }
+            Target::Offset(offset) if (bounds.start..=bounds.stable).contains(&offset) => offset,
+            Target::Offset(offset) => {
+                return Err(AdminError::precondition(format!(
+                    "offset {offset} is outside of {}, whose offsets go from {} to {}",
+                    topic.name(),
+                    bounds.start,
+                    bounds.stable
+                )));
+            }
+        };
+        let (_, end) = topic.gauges().await?.indexes;
+        Ok(Place { offset: Some(offset), lag: Lag::exact(end.saturating_sub(offset)) })
+    }
+
+    pub(super) async fn apply(self, topic: &Handle, subscription: &str) -> Result<(), TopicError> {
+        let target = match self {
+            Target::Earliest => SeekTarget::Id(StartPosition::Earliest),
+            Target::Latest => SeekTarget::Id(StartPosition::Latest),
+            Target::Time(unix_ms) => SeekTarget::PublishTime(unix_ms),
+            Target::Offset(offset) => return topic.reset_to_index(subscription, offset).await,
+        };
+        topic.reset_cursor(subscription, target).await
+    }
+}

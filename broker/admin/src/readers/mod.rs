@@ -1,0 +1,144 @@
+//! Lists, resets and deletes whatever reads a topic: subscriptions, Kafka's groups, share groups, RocketMQ's groups and
+//! queues. Pulsar does not have these paths.
+//!
+//! Any broker serves a request, and asks the owner of each partition and the coordinator of each group. This module knows a
+//! protocol only through [`magnetar_broker_core::inspection`].
+
+mod changing;
+mod listing;
+mod measuring;
+mod owner;
+
+use std::fmt;
+
+pub use magnetar_broker_core::inspection::{Member, ReaderKind};
+use magnetar_common::text::count;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::listing::list;
+pub(crate) use self::owner::{Work, at_owner};
+use super::routes::Requirement::{Broker, Consume, Lookup};
+use super::routes::{Routes, delete, get, post};
+
+/// Maximum number of members that a reader lists.
+const MEMBERS_MAX: usize = 200;
+const RESET_PARAMETERS: &[&str] = &["to", "since", "offset", "partition", "groupNamespace"];
+
+pub(super) fn routes() -> Routes {
+    let reset = get(Consume, changing::preview_reset).query(RESET_PARAMETERS);
+    Routes::new()
+        .route("/{tenant}/{namespace}/{topic}/readers", get(Lookup, listing::serve).query(&["name"]))
+        .route(
+            "/{tenant}/{namespace}/{topic}/reader/{subscription}",
+            delete(Consume, changing::remove).query(&["force", "groupNamespace"]),
+        )
+        .route(
+            "/{tenant}/{namespace}/{topic}/reader/{subscription}/reset",
+            reset.post(Consume, changing::reset).query(RESET_PARAMETERS),
+        )
+}
+
+pub(super) fn broker_routes() -> Routes {
+    Routes::new().route(owner::PATH, post(Broker, owner::serve))
+}
+
+/// One reader of one topic.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Reader {
+    pub name: String,
+    pub kind: ReaderKind,
+    /// The namespace of a Kafka group, which may differ from the topic's.
+    pub group_namespace: Option<String>,
+    /// The type of a subscription that has consumers, or the state of a Kafka group.
+    pub state: Option<String>,
+    pub member_count: u64,
+    /// Some of the members. A queue lists none.
+    pub members: Vec<Member>,
+    /// The messages that the reader has not acknowledged or committed.
+    pub lag: Lag,
+    /// The age of the oldest such message by its publish time, if there is one and it was read.
+    pub age_seconds: Option<u64>,
+    pub partitions: Vec<PartitionLag>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PartitionLag {
+    pub partition: u32,
+    pub lag: Lag,
+    /// The offset that a Kafka group has committed.
+    pub offset: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Lag {
+    pub messages: u64,
+    /// Whether the number was extrapolated from the sizes of the first batches.
+    pub is_estimate: bool,
+}
+
+/// The effect of a reset.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Reset {
+    /// Whether the reader was moved. It is false in a preview.
+    pub is_applied: bool,
+    pub partitions: Vec<PartitionReset>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PartitionReset {
+    pub partition: u32,
+    pub lag_before: Lag,
+    pub lag_after: Lag,
+    /// The new offset, if the reader is a Kafka group or the request names one.
+    pub offset: Option<u64>,
+}
+
+impl Lag {
+    fn exact(messages: u64) -> Lag {
+        Lag { messages, is_estimate: false }
+    }
+
+    fn add(&mut self, other: Lag) {
+        self.messages += other.messages;
+        self.is_estimate |= other.is_estimate;
+    }
+}
+
+impl fmt::Display for Lag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", if self.is_estimate { "≈ " } else { "" }, count(self.messages))
+    }
+}
+
+impl Reader {
+    /// Returns the remarks on a Kafka group's assignment, each with a leading semicolon.
+    pub(crate) fn explain_assignment(&self) -> String {
+        let mut remarks = String::new();
+        if self.members.is_empty() || self.state.as_deref() != Some("Stable") {
+            return remarks;
+        }
+        let is_complete = self.members.len() as u64 == self.member_count;
+        let slowest = self.partitions.iter().max_by_key(|partition| partition.lag.messages);
+        if let Some(PartitionLag { partition, lag, .. }) = slowest.filter(|slowest| slowest.lag.messages > 0)
+        {
+            remarks += &format!("; partition {partition} has the largest lag ({lag})");
+            match self.members.iter().find(|member| member.partitions.contains(partition)) {
+                Some(member) => {
+                    remarks += &format!(", and is assigned to {:?} at {}", member.name, member.address)
+                }
+                None if is_complete => remarks += ", and is assigned to no member",
+                None => {}
+            }
+        }
+        let idle = self.members.iter().filter(|member| member.partitions.is_empty()).count();
+        if idle > 0 && is_complete {
+            remarks += &format!("; members without a partition of this topic: {idle}");
+        }
+        remarks
+    }
+}

@@ -1,0 +1,124 @@
+//! Sends a piece of work to the broker that owns a topic, and does it there. The sender has checked its caller's permissions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::http::Method;
+use magnetar_broker_core::inspection::Inspection;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::topic_name::TopicName;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::measuring::{self, Target};
+use crate::error::{AdminError, AdminResult};
+use crate::extract::Body;
+use crate::{Service, kafka_groups, partitioners, targets};
+
+pub(super) const PATH: &str = "/broker-stats/readers";
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Work {
+    /// Returns a [`measuring::Survey`] of the subscription `only`, or of all, and of the messages at these offsets.
+    Survey {
+        only: Option<String>,
+        offsets: Vec<u64>,
+    },
+    /// Returns the [`measuring::Place`] of a target, for a reader that keeps an offset or for one that does not.
+    Locate {
+        target: Target,
+        needs_offset: bool,
+    },
+    Move {
+        subscription: String,
+        target: Target,
+    },
+    Delete {
+        subscription: String,
+        force: bool,
+    },
+    /// Returns the keys of some of the newest messages.
+    Keys,
+    /// Returns the members of a Kafka group. This variant and the next go to the group's coordinator.
+    Members {
+        group: String,
+        topic: String,
+    },
+    ChangeOffsets {
+        group: String,
+        topic: String,
+        offsets: Option<BTreeMap<i32, u64>>,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    topic: String,
+    work: Work,
+}
+
+pub(crate) async fn at_owner<T: DeserializeOwned>(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    work: Work,
+) -> AdminResult<T> {
+    let Some(owner) = service.remote_owner(topic).await? else {
+        return serde_json::from_value(Box::pin(perform(service, topic, work)).await?)
+            .map_err(AdminError::internal);
+    };
+    let body = json!(Request { topic: topic.to_string(), work }).to_string();
+    let response = service.call_broker(&owner, Method::POST, &format!("/admin/v2{PATH}"), body).await?;
+    if response.is_success() { response.json().map_err(AdminError::internal) } else { Err(response.into()) }
+}
+
+/// Does some work at the coordinator of the Kafka group with this full name.
+pub(super) async fn at_coordinator<T: DeserializeOwned>(
+    service: &Arc<BrokerService>,
+    group: &str,
+    work: Work,
+) -> AdminResult<T> {
+    let groups = service.groups_of(kafka_groups::PROTOCOL).ok_or_else(kafka_is_off)?;
+    at_owner(service, &groups.state_topic_of(group), work).await
+}
+
+pub(super) async fn serve(service: Service, body: Body) -> AdminResult<Json<Value>> {
+    let Request { topic, work } = body.json()?;
+    Box::pin(perform(&service, &topic.parse()?, work)).await.map(Json)
+}
+
+async fn perform(service: &Arc<BrokerService>, owned: &TopicName, work: Work) -> AdminResult<Value> {
+    let load = || targets::load(service, owned);
+    Ok(match work {
+        Work::Survey { only, offsets } => {
+            json!(measuring::survey(&load().await?, only.as_deref(), offsets).await?)
+        }
+        Work::Locate { target, needs_offset } => json!(target.locate(&load().await?, needs_offset).await?),
+        Work::Move { subscription, target } => {
+            target.apply(&load().await?, &subscription).await?;
+            Value::Null
+        }
+        Work::Delete { subscription, force } => {
+            load().await?.delete_subscription(&subscription, force).await?;
+            Value::Null
+        }
+        Work::Keys => json!(partitioners::newest_keys(&load().await?).await?),
+        Work::Members { group, topic } => {
+            json!(kafka(service)?.members(service, &group, &topic.parse()?).await?)
+        }
+        Work::ChangeOffsets { group, topic, offsets } => {
+            kafka(service)?.change_offsets(service, &group, &topic.parse()?, offsets).await?;
+            Value::Null
+        }
+    })
+}
+
+fn kafka(service: &BrokerService) -> AdminResult<&dyn Inspection> {
+    let found = service.inspections().into_iter().find(|(name, _)| *name == kafka_groups::PROTOCOL);
+    found.map(|(_, inspection)| inspection).ok_or_else(kafka_is_off)
+}
+
+fn kafka_is_off() -> AdminError {
+    AdminError::precondition("Kafka's groups need --kafka-port on every broker")
+}

@@ -1,0 +1,53 @@
+//! Describes a topic as the clients of each protocol see it. Pulsar does not have this path.
+
+use std::collections::BTreeMap;
+
+use axum::{Extension, Json};
+use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_common::topic_name::{Domain, TopicName};
+use serde_json::{Value, json};
+
+use super::error::{AdminError, AdminResult};
+use super::extract::Topic;
+use super::routes::Requirement::Lookup;
+use super::routes::get;
+use super::{Routes, Service, kafka_groups, targets};
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/{tenant}/{namespace}/{topic}/views", get(Lookup, views))
+}
+
+/// Returns one view for each protocol that uses the topic, and `offsets` if its messages have any.
+async fn views(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Topic(topic): Topic,
+) -> AdminResult<Json<BTreeMap<&'static str, Value>>> {
+    let mut views = BTreeMap::new();
+    if topic.domain() != Domain::Persistent {
+        return Ok(Json(views));
+    }
+    let partitions = targets::expand(&service, &topic).await?;
+    if partitions.first() == Some(&topic) && !service.store.topic_exists(&topic).await? {
+        return Err(AdminError::not_found(format!("topic {topic}")));
+    }
+    let whole = topic.without_partition();
+    for (protocol, inspection) in service.inspections() {
+        if let Some(view) = inspection.view(&service, &caller, &whole).await? {
+            views.insert(protocol, view);
+        }
+    }
+    let asked = stream::iter(partitions).map(|partition| offsets(&service, &caller, partition));
+    let offsets: Vec<Value> = asked.buffered(targets::TOPICS_AT_A_TIME).try_collect().await?;
+    if offsets.iter().any(|range| range["end"] != 0) {
+        views.insert("offsets", offsets.into());
+    }
+    Ok(Json(views))
+}
+
+async fn offsets(service: &BrokerService, caller: &Caller, partition: TopicName) -> AdminResult<Value> {
+    let (start, end) = kafka_groups::offsets_at_owner(service, caller, &partition).await?;
+    Ok(json!({ "partition": partition.partition().unwrap_or(0), "start": start, "end": end }))
+}

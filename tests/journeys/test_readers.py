@@ -1,0 +1,197 @@
+"""Readers of every protocol are listed, reset and deleted through a broker that owns only some of their partitions."""
+
+import json
+import unittest
+import zlib
+
+import confluent_kafka as rdkafka
+import pika
+import pulsar
+from confluent_kafka.admin import AdminClient, NewTopic
+from stage import SOON, Stage, receive, wait_for
+
+PARTITIONS = 8
+
+
+class Readers(unittest.TestCase):
+    maxDiff = None
+
+    @classmethod
+    def setUpClass(cls):
+        cls.on = on = cls.enterClassContext(Stage())
+        etcd = on.etcd()
+        for number in range(3):
+            on.bookie(etcd, f"b{number}")
+        flags = f"broker {etcd} --lease 30 --kafka-port 0 --amqp-port 0"
+        cls.other = on.serve(f"{flags} --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        on.broker(flags)
+        wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
+        on.admin("namespaces set-retention public/default --time -1 --size -1")
+        cls.kafka = {"bootstrap.servers": on.process.told["kafka"], "log_level": 0}
+
+    def create(self, topic, **settings):
+        admin = AdminClient(self.kafka)
+        admin.create_topics([NewTopic(topic, PARTITIONS, config=settings)])[topic].result(SOON)
+
+    def produce(self, topic, records, **settings):
+        producer = rdkafka.Producer(self.kafka | settings)
+        for record in records:
+            producer.produce(topic, **record)
+        self.assertEqual(producer.flush(SOON), 0)
+
+    def consumer(self, group):
+        settings = {"group.id": group, "client.id": "till", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+        return rdkafka.Consumer(self.kafka | settings)
+
+    def reader(self, topic, name):
+        (found,) = (reader for reader in self.on.admin(f"readers list {topic}") if reader["name"] == name)
+        return found
+
+    def lag(self, topic, name):
+        lag = self.reader(topic, name)["lag"]
+        self.assertFalse(lag["isEstimate"])
+        return lag["messages"]
+
+    def refusal(self, line):
+        done = self.on.attempt(f"admin {line}")
+        self.assertNotEqual(done.returncode, 0, done)
+        return done.stderr
+
+    def channel(self):
+        connection = self.enterContext(pika.BlockingConnection(pika.URLParameters(f"amqp://{self.on.process.told['amqp']}")))
+        channel = connection.channel()
+        channel.confirm_delivery()
+        return channel
+
+    def test_a_kafka_group_is_previewed_reset_and_deleted_but_not_under_its_members(self):
+        on = self.on
+        self.create("orders")
+        hour_ms = 3_600_000
+        records = [{"value": "x", "partition": n % PARTITIONS, "timestamp": (1 + n // PARTITIONS) * hour_ms} for n in range(80)]
+        self.produce("orders", records)
+        owners = {on.admin(f"topics lookup orders-partition-{n}")["httpUrl"] for n in range(PARTITIONS)}
+        self.assertEqual(len(owners), 2)
+        consumer = self.consumer("billing")
+        consumer.subscribe(["orders"])
+        wait_for(lambda: consumer.poll(1))
+        consumer.commit(offsets=[rdkafka.TopicPartition("orders", n, 4 if n == 5 else 8) for n in range(PARTITIONS)], asynchronous=False)
+
+        group = self.reader("orders", "billing")
+        self.assertEqual((group["kind"], group["lag"]["messages"], group["memberCount"]), ("kafkaGroup", 20, 1))
+        self.assertEqual((group["members"][0]["name"], group["members"][0]["partitions"]), ("till", list(range(PARTITIONS))))
+        self.assertIsNotNone(group["ageSeconds"])
+        self.assertRegex(on.admin("topics why orders billing")["because"], r'partition 5 has the largest lag \(6\), and is assigned to "till"')
+        self.assertIn("has members", self.refusal("readers reset orders billing --to earliest --execute"))
+        self.assertIn("has members", self.refusal("readers delete orders billing"))
+        consumer.close()
+
+        self.assertIn("Nothing was changed", on.run("admin readers reset orders billing --to earliest"))
+        self.assertIn("--partition", self.refusal("readers reset orders billing --offset 3 --execute"))
+        self.assertIn("from 0 to 10", self.refusal("readers reset orders billing --offset 11 --partition 0 --execute"))
+        self.assertEqual(self.lag("orders", "billing"), 20)
+        for target, lag in (("--to earliest", 80), ("--offset 7 --partition 2", 73), ("--to latest", 0), ("--since 1970-01-01T08:00:00Z", 24)):
+            on.admin(f"readers reset orders billing {target} --execute")
+            self.assertEqual(self.lag("orders", "billing"), lag, target)
+        consumer = self.consumer("billing")
+        self.assertEqual(consumer.committed([rdkafka.TopicPartition("orders", 5)], SOON)[0].offset, 7)
+        consumer.close()
+        on.admin("readers delete orders billing")
+        self.assertEqual(on.admin("readers list orders"), [])
+
+    def test_the_lag_of_a_subscription_counts_the_messages_of_batches(self):
+        on = self.on
+        consumer = on.client.subscribe("batched", "s", pulsar.ConsumerType.Shared, consumer_name="one", batch_index_ack_enabled=True)
+        on.send("batched", [str(number) for number in range(30)], batch=10)
+        for message in receive(consumer, 13):
+            consumer.acknowledge(message)
+        wait_for(lambda: self.lag("batched", "s") == 17, lambda: self.reader("batched", "s"))
+        self.assertEqual([member["name"] for member in self.reader("batched", "s")["members"]], ["one"])
+        self.assertIn("has members", self.refusal("readers delete batched s"))
+        consumer.close()
+        self.assertIn("have no offsets", self.refusal("readers reset batched s --offset 3"))
+        (plan,) = on.admin("readers reset batched s --to earliest")["partitions"]
+        self.assertEqual((plan["lagAfter"]["messages"], self.lag("batched", "s")), (30, 17))
+        on.admin("readers reset batched s --to earliest --execute")
+        self.assertEqual(self.lag("batched", "s"), 30)
+
+        on.send("batched", ["x" * 10_000] * 100, batch=5)
+        self.assertTrue(self.reader("batched", "s")["lag"]["isEstimate"])
+        on.admin("readers delete batched s")
+        self.assertEqual(on.admin("topics subscriptions batched"), [])
+
+    def test_a_queue_shows_its_real_consumers_its_limit_and_readable_properties(self):
+        on, channel = self.on, self.channel()
+        on.admin("""queues declare jobs --arguments '{"x-max-length": 2, "x-overflow": "reject-publish"}'""")
+        on.admin("exchanges declare work --type topic")
+        on.admin("queues bind jobs work -k 'job.*'")
+        self.assertEqual(on.admin("exchanges route work -k job.mail")["queues"], ["jobs"])
+        self.assertEqual(on.admin("exchanges route work -k other")["queues"], [])
+        channel.basic_publish("work", "job.mail", "a", pika.BasicProperties(correlation_id="c-1", headers={"tries": 3}))
+        self.assertTrue(on.admin("exchanges publish work -k job.fax -m b")["routed"])
+
+        queue = self.reader("jobs", "amqp")
+        self.assertEqual((queue["kind"], queue["memberCount"], queue["lag"]["messages"]), ("queue", 0, 2))
+        view = on.admin("topics views jobs")["amqp"]
+        self.assertEqual((view["arguments"]["x-max-length"], view["bindings"][0]["routingKey"]), (2, "job.*"))
+        self.assertIn("maximum length of 2, so new messages are rejected", on.admin("topics why jobs")["because"])
+        (found,) = on.browse("jobs --where amqp.correlation_id=c-1")
+        self.assertEqual((found["payload"], found["properties"]["amqp.headers.tries"]), ("a", "3"))
+        self.assertIn("queues delete", self.refusal("readers delete jobs amqp --force"))
+        channel.basic_consume("jobs", lambda *_: None)
+        self.assertEqual(self.reader("jobs", "amqp")["memberCount"], 1)
+
+    def test_a_move_between_queues_keeps_every_message_even_if_the_destination_is_full(self):
+        on, channel = self.on, self.channel()
+        channel.queue_declare("from", durable=True)
+        channel.queue_declare("to", durable=True)
+        channel.queue_declare("small", durable=True, arguments={"x-max-length": 3, "x-overflow": "reject-publish"})
+        for number in range(250):
+            channel.basic_publish("", "from", str(number), pika.BasicProperties(message_id=str(number)))
+        self.assertIn("3 messages were moved", self.refusal("queues move from --to small -n 5"))
+        self.assertIn("another queue", self.refusal("queues move from --to from"))
+        wait_for(lambda: on.admin("queues get from")["messages_ready"] == 247)
+        self.assertEqual(on.admin("queues move from --to to -n 7"), {"moved": 7, "left": 240})
+        self.assertEqual(on.admin("queues move from --to to"), {"moved": 240, "left": 0})
+        received = []
+        for queue in ("small", "to", "from"):
+            while (message := channel.basic_get(queue, auto_ack=True))[0]:
+                received.append((message[1].message_id, message[2].decode()))
+        self.assertEqual(received, [(str(number), str(number)) for number in range(250)])
+
+    def test_a_published_key_goes_to_the_partition_that_the_producers_choose(self):
+        on = self.on
+        for partitioner in ("murmur2_random", "consistent_random", "fnv1a_random"):
+            self.create(partitioner)
+            keys = [f"key-{zlib.crc32(bytes([number]))}"[: 5 + number % 7] + "é" * (number % 2) for number in range(40)]
+            self.produce(partitioner, [{"key": key, "value": "client"} for key in keys], partitioner=partitioner)
+            messages = [{"key": key, "payload": "rest"} for key in keys]
+            on.text(f"/topics/persistent/public/default/{partitioner}?partitioner=auto", {"messages": messages})
+            places = {"client": set(), "rest": set()}
+            for message in on.browse(partitioner):
+                places[message["payload"]].add((message["key"], message["id"].split(":")[2]))
+            self.assertEqual(places["rest"], places["client"], partitioner)
+
+    def test_a_compacted_topic_shows_its_cleanup_policy_and_no_retention(self):
+        self.create("prices", **{"cleanup.policy": "compact"})
+        self.produce("prices", [{"key": "tea", "value": "2", "partition": 1}])
+        views = self.on.admin("topics views prices")
+        self.assertEqual(views["kafka"]["settings"], {"cleanup.policy": "compact"})
+        self.assertEqual(views["offsets"][1], {"partition": 1, "start": 0, "end": 1})
+
+    def test_rabbitmqs_health_checks_tell_a_listener_from_a_missing_one(self):
+        port = self.on.process.told["amqp"].rsplit(":", 1)[1]
+        checks = {"alarms": 200, "virtual-hosts": 200, f"port-listener/{port}": 200, "protocol-listener/amqp": 200}
+        for check, status in (checks | {"port-listener/1": 503, "protocol-listener/mqtt": 503}).items():
+            response = self.on.open(f"/api/health/checks/{check}")
+            self.assertEqual((response.status, json.load(response)["status"]), (status, "ok" if status == 200 else "failed"), check)
+
+
+class Storage(unittest.TestCase):
+    def test_rabbitmqs_alarm_check_fails_while_too_few_bookies_take_writes(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        bookie = on.bookie(etcd, "only")
+        on.broker(f"broker {etcd} --amqp-port 0 --ensemble 1 --write-quorum 1 --ack-quorum 1")
+        self.assertEqual(on.open("/api/health/checks/alarms").status, 200)
+        bookie.terminate()
+        wait_for(lambda: on.open("/api/health/checks/alarms").status == 503)
