@@ -5,11 +5,26 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
+use magnetar_common::backoff::Backoff;
+use magnetar_common::format_version::FormatVersion;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdTls, EtcdUser, MetadataError, SharedMetadata};
 use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
-use magnetar_common::{Environment, format_version, text};
+use magnetar_common::{Environment, cluster, format_version, text};
+
+/// Delay between two attempts of a server that waits for the metadata store.
+const WAIT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
+
+/// Parts of the errors for wrong credentials or TLS settings. The etcd client reports these as an unavailable store, and
+/// only their text tells them apart.
+const WRONG_SETTINGS: [&str; 4] = [
+    "rejected the user name or password",
+    "invalid peer certificate",
+    "received fatal alert",
+    "InvalidContentType",
+];
 
 /// The address and credentials of the metadata store.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +87,15 @@ impl Settings {
         let password_file = self.password_file.clone();
         Ok(EtcdConfig { user, password_file, tls, ..EtcdConfig::parse(url)? })
     }
+
+    /// Adds the flag and the URL to the error of a failed connection.
+    fn explain(&self, error: MetadataError) -> anyhow::Error {
+        let url = self.address();
+        if matches!(error, MetadataError::Unavailable(_)) {
+            return anyhow::anyhow!("--metadata: {error}; is etcd running at {url}?");
+        }
+        anyhow::Error::new(error).context(format!("--metadata {url}"))
+    }
 }
 
 /// Connects to the metadata store. Fails within about ten seconds if the store does not respond, and if the cluster's
@@ -81,20 +105,59 @@ pub(crate) async fn connect(
     role: &str,
     env: &Environment,
 ) -> anyhow::Result<SharedMetadata> {
-    let (config, url) = (settings.config(role)?, settings.address());
-    let connect = async {
-        let store: SharedMetadata = Arc::new(EtcdStore::connect(&config, env.clock.clone()).await?);
-        format_version::read(&store).await.map(|version| (store, version))
-    };
-    let (store, version) = match connect.await {
-        Ok(connected) => connected,
-        Err(error @ MetadataError::Unavailable(_)) => {
-            anyhow::bail!("--metadata: {error}; is etcd running at {url}?")
-        }
-        Err(error) => return Err(error).with_context(|| format!("--metadata {url}")),
-    };
+    let config = settings.config(role)?;
+    let (store, version) = open(&config, env).await.map_err(|error| settings.explain(error))?;
     version.check_supported().map_err(anyhow::Error::msg)?;
     Ok(store)
+}
+
+/// Connects a server to the metadata store, and writes the metadata of a new cluster. With `waits`, it retries for as
+/// long as the store is unavailable, but still fails if the settings are wrong. Cancel-safe.
+pub(crate) async fn join(
+    settings: &Settings,
+    role: &str,
+    waits: bool,
+    env: &Environment,
+) -> anyhow::Result<SharedMetadata> {
+    let url = settings.address();
+    if waits && settings.url.is_some() {
+        tracing::info!(url, "waiting for the metadata store");
+    }
+    let mut backoff = WAIT_BACKOFF;
+    loop {
+        let config = settings.config(role)?;
+        let error = match open(&config, env).await {
+            Ok((store, version)) => {
+                version.check_supported().map_err(anyhow::Error::msg)?;
+                match cluster::initialize(&store, &*env.random).await {
+                    Ok(_) => return Ok(store),
+                    Err(error) if waits && is_outage(&error) => error,
+                    Err(error) => {
+                        return Err(error).context("cannot initialize the cluster in the metadata store");
+                    }
+                }
+            }
+            Err(error) if waits && is_outage(&error) => error,
+            Err(error) => return Err(settings.explain(error)),
+        };
+        tracing::warn!(url, %error, "still waiting for the metadata store; the {role} starts when it responds");
+        env.clock.sleep(backoff.after_failure()).await;
+    }
+}
+
+async fn open(
+    config: &EtcdConfig,
+    env: &Environment,
+) -> Result<(SharedMetadata, FormatVersion), MetadataError> {
+    let store: SharedMetadata = Arc::new(EtcdStore::connect(config, env.clock.clone()).await?);
+    let version = format_version::read(&store).await?;
+    Ok((store, version))
+}
+
+/// Returns whether the error can end without a change to this process's settings.
+fn is_outage(error: &MetadataError) -> bool {
+    let MetadataError::Unavailable(reason) = error else { return false };
+    !WRONG_SETTINGS.iter().any(|part| reason.contains(part))
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {

@@ -5,17 +5,18 @@
 
 pub(crate) mod address;
 pub(crate) mod recovery;
+pub(crate) mod rollout;
+pub(crate) mod safe_to_stop;
 pub(crate) mod start;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context;
 use magnetar_bookie::Bookie;
+use magnetar_common::Environment;
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::metadata::SharedMetadata;
-use magnetar_common::{Environment, cluster};
 use magnetar_ledger::replication::Settings;
 use magnetar_ledger::{Client, ClientConfig};
 use magnetar_proto_bookkeeper::BookieId;
@@ -33,6 +34,7 @@ const STOP_MAX: Duration = Duration::from_secs(20);
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) metadata: metadata::Settings,
+    pub(crate) waits_for_metadata: bool,
     /// The directories and all other settings that are local to this bookie.
     pub(crate) bookie: magnetar_bookie::Config,
     pub(crate) extra_journal_dirs: Vec<PathBuf>,
@@ -65,10 +67,7 @@ impl Role {
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let env = Environment::system();
         config.security.check_own_role(&CredentialsFrom::Nowhere, &env).await?;
-        let store = metadata::connect(&config.metadata, "bookie", &env).await?;
-        cluster::initialize(&store, &*env.random)
-            .await
-            .context("cannot initialize the cluster in the metadata store")?;
+        let store = metadata::join(&config.metadata, "bookie", config.waits_for_metadata, &env).await?;
         let advertise = match config.advertise {
             Some(advertise) => advertise,
             None if config.bind.is_unspecified() => {

@@ -13,8 +13,8 @@ use std::time::Duration;
 use anyhow::Context;
 use magnetar_broker_core::config::{BrokerConfig, Membership, TlsPorts};
 use magnetar_broker_server::{Broker, Protocols, Stores};
+use magnetar_common::Environment;
 use magnetar_common::identity::CredentialsFrom;
-use magnetar_common::{Environment, cluster};
 
 use crate::bookie::address;
 use crate::metadata;
@@ -29,6 +29,7 @@ const STOP_MAX: Duration = Duration::from_secs(20);
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) metadata: metadata::Settings,
+    pub(crate) waits_for_metadata: bool,
     pub(crate) cluster: String,
     pub(crate) bind: IpAddr,
     pub(crate) broker_port: u16,
@@ -112,10 +113,7 @@ impl Role {
             "--tls-required needs --tls-ca, because brokers connect to each other"
         );
         config.security.check_own_role(&config.own_credentials, &env).await?;
-        let store = metadata::connect(&config.metadata, "broker", &env).await?;
-        cluster::initialize(&store, &*env.random)
-            .await
-            .context("cannot initialize the cluster in the metadata store")?;
+        let store = metadata::join(&config.metadata, "broker", config.waits_for_metadata, &env).await?;
         let advertise = match config.advertise {
             Some(advertise) => advertise,
             None if config.bind.is_unspecified() => {

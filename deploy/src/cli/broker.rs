@@ -20,6 +20,8 @@ pub(crate) struct Args {
     config: Option<PathBuf>,
     #[command(flatten)]
     metadata: super::metadata::Args,
+    #[command(flatten)]
+    wait: super::metadata::Wait,
     /// Name of the cluster; the cluster is created at the first start
     #[arg(long, default_value = "standalone", value_name = "NAME")]
     cluster: String,
@@ -137,6 +139,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         security,
         own_credentials: args.auth_own_token.map(CredentialsFrom::TokenFile).unwrap_or_default(),
         metadata: args.metadata.into(),
+        waits_for_metadata: args.wait.wait_for_metadata,
         cluster: args.cluster,
         bind: args.bind,
         broker_port: args.broker_port,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::metadata::Settings;
 
 /// Flags of every command that connects to a shared metadata store.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[group(id = "shared-metadata")]
 pub(super) struct Args {
     /// Address of the cluster's metadata store: etcd://host:2379[,host:2379...] or etcd:http://host:2379,...
@@ -28,6 +28,16 @@ pub(super) struct Args {
     /// PEM file with the private key of --metadata-cert
     #[arg(long, value_name = "FILE")]
     metadata_key: Option<PathBuf>,
+}
+
+/// The `--wait-for-metadata` flag of brokers and bookies.
+#[derive(Debug, clap::Args)]
+#[group(id = "metadata-wait")]
+pub(super) struct Wait {
+    /// At startup, wait for as long as the metadata store is unavailable, instead of exiting after about 10 s; a
+    /// rejected password or certificate still ends the process
+    #[arg(long)]
+    pub(super) wait_for_metadata: bool,
 }
 
 impl From<Args> for Settings {

@@ -62,6 +62,16 @@ enum Tool {
     Rebalance(cluster::rebalance::Args),
     /// List the under-replicated ledgers, the elected auditor and the bookies that are draining
     UnderReplicated(cluster::under_replicated::Args),
+    /// Check whether one bookie can be stopped now for a restart; read-only
+    ///
+    /// A stop is safe if every ledger has all its replicas, and no other bookie is needed to accept writes. Exits with 0
+    /// if it is safe, and with 1 if it is not or the check could not be completed.
+    SafeToStop(cluster::safe_to_stop::Args),
+    /// Restart the outdated pods of a cluster on Kubernetes one at a time, whenever that is safe
+    ///
+    /// The Helm chart runs this command in a pod of its own. It restarts etcd, then the bookies, and then the brokers.
+    /// Their StatefulSets must have the update strategy OnDelete.
+    Rollout(cluster::rollout::Args),
 }
 
 /// Runs the chosen tool or, without one, serves as a bookie until a stop signal or a fatal error.
@@ -75,6 +85,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(Tool::Readmit(args)) => cluster::readmit::run(args).await,
         Some(Tool::Rebalance(args)) => cluster::rebalance::run(args).await,
         Some(Tool::UnderReplicated(args)) => cluster::under_replicated::run(args).await,
+        Some(Tool::SafeToStop(args)) => cluster::safe_to_stop::run(args).await,
+        Some(Tool::Rollout(args)) => cluster::rollout::run(args).await,
         None => serve::run(args.serve).await.map(|()| ExitCode::SUCCESS),
     }
 }

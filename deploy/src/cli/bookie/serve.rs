@@ -22,6 +22,8 @@ pub(super) struct Args {
     config: Option<PathBuf>,
     #[command(flatten)]
     metadata: metadata::Args,
+    #[command(flatten)]
+    wait: metadata::Wait,
     /// Directory for the journal, ideally on a fast, dedicated disk; required, and created if it does not
     /// exist
     #[arg(long, value_name = "DIR")]
@@ -111,6 +113,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     let config = Config {
         security,
         metadata: args.metadata.into(),
+        waits_for_metadata: args.wait.wait_for_metadata,
         bookie: args.tuning.config(journal_dir, args.ledger_dir),
         extra_journal_dirs: args.extra_journal_dir,
         bind: args.bind,

@@ -7,6 +7,8 @@ pub(super) mod drain;
 pub(super) mod forget;
 pub(super) mod readmit;
 pub(super) mod rebalance;
+pub(super) mod rollout;
+pub(super) mod safe_to_stop;
 pub(super) mod under_replicated;
 
 use std::path::PathBuf;
@@ -20,7 +22,7 @@ use magnetar_ledger::{Client, ClientConfig};
 use crate::cli::metadata;
 
 /// The flags of a tool that connects to the bookies.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 struct BookieTls {
     /// PEM file with the CA certificates of the bookies [default: connect without TLS]
     #[arg(long, value_name = "FILE")]
