@@ -99,6 +99,8 @@ fn installed_packages_publish_and_consume() -> Result<()> {
     package.env("DPKG_DEB_COMPRESSOR_LEVEL", "0");
     output(package.arg(made.path()).env("MAGNETAR_BIN", binary()))?;
     check_archive(&find(made.path(), ".tar.gz")?, &roots.path().join("archive"))?;
+    // The suite tests/kubernetes/test_image.py runs the image.
+    find(made.path(), ".oci.tar")?;
     if !has(&["dpkg", "dpkg-deb", "systemd-sysusers"]) {
         println!("SKIPPED package/debian: dpkg or systemd-sysusers is missing");
         return Ok(());
