@@ -35,6 +35,9 @@ spec:
   # needs its own node (see the affinity). With only three nodes, set this to 3, or rolling updates wait for the fourth pod.
   replicas: 4
   podManagementPolicy: Parallel
+  # The pod in rollout.yaml deletes each outdated pod when that is safe.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
   template:
@@ -90,12 +93,25 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             # List every member: with one shared address, a client cannot fail over from a member that has lost quorum.
             - {name: MAGNETAR_BOOKIE_METADATA, value: "etcd://etcd-0.etcd:2379,etcd-1.etcd:2379,etcd-2.etcd:2379"}
+            - {name: MAGNETAR_BOOKIE_WAIT_FOR_METADATA, value: "true"}
           ports:
             - {name: bookie, containerPort: 3181}
             - {name: http, containerPort: 8000}
           readinessProbe:
             httpGet: {path: /api/v1/bookie/is_ready, port: http}
             periodSeconds: 5
+          # This path does not depend on other pods, so an outage of etcd restarts nothing.
+          livenessProbe:
+            httpGet: {path: /api/v1/bookie/is_ready, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # A start has no time limit, because a restart would not shorten it.
+          startupProbe:
+            httpGet: {path: /api/v1/bookie/is_ready, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 2147483647
           resources:
             requests: {cpu: "1", memory: 1Gi}
             limits: {memory: 2Gi}

@@ -44,6 +44,9 @@ spec:
   serviceName: magnetar-broker
   replicas: 2
   podManagementPolicy: Parallel
+  # The pod in rollout.yaml deletes each outdated pod when that is safe.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
   template:
@@ -101,12 +104,25 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             # List every member: with one shared address, a client cannot fail over from a member that has lost quorum.
             - {name: MAGNETAR_BROKER_METADATA, value: "etcd://etcd-0.etcd:2379,etcd-1.etcd:2379,etcd-2.etcd:2379"}
+            - {name: MAGNETAR_BROKER_WAIT_FOR_METADATA, value: "true"}
           ports:
             - {name: pulsar, containerPort: 6650}
             - {name: http, containerPort: 8080}
           readinessProbe:
             httpGet: {path: /status.html, port: http}
             periodSeconds: 5
+          # This path does not depend on other pods, so an outage of etcd restarts nothing.
+          livenessProbe:
+            httpGet: {path: /status.html, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # A start has no time limit, because a restart would not shorten it.
+          startupProbe:
+            httpGet: {path: /status.html, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 2147483647
           resources:
             requests: {cpu: "1", memory: 512Mi}
             limits: {memory: 2Gi}

@@ -1,4 +1,4 @@
-# Runs three etcd members. To use an existing etcd, omit this file and change the METADATA variables of brokers and bookies.
+# Runs three etcd members. To use an existing etcd, omit this file and change the addresses of etcd in the other files.
 apiVersion: v1
 kind: Service
 metadata:
@@ -50,6 +50,9 @@ spec:
   serviceName: etcd
   replicas: 3
   podManagementPolicy: Parallel
+  # The pod in rollout.yaml deletes each outdated pod when that is safe.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: etcd}
   template:
@@ -110,6 +113,18 @@ spec:
           readinessProbe:
             httpGet: {path: /health, port: metrics}
             periodSeconds: 5
+          # This path does not depend on other pods, so an outage of etcd restarts nothing.
+          livenessProbe:
+            httpGet: {path: "/health?serializable=true&exclude=NOSPACE&exclude=CORRUPT", port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # A start has no time limit, because a restart would not shorten it.
+          startupProbe:
+            httpGet: {path: "/health?serializable=true&exclude=NOSPACE&exclude=CORRUPT", port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 2147483647
           resources:
             requests: {cpu: 250m, memory: 512Mi}
           volumeMounts:

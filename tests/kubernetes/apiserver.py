@@ -1,9 +1,10 @@
-"""A real kube-apiserver with its own etcd on loopback. It has no controllers and no nodes, so no pod runs."""
+"""A real kube-apiserver with its own etcd on loopback. It has no nodes, and controllers only on request."""
 
 import contextlib
 import http.client
 import json
 import os
+import pathlib
 import secrets
 import ssl
 import subprocess
@@ -16,7 +17,7 @@ CUSTOM_KINDS = {"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.
 
 
 def plural(kind: str) -> str:
-    return kind.lower().replace("policy", "policie") + "s"
+    return kind.lower().replace("policy", "policie").replace("ingress", "ingresse") + "s"
 
 
 class ApiServer(Host):
@@ -27,6 +28,7 @@ class ApiServer(Host):
         self.spawn("etcd", [os.environ["MAGNETAR_ETCD"], *urls])
 
         self.port = self.free_port()
+        self.url = f"https://127.0.0.1:{self.port}"
         self.token = secrets.token_hex()
         (self.folder / "tokens.csv").write_text(f"{self.token},admin,1,system:masters\n")
         self.certificate(self.folder / "tls", "apiserver", ["IP:127.0.0.1"], ["serverAuth"])
@@ -40,6 +42,7 @@ class ApiServer(Host):
             "tls-cert-file": "tls/tls.crt",
             "tls-private-key-file": "tls/tls.key",
             "token-auth-file": "tokens.csv",
+            "authorization-mode": "RBAC",
             "service-account-issuer": "test",
             "service-account-key-file": "tls/tls.crt",
             "service-account-signing-key-file": "tls/tls.key",
@@ -56,6 +59,23 @@ class ApiServer(Host):
         for kind, group in CUSTOM_KINDS.items():
             self.define(kind, group)
 
+    def start_controllers(self) -> None:
+        """Starts the controllers of StatefulSets and of disruption budgets."""
+        flags = ["--kubeconfig=kubeconfig", "--controllers=statefulset,disruption", "--leader-elect=false"]
+        self.spawn("controllers", [os.environ["MAGNETAR_KUBE_CONTROLLER_MANAGER"], *flags, "--secure-port=0"])
+
+    def service_account(self, namespace: str, name: str) -> pathlib.Path:
+        """Returns a directory with the files that a pod of this service account would have."""
+        path = f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}/token"
+        status, text = self.request("POST", path, {"spec": {}})
+        assert status == 201, text
+        directory = self.folder / f"account-{name}"
+        directory.mkdir()
+        (directory / "token").write_text(json.loads(text)["status"]["token"])
+        (directory / "namespace").write_text(namespace)
+        (directory / "ca.crt").write_bytes((self.folder / "ca.crt").read_bytes())
+        return directory
+
     def is_ready(self) -> bool:
         assert self.process.poll() is None, self.log("apiserver")
         with contextlib.suppress(OSError):
@@ -63,7 +83,7 @@ class ApiServer(Host):
         return False
 
     def write_kubeconfig(self) -> None:
-        cluster = {"server": f"https://127.0.0.1:{self.port}", "certificate-authority": str(self.folder / "ca.crt")}
+        cluster = {"server": self.url, "certificate-authority": str(self.folder / "ca.crt")}
         config = {
             "clusters": [{"name": "test", "cluster": cluster}],
             "users": [{"name": "test", "user": {"token": self.token}}],

@@ -32,6 +32,11 @@ SECURED: Object = {
 # The tests find the Service of an external host through this annotation, as a DNS controller would.
 HOST_ANNOTATION = "example.com/hostname"
 EXTERNAL: Object = {"enabled": True, "host": "broker-{index}.example.com", "annotations": {HOST_ANNOTATION: "{host}"}}
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+AFFINITY: Object = {
+    "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{"matchExpressions": [{"key": "disks", "operator": "Exists"}]}]}},
+    "podAntiAffinity": {REQUIRED: [{"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "database"}}}]},
+}
 
 VALUE_SETS: dict[str, Object] = {
     "default": {},
@@ -39,14 +44,17 @@ VALUE_SETS: dict[str, Object] = {
     "secured-standalone": SECURED | {"mode": "standalone", "external": EXTERNAL},
     "secured": SECURED
     | {
-        "external": EXTERNAL,
+        "external": EXTERNAL | {"extraListeners": ["http"]},
+        "ingress": {"enabled": True, "host": "console.example.com", "tlsSecretName": "console", "className": "public"},
         "broker": {"autoscaling": {"enabled": True, "maxReplicas": 3}},
         "bookie": {"zonesAsRacks": True, "podsHaveZoneLabel": True},
         "etcd": {"tlsSecretName": "etcd-tls"},
     },
     "node-ports": {
-        "listeners": {"kafka": True},
-        "external": EXTERNAL | {"type": "NodePort", "host": "nodes.example.com", "allowInsecure": True},
+        "listeners": {"kafka": True, "amqp": True, "rocketmq": True},
+        "external": EXTERNAL
+        | {"type": "NodePort", "host": "nodes.example.com", "allowInsecure": True}
+        | {"extraListeners": ["http", "amqp", "rocketmq"]},
     },
     "customised": {
         "image": {"tag": "2", "pullSecrets": ["registry"]},
@@ -57,7 +65,12 @@ VALUE_SETS: dict[str, Object] = {
         "listeners": {"kafka": True, "quic": True},
         "external": EXTERNAL | {"advertiseToAll": True, "allowInsecure": True, "sourceRanges": ["192.0.2.0/24"]},
         "etcd": {"endpoints": ["a:2379", "b:2379"], "tlsSecretName": "etcd", "user": "u", "passwordSecretName": "p"},
+        "serviceAccount": {"create": True, "annotations": {"example.com/role": "archive"}},
+        "broker": {"tolerations": [{"key": "messaging", "operator": "Exists"}], "livenessProbe": {"enabled": False}},
+        "rollout": {"image": "magnetar:3", "affinity": {"nodeAffinity": AFFINITY["nodeAffinity"]}},
         "bookie": {
+            "affinity": AFFINITY,
+            "livenessProbe": {"failureThreshold": 12},
             "previousReplicas": 6,
             "journal": {"storageClass": "fast"},
             "nodeSelector": {"disks": "fast"},

@@ -7,6 +7,7 @@ import socket
 import subprocess
 import tempfile
 import time
+import unittest
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -14,6 +15,8 @@ from chart import ROOT, TIMEOUT
 
 BINARY = os.path.abspath(os.environ.get("MAGNETAR_BIN", ROOT / "target/debug/magnetar"))
 NEW_KEY = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"]
+
+full_run_only = unittest.skipUnless(os.environ.get("MAGNETAR_TEST_FULL"), "it runs with tests/run full")
 
 T = TypeVar("T")
 

@@ -1,5 +1,5 @@
-//! Tests the Helm chart and the plain manifests. Each test runs one Python suite next to this file. No pod
-//! runs: a real API server checks the objects, and their containers are started as local processes.
+//! Tests the Helm chart, the plain manifests and the image. Each test runs one Python suite next to this file.
+//! No pod runs: a real API server checks the objects, and their containers are started as local processes.
 
 use anyhow::Result;
 use magnetar_tests::etcd;
@@ -27,4 +27,15 @@ fn an_api_server_accepts_the_objects_and_a_bookie_is_removed_safely() -> Result<
 #[test]
 fn the_rendered_containers_run_and_deliver_messages() -> Result<()> {
     run_suite("kubernetes", "processes", helm_and_etcd())
+}
+
+#[test]
+fn an_upgrade_restarts_pods_only_while_the_cluster_is_whole() -> Result<()> {
+    let needs = helm_and_etcd().and(variable("MAGNETAR_KUBE_CONTROLLER_MANAGER").map(drop));
+    run_suite("kubernetes", "rollout", needs)
+}
+
+#[test]
+fn the_image_runs_the_example_of_the_readme() -> Result<()> {
+    run_suite("kubernetes", "image", Ok(()))
 }

@@ -16,6 +16,7 @@ import socket
 import socketserver
 import subprocess
 import threading
+from collections.abc import Sequence
 
 from chart import HOST_ANNOTATION, NAMESPACE, TIMEOUT, Object, find, matches, of_kind
 from host import BINARY, Host, wait_for
@@ -109,6 +110,7 @@ class Pods(Host):
         metadata = service["metadata"]
         name = metadata.get("annotations", {}).get(HOST_ANNOTATION, f"{metadata['name']}.{DOMAIN}")
         address = self.addresses.setdefault(name, self.new_address())
+        self.addresses[name.removesuffix(".cluster.local")] = address
         for pod in self.selected(service["spec"]["selector"])[:1]:
             for port in service["spec"]["ports"]:
                 if port.get("protocol", "TCP") == "TCP":
@@ -160,7 +162,7 @@ class Pods(Host):
             (directory / file).write_text(self.local(text))
         return directory
 
-    def launch(self, pod: Pod, container: Object) -> subprocess.Popen[bytes]:
+    def launch(self, pod: Pod, container: Object, flags: Sequence[str] = ()) -> subprocess.Popen[bytes]:
         mounts = {each["mountPath"]: self.volume(pod, each["name"]) for each in container.get("volumeMounts", [])}
         fields = {f"metadata.labels['{key}']": value for key, value in pod.labels.items()}
         fields |= {"metadata.name": pod.name, "metadata.namespace": NAMESPACE}
@@ -183,30 +185,36 @@ class Pods(Host):
             assert container["command"][0] == "etcd"
             command = [os.environ["MAGNETAR_ETCD"], *map(translate, container["command"][1:])]
         else:
-            command = [BINARY, *map(translate, container["args"])]
+            command = [BINARY, *map(translate, container["args"]), *flags]
         return self.spawn(pod.name, command, {name: translate(value) for name, value in variables.items()})
 
     def is_ready(self, pod: Pod) -> bool:
         assert pod.process.poll() is None, f"{pod.name} exited: {self.log(pod.name)}"
-        probe = pod.spec["containers"][0]["readinessProbe"]["httpGet"]
-        connection = http.client.HTTPConnection(pod.address, self.port(pod.port(probe["port"])), timeout=TIMEOUT)
+        return self.passes(pod, "readinessProbe")
+
+    def passes(self, pod: Pod, kind: str, timeout: float = TIMEOUT) -> bool:
+        """Runs one of the pod's probes once."""
+        probe = pod.spec["containers"][0][kind]["httpGet"]
+        connection = http.client.HTTPConnection(pod.address, self.port(pod.port(probe["port"])), timeout=timeout)
         with contextlib.closing(connection), contextlib.suppress(OSError):
             connection.request("GET", probe["path"])
             return connection.getresponse().status == 200
         return False
 
     def start(self) -> None:
-        """Starts the pods and waits for their readiness probes, role by role, because nothing is restarted here."""
-        for role in ("etcd", "bookie", "broker", "standalone"):
-            group = [pod for pod in self.pods.values() if pod.spec["containers"][0]["name"] == role]
-            for pod in group:
-                pod.process = self.launch(pod, pod.spec["containers"][0])
-            for pod in group:
-                wait_for(lambda pod=pod: self.is_ready(pod), lambda pod=pod: f"{pod.name}: {self.log(pod.name)}")
+        """Starts all pods at once, and waits for their readiness probes. Nothing is restarted here."""
+        for pod in self.pods.values():
+            pod.process = self.launch(pod, pod.spec["containers"][0])
+        for pod in self.pods.values():
+            wait_for(lambda pod=pod: self.is_ready(pod), lambda pod=pod: f"{pod.name}: {self.log(pod.name)}")
+
+    def run_in_background(self, name: str, spec: Object, flags: Sequence[str] = ()) -> subprocess.Popen[bytes]:
+        """Starts the only container of a pod that belongs to no StatefulSet."""
+        (container,) = spec["containers"]
+        return self.launch(Pod(name, self.new_address(), {}, spec), container, flags)
 
     def run_job(self, job: Object) -> subprocess.CompletedProcess[str]:
-        """Runs the only container of a Job once."""
-        pod = Pod(job["metadata"]["name"], self.new_address(), {}, job["spec"]["template"]["spec"])
-        (container,) = pod.spec["containers"]
-        code = self.launch(pod, container).wait(TIMEOUT)
-        return subprocess.CompletedProcess(container["args"], code, self.log(pod.name))
+        """Runs the only container of a Job or a Pod once."""
+        name = job["metadata"]["name"]
+        code = self.run_in_background(name, job["spec"].get("template", job)["spec"]).wait(TIMEOUT)
+        return subprocess.CompletedProcess(name, code, self.log(name))

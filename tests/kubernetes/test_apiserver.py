@@ -1,8 +1,13 @@
 """Sends the objects to a real API server, and installs and upgrades the chart there."""
 
 import concurrent.futures
+import json
+import pathlib
+import re
+import shutil
 import unittest
 
+import yaml
 from apiserver import ApiServer
 from chart import (
     CHART,
@@ -15,7 +20,7 @@ from chart import (
     plain_manifests,
     render,
 )
-from host import wait_for
+from host import full_run_only, wait_for
 from pods import DOMAIN, Pods
 
 
@@ -63,7 +68,7 @@ class ApiServerTest(unittest.TestCase):
 
     def test_every_pod_is_admitted_at_the_restricted_level(self):
         for name, objects in self.rendered.items():
-            for workload in of_kind(objects, "StatefulSet", "Job"):
+            for workload in of_kind(objects, "StatefulSet", "Deployment", "Job"):
                 with self.subTest(values=name, name=workload["metadata"]["name"]):
                     status, text = self.server.try_to_create("trial", pod_of(workload))
                     self.assertEqual(status, 201, text)
@@ -83,6 +88,45 @@ class ApiServerTest(unittest.TestCase):
         self.assertIn("pulsar+ssl://broker-2.example.com:6651", done.stdout, done.stderr)
         self.assertIn("etcd.replicas must stay 3", self.deploy("upgraded", {"etcd": {"replicas": 5}}).stderr)
         self.assertIn("cannot be added or removed", self.deploy("upgraded", VALUE_SETS["secured"]).stderr)
+
+    def test_a_larger_volume_is_accepted_and_the_notes_grow_its_claims(self):
+        self.assertNotIn("kubectl patch", self.install("grown", {}))
+        claims = "/api/v1/namespaces/grown/persistentvolumeclaims"
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Ti"}}}
+        already_grown = {"metadata": {"name": "ledgers-magnetar-bookie-1"}, "spec": spec}
+        self.assertEqual(self.server.request("POST", claims, already_grown)[0], 201)
+
+        done = self.deploy("grown", {"bookie": {"ledgers": {"size": "1024Gi"}}, "etcd": {"storage": {"size": "9G"}}})
+        self.assertEqual(done.returncode, 0, done.stderr)
+        patches = re.findall(r"kubectl patch pvc --namespace grown (\S+) --patch '(.*)'", done.stdout)
+        sizes = {name: json.loads(patch)["spec"]["resources"]["requests"]["storage"] for name, patch in patches}
+        expected = {f"ledgers-magnetar-bookie-{index}": "1024Gi" for index in (0, 2, 3)}
+        self.assertEqual(sizes, expected | {f"data-magnetar-etcd-{index}": "9G" for index in range(3)})
+        self.assertIn("cannot shrink", self.deploy("grown", {"bookie": {"journal": {"size": "10G"}}}).stderr)
+
+    @full_run_only
+    def test_a_release_whose_chart_had_no_rollout_pod_is_upgraded_with_its_values(self):
+        earlier = pathlib.Path(shutil.copytree(CHART, self.server.folder / "earlier"))
+        values = yaml.safe_load((earlier / "values.yaml").read_text())
+        for added in ("rollout", "ingress", "serviceAccount"):
+            del values[added]
+        del values["external"]["extraListeners"], values["broker"]["affinity"], values["broker"]["livenessProbe"]
+        (earlier / "values.yaml").write_text(json.dumps(values))
+        names = earlier / "templates/_names.tpl"
+        names.write_text(names.read_text().replace('dig "enabled" true', 'dig "enabled" false'))
+
+        def strategy_after(namespace, *words):
+            done = self.server.helm(*words, "--namespace", namespace)
+            self.assertEqual(done.returncode, 0, done.stderr)
+            bookies = self.server.get(f"/apis/apps/v1/namespaces/{namespace}/statefulsets/magnetar-bookie")
+            return bookies["spec"]["updateStrategy"]["type"]
+
+        # Helm 4 uses server-side apply by default, and Helm 3 never does.
+        for namespace, flag in [("server-side", "--server-side=true"), ("client-side", "--server-side=false")]:
+            self.server.restricted_namespace(namespace)
+            self.assertEqual(strategy_after(namespace, "install", "magnetar", str(earlier), flag), "RollingUpdate")
+            self.assertEqual(strategy_after(namespace, "upgrade", "magnetar", CHART, "--reuse-values"), "OnDelete")
+            self.assertEqual(strategy_after(namespace, "rollback", "magnetar", "1"), "RollingUpdate")
 
     def wait_for_job(self, name, upgrade):
         def job():

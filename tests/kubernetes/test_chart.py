@@ -5,8 +5,10 @@ import re
 import unittest
 
 from chart import (
+    AFFINITY,
     CHART,
     EXTERNAL,
+    REQUIRED,
     ROOT,
     SECURED,
     VALUE_SETS,
@@ -51,6 +53,10 @@ MISTAKES = [
     ({"external": OPEN | {"type": "NodePort"}, "mode": "standalone"}, "require external.type LoadBalancer"),
     ({"external": OPEN, "broker": {"settings": {"listeners": "a=pulsar://a:1"}}}, "sets it from external.host"),
     ({"etcd": {"endpoints": ["etcd:2379"], "user": "magnetar"}}, "must be set together"),
+    ({"external": OPEN | {"extraListeners": ["amqp"]}}, "requires listeners.amqp"),
+    ({"ingress": {"enabled": True}}, "requires ingress.host"),
+    ({"ingress": {"enabled": True, "host": "example.com", "tlsSecretName": "a"}}, "ingress.allowInsecure"),
+    ({"serviceAccount": {"annotations": {"a": "b"}}}, "no effect without serviceAccount.create"),
 ]
 
 
@@ -104,7 +110,7 @@ class ChartTest(unittest.TestCase):
                 self.assertIn(words, done.stderr.replace("/", "."))
 
     def test_the_plain_manifests_agree_with_the_default_values(self):
-        chart = comparable(self.rendered["default"])
+        chart = comparable([each for each in self.rendered["default"] if each["kind"] != "Pod"])
         plain = comparable(plain_manifests())
         # The manifests' etcd has a label of its own, which the policy must admit as well.
         peers = chart["NetworkPolicy", "etcd"]["spec"]["ingress"][0]["from"]
@@ -169,6 +175,40 @@ class ChartTest(unittest.TestCase):
             ports = {port["port"] for port in find(self.rendered["secured"], "Service", name)["spec"]["ports"]}
             self.assertFalse(ports & {6650, 8080, 9092}, name)
 
+    def test_only_the_chosen_listeners_are_exposed_and_each_keeps_its_node_port(self):
+        def ports(values):
+            service = find(render(values), "Service", "magnetar-external-1")
+            return {port["name"]: port["nodePort"] for port in service["spec"]["ports"]}
+
+        values = VALUE_SETS["node-ports"]
+        always = {"pulsar": 30652, "kafka": 30653}
+        self.assertEqual(ports(values), always | {"http": 30751, "amqp": 30851, "rocketmq": 30951})
+        self.assertEqual(ports(values | {"external": values["external"] | {"extraListeners": []}}), always)
+
+    def test_an_affinity_is_added_to_the_rule_that_spreads_the_pods(self):
+        spreading = pod_template(self.rendered["default"], "magnetar-bookie")["spec"]["affinity"]["podAntiAffinity"]
+        rules = AFFINITY["podAntiAffinity"][REQUIRED] + spreading[REQUIRED]
+        affinity = pod_template(self.rendered["customised"], "magnetar-bookie")["spec"]["affinity"]
+        self.assertEqual(affinity, AFFINITY | {"podAntiAffinity": {REQUIRED: rules}})
+        standalone = render({"mode": "standalone", "standalone": {"affinity": AFFINITY}})
+        self.assertEqual(pod_template(standalone, "magnetar-standalone")["spec"]["affinity"], AFFINITY)
+
+    def test_the_rollout_pod_tolerates_the_nodes_of_the_brokers(self):
+        spec = find(self.rendered["customised"], "Deployment", "magnetar-rollout")["spec"]["template"]["spec"]
+        self.assertEqual(spec["tolerations"], VALUE_SETS["customised"]["broker"]["tolerations"])
+
+    def test_only_the_brokers_get_the_cloud_role(self):
+        objects = self.rendered["customised"]
+        self.assertIn("example.com/role", find(objects, "ServiceAccount", "magnetar")["metadata"]["annotations"])
+        self.assertEqual(pod_template(objects, "magnetar-broker")["spec"]["serviceAccountName"], "magnetar")
+        self.assertNotIn("serviceAccountName", pod_template(objects, "magnetar-bookie")["spec"])
+
+    def test_a_liveness_probe_can_be_changed_or_removed(self):
+        (bookie,) = pod_template(self.rendered["customised"], "magnetar-bookie")["spec"]["containers"]
+        (broker,) = pod_template(self.rendered["customised"], "magnetar-broker")["spec"]["containers"]
+        self.assertEqual(bookie["livenessProbe"]["failureThreshold"], 12)
+        self.assertNotIn("livenessProbe", broker)
+
     def test_previous_replicas_names_the_bookies_to_remove_without_a_cluster(self):
         self.assertEqual(of_kind(self.rendered["default"], "Job"), [])
         for tool in ("drain", "forget"):
@@ -179,7 +219,7 @@ class ChartTest(unittest.TestCase):
     def test_every_pod_that_uses_etcd_passes_its_network_policy(self):
         objects = render({"bookie": {"previousReplicas": 5}})
         (peer,) = find(objects, "NetworkPolicy", "magnetar-etcd")["spec"]["ingress"][0]["from"]
-        for workload in of_kind(objects, "StatefulSet", "Job"):
+        for workload in of_kind(objects, "StatefulSet", "Deployment", "Job"):
             labels = workload["spec"]["template"]["metadata"]["labels"]
             self.assertTrue(matches(peer["podSelector"]["matchLabels"], labels), labels)
 

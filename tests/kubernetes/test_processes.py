@@ -7,21 +7,24 @@ import json
 import re
 import socket
 import ssl
+import struct
 import unittest
 
 import confluent_kafka
+import pika
 import pulsar
 from chart import (
     EXTERNAL,
     SECURED,
     TIMEOUT,
     VALUE_SETS,
+    find,
     matches,
     of_kind,
     plain_manifests,
     render,
 )
-from host import BINARY, wait_for
+from host import BINARY, Host, full_run_only, wait_for
 from pods import DOMAIN, Pods
 
 SMALL_CLUSTER = {
@@ -123,6 +126,11 @@ class Deployment(unittest.TestCase):
                 self.assertEqual(consumer.receive(TIMEOUT * 1000).data(), b"hello")
             self.assertGreater(service.connections, before)
 
+    def assert_helm_test_shows_the_upgrade(self):
+        done = self.pods.run_job(find(self.pods.objects, "Pod", "magnetar-test-upgrade"))
+        self.assertEqual(done.returncode, 0, done.stdout)
+        self.assertIn("The upgrade is finalised", done.stdout)
+
     def scrape(self, pod, endpoint):
         """Reads a pod's metrics as Prometheus would with this endpoint of a ServiceMonitor."""
         self.assertEqual(endpoint["scheme"], "https")
@@ -163,6 +171,7 @@ class Standalone(Deployment):
     def test_a_message_is_delivered(self):
         self.start(render(VALUE_SETS["standalone"]))
         self.assert_delivers("orders", f"pulsar://magnetar.{DOMAIN}:6650", f"http://magnetar.{DOMAIN}:8080")
+        self.assert_helm_test_shows_the_upgrade()
 
 
 class SecuredStandalone(Deployment):
@@ -179,6 +188,9 @@ class SecuredStandalone(Deployment):
 
     def test_the_service_monitor_reads_the_metrics(self):
         self.assert_scrapes_once(["magnetar-standalone-0"])
+
+    def test_helm_test_shows_the_upgrade(self):
+        self.assert_helm_test_shows_the_upgrade()
 
 
 class SecuredCluster(Deployment):
@@ -213,6 +225,27 @@ class SecuredCluster(Deployment):
     def test_kafka_clients_outside_reach_each_broker_through_its_load_balancer(self):
         self.assert_kafka_delivers([f"broker-{index}.example.com:9093" for index in range(2)], is_secured=True)
 
+    def test_helm_test_shows_the_upgrade(self):
+        self.assert_helm_test_shows_the_upgrade()
+
+    def test_the_probes_need_no_credentials(self):
+        for pod in self.pods.pods.values():
+            self.assertTrue(self.pods.passes(pod, "startupProbe") and self.pods.passes(pod, "livenessProbe"), pod.name)
+
+    def test_requests_from_outside_and_through_the_ingress_are_not_redirected(self):
+        (rule,) = find(self.pods.objects, "Ingress", "magnetar")["spec"]["rules"]
+        backend = rule["http"]["paths"][0]["backend"]["service"]
+        ports = find(self.pods.objects, "Service", backend["name"])["spec"]["ports"]
+        (port,) = (each["port"] for each in ports if each["name"] == backend["port"]["name"])
+        self.magnetar(f"admin topics create-subscription behind -s readers --admin-url {self.ADMIN_URL}")
+        # Both ways lead to broker 0.
+        self.move("behind", 1, self.ADMIN_URL)
+        flags = ["--cacert", "ca.crt", "--oauth2-bearer", self.token, "--max-redirs", "0"]
+        path = "/admin/v2/persistent/public/default/behind/stats"
+        url = f"https://{backend['name']}.{DOMAIN}:{port}{path}"
+        self.assertIn("readers", self.curl(url, *flags, f"-HHost:{rule['host']}"))
+        self.assertIn("readers", self.curl(f"https://broker-0.example.com:8443{path}", *flags))
+
     def test_each_bookie_has_its_zone_as_its_rack(self):
         # The admin API does not show the rack that a bookie reports, so this reads the registrations in etcd.
         keys = {"key": b"/ledgers/available/", "range_end": b"/ledgers/available0"}
@@ -234,6 +267,29 @@ class NodePorts(Deployment):
             ["pulsar://nodes.example.com:30650", "pulsar://nodes.example.com:30652"], f"http://magnetar.{DOMAIN}:8080"
         )
         self.assert_kafka_delivers(["nodes.example.com:30651", "nodes.example.com:30653"], is_secured=False)
+        topics = self.magnetar("admin topics list public/default --admin-url http://nodes.example.com:30751")
+        self.assertIn("outside", topics)
+        self.assert_amqp_delivers("nodes.example.com:30850", "nodes.example.com:30851")
+        for address in ("nodes.example.com:30950", "nodes.example.com:30951"):
+            self.assertIn(self.pods.local(address), self.rocketmq_route(address, "outside"))
+
+    def assert_amqp_delivers(self, sender, receiver):
+        with pika.BlockingConnection(pika.URLParameters(f"amqp://{self.pods.local(sender)}")) as connection:
+            channel = connection.channel()
+            channel.queue_declare("jobs", durable=True)
+            channel.confirm_delivery()
+            channel.basic_publish("", "jobs", b"hello")
+        with pika.BlockingConnection(pika.URLParameters(f"amqp://{self.pods.local(receiver)}")) as connection:
+            self.assertEqual(next(connection.channel().consume("jobs", inactivity_timeout=TIMEOUT))[2], b"hello")
+
+    def rocketmq_route(self, address, topic):
+        """Returns the response to GET_ROUTEINFO_BY_TOPIC, which has the addresses that a client connects to next."""
+        request = {"code": 105, "language": "JAVA", "version": 0, "opaque": 1, "flag": 0, "extFields": {"topic": topic}}
+        header = json.dumps(request).encode()
+        host, port = self.pods.local(address).split(":")
+        with socket.create_connection((host, int(port)), TIMEOUT) as connection, connection.makefile("rb") as response:
+            connection.sendall(struct.pack(">II", 4 + len(header), len(header)) + header)
+            return response.read(int.from_bytes(response.read(4), "big")).decode(errors="replace")
 
 
 class AdvertisedToAll(Deployment):
@@ -252,3 +308,71 @@ class OptionalTls(Deployment):
         self.start(render(SMALL_CLUSTER | {"tls": SECURED["tls"] | {"required": False}}))
         self.assert_delivers("plain", f"pulsar://magnetar.{DOMAIN}:6650", f"http://magnetar.{DOMAIN}:8080")
         self.assert_delivers("private", f"pulsar+ssl://magnetar.{DOMAIN}:6651", f"https://magnetar.{DOMAIN}:8443")
+
+
+class WithoutEtcd(unittest.TestCase):
+    def setUp(self):
+        values = SMALL_CLUSTER | {"etcd": {"replicas": 1, "tlsSecretName": "etcd-tls"}}
+        self.pods = self.enterContext(Pods(render(values)))
+        self.pods.issue("etcd-tls", "etcd", ["*.magnetar-etcd"], ["serverAuth", "clientAuth"])
+        self.etcd = self.pods.pods["magnetar-etcd-0"]
+        self.servers = [self.pods.pods[name] for name in ("magnetar-bookie-0", "magnetar-broker-0")]
+
+    def launch(self, pod, *flags):
+        pod.process = self.pods.launch(pod, pod.spec["containers"][0], flags)
+
+    def until_logged(self, pod, words):
+        def is_logged():
+            self.assertIsNone(pod.process.poll(), self.pods.log(pod.name))
+            return words in self.pods.log(pod.name)
+
+        wait_for(is_logged, lambda: self.pods.log(pod.name))
+
+    def until_ready(self, pod):
+        wait_for(lambda: self.pods.is_ready(pod), lambda: self.pods.log(pod.name))
+
+    @full_run_only
+    def test_servers_wait_for_etcd_and_stop_on_sigterm_meanwhile(self):
+        stopped = self.pods.pods["magnetar-broker-1"]
+        for pod in [*self.servers, stopped]:
+            self.launch(pod)
+        for pod in [*self.servers, stopped]:
+            self.until_logged(pod, "still waiting for the metadata store")
+            self.assertIn(self.etcd.address, self.pods.log(pod.name))
+        stopped.process.terminate()
+        self.assertEqual(stopped.process.wait(TIMEOUT), 0)
+        self.launch(self.etcd)
+        for pod in self.servers:
+            self.until_ready(pod)
+
+    @full_run_only
+    def test_servers_do_not_wait_with_settings_that_etcd_rejects(self):
+        self.launch(self.etcd)
+        self.until_ready(self.etcd)
+        with Host() as other:
+            tls = other.folder / "tls"
+            other.certificate(tls, "other", ["DNS:other"], ["clientAuth"])
+            bookie, broker = self.servers
+            self.launch(bookie, f"--metadata-ca={tls}/ca.crt")
+            self.launch(broker, f"--metadata-cert={tls}/tls.crt", f"--metadata-key={tls}/tls.key")
+            for pod in self.servers:
+                self.assertEqual(pod.process.wait(TIMEOUT), 1, self.pods.log(pod.name))
+
+    def test_a_server_says_what_it_waits_for(self):
+        for pod in self.servers:
+            self.launch(pod)
+            self.until_logged(pod, "waiting for the metadata store")
+
+    def test_a_server_does_not_wait_with_an_invalid_address(self):
+        self.launch(self.servers[0], "--metadata=zk:127.0.0.1")
+        self.assertEqual(self.servers[0].process.wait(TIMEOUT), 1)
+
+    @full_run_only
+    def test_servers_stay_alive_while_etcd_is_down(self):
+        self.pods.start()
+        self.etcd.process.kill()
+        broker = self.servers[1]
+        # The broker notices the outage when its lease ends.
+        self.until_logged(broker, "lease")
+        for pod in self.servers:
+            self.assertTrue(self.pods.passes(pod, "livenessProbe"), pod.name)

@@ -81,7 +81,10 @@ external:
   # false: Pulsar clients outside select the listener name "external", and traffic inside Kubernetes stays there.
   # true: the external host is the broker's only address, for all protocols and for other brokers. A standalone always works so.
   advertiseToAll: false
+  # Listeners to expose besides Pulsar's and Kafka's: http, amqp and rocketmq. advertiseToAll and a standalone expose all.
+  extraListeners: []
   # With NodePort, broker N gets the port firstNodePort + 2N for Pulsar and the following port for Kafka.
+  # Its ports for http, amqp and rocketmq are firstNodePort + N plus 100, 200 and 300.
   firstNodePort: 30650
   # Annotations of each Service. {index} and {host} in a value are replaced.
   annotations: {}
@@ -89,6 +92,38 @@ external:
   sourceRanges: []
   # Permits external access without TLS or without authentication.
   allowInsecure: false
+
+# An Ingress for the console, the REST API and the WebSocket API.
+ingress:
+  enabled: false
+  # An empty name selects the default class.
+  className: ""
+  host: ""
+  # Name of a Secret with the certificate that the ingress controller presents for the host.
+  tlsSecretName: ""
+  # With tls.enabled, the backend speaks HTTPS. Most controllers need an annotation for that.
+  annotations: {}
+  # Permits an Ingress without TLS or without authentication.
+  allowInsecure: false
+
+# The service account of the brokers or the standalone, through which a cloud grants access to an object store.
+serviceAccount:
+  create: false
+  # The default is the prefix of all object names if the chart creates the account, and otherwise the namespace's default.
+  name: ""
+  annotations: {}
+
+# In a cluster, one more pod restarts the others after a change, one at a time and only while the cluster is whole.
+rollout:
+  # With false, Kubernetes restarts the pods by itself, even while others are down.
+  enabled: true
+  # The default is the image of the brokers. Name a newer image here if theirs is older than this chart.
+  image: ""
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+    limits: {memory: 1Gi}
+  # This section also accepts podAnnotations, podLabels, nodeSelector, tolerations, affinity and priorityClassName.
+  # The defaults of nodeSelector and tolerations are those of the brokers.
 
 # Creates ServiceMonitors for the Prometheus Operator.
 serviceMonitor:
@@ -99,7 +134,7 @@ serviceMonitor:
   # /metrics/summary has a bounded size. /metrics/ has every topic and subscription.
   brokerPath: /metrics/summary
   # With authentication, set one of these two. The role must be in auth.metricsRoles.
-  # Name of a Secret with a token under the key "token".
+  # Name of a Secret with a token under the key "token". `helm test` uses it too, for a standalone with authentication.
   tokenSecretName: ""
   # Name of a Secret with a client certificate in tls.crt and tls.key.
   certificateSecretName: ""
@@ -140,6 +175,10 @@ broker:
   podLabels: {}
   nodeSelector: {}
   tolerations: []
+  # A pod's affinity. The rule for antiAffinity is added to it.
+  affinity: {}
+  # Fields that replace those of the liveness probe, such as {failureThreshold: 12}. {enabled: false} removes the probe.
+  livenessProbe: {}
   priorityClassName: ""
   extraEnv: []
   extraVolumes: []
@@ -155,7 +194,7 @@ bookie:
   zonesAsRacks: false
   # Confirms that pods get their node's label topology.kubernetes.io/zone although Kubernetes is older than 1.35.
   podsHaveZoneLabel: false
-  # An empty storageClass selects the default class.
+  # An empty storageClass selects the default class. After you raise a size, Helm prints the commands that grow the volumes.
   journal: {size: 10Gi, storageClass: ""}
   ledgers: {size: 100Gi, storageClass: ""}
   # Any other flag of `magnetar bookie`, without its dashes.
@@ -178,6 +217,7 @@ etcd:
 
   # The remaining values configure the chart's own etcd. The number of members cannot be changed after installation.
   replicas: 3
+  # The liveness probe needs etcd 3.5.3 or later. With an older one, it fails whenever etcd has no quorum.
   image: gcr.io/etcd-development/etcd:v3.5.21
   storage: {size: 8Gi, storageClass: ""}
   # Lets only the pods of this release connect to etcd.

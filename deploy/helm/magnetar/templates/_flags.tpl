@@ -22,7 +22,7 @@ Numbers are formatted as JSON, because Helm would print a large one in exponent 
 {{/* Returns the arguments for the chart's flags and a component's settings. Takes (root, component, flags). */}}
 {{- define "magnetar.argumentsWithSettings" -}}
 {{- $component := index . 1 -}}
-{{- $flags := last . -}}
+{{- $flags := last . | deepCopy -}}
 {{- range $name, $value := (get (first .).Values $component).settings -}}
   {{- if get $flags $name -}}
     {{- fail (printf "%s.settings.%s is not allowed, because the chart sets --%s from its other values" $component $name $name) -}}
@@ -106,6 +106,10 @@ The connection to etcd is set here and not by flags, so that the tools that `kub
 {{- range $flag, $value := include "magnetar.metadataFlags" $root | fromJson }}
 - {name: {{ printf "MAGNETAR_%s_%s" $role $flag | upper | replace "-" "_" }}, value: {{ quote $value }}}
 {{- end }}
+{{- /* A release without this flag ignores the variable, so an older image still starts. */}}
+{{- if not (hasKey (get $root.Values $role).settings "wait-for-metadata") }}
+- {name: MAGNETAR_{{ upper $role }}_WAIT_FOR_METADATA, value: "true"}
+{{- end }}
 {{- end }}
 {{- with $root.Values.logLevel }}
 - {name: RUST_LOG, value: {{ quote . }}}
@@ -118,4 +122,23 @@ The connection to etcd is set here and not by flags, so that the tools that `kub
 {{/* Returns a pod's own DNS name, with variables that Kubernetes expands. Takes (root, role). */}}
 {{- define "magnetar.ownName" -}}
 $(POD_NAME).{{ include "magnetar.componentName" . }}.$(POD_NAMESPACE).svc.{{ (first .).Values.clusterDomain }}
+{{- end -}}
+
+{{/* Returns the flags with which `magnetar admin` connects from a pod that has the chart's certificate. */}}
+{{- define "magnetar.adminFlags" -}}
+{{- $host := printf "%s.%s.svc" (include "magnetar.name" .) .Release.Namespace -}}
+{{- $flags := dict "admin-url" (printf "http://%s:8080" $host) -}}
+{{- if .Values.tls.enabled -}}
+  {{- $flags = dict "admin-url" (printf "https://%s:8443" $host) "tls-ca" "/etc/magnetar/tls/ca.crt" -}}
+{{- end -}}
+{{- if and .Values.auth.enabled (eq .Values.mode "cluster") -}}
+  {{- $_ := set $flags "tls-cert" "/etc/magnetar/tls/tls.crt" -}}
+  {{- $_ := set $flags "tls-key" "/etc/magnetar/tls/tls.key" -}}
+{{- end -}}
+{{- toJson $flags -}}
+{{- end -}}
+
+{{/* Returns a non-empty text if the chart has the credentials to read the state of an upgrade. */}}
+{{- define "magnetar.canShowUpgrade" -}}
+{{- if or (eq .Values.mode "cluster") (not .Values.auth.enabled) .Values.serviceMonitor.tokenSecretName }}true{{ end -}}
 {{- end -}}

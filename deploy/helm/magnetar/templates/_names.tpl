@@ -52,6 +52,20 @@ labels:
 {{- end -}}
 {{- end -}}
 
+{{/*
+Returns a non-empty text if the release has a rollout pod.
+`helm upgrade --reuse-values` omits the defaults of values that an earlier chart lacked, so such values can be missing.
+*/}}
+{{- define "magnetar.hasRollout" -}}
+{{- if and (eq .Values.mode "cluster") (dig "enabled" true (.Values.rollout | default dict)) }}true{{ end -}}
+{{- end -}}
+
+{{/* Returns the service account of the pods that serve clients, or nothing for the namespace's default. */}}
+{{- define "magnetar.serviceAccount" -}}
+{{- $account := .Values.serviceAccount | default dict -}}
+{{- $account.name | default (ternary (include "magnetar.name" .) "" (not (empty $account.create))) -}}
+{{- end -}}
+
 {{- define "magnetar.tlsSecret" -}}
 {{- .Values.tls.secretName | default (printf "%s-tls" (include "magnetar.name" .)) -}}
 {{- end -}}
@@ -115,18 +129,23 @@ A port is "offered" if clients can use it. With tls.required, the plaintext HTTP
 
 {{/*
 Returns the ports of one broker's external Service. Takes (root, index).
-An additional listener exists only for Pulsar and Kafka, and uses TLS if that is enabled.
+Unless the external host is the broker's only address, each protocol has one port, which uses TLS if that is enabled.
 */}}
 {{- define "magnetar.externalPorts" -}}
 {{- $root := first . -}}
 {{- $index := last . -}}
 {{- $external := $root.Values.external -}}
-{{- $suffix := ternary "-tls" "" $root.Values.tls.enabled -}}
+{{- $offsets := dict "pulsar" (mul 2 $index) "kafka" (add1 (mul 2 $index)) -}}
+{{- range $protocol, $offset := dict "http" 100 "amqp" 200 "rocketmq" 300 -}}
+  {{- if has $protocol ($external.extraListeners | default list) }}{{ $_ := set $offsets $protocol (add $offset $index) }}{{ end -}}
+{{- end -}}
 {{- $ports := list -}}
 {{- range include "magnetar.servicePorts" $root | fromJsonArray -}}
-  {{- if or (include "magnetar.advertisesExternalHost" $root) (has .name (list (print "pulsar" $suffix) (print "kafka" $suffix))) -}}
+  {{- $protocol := .name | trimSuffix "-tls" | replace "https" "http" -}}
+  {{- $isTls := ne $protocol .name -}}
+  {{- if or (include "magnetar.advertisesExternalHost" $root) (and (hasKey $offsets $protocol) (eq $isTls $root.Values.tls.enabled)) -}}
     {{- if eq $external.type "NodePort" -}}
-      {{- $_ := set . "nodePort" (add $external.firstNodePort (mul 2 $index) (len $ports)) -}}
+      {{- $_ := set . "nodePort" (add $external.firstNodePort (get $offsets $protocol)) -}}
     {{- end -}}
     {{- $ports = append $ports . -}}
   {{- end -}}
@@ -144,9 +163,9 @@ advertise = {{ quote $host }}
 {{- else }}
   {{- range include "magnetar.externalPorts" . | fromJsonArray }}
     {{- $address := printf "%s:%d" $host (.nodePort | default .port | int) }}
-    {{- if hasPrefix "kafka" .name }}
+    {{- if or (hasPrefix "kafka" .name) (hasPrefix "rocketmq" .name) }}
 {{ .name }}-advertise = {{ quote $address }}
-    {{- else }}
+    {{- else if hasPrefix "pulsar" .name }}
 listeners = "external={{ ternary "pulsar+ssl" "pulsar" $root.Values.tls.enabled }}://{{ $address }}"
     {{- end }}
   {{- end }}

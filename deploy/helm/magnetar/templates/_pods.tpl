@@ -3,10 +3,10 @@
 {{- define "magnetar.podMetadata" -}}
 {{- $root := first . -}}
 {{- $component := last . -}}
-{{- $own := get $root.Values $component -}}
+{{- $own := get $root.Values $component | default dict -}}
 {{- $annotations := dict -}}
 {{- /* Scraping by annotation cannot use credentials or a certificate authority. */ -}}
-{{- if not (or (eq $component "etcd") $root.Values.tls.enabled $root.Values.auth.enabled $root.Values.serviceMonitor.enabled) -}}
+{{- if not (or (has $component (list "etcd" "rollout")) $root.Values.tls.enabled $root.Values.auth.enabled $root.Values.serviceMonitor.enabled) -}}
   {{- $annotations = dict "prometheus.io/scrape" "true" "prometheus.io/port" (ternary "8000" "8080" (eq $component "bookie")) -}}
   {{- if ne $component "bookie" }}{{ $_ := set $annotations "prometheus.io/path" "/metrics/" }}{{ end -}}
 {{- end -}}
@@ -24,8 +24,24 @@ annotations:
 
 {{/* Returns the fields of a pod that concern security and the choice of nodes. */}}
 {{- define "magnetar.podSettings" -}}
-{{- $values := (first .).Values -}}
-automountServiceAccountToken: false
+{{- $root := first . -}}
+{{- $component := last . -}}
+{{- $values := $root.Values -}}
+{{- $own := get $values $component | default dict -}}
+{{- $account := "" -}}
+{{- if eq $component "rollout" -}}
+  {{- $account = include "magnetar.componentName" . -}}
+  {{- $own = deepCopy $own -}}
+  {{- range $field, $value := pick $values.broker "nodeSelector" "tolerations" -}}
+    {{- if not (hasKey $own $field) }}{{ $_ := set $own $field $value }}{{ end -}}
+  {{- end -}}
+{{- else if eq $component (include "magnetar.server" $root) -}}
+  {{- $account = include "magnetar.serviceAccount" $root -}}
+{{- end -}}
+automountServiceAccountToken: {{ eq $component "rollout" }}
+{{- with $account }}
+serviceAccountName: {{ quote . }}
+{{- end }}
 enableServiceLinks: false
 securityContext: {{ toJson $values.podSecurityContext }}
 {{- with $values.image.pullSecrets }}
@@ -34,28 +50,24 @@ imagePullSecrets:
   - name: {{ quote . }}
   {{- end }}
 {{- end }}
-{{- range $field, $value := pick (get $values (last .)) "nodeSelector" "tolerations" "priorityClassName" }}
+{{- range $field, $value := pick $own "nodeSelector" "tolerations" "priorityClassName" }}
 {{- if $value }}
 {{ $field }}: {{ toJson $value }}
 {{- end }}
 {{- end }}
 {{- end -}}
 
-{{/* Returns the fields of a pod that spread a component over nodes and zones. */}}
+{{/* Returns the fields of a pod that spread a component over nodes and zones, together with its own affinity. */}}
 {{- define "magnetar.spread" -}}
 {{- $own := get (first .).Values (last .) -}}
 {{- $selector := dict "matchLabels" (include "magnetar.selector" . | fromYaml) -}}
-{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector -}}
-affinity:
-  podAntiAffinity:
-    {{- if eq $own.antiAffinity "required" }}
-    requiredDuringSchedulingIgnoredDuringExecution:
-      - {{ toJson $term }}
-    {{- else }}
-    preferredDuringSchedulingIgnoredDuringExecution:
-      - weight: 100
-        podAffinityTerm: {{ toJson $term }}
-    {{- end }}
+{{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector -}}
+{{- if eq $own.antiAffinity "preferred" }}{{ $rule = dict "weight" 100 "podAffinityTerm" $rule }}{{ end -}}
+{{- $affinity := $own.affinity | default dict | deepCopy -}}
+{{- $antiAffinity := $affinity.podAntiAffinity | default dict -}}
+{{- $field := print $own.antiAffinity "DuringSchedulingIgnoredDuringExecution" -}}
+{{- $_ := set $antiAffinity $field (append (get $antiAffinity $field | default list) $rule) -}}
+affinity: {{ set $affinity "podAntiAffinity" $antiAffinity | toJson }}
 topologySpreadConstraints:
   - topologyKey: topology.kubernetes.io/zone
     maxSkew: 1
@@ -102,15 +114,47 @@ They are mounted as whole directories, because Kubernetes does not update a file
 {{- toJson (dict "volumes" (concat $volumes ($own.extraVolumes | default list)) "mounts" (concat $mounts ($own.extraVolumeMounts | default list))) -}}
 {{- end -}}
 
-{{/* Returns one item of volumeClaimTemplates. Takes (name, storage values). */}}
-{{- define "magnetar.claim" -}}
-- metadata: {name: {{ first . }}}
-  spec:
-    accessModes: [ReadWriteOnce]
-    resources: {requests: {storage: {{ (last .).size | quote }}}}
-    {{- with (last .).storageClass }}
-    storageClassName: {{ quote . }}
-    {{- end }}
+{{/*
+Returns the probes of a container. Takes (root, component, port, path for readiness, path for liveness).
+The path for liveness must not depend on other pods, or an outage of etcd would restart every server.
+*/}}
+{{- define "magnetar.probes" -}}
+{{- $own := (get (first .).Values (index . 1)).livenessProbe | default dict -}}
+{{- $port := index . 2 -}}
+{{- $request := dict "path" (last .) "port" $port -}}
+readinessProbe:
+  httpGet: {path: {{ index . 3 }}, port: {{ $port }}}
+  periodSeconds: 5
+{{- if dig "enabled" true $own }}
+{{- $defaults := dict "httpGet" $request "periodSeconds" 10 "timeoutSeconds" 5 "failureThreshold" 6 }}
+livenessProbe: {{ merge (omit $own "enabled") $defaults | toJson }}
+# A start has no time limit, because a restart shortens neither the wait for etcd nor the replay of a journal.
+startupProbe: {{ dict "httpGet" $request "periodSeconds" 2 "timeoutSeconds" 5 "failureThreshold" 2147483647 | toJson }}
+{{- end }}
+{{- end -}}
+
+{{/*
+Returns the update strategies with which a component's StatefulSet is applied, one after the other.
+With OnDelete, the pod that runs `magnetar bookie rollout` deletes each outdated pod when that is safe.
+
+OnDelete forbids the field rollingUpdate, which Kubernetes has added to a StatefulSet that had no strategy. Server-side apply
+removes only fields that it has set before, so such a StatefulSet is first applied with a partition that restarts no pod.
+*/}}
+{{- define "magnetar.updateStrategies" -}}
+{{- $root := first . -}}
+{{- $strategies := list dict -}}
+{{- if include "magnetar.hasRollout" $root -}}
+  {{- $strategies = list (dict "type" "OnDelete" "rollingUpdate" nil) -}}
+  {{- $installed := lookup "apps/v1" "StatefulSet" $root.Release.Namespace (include "magnetar.componentName" .) -}}
+  {{- $usesServerSideApply := false -}}
+  {{- range dig "metadata" "managedFields" list $installed -}}
+    {{- if eq .operation "Apply" }}{{ $usesServerSideApply = true }}{{ end -}}
+  {{- end -}}
+  {{- if and $usesServerSideApply (dig "spec" "updateStrategy" "rollingUpdate" dict $installed) -}}
+    {{- $strategies = prepend $strategies (dict "type" "RollingUpdate" "rollingUpdate" (dict "partition" 100000)) -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $strategies -}}
 {{- end -}}
 
 {{- define "magnetar.disruptionBudget" -}}

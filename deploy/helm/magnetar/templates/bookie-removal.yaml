@@ -26,6 +26,9 @@ spec:
     spec:
       restartPolicy: OnFailure
       {{- include "magnetar.podSettings" $bookies | nindent 6 }}
+      {{- with pick ($.Values.bookie.affinity | default dict) "nodeAffinity" }}
+      affinity: {{ toJson . }}
+      {{- end }}
       containers:
         {{- range $removed }}
         - name: {{ $tool }}-{{ . }}

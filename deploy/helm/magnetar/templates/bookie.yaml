@@ -11,6 +11,7 @@
 {{ include "magnetar.headlessService" (append $component (list (dict "name" "bookie" "port" 3181) (dict "name" "http" "port" 8000))) }}
 ---
 {{ include "magnetar.disruptionBudget" $component }}
+{{- range $strategy := include "magnetar.updateStrategies" $component | fromJsonArray }}
 ---
 # All zones share one StatefulSet. With one for each zone, an update would restart a bookie in every zone at once.
 apiVersion: apps/v1
@@ -21,6 +22,10 @@ spec:
   serviceName: {{ $name }}
   replicas: {{ $bookie.replicas }}
   podManagementPolicy: Parallel
+  {{- with $strategy }}
+  updateStrategy: {{ toJson . }}
+  minReadySeconds: 10
+  {{- end }}
   selector:
     matchLabels:
       {{- include "magnetar.selector" $component | nindent 6 }}
@@ -33,7 +38,7 @@ spec:
       {{- include "magnetar.spread" $component | nindent 6 }}
       containers:
         - name: bookie
-          {{- include "magnetar.image" . | nindent 10 }}
+          {{- include "magnetar.image" $ | nindent 10 }}
           args:
             - bookie
             {{- include "magnetar.argumentsWithSettings" (append $component $flags) | nindent 12 }}
@@ -46,9 +51,7 @@ spec:
           ports:
             - {name: bookie, containerPort: 3181}
             - {name: http, containerPort: 8000}
-          readinessProbe:
-            httpGet: {path: /api/v1/bookie/is_ready, port: http}
-            periodSeconds: 5
+          {{- include "magnetar.probes" (concat $component (list "http" "/api/v1/bookie/is_ready" "/api/v1/bookie/is_ready")) | nindent 10 }}
           resources: {{ toJson $bookie.resources }}
           volumeMounts:
             - {name: journal, mountPath: /journal}
@@ -61,6 +64,6 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
   volumeClaimTemplates:
-    {{- include "magnetar.claim" (list "journal" $bookie.journal) | nindent 4 }}
-    {{- include "magnetar.claim" (list "ledgers" $bookie.ledgers) | nindent 4 }}
+    {{- include "magnetar.claims" $component | nindent 4 }}
+{{- end }}
 {{- end }}

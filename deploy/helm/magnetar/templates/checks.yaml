@@ -61,8 +61,16 @@
     {{- if $external.sourceRanges }}
       {{- fail "external.sourceRanges requires external.type LoadBalancer" }}
     {{- end }}
+    {{- if and $external.extraListeners (gt $servers 50) }}
+      {{- fail "external.extraListeners has node ports for at most 50 brokers; use external.type LoadBalancer" }}
+    {{- end }}
   {{- else if and (gt $servers 1) (not (contains "{index}" $external.host)) }}
     {{- fail "external.host must contain {index}, because each broker has its own load balancer" }}
+  {{- end }}
+  {{- range $external.extraListeners }}
+    {{- if and (ne . "http") (not (get $.Values.listeners .)) }}
+      {{- fail (printf "external.extraListeners has %s, which requires listeners.%s" . .) }}
+    {{- end }}
   {{- end }}
   {{- $role := include "magnetar.server" . }}
   {{- range $flag, $_ := (get .Values $role).settings }}
@@ -70,6 +78,21 @@
       {{- fail (printf "%s.settings.%s is not allowed, because the chart sets it from external.host" $role $flag) }}
     {{- end }}
   {{- end }}
+{{- end }}
+
+{{- $ingress := .Values.ingress | default dict }}
+{{- if $ingress.enabled }}
+  {{- if not $ingress.host }}
+    {{- fail "ingress.enabled requires ingress.host, for example magnetar.example.com" }}
+  {{- end }}
+  {{- if not (or $ingress.allowInsecure (and $ingress.tlsSecretName $auth.enabled)) }}
+    {{- fail "ingress.enabled requires ingress.tlsSecretName and auth.enabled; if something else protects the host, set ingress.allowInsecure instead" }}
+  {{- end }}
+{{- end }}
+
+{{- $account := .Values.serviceAccount | default dict }}
+{{- if and $account.annotations (not $account.create) }}
+  {{- fail "serviceAccount.annotations has no effect without serviceAccount.create" }}
 {{- end }}
 
 {{- if $isCluster }}

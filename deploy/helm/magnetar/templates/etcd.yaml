@@ -47,6 +47,7 @@ spec:
             matchLabels: {{ omit (include "magnetar.selector" $component | fromYaml) "app.kubernetes.io/component" | toJson }}
     - ports: [{port: 2381}]
 {{- end }}
+{{- range $strategy := include "magnetar.updateStrategies" $component | fromJsonArray }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -56,6 +57,10 @@ spec:
   serviceName: {{ $name }}
   replicas: {{ $etcd.replicas }}
   podManagementPolicy: Parallel
+  {{- with $strategy }}
+  updateStrategy: {{ toJson . }}
+  minReadySeconds: 10
+  {{- end }}
   selector:
     matchLabels:
       {{- include "magnetar.selector" $component | nindent 6 }}
@@ -68,7 +73,7 @@ spec:
       containers:
         - name: etcd
           image: {{ quote $etcd.image }}
-          securityContext: {{ toJson .Values.containerSecurityContext }}
+          securityContext: {{ toJson $.Values.containerSecurityContext }}
           command:
             - etcd
             {{- include "magnetar.argumentsWithSettings" (append $component $flags) | nindent 12 }}
@@ -82,9 +87,7 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          readinessProbe:
-            httpGet: {path: /health, port: metrics}
-            periodSeconds: 5
+          {{- include "magnetar.probes" (concat $component (list "metrics" "/health" "/health?serializable=true&exclude=NOSPACE&exclude=CORRUPT")) | nindent 10 }}
           resources: {{ toJson $etcd.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}
@@ -96,5 +99,6 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
   volumeClaimTemplates:
-    {{- include "magnetar.claim" (list "data" $etcd.storage) | nindent 4 }}
+    {{- include "magnetar.claims" $component | nindent 4 }}
+{{- end }}
 {{- end }}

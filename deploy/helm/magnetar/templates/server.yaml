@@ -41,6 +41,7 @@ spec:
 ---
 {{ include "magnetar.disruptionBudget" $component }}
 {{- end }}
+{{- range $strategy := include "magnetar.updateStrategies" $component | fromJsonArray }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -48,10 +49,14 @@ metadata:
   {{- include "magnetar.metadata" (append $component $name) | nindent 2 }}
 spec:
   serviceName: {{ $name }}
-  {{- if not (and $isCluster .Values.broker.autoscaling.enabled) }}
-  replicas: {{ include "magnetar.serversMax" . }}
+  {{- if not (and $isCluster $.Values.broker.autoscaling.enabled) }}
+  replicas: {{ include "magnetar.serversMax" $ }}
   {{- end }}
   podManagementPolicy: Parallel
+  {{- with $strategy }}
+  updateStrategy: {{ toJson . }}
+  minReadySeconds: 10
+  {{- end }}
   selector:
     matchLabels:
       {{- include "magnetar.selector" $component | nindent 6 }}
@@ -64,10 +69,12 @@ spec:
       {{- include "magnetar.podSettings" $component | nindent 6 }}
       {{- if $isCluster }}
       {{- include "magnetar.spread" $component | nindent 6 }}
+      {{- else if $.Values.standalone.affinity }}
+      affinity: {{ toJson $.Values.standalone.affinity }}
       {{- end }}
       containers:
         - name: {{ $role }}
-          {{- include "magnetar.image" . | nindent 10 }}
+          {{- include "magnetar.image" $ | nindent 10 }}
           args:
             - {{ $role }}
             {{- include "magnetar.argumentsWithSettings" (append $component $flags) | nindent 12 }}
@@ -77,10 +84,8 @@ spec:
             {{- range $ports }}
             - {name: {{ .name }}, containerPort: {{ .port }}{{ with .protocol }}, protocol: {{ . }}{{ end }}}
             {{- end }}
-          readinessProbe:
-            httpGet: {path: /status.html, port: http}
-            periodSeconds: 5
-          resources: {{ toJson (get .Values $role).resources }}
+          {{- include "magnetar.probes" (concat $component (list "http" "/status.html" "/status.html")) | nindent 10 }}
+          resources: {{ toJson (get $.Values $role).resources }}
           {{- with $mounts }}
           volumeMounts:
             {{- toYaml . | nindent 12 }}
@@ -91,5 +96,6 @@ spec:
       {{- end }}
   {{- if not $isCluster }}
   volumeClaimTemplates:
-    {{- include "magnetar.claim" (list "data" .Values.standalone.storage) | nindent 4 }}
+    {{- include "magnetar.claims" $component | nindent 4 }}
   {{- end }}
+{{- end }}

@@ -1,0 +1,162 @@
+"""Upgrades a running cluster with Helm, the real StatefulSet controller and the chart's rollout pod."""
+
+import json
+import unittest
+
+from apiserver import ApiServer
+from chart import CHART, NAMESPACE, find, parse, render
+from host import BINARY, full_run_only, wait_for
+from kubelet import PODS, Kubelet
+from pods import DOMAIN, Pods
+
+ETCD = [f"magnetar-etcd-{index}" for index in range(3)]
+BOOKIES = [f"magnetar-bookie-{index}" for index in range(4)]
+BROKERS = [f"magnetar-broker-{index}" for index in range(2)]
+
+
+class RolloutTest(unittest.TestCase):
+    """The tests share one cluster, and each leaves it whole and up to date."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.server = cls.enterClassContext(ApiServer())
+        cls.server.start()
+        cls.server.start_controllers()
+        cls.server.restricted_namespace(NAMESPACE)
+        cls.values = {component: {} for component in ("etcd", "bookie", "broker")}
+        cls.helm("install")
+        cls.objects = parse(cls.server.helm("get", "manifest", "magnetar", "--namespace", NAMESPACE).stdout)
+        cls.pods = cls.enterClassContext(Pods(cls.objects))
+        cls.kubelet = Kubelet(cls.server, cls.pods)
+        account = cls.server.service_account(NAMESPACE, "magnetar-rollout")
+        cls.flags = [f"--api-server={cls.server.url}", f"--service-account-dir={account}", "--interval=100ms"]
+        deployment = find(cls.objects, "Deployment", "magnetar-rollout")
+        cls.pods.run_in_background("rollout", deployment["spec"]["template"]["spec"], cls.flags)
+        cls.until_complete()
+        cls.magnetar("admin topics create-subscription orders -s billing")
+        cls.magnetar("client produce orders -m kept")
+
+    def setUp(self):
+        self.kubelet.stops.clear()
+
+    @classmethod
+    def helm(cls, verb):
+        done = cls.server.helm(verb, "magnetar", CHART, "--namespace", NAMESPACE, values=cls.values)
+        assert done.returncode == 0, done.stderr
+
+    @classmethod
+    def magnetar(cls, line):
+        url = f"--admin-url http://magnetar.{DOMAIN}:8080"
+        if line.startswith("client"):
+            url = f"--service-url pulsar://magnetar.{DOMAIN}:6650"
+        return cls.pods.magnetar(f"{line} {cls.pods.local(url)}")
+
+    @classmethod
+    def until(cls, condition):
+        wait_for(lambda: cls.kubelet.sync() or condition(), lambda: cls.pods.log("rollout"))
+
+    @classmethod
+    def until_logged(cls, words):
+        """Waits until the rollout's present state has these words."""
+        cls.until(lambda: words in cls.pods.log("rollout").strip().rpartition("\n")[2])
+
+    @classmethod
+    def until_complete(cls):
+        """Waits for the pod with which `helm test` waits."""
+        test = find(render({}), "Pod", "magnetar-test-rollout")
+        process = cls.pods.run_in_background("test", test["spec"], cls.flags)
+        cls.until(lambda: process.poll() is not None)
+        assert process.returncode == 0, cls.pods.log("test")
+
+    def upgrade(self, *components):
+        for component in components:
+            self.values[component]["podAnnotations"] = {"example.com/change": self.id()}
+        self.helm("upgrade")
+
+    def stopped(self):
+        self.kubelet.sync()
+        self.assertEqual([stop for stop in self.kubelet.stops if stop.others_down], [])
+        return [stop.pod for stop in self.kubelet.stops]
+
+    def safe_to_stop(self):
+        metadata = self.pods.local("etcd://" + ",".join(f"{name}.magnetar-etcd:2379" for name in ETCD))
+        done = self.pods.attempt(BINARY, "bookie", "safe-to-stop", "--metadata", metadata)
+        return done.returncode, done.stdout
+
+    def test_no_pod_is_stopped_while_another_is_down_and_then_one_at_a_time(self):
+        down = [ETCD[0], BOOKIES[0]]
+        for name in down:
+            self.kubelet.take_down(name)
+        self.until_logged("is not ready")
+        before = dict(self.kubelet.uids)
+        self.upgrade("etcd", "bookie", "broker")
+        self.until(lambda: all(self.kubelet.uids.get(name, before[name]) != before[name] for name in down))
+        self.until_logged(f"pod {ETCD[0]} is not ready")
+        self.assertEqual(self.stopped(), [])
+
+        self.kubelet.down.remove(ETCD[0])
+        self.until_logged(f"pod {BOOKIES[0]} is not ready")
+        self.assertEqual(self.stopped(), [])
+
+        self.kubelet.down.clear()
+        self.until_complete()
+        self.assertEqual(self.stopped(), ETCD[:0:-1] + BOOKIES[:0:-1] + BROKERS[::-1])
+        self.assertIn("kept", self.magnetar("client consume orders -s billing -n 1"))
+
+    def test_no_bookie_is_stopped_while_a_ledger_lacks_a_replica(self):
+        self.assertEqual(self.safe_to_stop(), (0, "it is safe to stop one bookie\n"))
+        # Each ledger has three of the four bookies, so two bookies certainly take a replica with them.
+        self.kubelet.unnoticed.update(BOOKIES[:2])
+        for name in BOOKIES[:2]:
+            self.kubelet.take_down(name)
+        code, output = self.safe_to_stop()
+        self.assertEqual(code, 1)
+        self.assertRegex(output, "ledgers are under-replicated; bookies that are not running: 127")
+        self.upgrade("bookie")
+        self.until_logged("it is not safe to stop a bookie")
+        self.assertEqual(self.stopped(), [])
+
+        self.kubelet.down.clear()
+        self.kubelet.unnoticed.clear()
+        self.until_complete()
+
+    def test_an_upgrade_that_breaks_a_pod_stops_there_and_the_next_one_replaces_it(self):
+        self.values["broker"]["settings"] = {"no-such-flag": True}
+        self.helm("upgrade")
+        self.until(lambda: "no-such-flag" in self.pods.log(BROKERS[1]))
+        self.until_logged(f"pod {BROKERS[1]} is not ready")
+        self.assertEqual(self.stopped(), [BROKERS[1]])
+
+        # The other broker is not given the same fault when it fails too.
+        uid = self.kubelet.uids[BROKERS[0]]
+        self.kubelet.take_down(BROKERS[0])
+        self.until_logged(f"pod {BROKERS[0]} is not ready")
+        self.kubelet.down.clear()
+        self.until_logged(f"pod {BROKERS[1]} is not ready")
+        self.assertEqual(self.kubelet.uids[BROKERS[0]], uid)
+
+        del self.values["broker"]["settings"]
+        self.helm("upgrade")
+        self.until_complete()
+        self.assertEqual(self.stopped(), [BROKERS[1]])
+
+    @full_run_only
+    def test_an_upgrade_repairs_an_etcd_whose_members_are_all_broken(self):
+        self.values["etcd"]["settings"] = {"no-such-flag": True}
+        self.helm("upgrade")
+        self.until_logged(f"pod {ETCD[2]} is not ready")
+        for name in ETCD[:2]:
+            self.assertEqual(self.server.request("DELETE", f"{PODS}/{name}")[0], 200)
+        self.until(lambda: all("no-such-flag" in self.pods.log(name) for name in ETCD))
+        self.values["etcd"]["settings"] = {"snapshot-count": 20000}
+        self.helm("upgrade")
+        self.until_complete()
+
+    @full_run_only
+    def test_no_bookie_is_stopped_while_it_is_needed_to_accept_writes(self):
+        pod = self.pods.pods[BOOKIES[0]]
+        url = f"http://{pod.address}:{self.pods.port(8000)}/api/v1/bookie/state/readonly"
+        for is_read_only in (True, False):
+            self.pods.run("curl", "-sSf", "-XPUT", "-d", json.dumps({"readOnly": is_read_only}), url)
+            words = "only 3 bookies accept writes" if is_read_only else "it is safe"
+            self.until(lambda words=words: words in self.safe_to_stop()[1])
