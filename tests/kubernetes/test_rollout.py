@@ -120,6 +120,7 @@ class RolloutTest(unittest.TestCase):
         self.kubelet.unnoticed.clear()
         self.until_complete()
 
+    @full_run_only
     def test_an_upgrade_that_breaks_a_pod_stops_there_and_the_next_one_replaces_it(self):
         self.values["broker"]["settings"] = {"no-such-flag": True}
         self.helm("upgrade")
