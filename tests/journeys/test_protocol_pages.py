@@ -118,7 +118,8 @@ class Pages(unittest.TestCase):
     def test_the_dead_letters_of_a_queue_with_any_name_are_found_and_replayed(self):
         channel = self.channel()
         channel.queue_declare("failures", durable=True)
-        channel.queue_bind("failures", "amq.fanout")
+        channel.exchange_bind("amq.headers", "amq.fanout")
+        channel.queue_bind("failures", "amq.headers")
         channel.queue_declare("invoices", durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"})
         channel.basic_publish("", "invoices", "two books")
         channel.basic_reject(channel.basic_get("invoices")[0].delivery_tag, requeue=False)
@@ -144,7 +145,7 @@ class Pages(unittest.TestCase):
         self.open("topic", topic="prices")
         self.picture("kafka-topic", "cleanup.policy=compact.*lag 3")
         wait_for(lambda: self.open("readers") or MARKUP in self.main.inner_text())
-        self.picture("readers", "Kafka grouppublic/default/prices03")
+        self.picture("readers", r"3\d+ s0Kafka grouppublic/default/prices")
         self.follow(MARKUP, "Kafka group")
         self.submit("Preview a reset", {"Move to": ["earliest"]})
         expect(self.page.get_by_role("region", name="Preview").locator("tbody tr")).to_have_text(["0015", "1025"])
@@ -152,7 +153,7 @@ class Pages(unittest.TestCase):
         self.submit("Apply the reset", notice="The reader was reset.")
         self.assertEqual(consumer.committed([rdkafka.TopicPartition("prices", 0)], SOON)[0].offset, 0)
         self.submit("Delete", notice="The reader was deleted.")
-        self.assertEqual(self.on.admin("readers list prices"), [])
+        self.assertEqual(self.on.admin("readers list prices")["readers"], [])
 
     def test_a_transaction_is_named_by_its_id_and_aborted_with_a_button(self):
         on = self.on

@@ -44,7 +44,7 @@ class Readers(unittest.TestCase):
         return rdkafka.Consumer(self.kafka | settings)
 
     def reader(self, topic, name):
-        (found,) = (reader for reader in self.on.admin(f"readers list {topic}") if reader["name"] == name)
+        (found,) = (reader for reader in self.on.admin(f"readers list {topic}")["readers"] if reader["name"] == name)
         return found
 
     def lag(self, topic, name):
@@ -96,7 +96,7 @@ class Readers(unittest.TestCase):
         self.assertEqual(consumer.committed([rdkafka.TopicPartition("orders", 5)], SOON)[0].offset, 7)
         consumer.close()
         on.admin("readers delete orders billing")
-        self.assertEqual(on.admin("readers list orders"), [])
+        self.assertEqual(on.admin("readers list orders")["readers"], [])
 
     def test_the_lag_of_a_subscription_counts_the_messages_of_batches(self):
         on = self.on
@@ -158,6 +158,35 @@ class Readers(unittest.TestCase):
                 received.append((message[1].message_id, message[2].decode()))
         self.assertEqual(received, [(str(number), str(number)) for number in range(250)])
 
+    def test_a_move_never_makes_the_rules_of_a_queue_destroy_or_copy_a_message(self):
+        on, channel = self.on, self.channel()
+        channel.queue_declare("kept", durable=True, arguments={"x-delivery-limit": 1})
+        on.send("kept", [str(number) for number in range(20)], batch=10)
+        on.send("kept", ["too many properties"], lambda _: {"properties": {"big": "x" * 150_000}})
+        back = {"x-overflow": "reject-publish-dlx", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "kept"}
+        for name, arguments, reason, left in (
+            ("dropping", {"x-max-length": 3}, "maximum length; 3 messages were moved", 18),
+            ("returning", {"x-max-length": 2} | back, "maximum length; 2 messages were moved", 16),
+            ("sized", {"x-max-length-bytes": 2}, "reject-publish", 16),
+            ("expiring", {"x-message-ttl": 0}, "TTL of 0", 16),
+            ("transient", None, "durable", 16),
+            ("roomy", {}, "incomplete; 15 messages were moved", 1),
+            *[("roomy", {}, "incomplete; 0 messages were moved", 1)] * 3,
+        ):
+            channel.queue_declare(name, durable=arguments is not None, arguments=arguments)
+            self.assertIn(reason, self.refusal(f"queues move kept --to {name}"))
+            wait_for(lambda left=left: self.reader("kept", "amqp")["lag"]["messages"] == left, lambda name=name: name)
+
+    def test_a_reset_reaches_the_partitions_in_which_a_group_has_committed_nothing(self):
+        self.create("sparse")
+        self.produce("sparse", [{"value": "x", "partition": number % 2} for number in range(10)])
+        consumer = self.consumer("picky")
+        self.addCleanup(consumer.close)
+        consumer.commit(offsets=[rdkafka.TopicPartition("sparse", 0, 1)], asynchronous=False)
+        self.on.admin("readers reset sparse picky --to latest --execute")
+        committed = consumer.committed([rdkafka.TopicPartition("sparse", number) for number in range(3)], SOON)
+        self.assertEqual([partition.offset for partition in committed], [5, 5, 0])
+
     def test_a_published_key_goes_to_the_partition_that_the_producers_choose(self):
         on = self.on
         for partitioner in ("murmur2_random", "consistent_random", "fnv1a_random"):
@@ -170,6 +199,8 @@ class Readers(unittest.TestCase):
             for message in on.browse(partitioner):
                 places[message["payload"]].add((message["key"], message["id"].split(":")[2]))
             self.assertEqual(places["rest"], places["client"], partitioner)
+        on.admin("topics create-partitioned-topic non-persistent://public/default/fleeting -p 2")
+        on.text("/topics/non-persistent/public/default/fleeting?partitioner=auto", {"messages": messages})
 
     def test_a_compacted_topic_shows_its_cleanup_policy_and_no_retention(self):
         self.create("prices", **{"cleanup.policy": "compact"})
@@ -186,7 +217,24 @@ class Readers(unittest.TestCase):
             self.assertEqual((response.status, json.load(response)["status"]), (status, "ok" if status == 200 else "failed"), check)
 
 
-class Storage(unittest.TestCase):
+class Outages(unittest.TestCase):
+    def test_a_dead_broker_hides_only_its_own_partitions_and_stops_a_reset(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        on.bookie(etcd, "only")
+        flags = f"broker {etcd} --lease 120 --kafka-port 0 --ensemble 1 --write-quorum 1 --ack-quorum 1"
+        other = on.serve(f"{flags} --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        on.broker(flags)
+        wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
+        on.admin("topics create-partitioned-topic t -p 16")
+        on.admin("topics create-subscription t -s s")
+        other.kill()
+        other.wait()
+        listing = on.admin("readers list t")
+        (reader,) = listing["readers"]
+        self.assertTrue(listing["problems"] and reader["lag"]["isEstimate"] and 0 < len(reader["partitions"]) < 16, listing)
+        self.assertIn("nothing was changed", on.attempt("admin readers reset t s --to latest --execute").stderr)
+
     def test_rabbitmqs_alarm_check_fails_while_too_few_bookies_take_writes(self):
         on = self.enterContext(Stage())
         etcd = on.etcd()

@@ -6,7 +6,7 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::Handle;
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{Domain, TopicName};
 use magnetar_proto_base::checksum::crc32;
 use magnetar_proto_pulsar::message::decode_base64;
 
@@ -56,7 +56,7 @@ impl Partitioner {
         name: &str,
     ) -> AdminResult<Partitioner> {
         if name == "auto" {
-            return if partitions > 1 {
+            return if partitions > 1 && topic.domain() == Domain::Persistent {
                 detect(service, topic, partitions).await
             } else {
                 Ok(Partitioner::Murmur3)

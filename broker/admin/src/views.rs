@@ -48,6 +48,10 @@ async fn views(
 }
 
 async fn offsets(service: &BrokerService, caller: &Caller, partition: TopicName) -> AdminResult<Value> {
-    let (start, end) = kafka_groups::offsets_at_owner(service, caller, &partition).await?;
-    Ok(json!({ "partition": partition.partition().unwrap_or(0), "start": start, "end": end }))
+    let number = partition.partition().unwrap_or(0);
+    match kafka_groups::offsets_at_owner(service, caller, &partition).await {
+        Ok((start, end)) => Ok(json!({ "partition": number, "start": start, "end": end })),
+        Err(error) if error.is_transient() => Ok(json!({ "partition": number, "error": error.to_string() })),
+        Err(error) => Err(error),
+    }
 }

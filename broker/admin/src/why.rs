@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::{Extension, Json};
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::access::{Caller, Permission, Scope, Subscriptions};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::Why;
 use magnetar_common::bookies::Bookies;
@@ -19,6 +19,7 @@ use super::routes::Requirement::{Consume, Lookup};
 use super::routes::get;
 use super::targets::{self, OwnerRequest};
 use super::{Routes, Service, kafka_groups, readers, transactions};
+use crate::readers::Wanted;
 use crate::survey::too_few_bookies;
 
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,7 +36,13 @@ async fn diagnose_publishing(
     Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
 ) -> AdminResult<Json<Why>> {
-    why(&service, &caller, &topic, None).await.map(Json)
+    let mut why = why(&service, &caller, &topic, None).await?;
+    // A role that may only produce does not learn the transactional ids of others.
+    let reading = Permission::Consume(Scope::Topic(topic), Subscriptions::None);
+    if service.access.allows(&caller, &reading).await? {
+        transactions::name_in(&service, &mut why).await;
+    }
+    Ok(Json(why))
 }
 
 async fn diagnose_subscription(
@@ -54,9 +61,16 @@ async fn diagnose_subscription(
         {
             let mut why = kafka_groups::why(&service, &caller, &topic, &name).await?.ok_or(error)?;
             // The assignment only adds to the diagnosis, and a broker of an earlier release cannot report it.
-            let found = readers::list(&service, &caller, &topic, Some(&name)).await.unwrap_or_default();
-            if let Some(reader) = found.first() {
+            let wanted = Wanted { name: Some(&name), has_groups: true };
+            let listing = readers::list(&service, &caller, &topic, wanted).await.unwrap_or_default();
+            if let Some(reader) = listing.readers.first() {
                 why.because += &reader.explain_assignment();
+            }
+            if let Ok(publishing) = self::why(&service, &caller, &topic, None).await
+                && let Some((_, transaction)) = publishing.because.split_once("; readers stop at ")
+            {
+                why.because += &format!("; with read_committed, it stops at {transaction}");
+                transactions::name_in(&service, &mut why).await;
             }
             Ok(Json(why))
         }

@@ -41,11 +41,7 @@ impl Inspection for AmqpProtocol {
             let Some(queue) = amqp.queue_on(topic).filter(|_| subscription == SUBSCRIPTION) else {
                 return Ok(None);
             };
-            let counts = amqp.count(&queue).await?;
-            Ok(Some(Clients::Queue {
-                consumers: counts.consumers,
-                messages: counts.ready + counts.unacknowledged,
-            }))
+            Ok(Some(Clients::Queue(amqp.count(&queue).await?.consumers)))
         }
         .boxed()
     }

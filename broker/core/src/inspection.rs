@@ -107,11 +107,8 @@ impl ReaderKind {
 
 /// The clients of a subscription that the topic does not know as its consumers.
 pub enum Clients {
-    /// A queue knows only the numbers of its consumers and messages.
-    Queue {
-        consumers: u64,
-        messages: u64,
-    },
+    /// A queue knows only the number of its consumers.
+    Queue(u64),
     /// The coordinator of the group with this full name knows the members.
     ShareGroup(String),
     RocketmqGroup(Vec<Member>),

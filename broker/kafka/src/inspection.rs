@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::{Caller, Object};
 use magnetar_broker_core::inspection::{Clients, Inspected, Inspection, InspectionError, Member};
 use magnetar_broker_core::records::key_of;
 use magnetar_broker_core::service::BrokerService;
@@ -28,10 +29,10 @@ impl Inspection for KafkaProtocol {
     fn view<'a>(
         &'a self,
         service: &'a Arc<BrokerService>,
-        _: &'a Caller,
+        caller: &'a Caller,
         topic: &'a TopicName,
     ) -> Inspected<'a, Option<Value>> {
-        view(service, topic).boxed()
+        view(service, caller, topic).boxed()
     }
 
     fn clients<'a>(
@@ -84,9 +85,14 @@ impl Inspection for KafkaProtocol {
 }
 
 /// Returns the settings that are not at their defaults, and always those that decide what is deleted.
-async fn view(service: &BrokerService, topic: &TopicName) -> Result<Option<Value>, InspectionError> {
+async fn view(
+    service: &BrokerService,
+    caller: &Caller,
+    topic: &TopicName,
+) -> Result<Option<Value>, InspectionError> {
     let own = service.store.topic_policies(topic).await?.unwrap_or_default();
-    if !own.contains_key(OWN_PROPERTY) {
+    let describing = Object::Topic(topic.clone()).permission(Operation::DescribeConfigs);
+    if !own.contains_key(OWN_PROPERTY) || !service.access.allows(caller, &describing).await? {
         return Ok(None);
     }
     let retention = service.policies.with_own(topic, &Map::new()).await?.retention;

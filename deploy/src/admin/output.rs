@@ -1,6 +1,6 @@
 //! Formats admin API responses as text tables or as JSON.
 
-use magnetar_broker_admin::readers::Reset;
+use magnetar_broker_admin::readers::{Listing, Reset};
 use magnetar_broker_admin::survey::Summary;
 use magnetar_broker_admin::upgrade::UpgradeStatus;
 use magnetar_broker_core::losses::{Census, Preview};
@@ -38,9 +38,7 @@ impl Output {
                     replicas::loss(&found)
                 } else if let Ok(found) = Reset::deserialize(&value) {
                     readers::reset(&found)
-                } else if let Ok(found) = Vec::deserialize(&value)
-                    && !found.is_empty()
-                {
+                } else if let Ok(found) = Listing::deserialize(&value) {
                     readers::table(&found)
                 } else if let Ok(found) = UpgradeStatus::deserialize(&value) {
                     upgrade::table(&found)

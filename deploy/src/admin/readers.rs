@@ -1,13 +1,13 @@
 //! Formats the readers of a topic, and the effect of a reset.
 
-use magnetar_broker_admin::readers::{Reader, Reset};
+use magnetar_broker_admin::readers::{Listing, Reset};
 use magnetar_common::text::{age, printable};
 
 use super::output::aligned;
 
-pub(super) fn table(readers: &[Reader]) -> String {
+pub(super) fn table(listing: &Listing) -> String {
     let mut rows = vec![["READER", "KIND", "STATE", "MEMBERS", "LAG", "OLDEST"].map(String::from).into()];
-    for reader in readers {
+    for reader in &listing.readers {
         rows.push(vec![
             printable(&reader.name),
             reader.kind.name().into(),
@@ -17,7 +17,11 @@ pub(super) fn table(readers: &[Reader]) -> String {
             reader.age_seconds.map_or_else(|| "-".into(), age),
         ]);
     }
-    aligned(&rows)
+    let mut text = aligned(&rows);
+    for problem in &listing.problems {
+        text += &format!("\nwarning: {}", printable(problem));
+    }
+    text
 }
 
 pub(super) fn reset(reset: &Reset) -> String {
@@ -35,5 +39,7 @@ pub(super) fn reset(reset: &Reset) -> String {
     } else {
         "Nothing was changed; --execute applies this."
     };
-    format!("{}\n{state}", aligned(&rows))
+    let warning =
+        reset.warning.as_ref().map(|text| format!("\nwarning: {}", printable(text))).unwrap_or_default();
+    format!("{}{warning}\n{state}", aligned(&rows))
 }

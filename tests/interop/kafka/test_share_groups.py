@@ -60,7 +60,7 @@ class Sharing(Case):
         self.assertRegex(tool("all-groups", "--list"), r"kept +Share +share")
         self.assertNotIn("kept", tool("groups", "--list").split())
         self.assertRegex(tool("share-groups", "--describe --group kept"), r"kept +kept +0 +2 +1")
-        self.assertEqual([(reader["kind"], reader["lag"]["messages"]) for reader in on.admin("readers list kept")], [("shareGroup", 1)])
+        self.assertEqual([(reader["kind"], reader["lag"]["messages"]) for reader in on.admin("readers list kept")["readers"]], [("shareGroup", 1)])
         tool("share-groups", "--reset-offsets --group kept --topic kept --to-earliest --execute")
         self.assertEqual(self.consume("kept", 3), ["0:a:1", "1:b:1", "2:c:1"])
         self.assertIn("successful", tool("share-groups", "--delete --group kept"))

@@ -73,7 +73,7 @@ class Features(unittest.TestCase):
         self.assertIn("magnetar_rocketmq_connections{} 1", on.text("/metrics/"))
         self.assertIn(">g<", on.text("/console/topic?topic=t-partition-0"))
         client.request(34, {"clientID": "ada", "consumerDataSet": [{"groupName": "g", "subscriptionDataSet": [{"topic": "t", "subString": "a || b"}]}]})
-        (group,) = on.admin("readers list t")
+        (group,) = on.admin("readers list t")["readers"]
         self.assertEqual((group["kind"], group["lag"]["messages"], group["members"][0]["filter"]), ("rocketmqGroup", 3, "a || b"))
         on.admin("readers reset t g --offset 1 --execute")
         wait_for(lambda: client.offset("t") == 1)

@@ -12,7 +12,7 @@ use super::layout::Content;
 use super::parts::{field, hidden_fields, more, table, tiles};
 use super::topics::topics_with_readers;
 use super::visit::{PageError, PageRequest};
-use crate::readers::{Reader, ReaderKind, Reset};
+use crate::readers::{Listing, Reader, ReaderKind, Reset};
 
 const CONCURRENT_TOPICS: usize = 8;
 const ROWS_MAX: usize = 200;
@@ -24,18 +24,18 @@ pub(super) async fn all(visit: PageRequest) -> Content {
     let listings: Vec<_> = listings.buffered(CONCURRENT_TOPICS).collect().await;
     let mut readers = Vec::new();
     for (topic, listing) in &listings {
-        readers.extend(listing.iter().flatten().map(|reader| (topic, reader)));
+        readers.extend(listing.iter().flat_map(|listing| &listing.readers).map(|reader| (topic, reader)));
     }
     readers.sort_by_key(|(_, reader)| std::cmp::Reverse(reader.lag.messages));
     let rows = html! {
         @for (topic, reader) in readers.iter().take(ROWS_MAX) {
             tr {
                 th scope="row" { a href=(link(&visit, topic, reader)) { bdi { (reader.name) } } }
-                td { (reader.kind.name()) }
-                td { a href=(visit.link("topic", &[("topic", topic.as_str())])) { (topic.namespace()) "/" (topic.local()) } }
-                td { (count(reader.member_count)) }
                 td { (reader.lag) }
                 td { (oldest(reader)) }
+                td { (count(reader.member_count)) }
+                td { (reader.kind.name()) }
+                td { a href=(visit.link("topic", &[("topic", topic.as_str())])) { (topic.namespace()) "/" (topic.local()) } }
             }
         }
     };
@@ -48,15 +48,17 @@ pub(super) async fn all(visit: PageRequest) -> Content {
         }
         @for (topic, listing) in &listings {
             @if let Err(error) = listing { p.alert { "The readers of " (topic) " are missing: " (error.reason) } }
+            @for problem in listing.iter().flat_map(|listing| &listing.problems) { p.alert { "In " (topic) ", " (problem) } }
         }
-        @if readers.is_empty() { p.empty { "No matching topic has a subscription, a group or a queue." } }
-        @else { (table("Readers", &["Reader", "Kind", "Topic", "Members", "Lag in messages", "Oldest"], rows)) }
+        @if readers.is_empty() { p.empty { "No readers were found. After a start, and for a new Kafka group, the list takes some seconds to fill." } }
+        @else { (table("Readers", &["Reader", "Lag", "Oldest", "Members", "Kind", "Topic"], rows)) }
         (more(readers.len(), ROWS_MAX))
+        p.muted { "A lag is a number of messages. The sign ≈ marks an estimate." }
         (remark)
     })
 }
 
-async fn listing(visit: &PageRequest, topic: TopicName) -> (TopicName, Result<Vec<Reader>, PageError>) {
+async fn listing(visit: &PageRequest, topic: TopicName) -> (TopicName, Result<Listing, PageError>) {
     let readers = visit.get(&format!("{}/readers", topic_path(&topic))).await;
     (topic, readers)
 }
@@ -78,10 +80,13 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     let topic = visit.topic()?;
     let name = visit.parameter("name").unwrap_or_default();
     let path = topic_path(&topic);
-    let found: Vec<Reader> = visit.get(&format!("{path}/readers?name={}", encode(name))).await?;
+    let Listing { readers, problems } = visit.get(&format!("{path}/readers?name={}", encode(name))).await?;
     let Some(reader) =
-        found.into_iter().find(|reader| reader.group_namespace.as_deref() == visit.parameter("group"))
+        readers.into_iter().find(|reader| reader.group_namespace.as_deref() == visit.parameter("group"))
     else {
+        if let Some(problem) = problems.first() {
+            return Err(PageError { status: StatusCode::SERVICE_UNAVAILABLE, reason: problem.clone() });
+        }
         return Err(PageError {
             status: StatusCode::NOT_FOUND,
             reason: format!("{topic} has no reader {name:?}"),
@@ -109,6 +114,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
             a href=(visit.link("topic", &[("topic", topic.as_str())])) { (topic) }
             @if let Some(state) = &reader.state { span { (state) } }
         }
+        @for problem in &problems { p.alert { (problem) } }
         (tiles(&figures))
         (why)
         (members(&reader))
@@ -196,6 +202,7 @@ async fn reset(visit: &PageRequest, url: &str, own_page: String, name: &str) -> 
                         }
                     }
                 }))
+                @if let Some(warning) = &preview.warning { p.alert { (warning) } }
                 (apply.form("Reset", html! {}))
             },
         }

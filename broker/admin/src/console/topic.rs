@@ -15,7 +15,7 @@ use super::parts::{rate, tiles, topic_head};
 use super::visit::PageRequest;
 use super::{changes, graphs, readers, timeline, transactions, views};
 use crate::KafkaGroup;
-use crate::readers::{Reader, ReaderKind};
+use crate::readers::{Listing, Reader, ReaderKind};
 
 const SUBSCRIPTIONS_MAX: usize = 50;
 const CONSUMERS_SHOWN: usize = 3;
@@ -36,8 +36,8 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     subscriptions.sort_by_key(|(_, stats)| Reverse(number(&stats["msgBacklog"])));
     let views = visit.get::<Value>(&format!("{path}/views")).await.unwrap_or_default();
     // A broker of an earlier release cannot list the readers. The page then has only the statistics.
-    let listed = visit.get::<Vec<Reader>>(&format!("{path}/readers")).await;
-    let all_readers = listed.as_deref().unwrap_or_default();
+    let listed = visit.get::<Listing>(&format!("{path}/readers")).await;
+    let all_readers = listed.as_ref().map_or(&[][..], |listing| &listing.readers);
     let groups = Vec::from_iter(all_readers.iter().filter(|reader| reader.kind == ReaderKind::KafkaGroup));
     let backlog = match all_readers.first() {
         Some(slowest) => ("Largest lag in messages", slowest.lag.to_string()),
@@ -64,6 +64,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
             (tiles(&figures))
             (graphs::of(&visit, &path).await)
             @if let Err(error) = &listed { p.alert { "The readers could not be listed: " (error.reason) } }
+            @for problem in listed.iter().flat_map(|listing| &listing.problems) { p.alert { (problem) } }
             (views::cards(&visit, &views))
             @if !is_refreshed { p.muted { "This topic has too many partitions or subscriptions for automatic refresh; reload the \
                  page to update it." } }

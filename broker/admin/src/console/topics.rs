@@ -32,13 +32,13 @@ pub(super) async fn topics_with_readers(visit: &PageRequest) -> Result<(Vec<Topi
     let found = summary(visit, &format!("limit={SEARCHED_TOPICS}&sort=backlog&match={text}")).await?;
     let with_readers = found.topics.iter().filter(|row| row.usage.subscriptions > 0);
     let mut topics = Vec::from_iter(with_readers.filter_map(|row| row.name.parse().ok()));
-    let is_cut =
-        topics.len() > ASKED_TOPICS_MAX || found.topics.len() == SEARCHED_TOPICS || found.unmeasured > 0;
+    let is_cut = topics.len() > ASKED_TOPICS_MAX || found.topics.len() == SEARCHED_TOPICS;
     topics.truncate(ASKED_TOPICS_MAX);
     let remark = html! {
         @for broker in found.brokers.iter().filter(|broker| broker.error.is_some()) {
             p.alert { "Broker " (broker.id) " is not responding, so its topics are not listed." }
         }
+        @if found.unmeasured > 0 { p.muted { (count(found.unmeasured)) " topics have not been measured yet, and are not listed." } }
         @if is_cut {
             p.muted { "Only the " (topics.len()) " topics with the largest backlogs were asked. Use the filter to find others." }
         }

@@ -26,7 +26,8 @@ fn offsets(partitions: &[Value]) -> Markup {
         @for partition in partitions.iter().take(PARTITIONS_SHOWN) {
             tr {
                 th scope="row" { (plain(&partition["partition"])) }
-                td { (plain(&partition["start"])) } td { (plain(&partition["end"])) }
+                @if let Some(error) = partition["error"].as_str() { td.wraps colspan="2" { (error) } }
+                @else { td { (plain(&partition["start"])) } td { (plain(&partition["end"])) } }
             }
         }
     };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use magnetar_broker_core::access::rules::Operation;
@@ -12,11 +13,14 @@ use magnetar_common::topic_name::TopicName;
 
 use super::measuring::{Place, Target};
 use super::owner::{Work, at_coordinator, at_owner};
-use super::{PartitionReset, Reader, ReaderKind, Reset, list};
+use super::{Lag, Listing, PartitionLag, PartitionReset, Reader, ReaderKind, Reset, Wanted, list};
 use crate::browse::Query;
 use crate::error::{AdminError, AdminResult};
 use crate::extract::{Params, Subscription, Topic};
 use crate::{Service, targets};
+
+/// The value of `groupNamespace` that selects the reader that is not a Kafka group.
+const NO_NAMESPACE: &str = "none";
 
 pub(super) async fn preview_reset(
     service: Service,
@@ -27,7 +31,8 @@ pub(super) async fn preview_reset(
 ) -> AdminResult<Json<Reset>> {
     let target = target(&service, &params)?;
     let chosen = Chosen::find(&service, &caller, topic, &name, &params, Operation::Read).await?;
-    Ok(Json(Reset { is_applied: false, partitions: chosen.plan(target, &params).await? }))
+    let partitions = chosen.plan(target, &params).await?;
+    Ok(Json(Reset { is_applied: false, warning: chosen.warning(&partitions), partitions }))
 }
 
 pub(super) async fn reset(
@@ -47,7 +52,7 @@ pub(super) async fn reset(
         let numbers = Vec::from_iter(partitions.iter().map(|plan| plan.partition));
         chosen.in_partitions(numbers, &|| Work::Move { subscription: name.clone(), target }).await?;
     }
-    Ok(Json(Reset { is_applied: true, partitions }))
+    Ok(Json(Reset { is_applied: true, warning: chosen.warning(&partitions), partitions }))
 }
 
 /// Deletes a subscription, or the offsets that a Kafka group has in the topic.
@@ -127,11 +132,18 @@ impl<'a> Chosen<'a> {
         params: &Params,
         operation: Operation,
     ) -> AdminResult<Chosen<'a>> {
-        let mut readers = list(service, caller, &topic, Some(name)).await?;
-        match params.get("groupNamespace") {
-            Some("none") => readers.retain(|reader| reader.group_namespace.is_none()),
-            Some(namespace) => readers.retain(|reader| reader.group_namespace.as_deref() == Some(namespace)),
-            None => {}
+        let namespace = params.get("groupNamespace");
+        let wanted = Wanted { name: Some(name), has_groups: namespace != Some(NO_NAMESPACE) };
+        let Listing { mut readers, problems } = list(service, caller, &topic, wanted).await?;
+        // A change must not miss a partition, or take a reader for another kind.
+        if let Some(problem) = problems.first() {
+            return Err(AdminError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("{problem}; nothing was changed"),
+            ));
+        }
+        if namespace.is_some() && wanted.has_groups {
+            readers.retain(|reader| reader.group_namespace.as_deref() == namespace);
         }
         let reader =
             readers.pop().ok_or_else(|| AdminError::not_found(format!("reader {name:?} of {topic}")))?;
@@ -155,7 +167,16 @@ impl<'a> Chosen<'a> {
 
     /// Finds the target in each partition. It changes nothing, so an invalid target leaves the reader where it is.
     async fn plan(&self, target: Target, params: &Params) -> AdminResult<Vec<PartitionReset>> {
+        let needs_offset = self.reader.kind == ReaderKind::KafkaGroup;
         let mut lags = self.reader.partitions.clone();
+        if needs_offset {
+            // As with Kafka's own tool, a group also gets an offset where it has committed none.
+            let known = BTreeMap::from_iter(lags.drain(..).map(|lag| (lag.partition, lag)));
+            for partition in self.partitions.keys().copied() {
+                let unread = PartitionLag { partition, lag: Lag::default(), offset: None };
+                lags.push(known.get(&partition).copied().unwrap_or(unread));
+            }
+        }
         if let Some(only) = params.get("partition") {
             let only: u32 = number("partition", only)?;
             lags.retain(|lag| lag.partition == only);
@@ -165,11 +186,18 @@ impl<'a> Chosen<'a> {
         } else if matches!(target, Target::Offset(_)) && self.partitions.len() > 1 {
             return Err(AdminError::bad_request("an offset belongs to one partition; add --partition"));
         }
-        let needs_offset = self.reader.kind == ReaderKind::KafkaGroup;
         let mut plans = Vec::new();
         for lag in lags {
-            let work = Work::Locate { target, needs_offset };
-            let place: Place = at_owner(self.service, self.partition(lag.partition)?, work).await?;
+            let partition = self.partition(lag.partition)?;
+            let place = if targets::is_used(self.service, partition).await? {
+                at_owner(self.service, partition, Work::Locate { target, needs_offset }).await?
+            } else if matches!(target, Target::Offset(1..)) {
+                return Err(AdminError::precondition(format!(
+                    "{partition} is empty, so its only offset is 0"
+                )));
+            } else {
+                Place { offset: Some(0), lag: Lag::default() }
+            };
             plans.push(PartitionReset {
                 partition: lag.partition,
                 lag_before: lag.lag,
@@ -178,6 +206,12 @@ impl<'a> Chosen<'a> {
             });
         }
         Ok(plans)
+    }
+
+    fn warning(&self, plans: &[PartitionReset]) -> Option<String> {
+        let goes_back = plans.iter().any(|plan| plan.lag_after.messages > plan.lag_before.messages);
+        let text = "A queue's length limit and TTL apply to the messages that return, and can drop or dead-letter them.";
+        (goes_back && self.reader.kind == ReaderKind::Queue).then(|| text.to_owned())
     }
 
     async fn in_partitions(&self, numbers: Vec<u32>, work: &(dyn Fn() -> Work + Sync)) -> AdminResult<()> {

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::{Extension, Json};
-use futures::stream::{self, StreamExt, TryStreamExt};
-use magnetar_broker_core::access::Caller;
+use futures::stream::{self, StreamExt};
+use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_core::access::{Caller, Object};
 use magnetar_broker_core::inspection::Clients;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::{Domain, TopicName};
 
 use super::measuring::{SAMPLES_MAX, Survey};
 use super::owner::{Work, at_coordinator, at_owner};
-use super::{Lag, MEMBERS_MAX, Member, PartitionLag, Reader, ReaderKind};
+use super::{Lag, Listing, MEMBERS_MAX, Member, PartitionLag, Reader, ReaderKind};
 use crate::error::AdminResult;
 use crate::extract::{Params, Topic};
 use crate::targets::TOPICS_AT_A_TIME;
@@ -27,35 +28,71 @@ pub(super) async fn serve(
     Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
     params: Params,
-) -> AdminResult<Json<Vec<Reader>>> {
-    list(&service, &caller, &topic, params.get("name")).await.map(Json)
+) -> AdminResult<Json<Listing>> {
+    let wanted = Wanted { name: params.get("name"), has_groups: true };
+    list(&service, &caller, &topic, wanted).await.map(Json)
 }
 
-/// Returns the readers of a topic or a partition, or those with the name `only`, with the largest lag first.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted<'a> {
+    pub(crate) name: Option<&'a str>,
+    /// Whether Kafka's groups are included, for which every coordinator must respond.
+    pub(crate) has_groups: bool,
+}
+
+impl Listing {
+    /// Returns the value of a part, or notes that the part is unavailable.
+    fn tolerate<T>(&mut self, part: &str, outcome: AdminResult<T>) -> AdminResult<Option<T>> {
+        match outcome {
+            Err(error) if error.is_transient() => {
+                self.problems.push(format!("{part} could not be read: {error}"));
+                Ok(None)
+            }
+            outcome => outcome.map(Some),
+        }
+    }
+}
+
+/// Returns the readers of a topic or a partition.
 pub(crate) async fn list(
     service: &Arc<BrokerService>,
     caller: &Caller,
     topic: &TopicName,
-    only: Option<&str>,
-) -> AdminResult<Vec<Reader>> {
+    wanted: Wanted<'_>,
+) -> AdminResult<Listing> {
+    let mut listing = Listing::default();
     let mut groups = Vec::new();
-    if topic.domain() == Domain::Persistent {
-        groups = kafka_groups::groups(service, caller, topic, false).await?;
-        groups.retain(|group| only.is_none_or(|only| only == group.group));
+    if wanted.has_groups && topic.domain() == Domain::Persistent {
+        let found = kafka_groups::groups(service, caller, topic, false).await;
+        groups = listing.tolerate("Kafka's groups", found)?.unwrap_or_default();
+        groups.retain(|group| wanted.name.is_none_or(|name| name == group.group));
     }
-    let partitions = stream::iter(targets::used(service, topic).await?);
-    let surveys = partitions.map(|partition| survey(service, partition, only, &groups));
-    let surveys: Surveys = surveys.buffered(TOPICS_AT_A_TIME).try_collect().await?;
+    let partitions = targets::used(service, topic).await?;
+    let asked =
+        stream::iter(partitions.clone()).map(|partition| survey(service, partition, wanted.name, &groups));
+    let outcomes: Vec<_> = asked.buffered(TOPICS_AT_A_TIME).collect().await;
+    let mut surveys = Surveys::new();
+    for (partition, outcome) in partitions.iter().zip(outcomes) {
+        surveys.extend(listing.tolerate(partition.local(), outcome)?);
+    }
 
     let now_ms = service.clock.unix_ms();
     let mut readers = subscriptions(&surveys, now_ms);
     for group in groups {
         readers.push(kafka_group(group, &surveys, now_ms));
     }
-    let completed = stream::iter(readers).map(|reader| with_members(service, topic, reader));
-    let mut readers: Vec<Reader> = completed.buffered(TOPICS_AT_A_TIME).try_collect().await?;
-    readers.sort_by_key(|reader| Reverse(reader.lag.messages));
-    Ok(readers)
+    let completed = stream::iter(readers).map(|mut reader| async move {
+        let outcome = add_members(service, caller, topic, &mut reader).await;
+        (reader, outcome)
+    });
+    let completed: Vec<_> = completed.buffered(TOPICS_AT_A_TIME).collect().await;
+    for (mut reader, outcome) in completed {
+        listing.tolerate(&format!("the kind and the members of {:?}", reader.name), outcome)?;
+        reader.lag.is_estimate |= surveys.len() < partitions.len();
+        listing.readers.push(reader);
+    }
+    listing.readers.sort_by_key(|reader| Reverse(reader.lag.messages));
+    Ok(listing)
 }
 
 async fn survey(
@@ -154,18 +191,22 @@ fn kafka_group(group: KafkaGroup, surveys: &Surveys, now_ms: u64) -> Reader {
 }
 
 /// Replaces a subscription's consumers with the clients of the protocol that uses it, and finds a group's members.
-async fn with_members(
+async fn add_members(
     service: &Arc<BrokerService>,
+    caller: &Caller,
     topic: &TopicName,
-    mut reader: Reader,
-) -> AdminResult<Reader> {
+    reader: &mut Reader,
+) -> AdminResult<()> {
     let whole = topic.without_partition();
     if let Some(namespace) = &reader.group_namespace {
-        if reader.member_count > 0 {
+        // The group may belong to another tenant.
+        let describing =
+            Object::Group(namespace.parse()?, reader.name.clone()).permission(Operation::Describe);
+        if reader.member_count > 0 && service.access.allows(caller, &describing).await? {
             let members = group_members(service, format!("{namespace}/{}", reader.name), &whole).await?;
             reader.set_members(members);
         }
-        return Ok(reader);
+        return Ok(());
     }
     let mut found = None;
     for (_, inspection) in service.inspections() {
@@ -174,15 +215,11 @@ async fn with_members(
         }
     }
     match found {
-        None => return Ok(reader),
-        Some(Clients::Queue { consumers, messages }) => {
+        None => return Ok(()),
+        Some(Clients::Queue(consumers)) => {
             reader.kind = ReaderKind::Queue;
             reader.members.clear();
             reader.member_count = consumers;
-            reader.lag = Lag::exact(messages);
-            for partition in &mut reader.partitions {
-                partition.lag = reader.lag;
-            }
         }
         Some(Clients::ShareGroup(group)) => {
             reader.kind = ReaderKind::ShareGroup;
@@ -194,7 +231,7 @@ async fn with_members(
         }
     }
     reader.state = None;
-    Ok(reader)
+    Ok(())
 }
 
 async fn group_members(

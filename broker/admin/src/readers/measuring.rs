@@ -85,6 +85,9 @@ async fn measure(
     offsets: (u64, u64),
 ) -> AdminResult<Backlog> {
     let mut backlog = Backlog::default();
+    if entries == 0 {
+        return Ok(backlog);
+    }
     let sample = history.read(from, SAMPLE_BYTES).await?;
     let mut counted_entries = 0;
     let mut sampled_messages = 0;
@@ -109,9 +112,9 @@ async fn measure(
         return Ok(backlog);
     }
     match sample.last() {
-        // The offsets count the rest, unless some of it is acknowledged.
+        // The offsets count the rest, but they include aborted messages and the acknowledged parts of batches.
         Some(last) if last.index > 0 && history.left_from(last.position) == rest + 1 => {
-            backlog.lag.messages += offsets.1.saturating_sub(last.end_index());
+            backlog.lag.add(Lag { messages: offsets.1.saturating_sub(last.end_index()), is_estimate: true });
         }
         Some(_) => {
             let messages = rest.saturating_mul(sampled_messages) / sample.len() as u64;
@@ -175,8 +178,17 @@ impl Target {
                     topic.name()
                 )));
             }
-            Target::Offset(_) => return self.locate_offset(topic).await,
-            Target::Latest => return Ok(Place { offset: None, lag: Lag::exact(0) }),
+            Target::Offset(offset) => {
+                let place = self.locate_offset(topic).await?;
+                if let Some(first) = topic.compacted_only_until(offset).await? {
+                    let reason =
+                        format!("only a Kafka group reads compacted records; name offset {first} or later");
+                    return Err(AdminError::precondition(reason));
+                }
+                return Ok(Place { lag: Lag { is_estimate: place.lag.messages > 0, ..place.lag }, ..place });
+            }
+            // The messages behind an open transaction stay in the backlog.
+            Target::Latest => history.end(),
             Target::Earliest => history.first(),
             Target::Time(unix_ms) => history.since(unix_ms).await?,
         };

@@ -15,7 +15,7 @@ pub use magnetar_broker_core::inspection::{Member, ReaderKind};
 use magnetar_common::text::count;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::listing::list;
+pub(crate) use self::listing::{Wanted, list};
 pub(crate) use self::owner::{Work, at_owner};
 use super::routes::Requirement::{Broker, Consume, Lookup};
 use super::routes::{Routes, delete, get, post};
@@ -42,6 +42,14 @@ pub(super) fn broker_routes() -> Routes {
     Routes::new().route(owner::PATH, post(Broker, owner::serve))
 }
 
+/// The readers of a topic, with the largest lag first.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Listing {
+    pub readers: Vec<Reader>,
+    /// The parts that are unavailable. The list is complete only without any.
+    pub problems: Vec<String>,
+}
+
 /// One reader of one topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -55,7 +63,7 @@ pub struct Reader {
     pub member_count: u64,
     /// Some of the members. A queue lists none.
     pub members: Vec<Member>,
-    /// The messages that the reader has not acknowledged or committed.
+    /// The messages that the reader has not acknowledged, or the offsets after those that a Kafka group has committed.
     pub lag: Lag,
     /// The age of the oldest such message by its publish time, if there is one and it was read.
     pub age_seconds: Option<u64>,
@@ -75,7 +83,7 @@ pub struct PartitionLag {
 #[serde(rename_all = "camelCase")]
 pub struct Lag {
     pub messages: u64,
-    /// Whether the number was extrapolated from the sizes of the first batches.
+    /// Whether the number was extrapolated from the start of the backlog, or lacks a partition.
     pub is_estimate: bool,
 }
 
@@ -86,6 +94,8 @@ pub struct Reset {
     /// Whether the reader was moved. It is false in a preview.
     pub is_applied: bool,
     pub partitions: Vec<PartitionReset>,
+    /// An effect that the lags do not show.
+    pub warning: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

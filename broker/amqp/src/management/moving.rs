@@ -16,7 +16,7 @@ use crate::host::{Host, may_consume};
 use crate::links::{LinkEvent, Links, REQUEST_TIMEOUT};
 use crate::names;
 use crate::queue::{LinkId, Outcome, Reply, Request, Settlement};
-use crate::topology::{Destination, Queue};
+use crate::topology::{Destination, Overflow, Queue};
 
 /// Time after which a move takes no further messages, so that it responds before a client gives up.
 const MOVE_TIME: Duration = Duration::from_secs(20);
@@ -28,7 +28,7 @@ const ROUND_BYTES: usize = 1 << 20;
 #[serde(deny_unknown_fields)]
 struct MoveRequest {
     destination: String,
-    /// Maximum number of messages. The default is the number that are ready when the move begins.
+    /// Maximum number of messages. Without it, the move ends when the source is empty.
     count: Option<u64>,
 }
 
@@ -64,6 +64,8 @@ impl Move<'_> {
             };
             let message = &delivery.message;
             if message.is_incomplete() {
+                // A requeue would count as a delivery, so that retries of the move could exhaust the message.
+                self.getting.settle(link, delivery.id, Settlement::Release);
                 let reason = "the next message is encrypted, a chunk or too large for AMQP, so its copy would be incomplete";
                 failure = Some(Code::PreconditionFailed.because(reason));
                 break;
@@ -95,7 +97,7 @@ impl Move<'_> {
                 }
                 Outcome::Dropped => {
                     self.getting.settle(link, id, Settlement::Release);
-                    let reason = "the destination has refused a message; check its length limit";
+                    let reason = "the destination has refused a message, because it is full or was deleted";
                     result = Err(Code::PreconditionFailed.because(reason));
                 }
                 Outcome::Failed(error) => {
@@ -107,18 +109,54 @@ impl Move<'_> {
         result
     }
 
+    /// Returns the number of messages that the next round may send. A full queue would drop or dead-letter some.
+    async fn room(&mut self) -> Result<u64, Exception> {
+        let settings = &self.destination.settings;
+        if !settings.has_length_limit() {
+            return Ok(ROUND_MESSAGES);
+        }
+        // A smaller message would overtake one that is refused for its size.
+        let round = if settings.bytes_max.is_some() { 1 } else { ROUND_MESSAGES };
+        let Some(length_max) = settings.length_max else { return Ok(round) };
+        let (_, reply) = self.getting.ask(&self.destination, Request::Count { is_use: false }).await?;
+        Ok(round.min(length_max.saturating_sub(reply.counts().ready)))
+    }
+
     /// Moves the messages, and returns the number that are still ready in the source.
-    async fn run(&mut self, count: Option<u64>) -> Result<u64, Exception> {
+    async fn run(&mut self, count: u64) -> Result<u64, Exception> {
         let clock = &self.host.amqp.service.clock;
         let deadline = clock.now() + MOVE_TIME;
-        let wanted = self.ready_messages().await?.min(count.unwrap_or(u64::MAX));
-        while self.moved < wanted && clock.now() < deadline {
-            if !self.round(ROUND_MESSAGES.min(wanted - self.moved)).await? {
+        while self.moved < count && clock.now() < deadline {
+            let room = self.room().await?;
+            if room == 0 && self.ready_messages().await? > 0 {
+                return Err(
+                    Code::PreconditionFailed.because("the destination has reached its maximum length")
+                );
+            }
+            if !self.round(room.min(count - self.moved)).await? {
                 break;
             }
         }
         self.ready_messages().await
     }
+}
+
+/// Refuses a destination that would confirm messages and then lose them.
+fn check_destination(source: &Queue, destination: &Queue) -> Result<(), Exception> {
+    let settings = &destination.settings;
+    let has_size_limit = settings.has_length_limit() && settings.bytes_max.is_some();
+    let rule = if source.id() == destination.id() {
+        "be another queue"
+    } else if source.is_stored() && !destination.is_stored() {
+        "be durable, as the source is"
+    } else if settings.message_ttl_ms == Some(0) {
+        "not have a message TTL of 0"
+    } else if has_size_limit && settings.overflow != Overflow::Reject {
+        "have the overflow reject-publish, because it has a size limit"
+    } else {
+        return Ok(());
+    };
+    Err(Code::PreconditionFailed.because(format_args!("the destination must {rule}")))
 }
 
 impl Call {
@@ -129,14 +167,12 @@ impl Call {
         let request: MoveRequest = self.json()?;
         let destination = host.queue(&request.destination).await?;
         host.check(Permission::Produce(Scope::Topic(destination.topic.clone()))).await?;
-        if source.id() == destination.id() {
-            return Err(Code::PreconditionFailed.because("the destination must be another queue"));
-        }
+        check_destination(&source, &destination)?;
         host.audit_queue("move the messages of", &source);
         let publishing = Links::new(&self.amqp);
         let getting = Links::new(&self.amqp);
         let mut moving = Move { host: &host, source, destination, publishing, getting, moved: 0 };
-        match moving.run(request.count).await {
+        match moving.run(request.count.unwrap_or(u64::MAX)).await {
             Ok(left) => Ok(Answer::Json(json!({ "moved": moving.moved, "left": left }))),
             Err(error) => Err(error
                 .code
@@ -171,7 +207,8 @@ pub(super) async fn dead_letter_queues(host: &Host) -> Vec<Arc<Queue>> {
         targets.insert((target.exchange.clone(), target.routing_key.clone()));
     }
     let mut found = BTreeSet::new();
-    for (exchange, routing_key) in targets {
+    let mut seen = targets.clone();
+    while let Some((exchange, routing_key)) = targets.pop_first() {
         let Some(exchange) = topology.exchange(&host.namespace, &exchange) else { continue };
         if let Some(key) = routing_key {
             let route = host
@@ -181,9 +218,16 @@ pub(super) async fn dead_letter_queues(host: &Host) -> Vec<Arc<Queue>> {
             found.extend(route.queues.iter().map(|queue| queue.name().to_owned()));
         } else {
             // Each dead letter keeps its own routing key, so any binding can apply.
+            let mut further = Vec::from_iter(exchange.alternate.clone());
             for record in topology.read(&host.namespace, |known| known.bindings_from(&exchange)) {
-                if let Destination::Queue(name) = &record.destination {
-                    found.insert(name.to_string());
+                match &record.destination {
+                    Destination::Queue(name) => _ = found.insert(name.to_string()),
+                    Destination::Exchange(name) => further.push(name.to_string()),
+                }
+            }
+            for name in further {
+                if seen.insert((name.clone(), None)) {
+                    targets.insert((name, None));
                 }
             }
         }
