@@ -1,6 +1,6 @@
-"""A cluster of release 0b170d4 is upgraded and rolled back under load, one process at a time.
+"""Clusters of releases 0b170d4 and 6abd530 are upgraded and rolled back under load, one process at a time.
 
-MAGNETAR_RELEASED_BIN names that release's binary. Without it, the release is built from the repository's history.
+Each release is built from the repository's history, unless a variable such as MAGNETAR_BIN_6abd530 names its binary.
 """
 
 import os
@@ -9,27 +9,32 @@ import unittest
 
 import confluent_kafka as rdkafka
 from load import Load
+from mixed_load import Amqp, RocketMq, Transactions
 from stage import BINARY, ROOT, SOON, Stage, wait_for
 
-RELEASE = "0b170d4"
+# The load is light, so the fastest build will do.
+QUICK_BUILD = {"CARGO_PROFILE_DEV_DEBUG": "0", "CARGO_PROFILE_DEV_OPT_LEVEL": "0", "CARGO_INCREMENTAL": "0"}
 
 
-def released_binary():
-    if named := os.environ.get("MAGNETAR_RELEASED_BIN"):
+def released_binary(release):
+    if named := os.environ.get(f"MAGNETAR_BIN_{release}"):
         return named
-    folder = ROOT / "target" / RELEASE
+    folder = ROOT / "target" / release
     if not folder.exists():
-        sources = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
+        sources = subprocess.run(["git", "archive", release], cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
         folder.mkdir()
         subprocess.run(["tar", "x"], cwd=folder, input=sources, check=True)
-    subprocess.run(["cargo", "build", "--locked", "-p", "magnetar", "--target-dir", "target"], cwd=folder, check=True)
+    build = ["cargo", "build", "--locked", "-p", "magnetar", "--target-dir", "target"]
+    subprocess.run(build, cwd=folder, env=os.environ | QUICK_BUILD, check=True)
     return str(folder / "target/debug/magnetar")
 
 
 class Upgrade(unittest.TestCase):
+    release, broker_flags = None, ""
+
     @classmethod
     def setUpClass(cls):
-        cls.released = released_binary()
+        cls.released = released_binary(cls.release)
 
     def setUp(self):
         self.on = on = self.enterContext(Stage())
@@ -48,7 +53,9 @@ class Upgrade(unittest.TestCase):
     def start(self, name, program):
         if name in self.ports:
             ports = "--broker-port {} --http-port {} --kafka-port {}".format(*self.ports[name])
-            line = f"broker {self.etcd} --bind 127.0.0.1 {ports} --ledger-entries-max 100"
+            line = f"broker {self.etcd} --bind 127.0.0.1 {ports} --ledger-entries-max 100 {self.broker_flags}"
+            if program == BINARY and "--rocketmq-port" in line:
+                line += " --rocketmq-drain-timeout 0"
             self.running[name] = self.on.serve(line, program=program)
         else:
             self.running[name] = self.on.bookie(self.etcd, name, "--journal-segment 16MiB --journal-limit 32MiB", program=program)
@@ -75,8 +82,12 @@ class Upgrade(unittest.TestCase):
             self.running[name].terminate()
             self.assertEqual(self.running[name].wait(), 0)
             self.load.flows()
+            self.others_flow()
             self.start(name, program)
             self.load.flows(400)
+
+    def others_flow(self):
+        """Waits for the loads that only a later release can serve."""
 
     def finish(self):
         self.use_kafka()
@@ -84,6 +95,10 @@ class Upgrade(unittest.TestCase):
         self.assertEqual(self.on.payloads("records"), [str(number) for number in range(self.records)])
         stored = {int(text) for number in range(8) for text in self.on.payloads(f"t{number}")}
         self.assertEqual(stored, set(range(self.load.sent)))
+
+
+class From0b170d4(Upgrade):
+    release = "0b170d4"
 
     def test_bookies_first_and_back(self):
         self.roll(self.bookies + self.brokers, BINARY)
@@ -98,4 +113,30 @@ class Upgrade(unittest.TestCase):
         self.assertRaises(rdkafka.KafkaException, begin)
         self.roll(self.brokers[1:] + self.bookies, BINARY)
         begin()
+        self.finish()
+
+
+class From6abd530(Upgrade):
+    release, broker_flags = "6abd530", "--amqp-port 0 --rocketmq-port 0"
+
+    def setUp(self):
+        super().setUp()
+        self.others = [kind(self.on, lambda: [self.running[name] for name in self.brokers]) for kind in (Amqp, RocketMq, Transactions)]
+        self.others_flow()
+
+    def others_flow(self):
+        for load in self.others:
+            load.flows()
+
+    def test_all_protocols_go_on_through_an_upgrade_a_rollback_and_a_finalised_upgrade(self):
+        self.roll(self.bookies + self.brokers, BINARY)
+        status = self.on.admin("upgrade status")
+        self.assertLess(status["formatVersion"], status["newestFormatVersion"])
+        self.roll(self.brokers + self.bookies, self.released)
+        self.roll(self.brokers + self.bookies, BINARY)
+        status = self.on.admin("upgrade finalize")
+        self.assertEqual(status["formatVersion"], status["newestFormatVersion"])
+        self.roll(self.brokers[:1], BINARY)
+        for load in self.others:
+            load.finish()
         self.finish()
