@@ -1,6 +1,6 @@
 //! Reports queues, exchanges and bindings to `topics why` and to the metrics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use magnetar_broker_core::protocol::{Metric, Monitoring};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::{BrokerService, Census};
 use magnetar_broker_topic::Why;
 use magnetar_common::text::count;
 use magnetar_common::topic_name::TopicName;
@@ -16,13 +16,18 @@ use serde_json::json;
 
 use crate::names::{self, SUBSCRIPTION, virtual_host_of};
 use crate::queue::Counts;
-use crate::topology::{Queue, VirtualHost};
+use crate::topology::{Queue, QueueKind, VirtualHost};
 use crate::{Amqp, AmqpProtocol};
 
 /// Time after which a queue is left out of a report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-const CONCURRENT_REPORTS: usize = 64;
+/// Timeout for the reports of all queues in one scrape. It is well below Prometheus's default scrape timeout.
+const ALL_REPORTS_TIMEOUT: Duration = Duration::from_secs(5);
+const CONCURRENT_REPORTS: usize = 256;
 const EXCHANGES_NAMED_MAX: usize = 5;
+
+/// A queue for the metrics, with its index in the census if it has one.
+type Candidate = (Arc<Queue>, Option<usize>);
 
 impl Monitoring for AmqpProtocol {
     fn explain<'a>(
@@ -52,10 +57,17 @@ impl Monitoring for AmqpProtocol {
         .boxed()
     }
 
-    fn metrics<'a>(&'a self, service: &'a Arc<BrokerService>) -> BoxFuture<'a, Vec<Metric>> {
+    fn metrics<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        census: &'a Arc<Census>,
+        objects_max: usize,
+    ) -> BoxFuture<'a, Vec<Metric>> {
         async move {
             let amqp = self.on(service);
-            [amqp.queue_metrics().await, amqp.broker_metrics()].concat()
+            let mut metrics = amqp.queue_metrics(census, objects_max).await;
+            metrics.extend(amqp.broker_metrics(objects_max));
+            metrics
         }
         .boxed()
     }
@@ -100,36 +112,102 @@ impl Amqp {
         why.evidence["amqp"] = json!({ "exchanges": sources });
     }
 
-    /// Returns the metrics of the queues that run on this broker, under the names of RabbitMQ's Prometheus plugin.
-    async fn queue_metrics(&self) -> Vec<Metric> {
-        let running = self
-            .state
-            .topology
-            .queues_where(|_| true)
-            .into_iter()
-            .filter(|queue| self.state.queues.is_running(queue));
-        let reports = Vec::from_iter(
-            running.map(|queue| async move { self.counts_of(&queue).await.map(|counts| (queue, counts)) }),
-        );
-        let reports: Vec<_> = stream::iter(reports).buffered(CONCURRENT_REPORTS).collect().await;
-        let metric = |name, help, value: fn(&Counts) -> u64| {
-            let labels = |queue: &Queue| {
-                vec![
-                    ("vhost", virtual_host_of(queue.namespace()).to_owned()),
-                    ("queue", queue.name().to_owned()),
-                ]
-            };
-            Metric {
-                name,
-                help,
-                values: reports
-                    .iter()
-                    .flatten()
-                    .map(|(queue, counts)| (labels(queue), value(counts)))
-                    .collect(),
+    /// Selects the queues of this broker that may be among the `most` longest, without a request to any queue. Returns
+    /// each with its index in the census, and the number of this broker's queues.
+    fn longest_queues(&self, census: &Census, most: usize) -> (Vec<Candidate>, usize) {
+        let queues = self.state.topology.queues_where(|_| true);
+        if queues.is_empty() {
+            return (Vec::new(), 0);
+        }
+        let indexes: HashMap<&TopicName, usize> =
+            census.topics.iter().map(|(topic, _)| topic).zip(0..).collect();
+        let mut stored = Vec::new();
+        let mut in_memory = Vec::new();
+        for queue in queues {
+            if !queue.is_stored() {
+                if self.state.queues.is_running(&queue) {
+                    in_memory.push((queue, None));
+                }
+            } else if let Some(&at) = indexes.get(&queue.topic) {
+                stored.push((queue, Some(at)));
+            } else if self.service.ownership.is_owned(&queue.topic) {
+                stored.push((queue, None));
             }
+        }
+        let total = stored.len() + in_memory.len();
+        let backlog = |at: &Option<usize>| at.map(|at| census.subscriptions[at].backlog);
+        Metric::keep_first(&mut stored, most, |(one, one_at), (other, other_at)| {
+            backlog(other_at).cmp(&backlog(one_at)).then_with(|| one.topic.cmp(&other.topic))
+        });
+        // Only a queue in memory knows its length, so each of them is asked.
+        stored.append(&mut in_memory);
+        (stored, total)
+    }
+
+    /// Returns the counts of those queues for which they are known. A queue that does not run has no consumers, and
+    /// the backlog of its subscription is ready.
+    async fn counts_for_metrics(&self, census: &Census, queues: Vec<Candidate>) -> Vec<(Arc<Queue>, Counts)> {
+        let idle = |ready| Counts { ready, ..Counts::default() };
+        let mut known = Vec::new();
+        let mut reports = Vec::new();
+        let mut with_backlog = Vec::new();
+        for (queue, at) in queues {
+            if self.state.queues.is_running(&queue) {
+                reports.push(async move { self.counts_of(&queue).await.map(|counts| (queue, counts)) });
+                continue;
+            }
+            let Some(at) = at else { continue };
+            if queue.settings.kind == QueueKind::Stream {
+                let (start, end) = census.topics[at].1.indexes;
+                known.push((queue, idle(end.saturating_sub(start))));
+            } else if census.subscriptions[at].backlog == 0 {
+                known.push((queue, idle(0)));
+            } else {
+                with_backlog.push(queue);
+            }
+        }
+        let reports = stream::iter(reports)
+            .buffer_unordered(CONCURRENT_REPORTS)
+            .take_until(self.service.clock.sleep(ALL_REPORTS_TIMEOUT))
+            .collect::<Vec<_>>();
+        let topics = HashSet::from_iter(with_backlog.iter().map(|queue| queue.topic.clone()));
+        let (reports, backlogs) = tokio::join!(reports, self.service.backlogs_of(topics, SUBSCRIPTION));
+        known.extend(reports.into_iter().flatten());
+        for queue in with_backlog {
+            if let Some(&backlog) = backlogs.get(&queue.topic) {
+                known.push((queue, idle(backlog)));
+            }
+        }
+        known
+    }
+
+    /// Returns the metrics of this broker's `most` longest queues, under the names of RabbitMQ's Prometheus plugin.
+    async fn queue_metrics(&self, census: &Arc<Census>, most: usize) -> Vec<Metric> {
+        let amqp = self.clone();
+        let shared = Arc::clone(census);
+        let selecting = self.service.searches.counting.compute(move || amqp.longest_queues(&shared, most));
+        let Some((queues, total)) = selecting.await else { return Vec::new() };
+        let mut reports = self.counts_for_metrics(census, queues).await;
+        let length = |counts: &Counts| counts.ready + counts.unacknowledged;
+        Metric::keep_first(&mut reports, most, |(one, one_counts), (other, other_counts)| {
+            length(other_counts).cmp(&length(one_counts)).then_with(|| one.topic.cmp(&other.topic))
+        });
+        let labels = |queue: &Queue| {
+            vec![("vhost", virtual_host_of(queue.namespace()).to_owned()), ("queue", queue.name().to_owned())]
         };
+        let metric = |name, help, value: fn(&Counts) -> u64| Metric {
+            name,
+            help,
+            values: reports.iter().map(|(queue, counts)| (labels(queue), value(counts))).collect(),
+        };
+        let streams = reports.iter().filter(|(queue, _)| queue.settings.kind == QueueKind::Stream);
         vec![
+            Metric::omitted("queues", total - reports.len()),
+            Metric {
+                name: "magnetar_amqp_stream",
+                help: "1 for a queue that is a stream, whose messages stay ready after they were read",
+                values: streams.map(|(queue, _)| (labels(queue), 1)).collect(),
+            },
             metric("rabbitmq_queue_messages", "Number of ready and unacknowledged messages", |counts| {
                 counts.ready + counts.unacknowledged
             }),
@@ -152,22 +230,29 @@ impl Amqp {
         ]
     }
 
-    fn broker_metrics(&self) -> Vec<Metric> {
+    /// Returns the totals of this broker, and those of the `most` virtual hosts with the most queues.
+    fn broker_metrics(&self, most: usize) -> Vec<Metric> {
         let (topology, single) = (&self.state.topology, |name, help, value| Metric {
             name,
             help,
             values: vec![(Vec::new(), value)],
         });
+        let mut hosts = Vec::new();
+        for namespace in topology.namespaces() {
+            let queues = topology.read(&namespace, |host| host.queues.len());
+            hosts.push((std::cmp::Reverse(queues), namespace));
+        }
+        let omitted = Metric::keep_first(&mut hosts, most, Ord::cmp);
         let of_hosts = |name, help, value: fn(&VirtualHost) -> usize| {
-            let of_host = |namespace| {
-                (
-                    vec![("vhost", virtual_host_of(&namespace).to_owned())],
-                    topology.read(&namespace, value) as u64,
-                )
-            };
-            Metric { name, help, values: topology.namespaces().into_iter().map(of_host).collect() }
+            let mut values = Vec::new();
+            for (_, namespace) in &hosts {
+                let labels = vec![("vhost", virtual_host_of(namespace).to_owned())];
+                values.push((labels, topology.read(namespace, value) as u64));
+            }
+            Metric { name, help, values }
         };
         vec![
+            Metric::omitted("virtual_hosts", omitted),
             single(
                 "rabbitmq_connections",
                 "Number of this broker's AMQP connections",

@@ -104,12 +104,14 @@ pub trait Monitoring: Send + Sync {
         why: &'a mut Why,
     ) -> BoxFuture<'a, ()>;
 
-    fn metrics<'a>(&'a self, service: &'a Arc<BrokerService>) -> BoxFuture<'a, Vec<Metric>>;
-
-    /// Returns the few metrics that alerts need. Unlike the others, they are also part of the summary.
-    fn summary_metrics(&self) -> Vec<Metric> {
-        Vec::new()
-    }
+    /// Returns the protocol's metrics. Those that describe single objects, such as queues, cover at most `objects_max`
+    /// of them, and [`Metric::omitted`] counts the others.
+    fn metrics<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        census: &'a Arc<Census>,
+        objects_max: usize,
+    ) -> BoxFuture<'a, Vec<Metric>>;
 }
 
 /// A metric with its current values. It is a counter if its name ends with `_total`, and otherwise a gauge.
@@ -119,6 +121,32 @@ pub struct Metric {
     pub help: &'static str,
     /// Each value with its labels.
     pub values: Vec<(Vec<(&'static str, String)>, u64)>,
+}
+
+impl Metric {
+    /// Returns the gauge that counts the objects of one kind, such as `queues`, whose series a scrape lacks.
+    pub fn omitted(kind: &str, count: usize) -> Metric {
+        Metric {
+            name: "magnetar_metrics_omitted",
+            help: "Number of objects without series in this response, because of its size limit or because their values are unknown",
+            values: vec![(vec![("kind", kind.to_owned())], count as u64)],
+        }
+    }
+
+    /// Keeps the `most` objects that come first in an order, and returns the number of the others. The order should
+    /// have no ties, so that consecutive scrapes keep the same objects.
+    pub fn keep_first<T>(
+        objects: &mut Vec<T>,
+        most: usize,
+        order: impl FnMut(&T, &T) -> std::cmp::Ordering,
+    ) -> usize {
+        let removed = objects.len().saturating_sub(most);
+        if removed > 0 {
+            objects.select_nth_unstable_by(most, order);
+            objects.truncate(most);
+        }
+        removed
+    }
 }
 
 /// The services that a protocol offers on the broker's HTTP ports.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_broker_core::protocol::{Metric, Monitoring};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::{BrokerService, Census};
 use magnetar_broker_topic::Why;
 use magnetar_common::text::count;
 use magnetar_common::topic_name::TopicName;
@@ -53,7 +53,12 @@ impl Monitoring for RocketMqProtocol {
         future::ready(()).boxed()
     }
 
-    fn metrics<'a>(&'a self, service: &'a Arc<BrokerService>) -> BoxFuture<'a, Vec<Metric>> {
+    fn metrics<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        _: &'a Arc<Census>,
+        _: usize,
+    ) -> BoxFuture<'a, Vec<Metric>> {
         let connections = self.on(service).state.connections.inside() as u64;
         future::ready(vec![Metric {
             name: "magnetar_rocketmq_connections",

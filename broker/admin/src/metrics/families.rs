@@ -200,6 +200,31 @@ impl Families {
         self.age(cluster, topic, usage);
     }
 
+    /// Records the metrics of one subscription for `/metrics/summary`. `stats` is `None` if its topic is not loaded.
+    pub(super) fn summarized_subscription(
+        &self,
+        cluster: &str,
+        topic: &TopicName,
+        name: &str,
+        backlog: u64,
+        stats: Option<&TopicStats>,
+    ) {
+        let of_topic = TopicLabels::new(cluster, topic);
+        let labels = of_topic.subscription(name);
+        let subscription = stats.and_then(|stats| stats.subscriptions.get(name));
+        let unacked = subscription.map_or(0, |subscription| subscription.unacked_messages);
+        let consumers = subscription.map_or(0, |subscription| subscription.consumers.len());
+        self.subscription_backlog.get_or_create(&labels).set(number(backlog));
+        self.subscription_unacked.get_or_create(&labels).set(number(unacked));
+        self.subscription_consumers.get_or_create(&labels).set(count(consumers));
+        let Some(remote) = name.strip_prefix(replication::PREFIX) else { return };
+        if let Some(link) = stats.and_then(|stats| stats.replication.get(remote)) {
+            self.link(&of_topic.link(remote), link);
+        } else {
+            self.link_backlog.get_or_create(&of_topic.link(remote)).set(backlog as f64);
+        }
+    }
+
     /// Records the last known metrics of a topic that is not loaded.
     pub(super) fn unloaded(&self, cluster: &str, topic: &TopicName, figures: &Figures) {
         let labels = TopicLabels::new(cluster, topic);
@@ -215,6 +240,7 @@ impl Families {
             }
             let labels = labels.subscription(&subscription.name);
             self.subscription_backlog.get_or_create(&labels).set(number(subscription.backlog));
+            self.subscription_consumers.get_or_create(&labels).set(0);
         }
     }
 

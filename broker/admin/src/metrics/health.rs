@@ -17,11 +17,14 @@ use prometheus_client::registry::Registry;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The errors that alert rules name. They are reported from 0, because Prometheus sees no increase in a new series.
-const ALERTED_ERRORS: [(&str, &str); 6] = [
+const ALERTED_ERRORS: [(&str, &str); 9] = [
     ("pulsar", "PersistenceError"),
     ("pulsar", "MetadataError"),
     ("pulsar", "UnknownError"),
     ("kafka", "UnknownServerError"),
+    ("kafka", "KafkaStorageError"),
+    ("amqp", "InternalError"),
+    ("rocketmq", "Unavailable"),
     ("http", "500"),
     ("http", "503"),
 ];

@@ -12,6 +12,7 @@ mod lines;
 mod object_stores;
 mod protocols;
 mod storage;
+mod summary;
 mod transactions;
 
 use std::collections::HashSet;
@@ -22,6 +23,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, StreamExt};
+use magnetar_broker_core::protocol::Metric;
 use magnetar_broker_core::service::{BrokerService, Census};
 use magnetar_broker_topic::{Handle, TopicStats};
 use magnetar_common::telemetry::process;
@@ -32,14 +34,12 @@ use prometheus_client::registry::Registry;
 use families::Families;
 pub(crate) use lines::parse_line;
 
-use crate::survey::{Sort, Usage, largest};
+use crate::survey::Usage;
 
 /// Number of topics whose stats are requested concurrently.
 const CONCURRENT_TOPICS: usize = 64;
 /// Timeout for one topic's stats. A slower topic is omitted from the scrape.
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Number of top topics in `/metrics/summary` for each sort key: backlog, size, rate and age.
-const SUMMARY_TOPICS_MAX: usize = 50;
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub(crate) async fn scrape(State(service): State<Arc<BrokerService>>) -> Response {
@@ -49,53 +49,35 @@ pub(crate) async fn scrape(State(service): State<Arc<BrokerService>>) -> Respons
 /// Serves `/metrics/summary`: the totals and the largest topics. Its size does not grow with the number of
 /// topics.
 pub(crate) async fn scrape_summary(State(service): State<Arc<BrokerService>>) -> Response {
-    let Some(census) = service.census().await else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
-    let own = Arc::clone(&service);
-    let mut registry = Registry::default();
-    register_broker(&mut registry, &service).await;
-    response(
-        service
-            .searches
-            .counting
-            .compute(move || summary(&own, &census, registry))
-            .await
-            .unwrap_or(Err(std::fmt::Error)),
-    )
+    match summary::exposition(&service).await {
+        Some(text) => response(text),
+        None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+    }
 }
 
-/// Registers the metrics that both endpoints have, and that do not depend on the number of topics.
-async fn register_broker(registry: &mut Registry, service: &Arc<BrokerService>) {
-    protocols::add(registry, service.replication.metrics());
-    for monitoring in service.protocols.iter().filter_map(|protocol| protocol.monitoring()) {
-        protocols::add(registry, monitoring.summary_metrics());
-    }
-    let (probe, storage, backups, ()) = tokio::join!(
+/// Registers the metrics that both endpoints have, with at most `objects_max` objects of each kind. Returns those that
+/// the caller passes to [`protocols::register`] together with its own.
+async fn register_broker(
+    registry: &mut Registry,
+    service: &Arc<BrokerService>,
+    census: &Arc<Census>,
+    objects_max: usize,
+) -> Vec<Metric> {
+    let (probe, mut metrics, storage, backups, ()) = tokio::join!(
         health::probe(service),
+        protocols::metrics(service, census, objects_max),
         storage::metrics(service),
         object_stores::backup_metrics(service),
         transactions::register(registry, service)
     );
-    protocols::add(registry, storage);
-    protocols::add(registry, backups);
-    protocols::add(registry, accounts::metrics(&service.accounts));
+    metrics.extend(storage);
+    metrics.extend(backups);
+    metrics.extend(accounts::metrics(&service.accounts));
     health::register(registry, service, probe);
-    service.tier.iter().for_each(|tier| object_stores::register(registry, tier));
-}
-
-fn summary(
-    service: &BrokerService,
-    census: &Census,
-    mut registry: Registry,
-) -> Result<String, std::fmt::Error> {
-    let now_ms = service.clock.unix_ms();
-    let families = Families::register(&mut registry);
-    families.broker(service, census.loaded, &total(census, now_ms));
-    for at in Sort::ALL.into_iter().flat_map(|(_, sort)| largest(census, sort, SUMMARY_TOPICS_MAX, now_ms)) {
-        let (topic, gauges) = &census.topics[at];
-        families.summarized(&service.config.cluster, topic, &Usage::of(gauges, now_ms));
+    if let Some(tier) = &service.tier {
+        object_stores::register(registry, tier);
     }
-    let mut text = process::metrics(true);
-    encode(&mut text, &registry).map(|()| text)
+    metrics
 }
 
 fn total(census: &Census, now_ms: u64) -> Usage {
@@ -111,12 +93,14 @@ fn response(text: Result<String, std::fmt::Error>) -> Response {
     }
 }
 
+async fn stats_in_time(handle: Handle) -> Option<(TopicName, TopicStats)> {
+    let stats = tokio::time::timeout(STATS_TIMEOUT, handle.stats()).await.ok()?.ok()?;
+    Some((handle.name().parse::<TopicName>().ok()?, stats))
+}
+
 /// Returns the stats of the given topics, omitting those that fail or time out.
 pub(crate) async fn stats_of(handles: Vec<Handle>) -> Vec<(TopicName, TopicStats)> {
-    let responses = stream::iter(handles).map(|handle| async move {
-        let stats = tokio::time::timeout(STATS_TIMEOUT, handle.stats()).await.ok()?.ok()?;
-        Some((handle.name().parse::<TopicName>().ok()?, stats))
-    });
+    let responses = stream::iter(handles).map(stats_in_time);
     responses
         .buffer_unordered(CONCURRENT_TOPICS)
         .filter_map(|response| async move { response })
@@ -126,7 +110,9 @@ pub(crate) async fn stats_of(handles: Vec<Handle>) -> Vec<(TopicName, TopicStats
 
 /// Renders all metrics in the Prometheus text format.
 pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, std::fmt::Error> {
-    let topics = stats_of(service.topics.loaded()).await;
+    let handles = service.topics.loaded();
+    let asked = handles.len();
+    let topics = stats_of(handles).await;
     let mut registry = Registry::default();
     let families = Families::register(&mut registry);
     let (census, now_ms) = (service.census().await.ok_or(std::fmt::Error)?, service.clock.unix_ms());
@@ -137,11 +123,12 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     for (topic, stats) in &topics {
         families.topic(&service.config.cluster, topic, stats);
     }
+    let mut metrics = register_broker(&mut registry, service, &census, usize::MAX).await;
+    metrics.push(Metric::omitted("topics", asked - topics.len() + census.unmeasured.len()));
     if service.serves(crate::kafka_groups::PROTOCOL) {
-        kafka::register(&mut registry, service, &topics).await;
+        metrics.extend(kafka::register_all(&mut registry, service, &census, &topics).await);
     }
-    protocols::register(&mut registry, service).await;
-    register_broker(&mut registry, service).await;
+    protocols::register(&mut registry, metrics);
     let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
     for (topic, figures) in service.unloaded.figures() {
         if !loaded.contains(&topic) && service.ownership.is_owned(&topic) {

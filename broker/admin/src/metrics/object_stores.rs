@@ -35,12 +35,7 @@ pub(super) fn register(registry: &mut Registry, tier: &Tier) {
             }
             _ => managed_ledger,
         };
-        unreadable
-            .get_or_create(&vec![
-                ("topic", topic.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")),
-                ("ledger", ledger.to_string()),
-            ])
-            .set(1);
+        unreadable.get_or_create(&vec![("topic", topic), ("ledger", ledger.to_string())]).set(1);
     }
     registry.register(
         "magnetar_object_store_failing",

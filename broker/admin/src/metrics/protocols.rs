@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use magnetar_broker_core::protocol::Metric;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::{BrokerService, Census};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -11,14 +11,31 @@ use prometheus_client::registry::Registry;
 
 type Labels = Vec<(&'static str, String)>;
 
-pub(super) async fn register(registry: &mut Registry, service: &Arc<BrokerService>) {
-    for monitoring in service.protocols.iter().filter_map(|protocol| protocol.monitoring()) {
-        add(registry, monitoring.metrics(service).await);
+/// Returns the metrics of all protocols, with at most `objects_max` objects of each kind.
+pub(super) async fn metrics(
+    service: &Arc<BrokerService>,
+    census: &Arc<Census>,
+    objects_max: usize,
+) -> Vec<Metric> {
+    let mut metrics = service.replication.metrics();
+    for protocol in &service.protocols {
+        if let Some(monitoring) = protocol.monitoring() {
+            metrics.extend(monitoring.metrics(service, census, objects_max).await);
+        }
     }
+    metrics
 }
 
-pub(super) fn add(registry: &mut Registry, metrics: Vec<Metric>) {
-    for Metric { name, help, values } in metrics {
+/// Registers metrics. Those with the same name become one family, because the format allows a name only once.
+pub(super) fn register(registry: &mut Registry, metrics: Vec<Metric>) {
+    let mut merged = Vec::<Metric>::new();
+    for metric in metrics {
+        match merged.iter_mut().find(|earlier| earlier.name == metric.name) {
+            Some(earlier) => earlier.values.extend(metric.values),
+            None => merged.push(metric),
+        }
+    }
+    for Metric { name, help, values } in merged {
         // The encoder adds the suffix to a counter's name.
         if let Some(name) = name.strip_suffix("_total") {
             let family = Family::<Labels, Counter>::default();

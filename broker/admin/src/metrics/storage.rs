@@ -1,4 +1,4 @@
-//! Exports the state of the ledgers' replicas, and the disk space of a standalone's bookies.
+//! Exports the state of the ledgers' replicas, and the state and the disk space of a standalone's bookies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use magnetar_broker_core::losses::Census;
 use magnetar_broker_core::protocol::Metric;
 use magnetar_broker_core::service::BrokerService;
 
-use crate::survey::Storage;
+use crate::survey::{BookieState, Storage};
 
 /// The numbers of replicas up to this one are reported even if no ledger has them, so that their series always exist.
 const REPLICAS_ALWAYS_REPORTED: usize = 3;
@@ -71,14 +71,24 @@ fn replicas(census: Option<Census>) -> Vec<Metric> {
     metrics
 }
 
-fn disks(storage: &Storage) -> [Metric; 2] {
+fn disks(storage: &Storage) -> [Metric; 3] {
     let mut free = Vec::new();
     let mut total = Vec::new();
     for bookie in storage.bookies.iter().filter(|bookie| bookie.total_bytes > 0) {
         free.push((vec![("bookie", bookie.id.clone())], bookie.free_bytes));
         total.push((vec![("bookie", bookie.id.clone())], bookie.total_bytes));
     }
+    let mut writable = Vec::new();
+    for bookie in &storage.bookies {
+        writable
+            .push((vec![("bookie", bookie.id.clone())], u64::from(bookie.state == BookieState::Writable)));
+    }
     [
+        Metric {
+            name: "magnetar_disk_writable",
+            help: "1 if a standalone's bookie accepts writes, otherwise 0",
+            values: writable,
+        },
         Metric {
             name: "magnetar_disk_free_bytes",
             help: "Free space on a standalone bookie's disk",

@@ -1,7 +1,7 @@
 //! Collects the gauges of every topic that this broker owns, loaded or not. A large census is cached for a
 //! time that is proportional to its size.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,9 @@ use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::topic_name::TopicName;
 
 use super::BrokerService;
+use super::group_lag::Lags;
 use crate::namespace::is_heartbeat;
+use crate::unloaded::Figures;
 
 /// Minimum number of topics for a census to be cached. A smaller census is recomputed for each caller.
 const CACHED_TOPICS_MIN: usize = 2_000;
@@ -22,6 +24,8 @@ const TTL_PER_TOPIC: Duration = Duration::from_micros(100);
 /// that are a few seconds old.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(50);
 const CONCURRENCY: usize = 64;
+/// Total timeout for the statistics of the loaded topics in [`BrokerService::backlogs_of`].
+const BACKLOGS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct Census {
@@ -35,6 +39,17 @@ pub struct Census {
     /// The topics without statistics: their last owner did not close them cleanly, and they have not been
     /// reopened yet.
     pub unmeasured: Vec<TopicName>,
+    /// The subscriptions of each entry in `topics`. Unlike its gauges, they do not include consumer groups.
+    pub subscriptions: Vec<SubscriptionTotals>,
+    /// The lag of the consumer groups in these topics.
+    pub lags: Lags,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct SubscriptionTotals {
+    pub count: u32,
+    /// Number of unacknowledged entries.
+    pub backlog: u64,
 }
 
 impl Census {
@@ -73,13 +88,65 @@ impl BrokerService {
         while let Some((at, answer)) = answers.next().await {
             census.topics[at].1 = answer.unwrap_or(census.topics[at].1);
         }
-        self.group_lag.add_to(&mut census.topics, &*self.clock);
+        for (_, gauges) in &census.topics {
+            let totals = SubscriptionTotals { count: gauges.subscriptions, backlog: gauges.backlog };
+            census.subscriptions.push(totals);
+        }
+        self.group_lag.add_to(&mut census, &*self.clock);
         let counted = census.topics.len() + census.unmeasured.len();
         *last = (
             Arc::new(census),
             self.clock.now() + TTL_PER_TOPIC * if counted < CACHED_TOPICS_MIN { 0 } else { counted as u32 },
         );
         Some(Arc::clone(&last.0))
+    }
+
+    /// Returns the last known statistics of those among `topics` that this broker owns and has not loaded.
+    pub async fn unloaded_figures(
+        self: &Arc<Self>,
+        mut topics: HashSet<TopicName>,
+    ) -> Vec<(TopicName, Figures)> {
+        let service = Arc::clone(self);
+        let search = move || {
+            topics.retain(|topic| service.topics.get(topic).is_none() && service.ownership.is_owned(topic));
+            let mut found = Vec::new();
+            if !topics.is_empty() {
+                service.unloaded.each(|topic, figures| {
+                    if let Some(figures) = figures.filter(|_| topics.contains(topic)) {
+                        found.push((topic.clone(), figures.clone()));
+                    }
+                });
+            }
+            found
+        };
+        self.searches.counting.compute(search).await.unwrap_or_default()
+    }
+
+    /// Returns the backlog of one subscription in each of `topics`, without loading any. The result lacks the topics
+    /// in which the backlog is unknown. It is 0 if a topic has no such subscription.
+    pub async fn backlogs_of(
+        self: &Arc<Self>,
+        topics: HashSet<TopicName>,
+        subscription: &str,
+    ) -> HashMap<TopicName, u64> {
+        let mut requests = Vec::new();
+        for topic in &topics {
+            let Some(handle) = self.topics.get(topic) else { continue };
+            let topic = topic.clone();
+            requests.push(async move {
+                let stats = handle.stats().await.ok()?;
+                Some((topic, stats.subscriptions.get(subscription).map_or(0, |stats| stats.msg_backlog)))
+            });
+        }
+        let answers = stream::iter(requests)
+            .buffer_unordered(CONCURRENCY)
+            .take_until(self.clock.sleep(BACKLOGS_TIMEOUT));
+        let mut backlogs = HashMap::from_iter(answers.collect::<Vec<_>>().await.into_iter().flatten());
+        for (topic, figures) in self.unloaded_figures(topics).await {
+            let found = figures.subscriptions.iter().find(|figures| &*figures.name == subscription);
+            backlogs.insert(topic, found.map_or(0, |figures| figures.backlog));
+        }
+        backlogs
     }
 
     /// Refills `census`, reusing its allocations. Returns the topics whose gauges are outdated, each with its
@@ -90,6 +157,7 @@ impl BrokerService {
         census.tenant_of.clear();
         census.tenants.clear();
         census.unmeasured.clear();
+        census.subscriptions.clear();
         self.topics.each_loaded(|topic, handle| {
             if !handle.is_closed() && !is_heartbeat(topic) {
                 let (gauges, is_stale) = handle.last_gauges(now);

@@ -1,9 +1,10 @@
-//! Counts the lag of consumer groups as the backlog of their topics.
+//! Computes the lag of consumer groups, for the metrics and as part of the backlog of their topics.
 //!
 //! A group's offsets are at its coordinator, and a topic's end is at the topic's owner. Each broker therefore reports
 //! the offsets of its groups to the owners, which subtract them from the ends whenever they take a census.
+//! A broker of release 6abd530 does not name the groups in its reports, so the owner asks it for them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +16,9 @@ use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::BrokerService;
-use crate::jobs::Job;
+use super::peers::topic_path;
+use super::{BrokerService, Census};
+use crate::jobs::{Job, within};
 use crate::namespace::{Cluster, Owner};
 use crate::protocol::Group;
 
@@ -41,6 +43,11 @@ const PARTITIONS_AGE_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of remembered ends of one topic.
 const ENDS_MAX: usize = 16;
 
+/// Maximum number of requests for the names of groups in one round, and the timeout for all of them. The lag in
+/// further topics has no names, and counts as unknown.
+const NAME_REQUESTS_MAX: usize = 256;
+const NAME_REQUESTS_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// The offsets that one broker's groups have committed in some topics.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Report {
@@ -49,33 +56,136 @@ pub struct Report {
     /// Time for which the report counts. It spans several rounds.
     valid_for: Duration,
     topics: Vec<(String, Vec<Committed>)>,
+    /// The group of each offset in `topics`, in the same order. A topic's list is empty if the names are too large
+    /// for one report. Release 6abd530 neither sends nor reads this field.
+    #[serde(default)]
+    readers: Vec<Vec<Reader>>,
 }
 
 /// A group's offset in one partition, and whether the group has members.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Committed(u64, bool);
 
-/// The latest reports about this broker's topics. The limits on the groups' offsets bound their size.
+/// The group that a [`Committed`] belongs to, and [`Offset::is_committed`].
+#[derive(Debug, Serialize, Deserialize)]
+struct Reader(GroupName, bool);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct GroupName {
+    pub namespace: String,
+    pub name: String,
+}
+
+/// A group's position in one partition.
+#[derive(Clone, Debug)]
+struct Offset {
+    next: u64,
+    has_members: bool,
+    /// Whether the group has committed `next`. Otherwise it has yet to read the whole partition, and `next` is 0.
+    is_committed: bool,
+    /// The group's name, if the report had it.
+    group: Option<Arc<GroupName>>,
+}
+
+/// The lag of the groups in the topics of a census.
 #[derive(Default)]
-pub(super) struct Reports(Mutex<HashMap<TopicName, Reported>>);
+pub struct Lags {
+    pub known: Vec<Lag>,
+    /// Number of offsets whose lag is not in `known`, because the group's name or the topic's end is unknown.
+    pub unknown: usize,
+}
+
+/// The lag of one group in one partition.
+pub struct Lag {
+    /// The partition's index in the census.
+    pub at: usize,
+    pub group: Arc<GroupName>,
+    pub committed: Option<u64>,
+    /// Number of stored messages that the group has yet to commit.
+    pub messages: u64,
+}
+
+/// The number of members of one group that this broker coordinates.
+#[derive(Clone)]
+pub struct Members {
+    pub group: Arc<GroupName>,
+    pub count: usize,
+}
 
 #[derive(Default)]
+pub(super) struct Reports {
+    /// The latest reports about this broker's topics. The limits on the groups' offsets bound their size.
+    topics: Mutex<HashMap<TopicName, Reported>>,
+    /// This broker's groups as of its latest round of reports.
+    members: Mutex<Vec<Members>>,
+}
+
+/// The offsets from each broker, with the time at which they expire.
+type ByBroker = BTreeMap<Arc<str>, (Duration, Vec<Offset>)>;
+
+/// The offsets in one topic. A group's name occurs at most once.
+#[derive(Default)]
 struct Reported {
-    /// The offsets from each broker, with the time at which they expire.
-    by_broker: BTreeMap<Arc<str>, (Duration, Vec<Committed>)>,
+    by_broker: ByBroker,
+    /// The answers of the brokers whose reports have no names. They repeat offsets of `by_broker`.
+    requested: ByBroker,
     /// Ends of the topic that the slowest group has not reached, oldest first, each with the time at which a census
     /// first saw it, in ms since 1970. They give a lower bound for the age of the lag.
     ends: Vec<(u64, u64)>,
 }
 
+impl Offset {
+    fn lag(&self, (start, end): (u64, u64)) -> u64 {
+        end.saturating_sub(start.max(self.next))
+    }
+}
+
 impl Reported {
+    /// Removes the earlier offsets of the groups in `newer`, so that a group that has moved to another coordinator
+    /// does not count twice.
+    fn forget_groups_in(&mut self, newer: &[Offset]) {
+        let names: HashSet<&Arc<GroupName>> =
+            newer.iter().filter_map(|offset| offset.group.as_ref()).collect();
+        for (_, offsets) in self.by_broker.values_mut().chain(self.requested.values_mut()) {
+            offsets.retain(|offset| offset.group.as_ref().is_none_or(|group| !names.contains(group)));
+        }
+    }
+
+    /// Returns the entries of `by_broker` whose offsets have no names.
+    fn without_names(&self) -> impl Iterator<Item = (&Arc<str>, &(Duration, Vec<Offset>))> {
+        let is_unnamed = |offset: &Offset| offset.group.is_none();
+        self.by_broker.iter().filter(move |(_, (_, offsets))| offsets.first().is_some_and(is_unnamed))
+    }
+
+    fn count(&self) -> usize {
+        self.by_broker.values().map(|(_, offsets)| offsets.len()).sum()
+    }
+
+    fn list_lags(&self, at: usize, indexes: (u64, u64), lags: &mut Lags) {
+        for offset in self.by_broker.values().chain(self.requested.values()).flat_map(|(_, offsets)| offsets)
+        {
+            if let Some(group) = &offset.group {
+                let committed = offset.is_committed.then_some(offset.next);
+                lags.known.push(Lag {
+                    at,
+                    group: Arc::clone(group),
+                    committed,
+                    messages: offset.lag(indexes),
+                });
+            }
+        }
+        for (broker, (_, offsets)) in self.without_names() {
+            let named = self.requested.get(broker).map_or(0, |(_, named)| named.len());
+            lags.unknown += offsets.len().saturating_sub(named);
+        }
+    }
+
     fn add_to(&mut self, gauges: &mut Gauges, now_ms: u64) {
         let (start, end) = gauges.indexes;
-        let groups = || self.by_broker.values().flat_map(|(_, groups)| groups);
-        gauges.subscriptions += groups().count() as u32;
-        gauges.backlog +=
-            groups().map(|Committed(offset, _)| end.saturating_sub(start.max(*offset))).sum::<u64>();
-        let Some(&Committed(slowest, has_members)) = groups().min_by_key(|Committed(offset, _)| *offset)
+        let offsets = || self.by_broker.values().flat_map(|(_, offsets)| offsets);
+        gauges.subscriptions += self.count() as u32;
+        gauges.backlog += offsets().map(|offset| offset.lag((start, end))).sum::<u64>();
+        let Some(&Offset { next: slowest, has_members, .. }) = offsets().min_by_key(|offset| offset.next)
         else {
             return;
         };
@@ -98,47 +208,120 @@ impl Reported {
 }
 
 impl Reports {
-    /// Adds each group's lag to the backlog of its topic.
-    pub(super) fn add_to(&self, topics: &mut [(TopicName, Gauges)], clock: &dyn Clock) {
-        let (mut reports, now_ms) = (self.0.lock(), clock.unix_ms());
+    /// Lists each group's lag in the census, and adds it to the backlog of its topic.
+    pub(super) fn add_to(&self, census: &mut Census, clock: &dyn Clock) {
+        let mut reports = self.topics.lock();
+        let now_ms = clock.unix_ms();
+        let lags = &mut census.lags;
+        lags.known.clear();
+        lags.unknown = 0;
         if reports.is_empty() {
             return;
         }
-        for (topic, gauges) in topics.iter_mut().filter(|(_, gauges)| gauges.indexes.1 > 0) {
-            reports.get_mut(topic).into_iter().for_each(|reported| reported.add_to(gauges, now_ms));
+        for (at, (topic, gauges)) in census.topics.iter_mut().enumerate() {
+            let Some(reported) = reports.get_mut(topic) else { continue };
+            if gauges.indexes.1 > 0 {
+                reported.list_lags(at, gauges.indexes, lags);
+                reported.add_to(gauges, now_ms);
+            } else if gauges.storage_bytes == 0 {
+                reported.list_lags(at, gauges.indexes, lags);
+            } else {
+                // The topic's messages have not been counted yet.
+                lags.unknown += reported.count();
+            }
+        }
+        for topic in &census.unmeasured {
+            lags.unknown += reports.get(topic).map_or(0, Reported::count);
         }
     }
 
     /// Returns the highest offset that is reported for a topic.
     pub(super) fn fastest(&self, topic: &TopicName) -> Option<u64> {
-        let reports = self.0.lock();
-        reports
-            .get(topic)?
-            .by_broker
-            .values()
-            .flat_map(|(_, groups)| groups)
-            .map(|committed| committed.0)
-            .max()
+        let reports = self.topics.lock();
+        let offsets = reports.get(topic)?.by_broker.values().flat_map(|(_, offsets)| offsets);
+        offsets.map(|offset| offset.next).max()
+    }
+
+    /// Replaces a broker's earlier offsets in the same topics.
+    fn record(&self, broker: &str, expires: Duration, topics: Offsets) {
+        let broker = Arc::<str>::from(broker);
+        let mut reports = self.topics.lock();
+        for (topic, offsets) in topics {
+            let reported = reports.entry(topic).or_default();
+            reported.by_broker.remove(&broker);
+            if !reported.by_broker.is_empty() || !reported.requested.is_empty() {
+                reported.forget_groups_in(&offsets);
+            }
+            reported.by_broker.insert(Arc::clone(&broker), (expires, offsets));
+        }
+    }
+
+    /// Records a broker's answer to a request for names. It expires with the report that had none.
+    fn record_names(&self, broker: &Arc<str>, topics: Offsets) {
+        let mut reports = self.topics.lock();
+        for (topic, offsets) in topics {
+            let Some(reported) = reports.get_mut(&topic) else { continue };
+            let Some(&(expires, _)) = reported.by_broker.get(broker) else { continue };
+            reported.forget_groups_in(&offsets);
+            reported.requested.insert(Arc::clone(broker), (expires, offsets));
+        }
+    }
+
+    /// Returns the first whole topics in which a broker has reported offsets without names, each with that broker.
+    fn without_names(&self) -> BTreeSet<(TopicName, Arc<str>)> {
+        let mut wanted = BTreeSet::new();
+        for (topic, reported) in self.topics.lock().iter() {
+            for (broker, _) in reported.without_names() {
+                wanted.insert((topic.without_partition(), Arc::clone(broker)));
+                if wanted.len() > NAME_REQUESTS_MAX {
+                    wanted.pop_last();
+                }
+            }
+        }
+        wanted
     }
 
     fn expire(&self, now: Duration) {
-        self.0.lock().retain(|_, reported| {
+        self.topics.lock().retain(|_, reported| {
             reported.by_broker.retain(|_, (expires, _)| *expires > now);
+            reported.requested.retain(|_, (expires, _)| *expires > now);
             !reported.by_broker.is_empty()
         });
     }
 }
 
+/// Returns the groups that this broker coordinates, as they were a few seconds ago.
+pub fn members(service: &BrokerService) -> Vec<Members> {
+    service.group_lag.members.lock().clone()
+}
+
 /// Records a report, which replaces its sender's earlier offsets in the same topics.
 pub fn receive(service: &BrokerService, report: Report) {
-    let (broker, expires) =
-        (Arc::<str>::from(report.broker), service.clock.now().saturating_add(report.valid_for));
-    let mut reports = service.group_lag.0.lock();
-    for (topic, groups) in report.topics {
-        if let Ok(topic) = topic.parse() {
-            reports.entry(topic).or_default().by_broker.insert(Arc::clone(&broker), (expires, groups));
+    let expires = service.clock.now().saturating_add(report.valid_for);
+    service.group_lag.record(&report.broker, expires, decode(report.topics, report.readers));
+}
+
+fn decode(topics: Vec<(String, Vec<Committed>)>, readers: Vec<Vec<Reader>>) -> Offsets {
+    // The offsets of one group share its name.
+    let mut names = HashMap::<GroupName, Arc<GroupName>>::new();
+    let mut readers = readers.into_iter();
+    let mut decoded = Offsets::new();
+    for (topic, committed) in topics {
+        let mut readers = readers.next().unwrap_or_default().into_iter();
+        let Ok(topic) = topic.parse() else { continue };
+        let mut offsets = Vec::new();
+        for Committed(next, has_members) in committed {
+            let mut offset = Offset { next, has_members, is_committed: true, group: None };
+            if let Some(Reader(name, is_committed)) = readers.next() {
+                let shared = names.entry(name).or_insert_with_key(|name| Arc::new(name.clone()));
+                offset.group = Some(Arc::clone(shared));
+                offset.is_committed = is_committed;
+            }
+            offsets.push(offset);
         }
+        decoded.insert(topic, offsets);
     }
+    decoded
 }
 
 /// Reports the offsets of this broker's groups.
@@ -155,48 +338,113 @@ impl Job for ReportOffsets {
     async fn round(&mut self, service: &Arc<BrokerService>) {
         service.group_lag.expire(service.clock.now());
         self.interval = Some(report_all(service).await);
+        within(&service.clock, NAME_REQUESTS_TIMEOUT, request_names(service)).await;
     }
 }
 
-type Offsets = BTreeMap<TopicName, Vec<Committed>>;
+type Offsets = BTreeMap<TopicName, Vec<Offset>>;
 
-/// Gives a group the offset 0 in each partition of its topics in which it has committed none.
-async fn add_unread_partitions(service: &BrokerService, group: &mut Group) {
+fn add_offset(offsets: &mut Offsets, topic: &TopicName, partition: i32, offset: Offset) {
+    let Ok(partition) = u32::try_from(partition) else { return };
+    // Partition 0 may be a topic without partitions. Only one of the two names exists.
+    if partition == 0 {
+        offsets.entry(topic.clone()).or_default().push(offset.clone());
+    }
+    offsets.entry(topic.with_partition(partition)).or_default().push(offset);
+}
+
+/// Returns the partitions of a group's topics in which it has committed no offset.
+async fn unread_partitions(service: &BrokerService, group: &Group) -> Vec<(TopicName, i32)> {
+    let mut unread = Vec::new();
     for topic in BTreeSet::from_iter(group.offsets.keys().map(|(topic, _)| topic.clone())) {
         let Ok(Some(described)) = service.describe(&topic, PARTITIONS_AGE_MAX).await else { continue };
-        for partition in 0..described.partitions.cast_signed() {
-            let offset = group.offsets.entry((topic.clone(), partition)).or_default();
-            *offset = (*offset).max(0);
+        for number in 0..described.partitions.cast_signed() {
+            let partition = (topic.clone(), number);
+            if group.offsets.get(&partition).is_none_or(|offset| *offset < 0) {
+                unread.push(partition);
+            }
         }
     }
+    unread
 }
 
-async fn local_offsets(service: &BrokerService) -> Offsets {
+/// Returns the offsets and the members of the groups that this broker coordinates.
+async fn local_groups(service: &BrokerService) -> (Offsets, Vec<Members>) {
     let mut offsets = Offsets::new();
+    let mut members = Vec::new();
     for protocol in &service.protocols {
         let Some(groups) = protocol.groups() else { continue };
-        for mut group in groups.in_memory(TIMEOUT).await {
+        for group in groups.in_memory(TIMEOUT).await {
+            let name =
+                Arc::new(GroupName { namespace: group.namespace.to_string(), name: group.name.clone() });
+            members.push(Members { group: Arc::clone(&name), count: group.members });
+            let unread =
+                Offset { next: 0, has_members: group.members > 0, is_committed: false, group: Some(name) };
             if group.reads_whole_topics {
-                add_unread_partitions(service, &mut group).await;
+                for (topic, partition) in unread_partitions(service, &group).await {
+                    add_offset(&mut offsets, &topic, partition, unread.clone());
+                }
             }
-            for ((topic, partition), offset) in group.offsets {
-                let (Ok(partition), Ok(offset)) = (u32::try_from(partition), u64::try_from(offset)) else {
-                    continue;
-                };
-                // Partition 0 may be a topic without partitions. Only one of the two names exists.
-                let names = [Some(topic.with_partition(partition)), (partition == 0).then_some(topic)];
-                for name in names.into_iter().flatten() {
-                    offsets.entry(name).or_default().push(Committed(offset, group.members > 0));
+            for ((topic, partition), next) in group.offsets {
+                if let Ok(next) = u64::try_from(next) {
+                    let offset = Offset { next, is_committed: true, ..unread.clone() };
+                    add_offset(&mut offsets, &topic, partition, offset);
                 }
             }
         }
     }
-    offsets
+    (offsets, members)
+}
+
+/// The part of a broker's answer to `kafkaGroups` that [`request_names`] needs.
+#[derive(Deserialize)]
+struct ListedGroup {
+    group: String,
+    namespace: String,
+    members: usize,
+    offsets: BTreeMap<i32, i64>,
+}
+
+/// Asks the brokers whose reports have no names for their groups. A failed request is repeated in the next round.
+async fn request_names(service: &BrokerService) {
+    let wanted = service.group_lag.without_names();
+    if wanted.is_empty() {
+        return;
+    }
+    let brokers = service.other_brokers();
+    let mut requests = Vec::new();
+    for (topic, url) in wanted {
+        let Some(broker) = brokers.iter().find(|broker| *broker.http_url == *url) else { continue };
+        requests.push(async move {
+            if let Some(offsets) = offsets_at(service, broker, &topic).await {
+                service.group_lag.record_names(&url, offsets);
+            }
+        });
+    }
+    stream::iter(requests).buffer_unordered(CONCURRENCY).count().await;
+}
+
+/// Returns the offsets that another broker's groups have in a whole topic. The request does not load the topic.
+async fn offsets_at(service: &BrokerService, broker: &Owner, topic: &TopicName) -> Option<Offsets> {
+    let path = format!("{}/kafkaGroups?local=true", topic_path(topic));
+    let answer = service.call_broker(broker, Method::GET, &path, "").await.ok()?;
+    let mut offsets = Offsets::new();
+    for listed in answer.json::<Vec<ListedGroup>>().ok()? {
+        let name = Arc::new(GroupName { namespace: listed.namespace, name: listed.group });
+        for (partition, next) in listed.offsets {
+            let Ok(next) = u64::try_from(next) else { continue };
+            let group = Some(Arc::clone(&name));
+            let offset = Offset { next, has_members: listed.members > 0, is_committed: true, group };
+            add_offset(&mut offsets, topic, partition, offset);
+        }
+    }
+    Some(offsets)
 }
 
 /// Sends one round of reports, and returns the interval until the next. A failed report is repeated then.
 async fn report_all(service: &Arc<BrokerService>) -> Duration {
-    let offsets = local_offsets(service).await;
+    let (offsets, members) = local_groups(service).await;
+    *service.group_lag.members.lock() = members;
     let mut interval = INTERVAL_PER_TOPIC * offsets.len() as u32;
     let (own, others): (Offsets, Offsets) =
         offsets.into_iter().partition(|(topic, _)| service.ownership.is_owned(topic));
@@ -210,10 +458,11 @@ async fn report_all(service: &Arc<BrokerService>) -> Duration {
     }
     interval = INTERVAL_MIN.max(interval + INTERVAL_PER_BUNDLE * by_bundle.len() as u32);
     let valid_for = 3 * interval;
-    reports(service, own, valid_for).into_iter().for_each(|report| receive(service, report));
+    let broker = &service.advertised.http_url;
+    service.group_lag.record(broker, service.clock.now().saturating_add(valid_for), own);
     if let Some(cluster) = &service.cluster {
         let sends = stream::iter(by_bundle).map(|(key, offsets)| async move {
-            let send = send(service, cluster, &key, reports(service, offsets, valid_for));
+            let send = send(service, cluster, &key, encode(broker, offsets, valid_for));
             tokio::select! {
                 biased;
                 _ = send => {}
@@ -225,20 +474,42 @@ async fn report_all(service: &Arc<BrokerService>) -> Duration {
     interval
 }
 
-fn reports(service: &BrokerService, offsets: Offsets, valid_for: Duration) -> Vec<Report> {
-    let (mut reports, mut bytes) = (Vec::<Report>::new(), REPORT_BYTES_MAX);
-    for (topic, groups) in offsets {
-        let size = 2 * topic.as_str().len() + 32 * groups.len();
+/// Returns an upper bound for the size of a [`Reader`] in JSON.
+fn reader_bytes(group: &GroupName) -> usize {
+    let escaped = |byte: u8| if byte < b' ' || matches!(byte, b'"' | b'\\') { 6 } else { 1 };
+    40 + group.namespace.len() + group.name.bytes().map(escaped).sum::<usize>()
+}
+
+fn encode(broker: &str, topics: Offsets, valid_for: Duration) -> Vec<Report> {
+    let mut reports = Vec::<Report>::new();
+    let mut bytes = REPORT_BYTES_MAX;
+    for (topic, offsets) in topics {
+        let mut size = 2 * topic.as_str().len() + 32 * offsets.len();
+        let mut readers = Vec::new();
+        let names_size: usize =
+            offsets.iter().filter_map(|offset| offset.group.as_deref()).map(reader_bytes).sum();
+        if size + names_size <= REPORT_BYTES_MAX {
+            size += names_size;
+            for offset in &offsets {
+                if let Some(group) = &offset.group {
+                    readers.push(Reader(GroupName::clone(group), offset.is_committed));
+                }
+            }
+        }
         bytes += size;
         if bytes > REPORT_BYTES_MAX {
             reports.push(Report {
-                broker: service.advertised.http_url.clone(),
+                broker: broker.to_owned(),
                 valid_for,
                 topics: Vec::new(),
+                readers: Vec::new(),
             });
             bytes = size;
         }
-        reports.last_mut().expect("a report was begun above").topics.push((topic.to_string(), groups));
+        let report = reports.last_mut().expect("a report was begun above");
+        let committed = offsets.iter().map(|offset| Committed(offset.next, offset.has_members));
+        report.topics.push((topic.to_string(), committed.collect()));
+        report.readers.push(readers);
     }
     reports
 }
@@ -261,7 +532,8 @@ mod tests {
     use super::*;
 
     fn census(reported: &mut Reported, offsets: &[u64], indexes: (u64, u64), now_ms: u64) -> (u64, u64) {
-        let groups = offsets.iter().map(|offset| Committed(*offset, false)).collect();
+        let offset = |next: &u64| Offset { next: *next, has_members: false, is_committed: true, group: None };
+        let groups = offsets.iter().map(offset).collect();
         reported.by_broker.insert("broker".into(), (Duration::MAX, groups));
         let mut gauges = Gauges { indexes, ..Gauges::default() };
         reported.add_to(&mut gauges, now_ms);

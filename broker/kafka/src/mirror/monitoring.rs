@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_broker_core::protocol::{Metric, Monitoring};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::{BrokerService, Census};
 use magnetar_broker_topic::Why;
 use magnetar_common::text::count;
 use magnetar_common::topic_name::TopicName;
@@ -43,11 +43,18 @@ impl Monitoring for KafkaProtocol {
         future::ready(()).boxed()
     }
 
-    fn metrics<'a>(&'a self, _: &'a Arc<BrokerService>) -> BoxFuture<'a, Vec<Metric>> {
-        future::ready(Vec::new()).boxed()
+    fn metrics<'a>(
+        &'a self,
+        _: &'a Arc<BrokerService>,
+        _: &'a Arc<Census>,
+        _: usize,
+    ) -> BoxFuture<'a, Vec<Metric>> {
+        future::ready(self.mirror_metrics()).boxed()
     }
+}
 
-    fn summary_metrics(&self) -> Vec<Metric> {
+impl KafkaProtocol {
+    fn mirror_metrics(&self) -> Vec<Metric> {
         let (mut lags, mut stalls) = (Vec::new(), 0);
         for (namespace, mirror) in self.state.mirrors.running.lock().iter() {
             let partitions = mirror.partitions.lock();
