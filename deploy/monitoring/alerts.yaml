@@ -24,7 +24,7 @@ groups:
           summary: "The p99 publish latency of broker {{ $labels.instance }} is over 500 ms"
           description: "The bookies are slow to confirm messages. Check their journal latency and the network to them."
       - alert: MagnetarServerErrors
-        expr: rate(magnetar_errors_total{cause=~"PersistenceError|MetadataError|UnknownError|UnknownServerError|500|503"}[5m]) > 0
+        expr: rate(magnetar_errors_total{cause=~"PersistenceError|MetadataError|UnknownError|UnknownServerError|KafkaStorageError|InternalError|Unavailable|500|503"}[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -44,6 +44,13 @@ groups:
         annotations:
           summary: "Bookie {{ $labels.instance }} is read-only and accepts no writes"
           description: "The bookie's disk is full, or the bookie is being drained. Check its log for the cause."
+      - alert: MagnetarStandaloneReadOnly
+        expr: magnetar_disk_writable < 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.bookie }} in standalone {{ $labels.instance }} accepts no writes"
+          description: "Its disk is full or has failed. Check the log for the cause."
       - alert: MagnetarDiskFilling
         expr: max by (instance) ({__name__=~"bookie_ledger_dir_.*_usage"}) > 85
         for: 10m
@@ -100,7 +107,8 @@ groups:
           summary: "Some ledgers are under-replicated"
           description: "To replace a lost bookie, re-replication needs a writable one that does not hold these ledgers yet. List them with: magnetar admin bookies replicas"
       - alert: MagnetarDamagedEntries
-        expr: delta(magnetar_bookie_damaged_entries[1h]) > 0
+        # The comparison also finds damage that was counted before the first scrape, or after a restart.
+        expr: magnetar_bookie_damaged_entries > 0 unless magnetar_bookie_damaged_entries == magnetar_bookie_damaged_entries offset 1h
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -133,6 +141,34 @@ groups:
         annotations:
           summary: "{{ $labels.topic }} has a backlog that is over an hour old"
           description: "Find the cause with: magnetar admin topics why TOPIC SUBSCRIPTION"
+      - alert: MagnetarKafkaGroupStalled
+        expr: sum by (namespace, consumergroup, topic) (kafka_consumergroup_lag{job=~"magnetar.*"} > 0 unless on (namespace, consumergroup, topic, partition) changes(kafka_consumergroup_current_offset[10m]) > 0)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Kafka group {{ $labels.consumergroup }} has stopped committing in partitions of {{ $labels.topic }} with a lag of {{ $value }}"
+          description: "Find the cause with: magnetar admin topics why TOPIC GROUP"
+      - alert: MagnetarKafkaLagGrowing
+        expr: sum by (namespace, consumergroup, topic) (kafka_consumergroup_lag_sum{job=~"magnetar.*"}) > 10000 and sum by (namespace, consumergroup, topic) (deriv(kafka_consumergroup_lag_sum[10m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Kafka group {{ $labels.consumergroup }} is {{ $value }} records behind in {{ $labels.topic }}, and its lag keeps growing"
+          description: "Add consumers or partitions. List the groups with: magnetar admin topics kafka-groups TOPIC"
+      - alert: MagnetarQueueWithoutConsumers
+        expr: rabbitmq_queue_messages_ready{job=~"magnetar.*"} > 0 and rabbitmq_queue_consumers == 0 unless magnetar_amqp_stream
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "AMQP queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has {{ $value }} messages and no consumer"
+          description: "Start its consumers, or purge or delete the queue."
+      - alert: MagnetarUnroutableMessages
+        expr: rate(magnetar_amqp_unroutable_messages_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.instance }} keeps receiving AMQP messages that it can route to no queue"
+          description: "The messages are dropped or returned. Compare the publishers' routing keys with the bindings."
       - alert: MagnetarObjectStoreDown
         expr: magnetar_object_store_failing > 0
         for: 2m

@@ -108,6 +108,16 @@ fn prometheus_fires_each_alert_for_its_cause() -> Result<()> {
 }
 
 #[test]
+fn a_healthy_system_fills_each_panel_and_raises_no_alert() -> Result<()> {
+    run("dashboards", etcd::program().and(variable("MAGNETAR_PROMETHEUS")).map(drop))
+}
+
+#[test]
+fn both_metrics_endpoints_have_lags_and_queue_lengths() -> Result<()> {
+    run("metrics", etcd::program().and(variable("MAGNETAR_PROMETHEUS")).map(drop))
+}
+
+#[test]
 fn lost_disks_are_reported_repaired_and_replaced() -> Result<()> {
     run("repair", etcd::program().map(drop))
 }
@@ -148,8 +158,8 @@ fn the_rest_api_agrees_with_its_openapi_description() -> Result<()> {
 }
 
 #[test]
-fn a_cluster_of_the_previous_release_is_upgraded_under_load() -> Result<()> {
+fn clusters_of_earlier_releases_are_upgraded_and_rolled_back_under_load() -> Result<()> {
     let is_full =
-        variable("MAGNETAR_TEST_FULL").map_err(|_| "only `tests/run full` builds that release".to_owned());
+        variable("MAGNETAR_TEST_FULL").map_err(|_| "only `tests/run full` builds those releases".to_owned());
     run("upgrade", is_full.and(etcd::program()).map(drop))
 }

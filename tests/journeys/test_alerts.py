@@ -1,24 +1,48 @@
-"""A real Prometheus scrapes a cluster, and each alert of deploy/monitoring/alerts.yaml fires when its cause is staged.
+"""A real Prometheus scrapes a cluster or a standalone, and each alert of deploy/monitoring/alerts.yaml fires for its cause.
 
-The rules are those of the file, except that they do not wait (`for`), and that their limits on ages are seconds.
+The rules are those of the file, except that their durations and their limits on ages are seconds. They wait (`for`) only
+with MAGNETAR_TEST_FULL. test_dashboards.py checks that they are silent on a healthy system.
 """
 
-import json
+import http.client
 import os
+import pathlib
 import re
 import resource
 import shutil
 import signal
-import subprocess
 import time
 import unittest
-import urllib.request
 
 import confluent_kafka as rdkafka
+import yaml
+from prometheus import (
+    IS_FULL,
+    LISTENERS,
+    RULES,
+    Prometheus,
+    amqp_channel,
+    kafka_settings,
+    quick_rules,
+)
 from stage import BINARY, ROOT, SOON, TOPICS, Stage, wait_for
 
-RULES = (ROOT / "deploy/monitoring/alerts.yaml").read_text()
+ALERTS = {rule["alert"].removeprefix("Magnetar"): rule for group in yaml.safe_load(RULES)["groups"] for rule in group["rules"]}
 QUICK = "--journal-segment 8MiB --journal-limit 16MiB --lost-bookie-delay 1 --session-timeout 3"
+# This machine's own disk can raise these alerts at any time. test_dashboards.py uses a file system in memory.
+OF_THE_MACHINE = {"DiskFilling", "StandaloneDiskFilling", "SlowJournal", "SlowPublishing"}
+# This name needs each escape of the text format that a topic's name can have.
+COLD = 'co"l\\d'
+
+
+def causes(*names):
+    """Marks a scenario. It stages the causes of these alerts, and waits for each with `expect`."""
+
+    def mark(scenario):
+        scenario.alerts = set(names)
+        return scenario
+
+    return mark
 
 
 def stall(processes, seconds, action=lambda: None):
@@ -32,58 +56,100 @@ def stall(processes, seconds, action=lambda: None):
         process.send_signal(signal.SIGCONT)
 
 
-class Alerts(unittest.TestCase):
-    def setUp(self):
-        self.on = on = self.enterContext(Stage())
-        self.etcd, self.fired = on.etcd(), set()
-        self.bookies = [on.bookie(self.etcd, f"b{number}", QUICK) for number in range(3)]
-        on.broker(f"broker {self.etcd} --kafka-port 0 --lease 20 --object-store store")
-        rules = re.sub(r"(age_seconds) > \d+", r"\1 > 2", re.sub(r" +for: .*\n", "", RULES))
-        (on.folder / "alerts.yaml").write_text(rules)
-        self.write_targets()
-        jobs = [
-            {"job_name": f"magnetar-{role}", "metrics_path": path, "file_sd_configs": [{"files": [f"{role}.json"]}]}
-            for role, path in (("brokers", "/metrics/summary"), ("bookies", "/metrics"))
-        ]
-        timing = {"scrape_interval": "3s", "scrape_timeout": "3s", "evaluation_interval": "500ms"}
-        (on.folder / "prometheus.yaml").write_text(json.dumps({"global": timing, "rule_files": ["alerts.yaml"], "scrape_configs": jobs}))
-        self.address = f"127.0.0.1:{on.closed_port()}"
-        flags = f"--config.file prometheus.yaml --storage.tsdb.path tsdb --web.listen-address {self.address}"
-        on.spawn(flags, os.environ["MAGNETAR_PROMETHEUS"], subprocess.DEVNULL)
-        wait_for(lambda: len(self.ask("query?query=up==1").get("result", [])) == 4)
+def corrupt(folder):
+    for path in folder.glob("**/*"):
+        if path.is_file() and b"intact" in (stored := path.read_bytes()):
+            path.write_bytes(stored.replace(b"intact", b"broken"))
 
-    def write_targets(self, *further_brokers):
-        for role, processes in (("brokers", [self.on.process, *further_brokers]), ("bookies", self.bookies)):
-            targets = [process.told["http"].removeprefix("http://") for process in processes]
-            (self.on.folder / f"{role}.json").write_text(json.dumps([{"targets": targets}]))
 
-    def ask(self, path):
-        try:
-            with urllib.request.urlopen(f"http://{self.address}/api/v1/{path}", timeout=SOON) as response:
-                return json.load(response)["data"]
-        except OSError:
-            return {}
+class Scenarios:
+    """The scenarios that a cluster and a standalone share. A subclass lists its own in order, in `SCENARIOS`."""
 
-    def firing(self):
-        return {alert["labels"]["alertname"].removeprefix("Magnetar") for alert in self.ask("alerts").get("alerts", [])}
+    def start_prometheus(self, bookies=()):
+        rules = re.sub(r"(age_seconds) > \d+", r"\1 > 2", quick_rules(waits=IS_FULL))
+        self.prometheus = Prometheus(self.on, [self.on.process], bookies, rules, "3s")
+        self.prometheus.wait_until_ready()
 
-    def expect(self, *names, meanwhile=lambda: None):
-        wait_for(lambda: (meanwhile(), set(names) <= self.firing())[1], lambda: (names, self.firing()))
+    def expect(self, *names, meanwhile=lambda: None, **labels):
+        """Waits until each alert fires with the labels, and checks that it has those that its texts use."""
+        waiting = set(names)
+
+        def have_fired():
+            meanwhile()
+            firing = self.prometheus.alerts()
+            for name in list(waiting):
+                for found in firing.get(name, []):
+                    if labels.items() <= found.items():
+                        self.assertLessEqual(set(re.findall(r"\$labels\.(\w+)", str(ALERTS[name]["annotations"]))), set(found), name)
+                        waiting.discard(name)
+            return not waiting
+
+        wait_for(have_fired, lambda: (waiting, labels, self.prometheus.alerts(("pending", "firing"))), 2 * SOON)
         self.fired.update(names)
 
-    def stage_causes_of_topics(self):
-        on, kafka = self.on, {"bootstrap.servers": self.on.process.told["kafka"]}
-        producer = rdkafka.Producer(kafka | {"transactional.id": "stuck", "transaction.timeout.ms": 900_000})
+    def test_each_alert_fires_for_its_cause_and_not_before(self):
+        for scenario in self.SCENARIOS:
+            with self.subTest(scenario.__name__):
+                self.fired = set()
+                own = scenario.alerts - OF_THE_MACHINE
+                wait_for(lambda own=own: not own & set(self.prometheus.alerts(("pending", "firing"))), self.prometheus.alerts)
+                scenario(self)
+                self.assertEqual(self.fired, scenario.alerts)
+
+    def on_small_disk(self, name, line):
+        """Starts a role whose folder `name` is a file system of 100 MiB. Returns it and a function that takes space there."""
+        on = self.on
+        if on.spawn("-m true", "unshare").wait() != 0:
+            self.skipTest("a full disk needs the permission to mount a file system")
+        script = f'mkdir {name}; mount -t tmpfs -o size=100m none {name} && exec "$0" "$@"'
+        process = on.serve(f"-m sh -c '{script}' {BINARY} {line}", program="unshare")
+        folder = pathlib.Path(f"/proc/{process.pid}/cwd/{name}")
+
+        def leave_free(mebibytes):
+            with open(folder / f"filler-{mebibytes}", "wb") as filler:
+                os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(folder).free - (mebibytes << 20))
+
+        return process, leave_free
+
+    @causes("OldTransaction", "OldBacklog", "KafkaGroupStalled", "KafkaLagGrowing", "QueueWithoutConsumers", "UnroutableMessages", "TopicsOverQuota")
+    def clients_misbehave(self):
+        on = self.on
+        producer = rdkafka.Producer(kafka_settings(on) | {"transactional.id": "stuck", "transaction.timeout.ms": 900_000})
         producer.init_transactions(SOON)
         producer.begin_transaction()
-        producer.produce("lagging", b"x")
+        producer.produce("undecided", b"x")
         producer.flush(SOON)
-        rdkafka.Consumer(kafka | {"group.id": "g"}).commit(offsets=[rdkafka.TopicPartition("lagging", 0, 0)], asynchronous=False)
-        self.expect("OldTransaction", "OldBacklog")
+        fast = rdkafka.Producer(kafka_settings(on))
+        for topic in ["lagging"] + ["flooded"] * 11_000:
+            fast.produce(topic, b"x")
+        fast.flush(SOON)
+        stuck, slow = (rdkafka.Consumer(kafka_settings(on) | {"group.id": group}) for group in ("stuck", "slow"))
+        stuck.commit(offsets=[rdkafka.TopicPartition("lagging", 0, 0)], asynchronous=False)
+        channel = amqp_channel(on)
+        channel.queue_declare("forgotten", durable=True)
+        channel.basic_publish("", "forgotten", "x")
         on.admin("topics create-subscription full -s s")
         on.send("full", ["x" * 10_000] * 2)
         on.text(f"{TOPICS}/full/backlogQuota", {"limitSize": 1_000, "policy": "producer_exception"})
-        self.expect("TopicsOverQuota")
+        offsets = iter(range(1_000_000))
+
+        def fall_behind_and_misroute():
+            for _ in range(10):
+                fast.produce("flooded", b"x")
+            fast.flush(SOON)
+            slow.commit(offsets=[rdkafka.TopicPartition("flooded", 0, next(offsets))], asynchronous=False)
+            channel.basic_publish("amq.direct", "mistyped", "x")
+
+        self.expect("KafkaLagGrowing", consumergroup="slow", meanwhile=fall_behind_and_misroute)
+        self.expect("OldTransaction", "TopicsOverQuota", "UnroutableMessages", meanwhile=fall_behind_and_misroute)
+        self.expect("KafkaGroupStalled", consumergroup="stuck")
+        self.expect("OldBacklog", topic="persistent://public/default/lagging-partition-0")
+        self.expect("QueueWithoutConsumers", queue="forgotten")
+        channel.connection.close()
+
+    @causes("ReplicationStalled", "MirrorStalled")
+    def copying_stalls(self):
+        on = self.on
         nowhere = f"127.0.0.1:{on.closed_port()}"
         on.admin(f"clusters create far --url http://{nowhere} --broker-url pulsar://{nowhere}")
         on.admin("tenants create two --allowed-clusters standalone,far")
@@ -95,102 +161,247 @@ class Alerts(unittest.TestCase):
         on.run(f"migrate start --from kafka://{on.process.told['kafka']} --topics lagging --namespace two/mirror")
         self.expect("ReplicationStalled", "MirrorStalled")
         on.run("migrate failover --namespace two/mirror")
+        for name in ("backlog", "delay_in_seconds"):
+            self.assertTrue(self.prometheus.query(f'pulsar_replication_{name}{{remote_cluster="far"}}'), name)
 
-    def stage_slowness(self):
+    @causes("OffloadedLedgerUnreadable", "ObjectStoreDown", "BackupOverdue")
+    def object_store_fails(self):
+        on, store = self.on, self.on.folder / "store"
+        on.admin(f"topics create-subscription '{COLD}' -s s")
+        on.admin(f"topics set-offload-policies '{COLD}' --size 0 --lag 0")
+        on.send(COLD, ["x"])
+        on.admin(f"topics unload '{COLD}'")
+        wait_for(lambda: on.admin(f"topics stats-internal '{COLD}'")["ledgers"][0].get("bookkeeperDeleted"))
+        next(store.glob("*-index")).unlink()
+        on.spawn(f"client consume '{COLD}' -s s")
+        self.expect("OffloadedLedgerUnreadable", topic=f"persistent://public/default/{COLD}")
+        store.rename(on.folder / "away")
+        store.write_text("This file makes every request fail.")
+        on.send(COLD, ["x"])
+        on.admin(f"topics unload '{COLD}'")
+        on.run("backup schedule --every 1s")
+        self.expect("ObjectStoreDown", "BackupOverdue")
+        on.run("backup schedule --off")
+        store.unlink()
+        (on.folder / "away").rename(store)
+        on.send(COLD, ["x"])
+
+    @causes("FewFileDescriptors")
+    def files_run_out(self):
+        pid = self.storage_process().pid
+        limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+
+        def leave_few():
+            resource.prlimit(pid, resource.RLIMIT_NOFILE, (len(os.listdir(f"/proc/{pid}/fd")) + 5, limits[1]))
+
+        self.expect("FewFileDescriptors", meanwhile=leave_few)
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+
+    def store_message_to_damage(self):
+        self.on.admin("topics create-subscription damaged -s s")
+        self.on.send("damaged", ["intact"])
+        self.on.admin("topics unload damaged")
+
+    def close_ledgers(self, count):
+        """Only a closed ledger can be misplaced."""
+        self.on.admin(f"topics create-partitioned-topic closed -p {count}")
+        self.on.admin("topics create-subscription closed -s s")
+        self.on.send("closed", "x" * count)
+        self.on.admin("topics unload closed")
+
+    def requester(self, path):
+        """Returns a function that sends at most one request a second, and does not wait for a response that may take long."""
+        seconds = set()
+
+        def request():
+            second = int(time.monotonic())
+            if second not in seconds:
+                seconds.add(second)
+                connection = http.client.HTTPConnection(self.on.http.removeprefix("http://"), timeout=SOON)
+                self.on.callback(connection.close)
+                connection.request("GET", path)
+
+        return request
+
+    def sender(self):
+        """Returns a producer, and a function that makes it send without waiting."""
         producer = self.on.client.create_producer("slow", send_timeout_millis=0, block_if_queue_full=True)
 
         def send(count):
             for _ in range(count):
                 producer.send_async(b"x" * 100_000, lambda *_: None)
 
+        return producer, send
+
+
+class Cluster(Scenarios, unittest.TestCase):
+    IMPOSSIBLE = frozenset({"StandaloneDiskFilling", "StandaloneReadOnly"})
+
+    def setUp(self):
+        self.on = on = self.enterContext(Stage())
+        self.etcd = on.etcd()
+        self.bookies = [on.bookie(self.etcd, f"b{number}", QUICK) for number in range(3)]
+        on.broker(f"broker {self.etcd} {LISTENERS} --lease 120 --object-store store")
+        self.start_prometheus(self.bookies)
+
+    def storage_process(self):
+        return self.bookies[1]
+
+    def watch(self, *further_bookies):
+        self.prometheus.watch([self.on.process], [*self.bookies, *further_bookies])
+
+    @causes("SlowPublishing", "SlowJournal")
+    def disks_are_slow(self):
+        producer, send = self.sender()
         self.expect("SlowPublishing", meanwhile=lambda: stall(self.bookies, 1.2, lambda: send(5)))
         self.expect("SlowJournal", meanwhile=lambda: (send(20), producer.send(b"x"), send(20), stall(self.bookies, 0.15)))
         producer.flush()
 
-    def stage_damage(self):
+    @causes("DamagedEntries", "LedgersUnavailable", "RecoveryPaused")
+    def entries_are_damaged(self):
         on = self.on
-        on.admin("topics create-subscription damaged -s s")
-        on.send("damaged", ["intact"])
-        on.admin("topics unload damaged")
+        self.store_message_to_damage()
         for number, bookie in enumerate(self.bookies):
             bookie.terminate()
             bookie.wait()
-            for path in (path for path in on.folder.glob(f"b{number}/ledgers/**/*") if path.is_file()):
-                path.write_bytes(path.read_bytes().replace(b"intact", b"broken", 1))
+            corrupt(on.folder / f"b{number}/ledgers")
             self.bookies[number] = on.bookie(self.etcd, f"b{number}", QUICK)
         on.spawn("client consume damaged -s s")
         self.expect("DamagedEntries", "LedgersUnavailable")
         on.admin("bookies pause-recovery")
         self.expect("RecoveryPaused")
 
-    def stage_failed_disk_and_new_rack(self):
-        on = self.on
-        self.bookies.append(on.bookie(self.etcd, "far", f"{QUICK} --rack /far/away", disks=("one", "two")))
-        self.write_targets()
-        shutil.rmtree(on.folder / "far/two")
+    @causes("DiskFailed", "LedgersMisplaced")
+    def a_disk_fails_in_a_new_rack(self):
+        self.close_ledgers(1)
+        far = self.on.bookie(self.etcd, "far", f"{QUICK} --rack /far/away", disks=("one", "two"))
+        self.watch(far)
+        shutil.rmtree(self.on.folder / "far/two")
         self.expect("DiskFailed", "LedgersMisplaced")
-        self.bookies.pop().terminate()
-        self.write_targets()
+        self.watch()
+        far.terminate()
 
-    def stage_object_store(self):
-        on, store = self.on, self.on.folder / "store"
-        on.admin("topics create-subscription cold -s s")
-        on.admin("topics set-offload-policies cold --size 0 --lag 0")
-        on.send("cold", ["x"])
-        on.admin("topics unload cold")
-        wait_for(lambda: on.admin("topics stats-internal cold")["ledgers"][0].get("bookkeeperDeleted"))
-        next(store.glob("*-index")).unlink()
-        on.spawn("client consume cold -s s")
-        self.expect("OffloadedLedgerUnreadable")
-        store.rename(on.folder / "away")
-        store.write_text("This file makes every request fail.")
-        on.send("cold", ["x"])
-        on.admin("topics unload cold")
-        on.run("backup schedule --every 1s")
-        self.expect("ObjectStoreDown", "BackupOverdue")
-        on.run("backup schedule --off")
-        on.send("cold", ["x"])
+    @causes("DiskFilling", "BookieReadOnly")
+    def a_disk_fills_up(self):
+        places = "--bookie-id small --journal-dir small-journal --ledger-dir small/ledgers"
+        bookie, leave_free = self.on_small_disk("small", f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places} {QUICK}")
+        self.watch(bookie)
+        leave_free(4)
+        self.expect("DiskFilling", "BookieReadOnly", instance=bookie.told["http"].removeprefix("http://"))
+        self.watch()
+        bookie.kill()
 
-    def stage_filling_disk(self):
-        """Needs the permission to mount a small file system."""
-        on = self.on
-        script = 'mkdir small; mount -t tmpfs -o size=100m none small && fallocate -l 88m small/filler && exec "$0" "$@"'
-        if on.spawn("-m true", "unshare").wait() != 0:
-            self.fired.update(["DiskFilling", "StandaloneDiskFilling"])
-            return
-        places = "--bookie-id small --journal-dir small-journal --ledger-dir small/ledgers --free-space-min 1MiB"
-        line = f"-m sh -c '{script}' {BINARY} bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places} {QUICK}"
-        self.bookies.append(on.serve(line, program="unshare"))
-        self.write_targets()
-        self.expect("DiskFilling")
-        address = self.bookies[-1].told["http"].removeprefix("http://")
-        wait_for(lambda: any(alert["labels"].get("instance") == address for alert in self.ask("alerts")["alerts"]))
-        self.bookies.pop().kill()
-        line = f"-m sh -c '{script.replace('small', 'alone')}' {BINARY} standalone --data-dir alone/data --broker-port 0 --http-port 0"
-        standalone = on.serve(line, program="unshare")
-        self.write_targets(standalone)
-        self.expect("StandaloneDiskFilling")
-        standalone.kill()
-
-    def test_each_alert_fires_for_its_cause_and_none_before(self):
-        on = self.on
-        self.assertLessEqual(self.firing(), {"DiskFilling", "SlowJournal"}, "only this machine's disk may raise an alert")
-        self.stage_causes_of_topics()
-        self.stage_slowness()
-        self.stage_object_store()
-        self.stage_damage()
-        self.stage_failed_disk_and_new_rack()
-        self.stage_filling_disk()
-        pid = self.bookies[1].pid
-        limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
-        resource.prlimit(pid, resource.RLIMIT_NOFILE, (len(os.listdir(f"/proc/{pid}/fd")) + 5, limits[1]))
-        self.expect("FewFileDescriptors")
-        resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+    @causes("ProcessDown")
+    def a_bookie_dies(self):
         self.bookies[2].kill()
-        self.expect("ProcessDown", "LedgersLackCopies")
-        on.run(f"bookie drain b0 {self.etcd} --no-wait")
-        self.expect("BookieReadOnly")
-        on.etcd_process.kill()
-        self.expect("MetadataStoreDown", "ReplicasUnknown")
-        self.expect("ServerErrors", meanwhile=lambda: on.open(TOPICS))
-        self.assertEqual(self.fired, set(re.findall(r"alert: Magnetar(\w+)", RULES)))
+        self.expect("ProcessDown", instance=self.bookies[2].told["http"].removeprefix("http://"))
+
+    @causes("LedgersLackCopies")
+    def a_bookie_stays_away(self):
+        bookie = self.bookies[2]
+        bookie.kill()
+        bookie.wait()
+        self.expect("LedgersLackCopies")
+        self.bookies[2] = self.on.bookie(self.etcd, "b2", QUICK)
+
+    @causes("MetadataStoreDown", "ReplicasUnknown", "ServerErrors")
+    def etcd_dies(self):
+        self.on.etcd_process.kill()
+        self.expect("MetadataStoreDown", "ReplicasUnknown", "ServerErrors", meanwhile=self.requester(TOPICS))
+
+    SCENARIOS = (
+        Scenarios.clients_misbehave,
+        Scenarios.copying_stalls,
+        disks_are_slow,
+        Scenarios.object_store_fails,
+        a_bookie_stays_away,
+        entries_are_damaged,
+        a_disk_fails_in_a_new_rack,
+        a_disk_fills_up,
+        Scenarios.files_run_out,
+        a_bookie_dies,
+        etcd_dies,
+    )
+
+
+@unittest.skipUnless(IS_FULL, "only `tests/run full` runs it")
+class Standalone(Scenarios, unittest.TestCase):
+    # A standalone exports no metrics of its bookies, and its metadata store is a part of its process.
+    IMPOSSIBLE = frozenset({"BookieReadOnly", "DiskFilling", "DiskFailed", "DamagedEntries", "SlowJournal", "MetadataStoreDown", "ReplicasUnknown"})
+
+    def setUp(self):
+        self.on = self.enterContext(Stage())
+        self.start()
+        self.start_prometheus()
+
+    def start(self):
+        self.on.broker(f"standalone --data-dir data --bookies 4 {LISTENERS} --object-store store")
+
+    def storage_process(self):
+        return self.on.process
+
+    @causes("SlowPublishing")
+    def disks_are_slow(self):
+        producer, send = self.sender()
+        self.expect("SlowPublishing", meanwhile=lambda: (send(20), producer.send(b"x"), send(50), stall([self.on.process], 1.2)))
+        producer.flush()
+
+    @causes("RecoveryPaused", "LedgersMisplaced")
+    def a_rack_is_added_while_recovery_is_paused(self):
+        # Some of these ledgers are not on the bookie that moves.
+        self.close_ledgers(32)
+        self.on.admin("bookies pause-recovery")
+        labels, _ = self.prometheus.query("magnetar_disk_writable")[0]
+        self.on.admin(f"bookies set-bookie-rack --bookie {labels['bookie']} -r /far/away -g default")
+        self.expect("RecoveryPaused", "LedgersMisplaced")
+
+    @causes("LedgersLackCopies", "LedgersUnavailable", "ServerErrors")
+    def entries_are_damaged(self):
+        self.store_message_to_damage()
+        self.on.process.terminate()
+        self.on.process.wait()
+        for folder in self.on.folder.glob("data/bookie-*/ledgers"):
+            corrupt(folder)
+        self.start()
+        self.prometheus.watch([self.on.process])
+        self.on.spawn("client consume damaged -s s")
+        browse = f"{TOPICS}/damaged/examinemessage?initialPosition=earliest&messagePosition=1"
+        self.expect("LedgersLackCopies", "LedgersUnavailable", "ServerErrors", meanwhile=self.requester(browse))
+
+    @causes("StandaloneDiskFilling", "StandaloneReadOnly")
+    def a_disk_fills_up(self):
+        small, leave_free = self.on_small_disk("small", "standalone --data-dir small/data --broker-port 0 --http-port 0")
+        self.prometheus.watch([self.on.process, small])
+        leave_free(4)
+        self.expect("StandaloneDiskFilling", "StandaloneReadOnly", instance=small.told["http"].removeprefix("http://"))
+        self.prometheus.watch([self.on.process])
+        small.kill()
+
+    @causes("ProcessDown")
+    def the_process_dies(self):
+        self.on.process.kill()
+        self.expect("ProcessDown")
+
+    SCENARIOS = (
+        Scenarios.clients_misbehave,
+        Scenarios.copying_stalls,
+        disks_are_slow,
+        Scenarios.object_store_fails,
+        a_rack_is_added_while_recovery_is_paused,
+        Scenarios.files_run_out,
+        entries_are_damaged,
+        a_disk_fills_up,
+        the_process_dies,
+    )
+
+
+class Coverage(unittest.TestCase):
+    def test_each_alert_has_a_scenario_wherever_its_cause_is_possible(self):
+        self.assertEqual(Cluster.IMPOSSIBLE & Standalone.IMPOSSIBLE, set())
+        for system in (Cluster, Standalone):
+            staged = {name for scenario in system.SCENARIOS for name in scenario.alerts}
+            self.assertEqual(staged, set(ALERTS) - system.IMPOSSIBLE, system.__name__)
+
+    def test_the_manual_lists_each_alert(self):
+        listed = re.findall(r"`Magnetar(\w+)`", (ROOT / "docs/monitoring.md").read_text())
+        self.assertEqual(set(listed), set(ALERTS))

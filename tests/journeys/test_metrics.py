@@ -1,0 +1,178 @@
+"""Both endpoints of a broker have the lag of Kafka groups and the length of queues, and the summary stays bounded.
+
+The test of a mixed cluster gets release 6abd530 as test_upgrade.py does.
+"""
+
+import re
+import unittest
+import urllib.request
+
+import confluent_kafka as rdkafka
+from prometheus import IS_FULL, LISTENERS, Prometheus, amqp_channel, kafka_settings
+from stage import BINARY, SOON, Stage, metric, wait_for
+from test_upgrade import released_binary
+
+PATHS = ("/metrics/summary", "/metrics/")
+DEFAULT = "persistent://public/default/"
+
+
+def page(broker, path):
+    with urllib.request.urlopen(broker.told["http"] + path, timeout=SOON) as response:
+        return response.read().decode()
+
+
+def series(brokers, path, name, *labels):
+    """Returns the values of some labels and of the metric itself, for each of its series at any of the brokers."""
+    found = []
+    for broker in brokers:
+        for pairs, value in re.findall(rf"^{name}\{{(.*)\}} (\S+)$", page(broker, path), re.MULTILINE):
+            own = dict(re.findall(r'(\w+)="(.*?)"', pairs))
+            # Only /metrics/ has the broker's own cursors.
+            if own.get("subscription") != "__compaction":
+                found.append((*(own[label].removeprefix(DEFAULT) for label in labels), int(float(value))))
+    return sorted(found)
+
+
+def expect(brokers, name, labels, expected, paths=PATHS):
+    for path in paths:
+        wait_for(lambda path=path: series(brokers, path, name, *labels) == sorted(expected), lambda path=path: (path, series(brokers, path, name, *labels)))
+
+
+def commit(on, group, topic, offsets):
+    consumer = rdkafka.Consumer(kafka_settings(on) | {"group.id": group})
+    consumer.commit(offsets=[rdkafka.TopicPartition(topic, *position) for position in offsets.items()], asynchronous=False)
+    consumer.close()
+
+
+def produce(on, topic, counts):
+    on.admin(f"topics create-partitioned-topic {topic} -p {len(counts)}")
+    producer = rdkafka.Producer(kafka_settings(on))
+    for partition, count in enumerate(counts):
+        for _ in range(count):
+            producer.produce(topic, b"x", partition=partition)
+    assert producer.flush(SOON) == 0
+
+
+class Metrics(unittest.TestCase):
+    maxDiff = None
+
+    def setUp(self):
+        self.on = self.enterContext(Stage())
+
+    def cluster(self, *programs):
+        """Starts a broker of each program, and gives eight groups offsets in sixteen partitions. Returns the brokers and the lags."""
+        on = self.on
+        etcd = on.etcd()
+        on.bookie(etcd, "b0")
+        line = f"broker {etcd} --kafka-port 0 --ensemble 1 --write-quorum 1 --ack-quorum 1 --bind 127.0.0.1 --broker-port 0 --http-port 0"
+        brokers = [on.serve(line, program=program) for program in programs]
+        on.connect(brokers[-1])
+        wait_for(lambda: len(on.admin("brokers list standalone")) == len(brokers))
+        on.admin("namespaces set-retention public/default --time -1 --size -1")
+        produce(on, "t", [10 * partition for partition in range(16)])
+        # The first partition is empty. It is stored, and has series, only once a client has used it.
+        on.admin("topics create-subscription t-partition-0 -s s")
+        lags = []
+        for group in range(8):
+            commit(on, f"g{group}", "t", {partition: min(group, partition) for partition in range(16)})
+            lags += [(f"g{group}", str(partition), 10 * partition - min(group, partition)) for partition in range(16)]
+        for broker in brokers:
+            self.assertTrue(series([broker], "/metrics/", "kafka_consumergroup_members"), "each broker must coordinate a group")
+            self.assertTrue(series([broker], "/metrics/", "kafka_topic_partition_current_offset"), "each broker must own a partition")
+        return brokers, lags
+
+    def test_a_cluster_has_each_lag_once_while_topics_are_unloaded_and_brokers_leave(self):
+        brokers, lags = self.cluster(BINARY, BINARY)
+        labels = ("consumergroup", "partition")
+        expect(brokers, "kafka_consumergroup_lag", labels, lags)
+        offsets = [(group, partition, 10 * int(partition) - lag) for group, partition, lag in lags]
+        expect(brokers, "kafka_consumergroup_current_offset", labels, offsets)
+        expect(brokers, "kafka_consumergroup_members", ["consumergroup"], [(f"g{group}", 0) for group in range(8)])
+        self.on.admin("topics unload t")
+        expect(brokers, "kafka_consumergroup_lag", labels, lags)
+        for path in PATHS:
+            self.assertEqual(sum(lag for (lag,) in series(brokers, path, "kafka_consumergroup_lag_sum")), sum(lag for *_, lag in lags))
+        self.assertEqual([row for row in series(brokers, "/metrics/", "pulsar_producers_count", "topic") if row[0].startswith("t-")], [])
+        if IS_FULL:
+            brokers[0].terminate()
+            brokers[0].wait()
+            expect(brokers[1:], "kafka_consumergroup_lag", labels, lags)
+
+    @unittest.skipUnless(IS_FULL, "only `tests/run full` builds the previous release")
+    def test_an_owner_has_the_lag_of_groups_that_an_older_broker_coordinates(self):
+        (old, new), lags = self.cluster(released_binary("6abd530"), BINARY)
+        owned = {partition for topic, partition, _ in series([new], "/metrics/", "kafka_topic_partition_current_offset", "topic", "partition") if topic == "t"}
+        expect([new], "kafka_consumergroup_lag", ("consumergroup", "partition"), [lag for lag in lags if lag[1] in owned])
+        self.assertIn(("kafka_lags", 0), series([new], "/metrics/summary", "magnetar_metrics_omitted", "kind"))
+        # The older broker still understands the reports.
+        others = sum(lag for _, partition, lag in lags if partition not in owned)
+        wait_for(lambda: metric(page(old, "/metrics/"), "pulsar_broker_msg_backlog") == others)
+
+    def test_a_backlog_keeps_its_metrics_after_a_restart_without_clients(self):
+        on = self.on.broker(f"standalone {LISTENERS}")
+        channel = amqp_channel(on)
+        for queue, kind, length in (("jobs", "classic", 30), ("empty", "quorum", 0), ("history", "stream", 7)):
+            channel.queue_declare(queue, durable=True, arguments={"x-queue-type": kind})
+            for _ in range(length):
+                channel.basic_publish("", queue, "x")
+        on.admin("topics create-subscription jobs -s audit -m earliest")
+        channel.basic_get("jobs", auto_ack=True)
+        channel.connection.close()
+        produce(on, "t", [9])
+        commit(on, "g", "t", {0: 4})
+        lengths = [("jobs", 29), ("empty", 0), ("history", 7)]
+        expect([on.process], "rabbitmq_queue_messages_ready", ["queue"], lengths)
+        for stop in ("terminate", "kill") if IS_FULL else ("terminate",):
+            getattr(on.process, stop)()
+            on.process.wait()
+            brokers = [on.broker(f"standalone {LISTENERS}").process]
+            expect(brokers, "rabbitmq_queue_messages_ready", ["queue"], lengths)
+            expect(brokers, "rabbitmq_queue_consumers", ["queue"], [(queue, 0) for queue, _ in lengths])
+            expect(brokers, "kafka_consumergroup_lag", ["topic"], [("t", 5)])
+            self.assertIn(("jobs", "amqp", 29), series(brokers, PATHS[0], "pulsar_subscription_back_log", "topic", "subscription"))
+            self.assertNotIn("/jobs", "".join(re.findall("pulsar_producers_count.*", page(on.process, "/metrics/"))), "a scrape loads no topic")
+            # Another client loads the topic, but not the queue.
+            on.admin("topics stats jobs")
+            expect(brokers, "rabbitmq_queue_messages", ["queue"], lengths)
+
+    def test_the_summary_keeps_the_largest_of_each_kind_and_counts_the_others(self):
+        on = self.on.broker(f"standalone {LISTENERS}")
+        produce(on, "t", range(1, 31))
+        for group in range(7):
+            commit(on, f"g{group}", "t", dict.fromkeys(range(30), 0))
+        channel = amqp_channel(on)
+        for number in range(210):
+            channel.queue_declare(f"q{number}", durable=True)
+        channel.queue_declare("in-memory", exclusive=True)
+        for queue in ("q99", "in-memory"):
+            channel.basic_publish("", queue, "x")
+        brokers = [on.process]
+        for name, kind, omitted in (("kafka_consumergroup_lag", "kafka_lags", 10), ("rabbitmq_queue_messages", "queues", 11), ("pulsar_subscription_back_log", "subscriptions", 10)):
+            wait_for(lambda pair=(kind, omitted): pair in series(brokers, PATHS[0], "magnetar_metrics_omitted", "kind"), lambda: series(brokers, PATHS[0], "magnetar_metrics_omitted", "kind"))
+            kept, whole = (series(brokers, path, name) for path in PATHS)
+            self.assertEqual(kept, whole[omitted:], name)
+
+    def test_names_with_quotes_backslashes_and_newlines_survive_a_scrape(self):
+        on = self.on.broker(f"standalone {LISTENERS}")
+        prometheuses = [Prometheus(on, [on.process], path=path) for path in PATHS]
+        name = 'a"} 1\nb\\n\\'
+        # Only the name of a queue can have a control character.
+        topic = name.replace("\n", "")
+        on.client.subscribe(topic, topic)
+        on.send(topic, "x")
+        produce(on, "t", [2])
+        commit(on, topic, "t", {0: 1})
+        channel = amqp_channel(on)
+        channel.queue_declare(name, durable=True)
+        channel.basic_publish("", name, "x")
+        for prometheus in prometheuses:
+            for family, label, value in (
+                ("pulsar_subscription_back_log", "topic", DEFAULT + topic),
+                ("pulsar_subscription_back_log", "subscription", topic),
+                ("kafka_consumergroup_lag", "consumergroup", topic),
+                ("rabbitmq_queue_messages_ready", "queue", name),
+            ):
+                def values(prometheus=prometheus, family=family, label=label):
+                    return [labels[label] for labels, _ in prometheus.query(f"{family} == 1")]
+
+                wait_for(lambda value=value, values=values: value in values(), values)
