@@ -48,6 +48,7 @@ LONG = (
     "journeys::replicated",
     "jms::",
     "kafka::",
+    "kubernetes::",
     "limits::etcd_limits::",
     "limits::idle_topics::",
     "package::",

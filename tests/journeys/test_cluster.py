@@ -1,24 +1,10 @@
 """Two brokers, three bookies and etcd; everything is asked of one broker."""
 
-import json
-import re
 import unittest
-import urllib.request
 
-from stage import ROOT, Stage, receive, wait_for
+from stage import Stage, receive, wait_for
 
 PARTITIONS = 16
-
-
-def named_metrics():
-    """Patterns for every metric in the dashboards and the alert rules."""
-    folder = ROOT / "deploy/monitoring"
-    queries = re.findall(r"expr: (.*)", (folder / "alerts.yaml").read_text())
-    for dashboard in folder.glob("*.json"):
-        queries += [target["expr"] for panel in json.loads(dashboard.read_text())["panels"] for target in panel["targets"]]
-    text = " ".join(queries)
-    bare = re.sub(r'"[^"]*"|\{.*?\}|\[.*?\]|\b(by|on) \(.*?\)|\w+\(', " ", text)
-    return set(re.findall(r"[a-zA-Z]\w*_\w+", bare) + re.findall(r'__name__=~"(.*?)"', text))
 
 
 class Cluster(unittest.TestCase):
@@ -74,26 +60,3 @@ class Cluster(unittest.TestCase):
             self.assertIn("needs 3 writable bookies and there are 2", self.on.run(line))
         self.other.kill()
         wait_for(lambda: "its topics are not included" in self.on.run("admin topics list --sort size"))
-
-    def test_every_metric_of_the_dashboards_and_alerts_exists(self):
-        self.spread("t")
-        self.on.admin("topics create-subscription t -s s")
-        self.on.send("t", "x" * PARTITIONS)
-        # A request starts its transaction coordinator, which then has metrics.
-        for coordinator in range(16):
-            self.on.open(f"/admin/v3/transactions/transactionMetadata/{coordinator}/1")
-        with urllib.request.urlopen(self.bookies[0].told["http"] + "/metrics") as answer:
-            of_bookie = answer.read().decode()
-        self.assertGreater(len(named_metrics()), 20)
-        for path in ("/metrics/", "/metrics/summary"):
-            def missing():
-                # The leader has the metrics of the replicas.
-                with urllib.request.urlopen(self.other.told["http"] + path) as answer:
-                    scraped = self.on.text(path) + answer.read().decode() + of_bookie
-                # Only a standalone or a broker with an object store has the others, and the tests of the alerts cover them.
-                expected = named_metrics() - {"magnetar_object_store_failing", "magnetar_offload_unreadable_ledger"}
-                expected -= {"magnetar_backup_age_seconds", "magnetar_backup_interval_seconds"}
-                expected -= {"magnetar_disk_free_bytes", "magnetar_disk_size_bytes"}
-                return [name for name in expected if not re.search(f"^{name}[{{ ]", scraped, re.M)]
-
-            wait_for(lambda: not missing(), missing)

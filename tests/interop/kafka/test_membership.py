@@ -126,7 +126,7 @@ class Deletion(unittest.TestCase):
         def metrics(word):
             """Counts the lines about groups that contain the word, at each broker."""
             pages = [on.enter_context(urlopen(f"{broker.told['http']}/metrics/", timeout=SOON)).read().decode() for broker in brokers]
-            return [sum(line.startswith("kafka_consumergroup") and word in line for line in page.splitlines()) for page in pages]
+            return [sum(line.startswith(("kafka_consumergroup_current_offset{", "kafka_consumergroup_members{")) and word in line for line in page.splitlines()) for page in pages]
 
         self.assertEqual((sum(metrics("/gone")), all(metrics("/gone"))), (12, True))
         Stage.broker(on, f"broker {on.metadata}")
