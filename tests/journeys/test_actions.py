@@ -201,5 +201,5 @@ class Actions(unittest.TestCase):
         self.page.get_by_role("link", name="Messages", exact=True).click()
         expect(self.page.locator(".messages pre")).to_have_count(20)
         self.assertEqual(self.page.locator(".messages pre").first.inner_text().count("\n"), 3)
-        self.page.get_by_role("link", name="Schema").click()
+        self.page.get_by_role("link", name="Schema", exact=True).click()
         expect(self.main).to_contain_text("Version 0STRING")
