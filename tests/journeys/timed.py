@@ -78,7 +78,7 @@ def console(on):
     # A browser that has just started is slow for any page.
     for _ in range(10):
         tabs[0].goto("/console/topic?topic=busy")
-    for path in ("", "topics?sort=size", "topics?match=idle77", "topic?topic=busy", "live?topic=busy"):
+    for path in ("", "topics?sort=size", "topics?match=idle77", "readers", "topic?topic=busy", "live?topic=busy"):
         times = []
         for _ in range(PAGE_LOADS):
             assert tabs[0].goto(f"/console/{path}").ok
