@@ -34,7 +34,8 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     let mut subscriptions = Vec::from_iter(stats["subscriptions"].as_object().into_iter().flatten());
     subscriptions.retain(|(name, _)| !is_internal_cursor(name));
     subscriptions.sort_by_key(|(_, stats)| Reverse(number(&stats["msgBacklog"])));
-    let views = visit.get::<Value>(&format!("{path}/views")).await.unwrap_or_default();
+    let described = visit.get::<Value>(&format!("{path}/views")).await;
+    let views = described.as_ref().unwrap_or(&Value::Null);
     // A broker of an earlier release cannot list the readers. The page then has only the statistics.
     let listed = visit.get::<Listing>(&format!("{path}/readers")).await;
     let all_readers = listed.as_ref().map_or(&[][..], |listing| &listing.readers);
@@ -65,7 +66,8 @@ pub(super) async fn show(visit: PageRequest) -> Content {
             (graphs::of(&visit, &path).await)
             @if let Err(error) = &listed { p.alert { "The readers could not be listed: " (error.reason) } }
             @for problem in listed.iter().flat_map(|listing| &listing.problems) { p.alert { (problem) } }
-            (views::cards(&visit, &views))
+            @if let Err(error) = &described { p.alert { "The offsets and the protocols' settings could not be read: " (error.reason) } }
+            (views::cards(&visit, views))
             @if !is_refreshed { p.muted { "This topic has too many partitions or subscriptions for automatic refresh; reload the \
                  page to update it." } }
             section.card {

@@ -1,6 +1,6 @@
 //! Renders the open transactions of all protocols.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use serde_json::Value;
@@ -29,7 +29,12 @@ pub(super) async fn all(visit: PageRequest) -> Content {
 }
 
 fn row(visit: &PageRequest, id: &str, transaction: &Value) -> Markup {
-    let lists = ["producedPartitions", "ackedPartitions"].map(|name| transaction[name].as_object());
+    let mut topics = BTreeSet::new();
+    for list in ["producedPartitions", "ackedPartitions"] {
+        if let Some(partitions) = transaction[list].as_object() {
+            topics.extend(partitions.keys());
+        }
+    }
     let numbers = id.trim_matches(['(', ')']).split_once(',');
     html! {
         tr {
@@ -38,7 +43,7 @@ fn row(visit: &PageRequest, id: &str, transaction: &Value) -> Markup {
             td { bdi { (plain(&transaction["owner"])) } }
             td { (unix_time(transaction["openTimestamp"].as_u64().unwrap_or(0))) }
             td.wraps {
-                @for (topic, _) in lists.into_iter().flatten().flatten() {
+                @for topic in topics {
                     div { a href=(visit.link("topic", &[("topic", topic)])) { (topic.trim_start_matches("persistent://")) } }
                 }
                 @for group in items(&transaction["groups"]) { div { "group " bdi { (plain(group)) } } }
