@@ -35,7 +35,7 @@ use crate::error::{FatalError, OpenError};
 use crate::identity::{Identity, IdentityError, Locks};
 use crate::journal::{Complete, DeviceOptions};
 use crate::metrics::Metrics;
-use crate::registration::{Announcement, Registration};
+use crate::registration::{self, Announcement, Registration};
 use crate::server::{self, Durable, Server, complete};
 use crate::shards::layout::{self, SHARDS_MAX};
 use crate::shards::{Shard, ShardDamage, Shards};
@@ -74,7 +74,7 @@ pub enum StartError {
     Bind(#[from] BindError),
     #[error("cannot reach the metadata store: {0}")]
     Metadata(#[from] MetadataError),
-    /// The [`Welcome`] callback rejected the bookie id.
+    /// The [`Welcome`] callback rejected the bookie id, or a bookie with that id is running.
     #[error("{0}")]
     Unwelcome(String),
     /// The async runtime shut down during startup.
@@ -211,6 +211,14 @@ impl Bookie {
         let address = format!("{host}:{port}");
         let (identity, locks) = claim.establish(config.bookie_id.clone(), &address, policy).await?;
 
+        if let Some(other) = registration::running_twin(&metadata, &env, &identity.bookie, &address).await? {
+            return Err(StartError::Unwelcome(format!(
+                "bookie {} is already running at {other}, so these directories are a copy of its own; empty them, \
+                 or stop that bookie first",
+                identity.bookie
+            )));
+        }
+
         let mut disks = Vec::new();
         for dirs in layout::shard_dirs(&journal_dirs, &config.ledger_dirs) {
             let instance = dirs.convert(&identity).instance;
@@ -236,7 +244,14 @@ impl Bookie {
         let http_addr = http.as_ref().map(Port::local_addr);
         let grpc_addr = grpc.as_ref().map(Port::local_addr);
         let ports = http.into_iter().chain(grpc).collect();
-        let server = Server::start(shards.clone(), wire_limits(&config), tls, listener, env.clock.clone());
+        let server = Server::start(
+            identity.bookie.clone(),
+            shards.clone(),
+            wire_limits(&config),
+            tls,
+            listener,
+            env.clock.clone(),
+        );
         let announcement = Announcement {
             metadata: metadata.clone(),
             clock: env.clock.clone(),

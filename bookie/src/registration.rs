@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-use magnetar_common::bookies::{self, ServiceInfo};
+use magnetar_common::Environment;
+use magnetar_common::bookie_check;
+use magnetar_common::bookies::{self, Bookies, ServiceInfo};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{Lease, MetadataError, SharedMetadata};
 use magnetar_proto_bookkeeper::BookieId;
@@ -16,6 +18,8 @@ use crate::engine::Mode;
 /// Delay before a failed registration is retried. The delay is short compared with the lease, and long enough
 /// not to load the metadata store.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time that another process with the same id has to answer.
+const TWIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A handle to the task that keeps the bookie registered.
 pub(crate) struct Registration {
@@ -30,6 +34,29 @@ pub(crate) struct Announcement {
     pub(crate) service: ServiceInfo,
     pub(crate) ttl: Duration,
     pub(crate) mode: watch::Receiver<Mode>,
+}
+
+/// Returns the address of another running process that is registered as this bookie, such as the original of a cloned disk.
+pub(crate) async fn running_twin(
+    metadata: &SharedMetadata,
+    env: &Environment,
+    bookie: &BookieId,
+    own_address: &str,
+) -> Result<Option<String>, MetadataError> {
+    let registered = Bookies::read(metadata).await?.info(bookie).map(ServiceInfo::address);
+    let Some(address) = registered.filter(|address| address != own_address) else { return Ok(None) };
+    // The registration may be left over from a crash of this bookie at another address.
+    let is_running = async {
+        let Ok(mut stream) = env.network.connect(&address).await else { return false };
+        // A bookie that requires TLS closes the connection.
+        bookie_check::may_be(&mut stream, bookie).await.unwrap_or(true)
+    };
+    let is_running = tokio::select! {
+        biased;
+        is_running = is_running => is_running,
+        () = env.clock.sleep(TWIN_TIMEOUT) => false,
+    };
+    Ok(is_running.then_some(address))
 }
 
 impl Announcement {
@@ -62,6 +89,22 @@ impl Announcement {
         Ok(Registration { stop, task })
     }
 
+    /// Announces a new mode. Returns false if the write may or may not have been applied. Registering under a new
+    /// lease overwrites it in either case.
+    async fn announce_change(&mut self, lease: &Lease) -> bool {
+        if let Err(error) = self.announce(lease).await {
+            tracing::warn!(
+                bookie = %self.bookie,
+                %error,
+                "could not update the bookie's registration with its new mode; registering under a new lease"
+            );
+            return false;
+        }
+        let mode = *self.mode.borrow();
+        tracing::info!(bookie = %self.bookie, %mode, "updated the bookie registration");
+        true
+    }
+
     async fn keep_registered(mut self, mut lease: Lease, mut stopped: oneshot::Receiver<()>) {
         loop {
             let mut mode = self.mode.clone();
@@ -70,21 +113,11 @@ impl Announcement {
                     lease.revoke().await;
                     return;
                 }
-                Ok(()) = mode.changed() => match self.announce(&lease).await {
-                    Ok(()) => {
-                        let mode = *self.mode.borrow();
-                        tracing::info!(bookie = %self.bookie, %mode, "updated the bookie registration");
+                Ok(()) = mode.changed() => {
+                    if self.announce_change(&lease).await {
                         continue;
                     }
-                    // The write may or may not have been applied. Registering under a new lease overwrites it
-                    // in either case.
-                    Err(error) => tracing::warn!(
-                        bookie = %self.bookie,
-                        %error,
-                        "could not update the bookie's registration with its new mode; registering under a \
-                         new lease"
-                    ),
-                },
+                }
                 () = lease.lost() => {}
             }
             tracing::warn!(

@@ -8,6 +8,8 @@
 pub mod address;
 #[doc(hidden)]
 pub mod backoff;
+#[doc(hidden)]
+pub mod bookie_check;
 pub mod bookies;
 pub mod budget;
 pub mod bundles;

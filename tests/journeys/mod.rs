@@ -16,6 +16,11 @@ fn messages_are_found_and_decoded_without_a_trace() -> Result<()> {
 }
 
 #[test]
+fn a_bookie_that_is_not_what_it_seems_costs_no_message() -> Result<()> {
+    run("identity", etcd::program().map(drop))
+}
+
+#[test]
 fn messages_are_edited_and_dead_letters_replayed() -> Result<()> {
     run("edit", Ok(()))
 }

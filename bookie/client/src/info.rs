@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use magnetar_common::net::Stream;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::v3::{self, OperationType, Request, Response};
-use magnetar_proto_bookkeeper::{Code, frame};
+use magnetar_proto_bookkeeper::{BookieId, Code, frame};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -47,6 +47,7 @@ pub(crate) enum InfoError {
 /// does not have the ledger.
 pub(crate) async fn entries(
     context: &Context,
+    bookie: &BookieId,
     address: &str,
     ledger: LedgerId,
 ) -> Result<Option<Bytes>, InfoError> {
@@ -56,7 +57,7 @@ pub(crate) async fn entries(
         }),
         ..new_request(OperationType::GetListOfEntriesOfLedger)
     };
-    let response = send_request(context, address, &request).await?;
+    let response = send_request(context, address, Some(bookie), &request).await?;
     match Code::from_v3(response.status) {
         Code::NoLedger => return Ok(None),
         Code::Ok => {}
@@ -74,7 +75,7 @@ pub(crate) async fn disk_space(context: &Context, address: &str) -> Result<DiskS
         get_bookie_info_request: Some(v3::GetBookieInfoRequest { requested: Some(CAPACITY_AND_FREE) }),
         ..new_request(OperationType::GetBookieInfo)
     };
-    let response = send_request(context, address, &request).await?;
+    let response = send_request(context, address, None, &request).await?;
     if Code::from_v3(response.status) != Code::Ok {
         return Err(InfoError::Rejected(Code::from_v3(response.status)));
     }
@@ -90,9 +91,14 @@ fn new_request(operation: OperationType) -> Request {
     Request { header: v3::request_header(operation, 1), ..Request::default() }
 }
 
-async fn send_request(context: &Context, address: &str, request: &Request) -> Result<Response, InfoError> {
+async fn send_request(
+    context: &Context,
+    address: &str,
+    expected: Option<&BookieId>,
+    request: &Request,
+) -> Result<Response, InfoError> {
     let exchange = async {
-        let (Stream { mut reader, mut writer, .. }, _) = context.dial(address).await?;
+        let (Stream { mut reader, mut writer, .. }, _) = context.dial(address, expected).await?;
         let mut buffer = BytesMut::new();
         v3::encode(request, &mut buffer);
         writer.write_all(&buffer).await?;

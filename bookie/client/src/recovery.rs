@@ -5,6 +5,7 @@ use crate::error::LedgerError;
 use crate::last_segment::LastSegment;
 use crate::metadata::{self, VersionedMetadata};
 use crate::placement::{self, Constraints, Trust};
+use crate::protocol::fencing::Answer;
 use crate::protocol::quorum::Slots;
 use crate::protocol::record;
 use crate::protocol::recovery::{Action, Recovered, RecoveryFailure, RecoveryMachine};
@@ -13,6 +14,7 @@ use crate::reader::Reader;
 use crate::replication::queue::Queue;
 use crate::reused_ids;
 use crate::sending::EnsembleSender;
+use futures::future::OptionFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -20,10 +22,15 @@ use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::v2::Flags;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Maximum number of entries that recovery probes or rewrites concurrently. Recovery may have to process
 /// every entry that the writer had in flight.
 const WINDOW_ENTRIES: u64 = 64;
+
+/// Time for which the answer that an entry is absent waits for the answers of the other bookies. A bookie that was restored
+/// from a snapshot has forgotten entries that it had confirmed, and another replica may still have them.
+const ABSENCE_DELAY: Duration = Duration::from_secs(1);
 
 /// Fences the ledger, finds its last entry and closes the ledger at that entry. Returns the final metadata.
 pub(crate) async fn recover(
@@ -117,6 +124,9 @@ impl<'a> RecoveryAttempt<'a> {
         let (start, _) = record.last_segment();
         let mut machine = RecoveryMachine::new(quorum_of(self.id, record)?, start, WINDOW_ENTRIES);
         let mut answers = FuturesUnordered::new();
+        let mut asked = BTreeMap::<Option<EntryId>, usize>::new();
+        let mut absences = Vec::new();
+        let mut absences_due = None;
         loop {
             // The in-flight bytes must be counted before the entries are sent, or the bookies would appear to
             // lag.
@@ -124,6 +134,7 @@ impl<'a> RecoveryAttempt<'a> {
             while let Some(action) = machine.poll_action() {
                 match action {
                     Action::Ask { slot, entry } => {
+                        *asked.entry(entry).or_default() += 1;
                         let last_segment = &last_segment;
                         answers.push(async move { (slot, entry, last_segment.read_from(slot, entry).await) });
                     }
@@ -146,10 +157,33 @@ impl<'a> RecoveryAttempt<'a> {
             if let Some(outcome) = machine.outcome() {
                 return outcome.map_err(|failure| self.error_of(failure, &last_segment, start));
             }
-            tokio::select! {
+            if let Some(at) = absences.iter().position(|(_, entry)| !asked.contains_key(entry)) {
+                let (slot, entry) = absences.remove(at);
+                machine.on_answer(slot, entry, Answer::Absent);
+                continue;
+            }
+            let (slot, entry, answer) = tokio::select! {
                 biased;
-                Some((slot, entry, answer)) = answers.next() => machine.on_answer(slot, entry, answer?),
-                () = self.sending.outcomes() => machine.tell_writer(|writer| self.sending.apply_outcomes(writer)),
+                Some(answered) = answers.next() => answered,
+                () = self.sending.outcomes() => {
+                    machine.tell_writer(|writer| self.sending.apply_outcomes(writer));
+                    continue;
+                }
+                Some(()) = OptionFuture::from(absences_due.as_mut()) => {
+                    asked.clear();
+                    absences_due = None;
+                    continue;
+                }
+            };
+            if let Some(left) = asked.remove(&entry).filter(|count| *count > 1) {
+                asked.insert(entry, left - 1);
+            }
+            match answer? {
+                Answer::Absent if entry.is_some() => {
+                    absences.push((slot, entry));
+                    absences_due.get_or_insert_with(|| self.client.env().clock.sleep(ABSENCE_DELAY));
+                }
+                answer => machine.on_answer(slot, entry, answer),
             }
         }
     }

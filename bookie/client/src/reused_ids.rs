@@ -319,7 +319,9 @@ async fn has_only_later_entries(client: &Client, bookie: &BookieId, ledger: Ledg
     let Some(address) = client.directory().now().info(bookie).map(|info| info.address()) else {
         return false;
     };
-    let Ok(Some(list)) = info::entries(client.pool().context(), &address, ledger).await else { return false };
+    let Ok(Some(list)) = info::entries(client.pool().context(), bookie, &address, ledger).await else {
+        return false;
+    };
     Holdings::decode(list).is_ok_and(|holdings| holdings.starts_after(last))
 }
 

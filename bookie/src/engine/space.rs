@@ -73,12 +73,16 @@ impl<T: Send + 'static> Engine<T> {
             || disks().any(|disk_space| disk_space.free < disk_space.reserve / EXHAUSTED_DIVISOR);
         // Halve the spare space, because each entry is written to both the journal and an entry log, which
         // may be on the same disk.
-        let credit = disks().map(|disk_space| disk_space.spare() / 2 / engines).min();
+        let of_journal = journal.map(|disk_space| disk_space.spare() / 2 / engines);
+        // The write cache still needs its room in the entry logs, and must leave the reserve to compaction.
+        let (cached, _) = self.lock().cache.size();
+        let of_ledgers = best.map(|disk_space| (disk_space.spare() / engines).saturating_sub(cached) / 2);
+        let credit = of_journal.into_iter().chain(of_ledgers).min();
         self.lock().space_credit = credit.unwrap_or(u64::MAX);
         if journal_low {
             self.journal.files.remove_excess_spares();
         }
-        self.set_low_space(journal_low || with_space == 0, exhausted);
+        self.set_low_space(journal_low || with_space == 0 || of_ledgers == Some(0), exhausted);
         if with_space > 0 && self.flush.is_stuck() {
             self.flush.request();
         }

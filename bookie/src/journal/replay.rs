@@ -9,18 +9,8 @@ use magnetar_common::storage::Storage;
 use super::damage::Damage;
 use super::files::Segment;
 use super::record::Record;
-use super::walk::{SegmentFile, SegmentStatus, WalkEvent, list, walk};
+use super::walk::{ReplayFrom, SegmentFile, SegmentStatus, WalkEvent, list, walk};
 use crate::identity::InstanceId;
-
-/// The journal position, taken from the checkpoint, at which replay starts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ReplayFrom {
-    /// The id of the oldest segment that is still needed. `None` if there is no checkpoint; the journal is
-    /// then either absent or starts at segment 1.
-    pub(crate) floor: Option<u64>,
-    /// The sequence number of the last record that the checkpoint covers.
-    pub(crate) sequence: u64,
-}
 
 /// The journal's state after replay, from which writing continues.
 #[derive(Debug)]

@@ -20,9 +20,18 @@ use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, Storage};
 
 use super::reader::Reader;
 use super::record::{self, BODY_BYTES_MAX, Header, Record, RecordPosition, Unreadable};
-use super::replay::ReplayFrom;
 use super::segment::{HEADER_BYTES, HeaderError, SegmentHeader, file_name, parse_file_name, parse_free_name};
 use crate::identity::InstanceId;
+
+/// The journal position, taken from the checkpoint, at which replay starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReplayFrom {
+    /// The id of the oldest segment that is still needed. `None` if there is no checkpoint; the journal is
+    /// then either absent or starts at segment 1.
+    pub(crate) floor: Option<u64>,
+    /// The sequence number of the last record that the checkpoint covers.
+    pub(crate) sequence: u64,
+}
 
 /// A segment file or a free file in the journal directory.
 #[derive(Clone, Debug)]

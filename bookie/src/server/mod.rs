@@ -28,6 +28,7 @@ use magnetar_common::net::Listener;
 use magnetar_common::net::tls::TlsServer;
 use magnetar_common::open_files::RejectionCounter;
 use magnetar_common::runtime::chained;
+use magnetar_proto_bookkeeper::BookieId;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -62,6 +63,8 @@ pub(crate) struct Tls {
 
 /// The state shared by all connections.
 pub(crate) struct Shared {
+    /// The bookie's id. A simulated server has none.
+    bookie: Option<BookieId>,
     shards: Shards,
     clock: SharedClock,
     limits: Limits,
@@ -84,6 +87,7 @@ pub(crate) struct Shared {
 impl Shared {
     fn new(shards: Shards, limits: Limits, tls: Option<Tls>, clock: SharedClock) -> Self {
         Shared {
+            bookie: None,
             shards,
             clock,
             limits,
@@ -121,13 +125,14 @@ pub(crate) struct Server {
 impl Server {
     /// Starts serving connections from `listener` until the server is closed.
     pub(crate) fn start(
+        bookie: BookieId,
         shards: Shards,
         limits: Limits,
         tls: Option<Tls>,
         listener: Box<dyn Listener>,
         clock: SharedClock,
     ) -> Self {
-        let shared = Arc::new(Shared::new(shards, limits, tls, clock));
+        let shared = Arc::new(Shared { bookie: Some(bookie), ..Shared::new(shards, limits, tls, clock) });
         let accepting = tokio::spawn(accept(shared.clone(), listener));
         Server { shared, accepting }
     }
@@ -157,7 +162,7 @@ async fn accept(shared: Arc<Shared>, listener: Box<dyn Listener>) {
     // This flag makes the warning appear once, instead of once for each rejected connection.
     let mut rejecting = false;
     loop {
-        tokio::select! {
+        let accepted = tokio::select! {
             biased;
             () = wait_until(&mut closing, |closing| *closing) => break,
             // After a fatal error, stop serving even reads from memory, so that clients switch to other
@@ -166,26 +171,27 @@ async fn accept(shared: Arc<Shared>, listener: Box<dyn Listener>) {
                 shared.closing.send_replace(true);
                 break;
             }
-            Some(_) = connections.join_next() => {}
-            accepted = listener.accept_with_buffers() => match accepted {
-                Ok((stream, buffers)) if connections.len() < connections_max => {
-                    rejecting = false;
-                    connections.spawn(chained(connection::serve(shared.clone(), stream, buffers)));
+            Some(_) = connections.join_next() => continue,
+            accepted = listener.accept_with_buffers() => accepted,
+        };
+        match accepted {
+            Ok((stream, buffers)) if connections.len() < connections_max => {
+                rejecting = false;
+                connections.spawn(chained(connection::serve(shared.clone(), stream, buffers)));
+            }
+            Ok((stream, _)) => {
+                if !std::mem::replace(&mut rejecting, true) {
+                    tracing::warn!(
+                        peer = %stream.peer, connections_max,
+                        "the connection limit is reached; rejecting new connections until others close"
+                    );
                 }
-                Ok((stream, _)) => {
-                    if !std::mem::replace(&mut rejecting, true) {
-                        tracing::warn!(
-                            peer = %stream.peer, connections_max,
-                            "the connection limit is reached; rejecting new connections until others close"
-                        );
-                    }
-                }
-                // The process is out of file descriptors, or the peer has already disconnected. Existing
-                // connections are still served.
-                Err(error) => {
-                    tracing::warn!(%error, "could not accept a connection; retrying after a short delay");
-                    shared.clock.sleep(ACCEPT_BACKOFF).await;
-                }
+            }
+            // The process is out of file descriptors, or the peer has already disconnected. Existing
+            // connections are still served.
+            Err(error) => {
+                tracing::warn!(%error, "could not accept a connection; retrying after a short delay");
+                shared.clock.sleep(ACCEPT_BACKOFF).await;
             }
         }
     }

@@ -55,10 +55,11 @@ impl<'a> ActiveConnection<'a> {
     /// Sends `batch` and all later requests until the connection ends. On return, every sent request has an
     /// outcome, and any request left in `batch` was not sent.
     pub(super) async fn serve(&self, stream: Stream, batch: &mut Vec<OutgoingRequest>) -> io::Result<()> {
+        let silent = || io::Error::new(io::ErrorKind::TimedOut, "the bookie did not respond for 10 s");
         let end = tokio::select! {
             end = self.write(stream.writer, batch) => end,
             end = self.read(stream.reader) => end,
-            () = self.enforce_timeouts() => Err(io::Error::new(io::ErrorKind::TimedOut, "the bookie did not respond for 10 s")),
+            () = self.enforce_timeouts() => Err(silent()),
         };
         let freed = self.outstanding().fail_all();
         self.shared.release(freed);

@@ -17,6 +17,7 @@ pub(crate) use load::{AddTimes, Load};
 pub(crate) use request::{Add, AddDone, AddReply, BatchReadResponse, ENTRY_OVERHEAD, ReadResponse};
 
 use magnetar_common::Environment;
+use magnetar_common::bookie_check;
 use magnetar_common::bookies::BookieDirectory;
 use magnetar_common::net::tls::TlsClient;
 use magnetar_common::net::{Attachments, Stream};
@@ -47,12 +48,23 @@ pub(crate) struct Context {
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Context {
-    /// Connects to the bookie at `host:port`, and upgrades the connection to TLS if TLS is configured.
-    pub(crate) async fn dial(&self, address: &str) -> io::Result<(Stream, Option<Attachments>)> {
+    /// Connects to the bookie at `host:port`, and upgrades the connection to TLS if TLS is configured. Fails if
+    /// another bookie than `expected` answers.
+    pub(crate) async fn dial(
+        &self,
+        address: &str,
+        expected: Option<&BookieId>,
+    ) -> io::Result<(Stream, Option<Attachments>)> {
         let connected = async {
             let (mut stream, attachments) = self.env.network.connect_with_attachments(address).await?;
             if let Some(tls) = &self.tls {
                 stream = start_tls::start(stream, address, tls).await?;
+            }
+            // A connection with attachments stays within this process, whose bookies keep their addresses.
+            if let Some(bookie) = expected.filter(|_| attachments.is_none())
+                && !bookie_check::may_be(&mut stream, bookie).await?
+            {
+                return Err(io::Error::other(format!("another bookie has its address {address} now")));
             }
             Ok((stream, attachments))
         };

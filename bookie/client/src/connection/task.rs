@@ -37,8 +37,7 @@ pub(super) async fn run(bookie: BookieId, shared: Arc<Shared>) {
                 shared.sockets.fetch_add(1, Ordering::Release);
                 let error = ActiveConnection::new(&shared, env, attachments).serve(stream, &mut batch).await;
                 if let Err(error) = error {
-                    tracing::info!(%bookie, %error, "lost the connection to a bookie; its pending requests fail, and a later request \
-                         reconnects");
+                    tracing::info!(%bookie, %error, "lost the connection to a bookie; its pending requests fail");
                     // The backoff prevents a tight reconnect loop when connections break immediately.
                     retry_at = env.clock.now() + BACKOFF_MIN;
                 }
@@ -64,5 +63,5 @@ async fn connect(bookie: &BookieId, context: &Context) -> io::Result<(Stream, Op
     let address = context.directory.resolve(bookie);
     let address =
         address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the bookie is not registered"))?;
-    context.dial(&address).await
+    context.dial(&address, Some(bookie)).await
 }

@@ -51,10 +51,17 @@ impl Auditor {
                     tracing::info!(bookie = %self.me, "this bookie was elected as the auditor");
                     self.metrics.is_auditor.set(1);
                     let session = &self.session;
+                    let placing = rebalance::keep_placed(
+                        &self.client,
+                        self.move_bytes_per_second,
+                        self.settings.interval,
+                    );
                     tokio::select! {
                         () = self.audit() => {}
-                        () = rebalance::keep_placed(&self.client, self.move_bytes_per_second, self.settings.interval) => {}
-                        () = session.lost() => tracing::warn!("the auditor's lease expired; stopping the audit and rejoining the election"),
+                        () = placing => {}
+                        () = session.lost() => {
+                            tracing::warn!("the auditor's lease expired; stopping the audit and rejoining the election");
+                        }
                     }
                     self.metrics.is_auditor.set(0);
                     self.metrics.under_replicated.set(0);

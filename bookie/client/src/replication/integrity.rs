@@ -149,7 +149,7 @@ impl IntegrityCheck {
         if fragments.iter().any(|fragment| fragment.unsettled) {
             confirmed = self.last_add_confirmed(ledger, record).await;
         }
-        let holdings = match info::entries(self.client.pool().context(), &address, ledger).await {
+        let holdings = match info::entries(self.client.pool().context(), &self.me, &address, ledger).await {
             Ok(None) => Holdings::default(),
             Ok(Some(list)) => match Holdings::decode(list) {
                 Ok(holdings) => holdings,

@@ -62,7 +62,7 @@ impl Inventory {
         for bookie in members {
             let Some(address) = bookies.info(bookie).map(|info| info.address()) else { continue };
             lists.push(async move {
-                let holdings = match info::entries(client.pool().context(), &address, ledger).await {
+                let holdings = match info::entries(client.pool().context(), bookie, &address, ledger).await {
                     Err(error) if is_transient(&error) => return Err(not_responding(ledger, bookie)),
                     Ok(Some(list)) => Holdings::decode(list).unwrap_or_default(),
                     Ok(None) | Err(_) => Holdings::default(),

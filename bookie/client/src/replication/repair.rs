@@ -345,7 +345,7 @@ impl Repair<'_> {
         if !support(&|_| ()).may_ask(now()) {
             return Ok(None);
         }
-        let reason = match info::entries(self.client.pool().context(), &address, self.ledger).await {
+        let reason = match info::entries(self.client.pool().context(), bookie, &address, self.ledger).await {
             Ok(None) => return Ok(Some(Holdings::default())),
             Ok(Some(list)) => match Holdings::decode(list) {
                 Ok(holdings) => {

@@ -4,6 +4,7 @@ use magnetar_common::bookies::{ServiceInfo, register};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::metadata::{Lease, SharedMetadata};
 use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::v3;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -136,8 +137,17 @@ async fn requests(
                 from.read_exact(&mut frame[head.len()..]).await?;
                 // A version 3 request starts with 0x0a, the tag of protobuf field 1. Version 2 packets start
                 // with 0 or 2.
-                if head[4] == 0x0a && faults.drops_v3.load(Ordering::SeqCst) {
-                    continue;
+                if head[4] == 0x0a {
+                    let request = v3::decode_request(frame[4..].to_vec().into()).ok();
+                    let requested = request.and_then(|request| request.get_bookie_info_request?.requested);
+                    // The check of the bookie's id belongs to the start of a connection.
+                    if requested.is_some_and(|bits| bits > 0xff) {
+                        to.write_all(&frame).await?;
+                        continue;
+                    }
+                    if faults.drops_v3.load(Ordering::SeqCst) {
+                        continue;
+                    }
                 }
                 let opcode = usize::from(head[5]).min(7);
                 faults.seen[opcode].fetch_add(1, Ordering::SeqCst);

@@ -6,6 +6,7 @@ pub(super) mod response;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_common::bookie_check;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::Code;
 use magnetar_proto_bookkeeper::entry::BodyHeader;
@@ -152,6 +153,9 @@ fn write_lac(header: &BkPacketHeader, request: &WriteLacRequest) -> Result<Reque
 pub(super) fn info(shared: &Shared, header: &BkPacketHeader, requested: i64) -> Reply {
     const TOTAL: i64 = 1;
     const FREE: i64 = 2;
+    if let Some(is_own) = shared.bookie.as_ref().and_then(|own| bookie_check::is_meant_for(requested, own)) {
+        return response::info(header, if is_own { Code::Ok } else { bookie_check::MISMATCH }, None, None);
+    }
     let metrics = shared.shards.metrics();
     let begun = metrics.now();
     // All shards have their ledgers on the same disks.

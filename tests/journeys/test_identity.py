@@ -1,0 +1,74 @@
+"""A bookie is mistaken for another one, or has forgotten entries. No confirmed message may vanish."""
+
+import shutil
+import signal
+import unittest
+
+from stage import Stage, wait_for
+
+QUICK = "--journal-segment 8MiB --journal-limit 16MiB"
+TOPICS = [f"t{number}" for number in range(6)]
+VALUES = [str(number) for number in range(40)]
+
+
+class Identity(unittest.TestCase):
+    def setUp(self):
+        self.on = on = self.enterContext(Stage())
+        self.etcd = on.etcd()
+        self.bookies = {name: on.bookie(self.etcd, name, QUICK) for name in "ab"}
+        self.start_broker()
+        on.admin("namespaces set-retention public/default --time -1 --size -1")
+
+    def start_broker(self):
+        self.on.broker(f"broker {self.etcd} --ensemble 2 --write-quorum 2 --ack-quorum 2")
+
+    def send(self, values):
+        for topic in TOPICS:
+            self.on.send(topic, values)
+
+    def copy_while_running(self, name, to):
+        self.bookies[name].send_signal(signal.SIGSTOP)
+        shutil.copytree(self.on.folder / name, self.on.folder / to)
+        self.bookies[name].send_signal(signal.SIGCONT)
+
+    def cut_the_power(self):
+        for process in (self.on.process, *self.bookies.values()):
+            process.kill()
+            process.wait()
+
+    def check_messages(self):
+        for topic in TOPICS:
+            wait_for(lambda topic=topic: self.on.attempt(f"admin topics stats {topic}").returncode == 0)
+            self.assertEqual(self.on.payloads(topic), VALUES)
+
+    def test_a_bookie_at_the_address_of_another_does_not_answer_for_it(self):
+        on = self.on
+        self.send(VALUES)
+        self.cut_the_power()
+        on.ports["stranger"] = on.ports.pop("a")
+        on.bookie(self.etcd, "stranger", QUICK)
+        self.start_broker()
+        on.spawn(f"client browse {TOPICS[0]}")
+        wait_for(lambda: "another bookie has its address" in (on.folder / "log").read_text())
+        for name in "ab":
+            on.bookie(self.etcd, name, QUICK)
+        self.check_messages()
+
+    def test_a_clone_of_a_running_bookie_does_not_start(self):
+        self.copy_while_running("a", "clone")
+        places = "--bookie-id a --journal-dir clone/journal --ledger-dir clone/ledgers"
+        started = self.on.attempt(f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places}")
+        self.assertIn("is already running", started.stderr)
+
+    def test_a_bookie_that_returns_from_a_snapshot_cuts_no_ledger_short(self):
+        on = self.on
+        self.send(VALUES[:20])
+        self.copy_while_running("a", "snapshot")
+        self.send(VALUES[20:])
+        self.cut_the_power()
+        shutil.rmtree(on.folder / "a")
+        (on.folder / "snapshot").rename(on.folder / "a")
+        for name in "ab":
+            on.bookie(self.etcd, name, QUICK)
+        self.start_broker()
+        self.check_messages()
