@@ -199,6 +199,53 @@ class Backups(unittest.TestCase):
             self.assertEqual(records.read(on, topic, (0, 1)), before)
             self.assertEqual(group.committed([rdkafka.TopicPartition(topic, 1)], SOON)[0].offset, 4)
 
+    def test_an_idempotent_producer_goes_on_with_a_restored_topic_and_with_its_copy(self):
+        on = self.standalone(f"--object-store {self.enterContext(Stage()).folder}")
+        records.create(on, "t")
+        producer = rdkafka.Producer({"bootstrap.servers": on.process.told["kafka"], "enable.idempotence": True, "log_level": 0})
+
+        def write(topic, values):
+            for value in values:
+                producer.produce(topic, value)
+                self.assertEqual(producer.flush(SOON), 0)
+
+        write("t", "abc")
+        backup(on, "create")
+        write("t", "def")
+        on.admin("topics delete-partitioned-topic t --force")
+        for topic, flags in (("t", ""), ("copy", "--as copy")):
+            backup(on, f"restore latest --topic t {flags}")
+            write(topic, "uvwxy")
+            self.assertEqual("".join(on.payloads(topic)), "abcuvwxy")
+
+    def test_a_restore_brings_back_no_access_that_was_withdrawn(self):
+        on = self.enterContext(Stage()).with_users(f"--object-store {self.enterContext(Stage()).folder}")
+        for topic in ("t", "shop/eu/t", "shop/eu/u"):
+            on.admin(f"topics create {topic}")
+        on.admin("namespaces grant-permission public/default --role leaver --actions consume")
+        backup(on, "create")
+        on.admin("namespaces revoke-permission public/default --role leaver")
+        on.admin("topics delete t")
+        backup(on, "restore latest --topic t")
+        self.assertEqual(on.admin("namespaces permissions public/default"), {})
+
+        on.admin("namespaces delete shop/eu --force")
+        backup(on, "restore latest --namespace shop/eu")
+        on.admin("users delete owner")
+        on.admin("topics delete shop/eu/u")
+        backup(on, "restore latest --namespace shop/eu")
+        self.assertEqual([user["name"] for user in on.admin("users list")], ["admin"])
+        self.assertIn("another tenant", on.run("backup restore latest --namespace shop/eu --as public/copy"))
+
+    def test_a_cluster_of_another_name_does_not_replicate_what_it_restores(self):
+        store = f"--object-store {self.enterContext(Stage()).folder}"
+        old = self.standalone(store)
+        old.admin("clusters create far --url http://127.0.0.1:1 --broker-url pulsar://127.0.0.1:1")
+        backup(old, "create")
+        drill = self.standalone(f"{store} --cluster drill")
+        self.assertIn("nothing is replicated", drill.run("backup restore latest"))
+        self.assertEqual(drill.admin("clusters list"), ["drill"])
+
     def test_damage_costs_only_its_own_topic_and_has_an_exit_code_of_its_own(self):
         folder = self.enterContext(Stage()).folder
         old, new = (self.standalone(f"--object-store {folder}") for _ in range(2))
@@ -223,6 +270,10 @@ class Backups(unittest.TestCase):
         wait_for(lambda: records.watermarks(old, "t")[0] == len(VALUES))
         self.assertIn("older than the retention", new.run(f"backup restore {first}"))
         self.assertEqual((records.watermarks(new, "t"), "far" in new.admin("clusters list")), ((0, len(VALUES)), True))
+        backup(new, "create")
+        backup(new, "restore latest --topic t --as copy")
+        new.admin("topics unload copy")
+        self.assertEqual(records.watermarks(new, "copy"), (0, len(VALUES)))
         backup(new, "schedule --every 1h --keep 1")
         wait_for(lambda: backup(new, "schedule")["lastGoodMs"])
         wait_for(lambda: records.watermarks(new, "t")[0] == len(VALUES))

@@ -6,6 +6,7 @@ import json
 import os
 import queue
 import random
+import shutil
 import socket
 import threading
 import unittest
@@ -13,6 +14,7 @@ import unittest
 import certificates
 import confluent_kafka as rdkafka
 import pulsar
+import records
 from stage import SOON, Stage, metric, receive, wait_for
 
 TOPIC = "shop/eu/t"
@@ -258,6 +260,63 @@ class Replication(unittest.TestCase):
         a.process.kill()
         self.assertEqual([message.data().decode() for message in receive(b.client.subscribe(TOPIC, "s"), 5)], numbered("late", 5))
         self.assertTrue(b.admin(f"topics stats {TOPIC}")["subscriptions"]["s"]["isReplicated"])
+
+    def test_the_keys_of_a_compacted_kafka_topic_arrive_although_its_log_is_gone(self):
+        a, b = self.sites(flags="--kafka-port 0 --kafka-namespace shop/eu")
+        records.create(a, "t", config={"cleanup.policy": "compact", "segment.ms": "500", "max.compaction.lag.ms": "500"})
+        producer = rdkafka.Producer({"bootstrap.servers": a.process.told["kafka"]})
+        for key in "xyz":
+            producer.produce("t", key, key)
+            self.assertEqual(producer.flush(SOON), 0)
+            a.admin("topics unload shop/eu/t")
+        wait_for(lambda: a.admin("topics stats-internal shop/eu/t-partition-0")["numberOfEntries"] < 3)
+        self.link(a)
+        b.expect(list("xyz"), "shop/eu/t")
+
+    def test_an_update_from_before_a_link_began_moves_no_subscription(self):
+        a, b = self.sites()
+        self.link(a, b)
+        consumer = a.client.subscribe(TOPIC, "s", replicate_subscription_state_enabled=True)
+        a.send(TOPIC, ["early"])
+        consumer.acknowledge(receive(consumer, 1)[0])
+        wait_for(lambda: "s" in b.admin(f"topics subscriptions {TOPIC}") and b.stored() and not b.payloads(f"{TOPIC} --subscription s"))
+        consumer.unsubscribe()
+        self.link(b, names="b")
+        wait_for(lambda: b.admin(f"topics subscriptions {TOPIC}") == ["s"])
+        b.admin(f"topics unsubscribe {TOPIC} -s s")
+        b.client.subscribe(TOPIC, "s", initial_position=pulsar.InitialPosition.Earliest).close()
+        self.link(b)
+        b.send(TOPIC, ["late"])
+        a.expect(["early", "late"])
+        self.assertEqual(b.payloads(f"{TOPIC} --subscription s"), ["early", "late"])
+
+    def test_a_position_from_before_a_rebuild_moves_no_subscription(self):
+        a, b = self.sites()
+        self.link(a, b)
+        consumer = b.client.subscribe(TOPIC, "s", replicate_subscription_state_enabled=True)
+        witness = b.client.subscribe(TOPIC, "witness", replicate_subscription_state_enabled=True)
+        a.send(TOPIC, numbered("old", 20))
+        # The witness's move shows that a snapshot follows the old messages.
+        for message in receive(witness, 20):
+            witness.acknowledge(message)
+        wait_for(lambda: "witness" in a.admin(f"topics subscriptions {TOPIC}") and not a.payloads(f"{TOPIC} --subscription witness"))
+        a.process.kill()
+        a.process.wait()
+        shutil.rmtree(a.folder / "data")
+        a.start().register(b)
+        a.admin("tenants create shop --allowed-clusters a,b")
+        a.admin("namespaces create shop/eu")
+        a.admin(f"topics create-subscription {TOPIC} -s s")
+        a.send(TOPIC, numbered("new", 40))
+        for message in receive(consumer, 20):
+            consumer.acknowledge(message)
+        wait_for(lambda: b.backlog(TOPIC, "s") == 0)
+        self.link(a)
+        # The news of this subscription follows the update of the other one.
+        b.client.subscribe(TOPIC, "younger", replicate_subscription_state_enabled=True)
+        wait_for(lambda: "younger" in a.admin(f"topics subscriptions {TOPIC}"))
+        b.expect(numbered("old", 20) + numbered("new", 40))
+        self.assertEqual(a.payloads(f"{TOPIC} --subscription s"), numbered("new", 40))
 
     def test_the_producers_of_a_target_are_not_deduplicated_and_a_recreated_source_is_no_duplicate(self):
         a, b = self.sites()

@@ -12,13 +12,14 @@ use serde_json::json;
 
 use crate::actor::Topic;
 use crate::base::Base;
-use crate::request::{Name, StartPosition};
+use crate::request::Name;
 use crate::timestamp::iso8601;
 use crate::{Handle, TopicError, TopicStats, Why};
 
 /// The prefix of a replicator's subscription and of its producer, as in Pulsar.
 pub const PREFIX: &str = crate::policies::REPLICATOR_PREFIX;
 /// The property that marks a replicator's subscription. Another subscription with such a name is never deleted.
+/// The value is the end of the log when replication began, as `ledger:entry`. Release 6abd530 writes `1`.
 pub const OWN_PROPERTY: &str = "magnetar.replicator";
 /// The property of a subscription whose position is replicated.
 pub(crate) const REPLICATED_PROPERTY: &str = "pulsar.replicated.subscription";
@@ -193,12 +194,20 @@ impl Topic {
         }
         for name in &wanted {
             if !self.subscriptions.contains(name) {
+                // Kafka's compaction deletes the log, so the older keys are only in the compacted ledger.
+                let compacted = self.compacted().filter(|_| self.base.policies.cleanup.compaction.is_some());
+                let properties = own_properties(&self.base);
                 self.subscriptions
-                    .create(name, &StartPosition::Earliest, own_properties(), &mut self.base)
+                    .create_replicator(name, properties, &mut self.base, compacted.as_ref())
                     .await?;
-            } else if self.subscriptions.properties(name, None, &mut self.base).await? != own_properties() {
+            } else if !self
+                .subscriptions
+                .properties(name, None, &mut self.base)
+                .await?
+                .contains_key(OWN_PROPERTY)
+            {
                 // An operator has created the subscription, to choose where replication starts.
-                self.subscriptions.properties(name, Some(own_properties()), &mut self.base).await?;
+                self.subscriptions.properties(name, Some(own_properties(&self.base)), &mut self.base).await?;
             }
         }
         if let Some(replicators) = &self.base.env.replicators {
@@ -215,6 +224,7 @@ impl Topic {
     }
 }
 
-fn own_properties() -> BTreeMap<String, String> {
-    BTreeMap::from([(OWN_PROPERTY.to_owned(), "1".to_owned())])
+fn own_properties(base: &Base) -> BTreeMap<String, String> {
+    let end = base.log.ledgers().latest().next_position();
+    BTreeMap::from([(OWN_PROPERTY.to_owned(), format!("{}:{}", end.ledger_id.0, end.entry_id.0))])
 }

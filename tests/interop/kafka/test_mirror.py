@@ -255,6 +255,15 @@ class FromMagnetar(unittest.TestCase):
         on.run("migrate finish --timeout 60s")
         self.assertEqual([values(on.read(topic)) for topic in "ab"], [["1"], ["1", "2"]])
 
+    def test_a_topic_that_the_source_no_longer_lists_keeps_the_mirror_from_finishing(self):
+        source, on = (self.enterContext(Site()).broker() for _ in range(2))
+        source.create("t")
+        source.produce("t", ["1"])
+        migrate(on, f"start --from kafka://{source.bootstrap}")
+        catch_up(on)
+        source.admin("topics delete-partitioned-topic t --force")
+        self.assertIn("does not list it", on.attempt("migrate finish --timeout 1s").stderr)
+
     def test_only_a_superuser_mirrors_and_a_deleted_namespace_ends_its_mirror(self):
         source, on = self.enterContext(Site()).broker(), self.enterContext(Site()).secured()
         source.create("t")

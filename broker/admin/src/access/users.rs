@@ -129,7 +129,7 @@ async fn apply(
     }
     let mut password = None;
     if let Some(text) = &changes.password {
-        password = Some(service.new_password(text).await?);
+        password = Some(service.password_for(caller, name, text).await?);
     }
     let edit = |user: &mut User, is_new: bool| {
         if new_home.is_some() && !is_new {

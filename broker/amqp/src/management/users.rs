@@ -120,7 +120,7 @@ impl Call {
         let service = &self.amqp.service;
         let mut password = None;
         if let Some(text) = described.password.as_str().filter(|text| !text.is_empty()) {
-            password = Some(service.new_password(text).await?);
+            password = Some(service.password_for(&self.caller, name, text).await?);
         }
         let hash = described.password_hash.as_deref().filter(|hash| !hash.is_empty());
         let edit = |user: &mut User, _| {

@@ -86,6 +86,8 @@ enum Sources {
 pub(super) struct Judge<'a> {
     /// All names under which grants and rules may know the client.
     pub(super) names: &'a [&'a str],
+    /// Whether the client is a user of another tenant.
+    pub(super) is_foreign: bool,
     pub(super) host: Option<IpAddr>,
     pub(super) grants: &'a Grants,
     pub(super) rules: &'a NamespaceRules,
@@ -122,7 +124,7 @@ impl Judge<'_> {
     }
 
     fn entry(&self, sources: Sources) -> Verdict {
-        let has_rule = sources != Sources::Grants && self.rules.allows_anything(self.names);
+        let has_rule = sources != Sources::Grants && self.rules.allows_anything(self.names, self.is_foreign);
         let has_patterns = sources == Sources::All && self.rules.patterns_of(self.names).next().is_some();
         self.granted(|role| has_any_grant(self.grants, role))
             .or_else(|| Verdict::allowed_if(has_rule, Reason::AnyRule))
@@ -140,8 +142,15 @@ impl Judge<'_> {
         if sources == Sources::Grants || self.rules.is_empty() {
             return Verdict::Undecided;
         }
-        let question = Question { principals: self.names, host: self.host, resource, name, operation };
-        let queue = name.and_then(|name| queue_name(resource, name));
+        let question = Question {
+            principals: self.names,
+            is_foreign: self.is_foreign,
+            host: self.host,
+            resource,
+            name,
+            operation,
+        };
+        let queue = name.and_then(|name| unescaped_name(resource, name));
         let find = |effect| {
             let of_queue =
                 || self.rules.find(&Question { name: Some(queue.as_deref()?), ..question }, effect);
@@ -224,6 +233,15 @@ impl Judge<'_> {
             Otherwise::Refuse => Verdict::Undecided,
             Otherwise::Allow => Verdict::Allowed(Reason::NotDenied),
             Otherwise::Like(permission) => self.by(Sources::RulesAndGrants, permission),
+            // The grant to consume lets a role delete a queue, but not one that it must not read.
+            Otherwise::Granted(permission)
+                if resource == Resource::Topic && operation == Operation::Delete =>
+            {
+                match self.by_rules(Sources::RulesAndGrants, resource, Some(name), Operation::Read) {
+                    denied @ Verdict::DeniedBy(_) => denied,
+                    _ => self.by(Sources::Grants, permission),
+                }
+            }
             Otherwise::Granted(permission) => self.by(Sources::Grants, permission),
         });
         // A role that is listed for a subscription may use the group of that name, for the topics that it may read.
@@ -240,12 +258,16 @@ impl Judge<'_> {
     }
 }
 
-/// Returns the name of a topic's queue if it differs, because the topic's name has characters in percent-encoding.
-fn queue_name(resource: Resource, name: &str) -> Option<String> {
-    if !matches!(resource, Resource::Topic | Resource::Schema) || !name.contains('%') {
+/// Returns the name by which AMQP's or Kafka's clients know a topic, if the topic's own name is an escaped form of it.
+fn unescaped_name(resource: Resource, name: &str) -> Option<String> {
+    if !matches!(resource, Resource::Topic | Resource::Schema) {
         return None;
     }
-    decode(&name.replace('+', "%2B"))
+    if name.contains('%') {
+        return decode(&name.replace('+', "%2B"));
+    }
+    let (start, number) = name.rsplit_once("-partition=")?;
+    number.parse::<u32>().is_ok().then(|| format!("{start}-partition-{number}"))
 }
 
 fn topic_of(scope: &Scope) -> Option<&TopicName> {

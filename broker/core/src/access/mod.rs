@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use magnetar_broker_topic::policies::Grants;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::identity::Authenticator;
@@ -35,11 +36,11 @@ pub use self::login::Login;
 pub use self::permission::{Object, Otherwise, Permission, REPLICATION, Scope, Subscriptions};
 pub use self::refusals::{REFUSALS_PATH, Refusal};
 use self::rules::{Operation, RuleIndex};
-use self::users::{Directory, short_name};
+use self::users::{Directory, is_tenant_role, short_name};
 use crate::config::BrokerConfig;
 use crate::jobs::within;
 use crate::namespace::{PolicyCache, StoreError};
-use crate::records::RecordType;
+use crate::records::{Record, RecordType, kind_of};
 use crate::service::BrokerService;
 
 /// Time for which a login or a check waits while a starting broker reads the users and the rules.
@@ -133,27 +134,41 @@ impl Access {
     /// Checks that the caller has the permission. For a proxied request, both the proxy's role and the
     /// original principal need it. Cancel-safe.
     pub async fn check(&self, caller: &Caller, permission: &Permission) -> Result<(), Denied> {
+        self.check_with(caller, permission, None).await
+    }
+
+    /// Works like [`Self::check`], with these grants of the permission's namespace instead of the current ones.
+    pub(crate) async fn check_with(
+        &self,
+        caller: &Caller,
+        permission: &Permission,
+        grants: Option<&Arc<Grants>>,
+    ) -> Result<(), Denied> {
         check_not_internal(caller, permission)?;
-        let Some((party, verdict)) = self.first_refusal(caller, permission).await? else { return Ok(()) };
+        let Some((party, verdict)) = self.first_refusal(caller, permission, grants).await? else {
+            return Ok(());
+        };
         self.refusals.add(party, permission, &verdict, self.clock.unix_ms());
         Err(Denied::Forbidden { role: party.role.clone(), permission: permission.clone().into() })
     }
 
     /// Works like [`Self::check`], for a question whose negative answer is no refusal, such as the filter of a list.
     pub async fn allows(&self, caller: &Caller, permission: &Permission) -> Result<bool, StoreError> {
-        Ok(permission.internal_topic().is_none() && self.first_refusal(caller, permission).await?.is_none())
+        Ok(permission.internal_topic().is_none()
+            && self.first_refusal(caller, permission, None).await?.is_none())
     }
 
     async fn first_refusal<'a>(
         &self,
         caller: &'a Caller,
         permission: &Permission,
+        grants: Option<&Arc<Grants>>,
     ) -> Result<Option<(&'a Party, Verdict)>, StoreError> {
         if !self.is_on() {
             return Ok(None);
         }
         for party in caller.original.iter().chain([&caller.direct]) {
-            let verdict = self.decide(party, permission).await?;
+            let verdict = self.decide(party, permission, grants).await?;
             if !verdict.is_allowed() {
                 return Ok(Some((party, verdict)));
             }
@@ -172,10 +187,16 @@ impl Access {
         if permission.internal_topic().is_some() {
             return Ok(Verdict::Undecided);
         }
-        self.decide(&Party { role: role.to_owned(), groups, host, ..Party::default() }, permission).await
+        self.decide(&Party { role: role.to_owned(), groups, host, ..Party::default() }, permission, None)
+            .await
     }
 
-    async fn decide(&self, party: &Party, permission: &Permission) -> Result<Verdict, StoreError> {
+    async fn decide(
+        &self,
+        party: &Party,
+        permission: &Permission,
+        grants: Option<&Arc<Grants>>,
+    ) -> Result<Verdict, StoreError> {
         let Some(authenticator) = &self.authenticator else {
             return Ok(Verdict::Allowed(Reason::AuthenticationIsOff));
         };
@@ -201,13 +222,22 @@ impl Access {
             let is_allowed = tenant.is_some_and(|tenant| is_administrator(&tenant.admin_roles));
             return Ok(Verdict::allowed_if(is_allowed, Reason::Administrator));
         };
-        let grants = self.policies.grants(namespace).await?;
+        let grants = match grants {
+            Some(grants) => Arc::clone(grants),
+            None => self.policies.grants(namespace).await?,
+        };
         if is_administrator(&grants.administrators) {
             return Ok(Verdict::Allowed(Reason::Administrator));
         }
+        // The name of one of the tenant's users means that user, and not the role of the same name outside the tenant.
+        let own_name = short_name(&party.role, tenant);
+        names.retain(|name| Some(*name) == own_name || !self.users.is_name_in_tenant(tenant, name));
+        // Any tenant can create users, so a rule that allows something to all does not mean those of other tenants.
+        let is_foreign = own_name.is_none() && is_tenant_role(&party.role);
         self.rules.read(namespace, |rules| {
             rules.check_readable()?;
-            Ok(Judge { names: &names, host: party.host, grants: &grants, rules }.decide(permission))
+            Ok(Judge { names: &names, is_foreign, host: party.host, grants: &grants, rules }
+                .decide(permission))
         })
     }
 }
@@ -236,6 +266,12 @@ impl BrokerService {
         }
         self.access.check(caller, &permission).await
     }
+}
+
+/// Returns whether a key is that of a user, a rule or one of RabbitMQ's permissions.
+pub(crate) fn is_access_key(key: &str) -> bool {
+    kind_of(key)
+        .is_some_and(|kind| [users::User::KIND, rules::Rule::KIND, rules::PatternGrant::KIND].contains(&kind))
 }
 
 /// Fails for a permission to write or read an internal topic. This is the only check if authentication is disabled.

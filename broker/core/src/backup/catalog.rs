@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::definitions::Definitions;
-use super::job::{BackupError, CONCURRENCY, Job};
+use super::error::BackupError;
+use super::job::{CONCURRENCY, Job};
 use super::surroundings::Surroundings;
 
 pub(super) const MANIFESTS: &str = "backups/manifests/";

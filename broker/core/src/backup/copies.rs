@@ -12,7 +12,8 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::job::{BackupError, Job};
+use super::error::BackupError;
+use super::job::Job;
 use super::peers::{PeerRequest, call_owner};
 use crate::namespace::LoadError;
 

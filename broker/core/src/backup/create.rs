@@ -7,7 +7,8 @@ use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_common::topic_name::NamespaceName;
 
 use super::catalog::{Contents, FORMAT, MANIFESTS, Manifest, PARTS, contents_name, image_name};
-use super::job::{BackupError, CONCURRENCY, Job, log_env};
+use super::error::BackupError;
+use super::job::{CONCURRENCY, Job, log_env};
 use super::moment::{Copying, Results};
 use super::surroundings::Surroundings;
 use super::{hold, schedule};

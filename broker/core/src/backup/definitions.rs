@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::cursor::CursorStore;
-use magnetar_broker_log::managed_ledger::{Restored, StoredLedgers, TopicImage};
-use magnetar_broker_log::offload::{Store, Tier};
+use magnetar_broker_log::managed_ledger::{ImageSource, Restored, StoredLedgers, TopicImage};
+
 use magnetar_broker_topic::{check_subscription_name, is_internal_cursor, is_reserved_property};
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::layout;
@@ -17,7 +17,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::job::{BackupError, CONCURRENCY, log_env};
+use super::error::BackupError;
+use super::job::{CONCURRENCY, log_env};
 use crate::access::users::{CREDENTIALS, is_user_key};
 use crate::config::BrokerConfig;
 use crate::namespace::{
@@ -80,6 +81,8 @@ pub struct Imported {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Existing {
     Keep,
+    /// Works like `Keep`, but replaces the record of the default namespace while that has no topics.
+    ReplaceUnusedDefault,
     /// The records of namespaces and of their topics are replaced. The caller has checked that they store no topic.
     ReplaceNamespaces,
 }
@@ -329,14 +332,16 @@ impl Definitions {
                 (_, namespace) => namespace.map(Target::Namespace),
             };
             let replaces = match (kind, existing) {
-                (Kind::OfNamespace(_), Existing::Keep)
+                (Kind::OfNamespace(_), Existing::Keep | Existing::ReplaceUnusedDefault)
                     if Area::of_key(key).is_none() && has_topic_of(service, key).await? =>
                 {
                     imported.count(false);
                     continue;
                 }
-                (Kind::Namespace, Existing::Keep) => is_unused_default(service, key, &bytes).await?,
-                (Kind::Cluster, _) | (_, Existing::Keep) => false,
+                (Kind::Namespace, Existing::ReplaceUnusedDefault) => {
+                    is_unused_default(service, key, &bytes).await?
+                }
+                (Kind::Cluster, _) | (_, Existing::Keep | Existing::ReplaceUnusedDefault) => false,
                 (Kind::Tenant, _) => is_initial_tenant(service, key).await?,
                 _ => true,
             };
@@ -549,7 +554,7 @@ pub(super) async fn restore_topic(
     service: &BrokerService,
     topic: &TopicName,
     image: &TopicImage,
-    source: Option<(&Tier, &Store, u64)>,
+    source: Option<&ImageSource<'_>>,
 ) -> Result<Restored, BackupError> {
     let mut checks = is_alive(service, &Target::Namespace(topic.namespace().clone())).await?;
     checks.push(Target::Topic(topic.clone()).is_unmarked());
@@ -614,7 +619,7 @@ pub async fn import(service: &BrokerService, definitions: Definitions) -> Result
             .map_err(|error| invalid(error.to_string()))?;
         images.push((topic, TopicImage::empty(service.random.next_u64(), properties, subscriptions)));
     }
-    let mut imported = definitions.write(service, Existing::Keep).await?;
+    let mut imported = definitions.write(service, Existing::ReplaceUnusedDefault).await?;
     let create = |(topic, image): (TopicName, TopicImage)| async move {
         let is_taken = is_name_taken(service, &topic).await?;
         Ok::<_, BackupError>(

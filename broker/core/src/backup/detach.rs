@@ -7,7 +7,8 @@ use serde::Serialize;
 
 use super::catalog::{PARTS, Problem, RESTORED, RestoreNotice};
 use super::copies::Part;
-use super::job::{BackupError, CONCURRENCY, Job};
+use super::error::BackupError;
+use super::job::{CONCURRENCY, Job};
 
 #[derive(Debug, Default, Serialize)]
 pub struct Detached {

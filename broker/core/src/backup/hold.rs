@@ -8,7 +8,7 @@ use futures::future::{join_all, try_join_all};
 use magnetar_common::format_version;
 use serde::{Deserialize, Serialize};
 
-use super::job::BackupError;
+use super::error::BackupError;
 use super::peers::{PeerRequest, call_broker};
 use crate::jobs::within;
 use crate::namespace::{Directory, Owner};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_log::managed_ledger::{ImageError, MlEnv, StoredState};
+use magnetar_broker_log::managed_ledger::{MlEnv, StoredState};
 use magnetar_broker_log::offload::{ObjectError, Store, Tier};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError};
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::definitions::namespaces;
-use crate::namespace::StoreError;
+use super::error::BackupError;
 use crate::service::BrokerService;
 use crate::unloaded::TopicRecords;
 
@@ -26,59 +26,6 @@ pub(super) const CONCURRENCY: usize = 32;
 /// Time for which a step is retried. It outlasts the failover of a broker.
 const RETRY_TIME: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum BackupError {
-    /// The request cannot succeed until the operator changes something.
-    #[error("{0}")]
-    Refused(String),
-    /// A retry may succeed.
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl BackupError {
-    pub(super) fn failed(error: impl ToString) -> Self {
-        BackupError::Failed(error.to_string())
-    }
-
-    pub(super) fn about(self, subject: impl std::fmt::Display) -> Self {
-        match self {
-            BackupError::Refused(reason) => BackupError::Refused(format!("{subject}: {reason}")),
-            BackupError::Failed(reason) => BackupError::Failed(format!("{subject}: {reason}")),
-        }
-    }
-}
-
-impl From<ObjectError> for BackupError {
-    fn from(error: ObjectError) -> Self {
-        match error {
-            ObjectError::Unavailable(reason) => BackupError::Failed(reason),
-            error => BackupError::Refused(error.to_string()),
-        }
-    }
-}
-
-impl From<ImageError> for BackupError {
-    fn from(error: ImageError) -> Self {
-        match error {
-            ImageError::Object(error) => error.into(),
-            error => BackupError::failed(error),
-        }
-    }
-}
-
-impl From<MetadataError> for BackupError {
-    fn from(error: MetadataError) -> Self {
-        BackupError::failed(error)
-    }
-}
-
-impl From<StoreError> for BackupError {
-    fn from(error: StoreError) -> Self {
-        BackupError::failed(error)
-    }
-}
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -149,9 +96,10 @@ impl Job {
                 Err(error) => return Err(error.into()),
             }
         }
+        let lock_lost = "the broker lost its lock in the metadata store; run the command again";
         let outcome = tokio::select! {
             biased;
-            () = lease.lost() => Err(BackupError::failed("the broker lost its lock in the metadata store; run the command again")),
+            () = lease.lost() => Err(BackupError::failed(lock_lost)),
             outcome = work => outcome,
         };
         lease.revoke().await;

@@ -20,8 +20,9 @@ use serde_json::Value;
 use super::catalog::{Problem, draft_name, image_name};
 use super::copies::{CopyState, Part, Stage, Wait};
 use super::definitions::Definitions;
+use super::error::BackupError;
 use super::hold;
-use super::job::{BackupError, CONCURRENCY, Job};
+use super::job::{CONCURRENCY, Job};
 use super::peers::{PeerRequest, call_owner};
 use crate::namespace::scalable_topic_of;
 

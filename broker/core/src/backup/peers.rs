@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::copies::{self, CopyRequest};
+use super::error::BackupError;
 use super::hold::{self, HoldStep};
-use super::job::{BackupError, Job};
+use super::job::Job;
 use crate::namespace::Owner;
 use crate::protocol::Groups;
 use crate::service::BrokerService;

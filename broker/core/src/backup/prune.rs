@@ -9,7 +9,8 @@ use magnetar_common::topic_name::TopicName;
 use serde::Serialize;
 
 use super::catalog::{Contents, MANIFESTS, Manifest, PARTS, RESTORED, contents_name};
-use super::job::{BackupError, CONCURRENCY, Job};
+use super::error::BackupError;
+use super::job::{CONCURRENCY, Job};
 
 /// The backups that pruning keeps. The rules apply separately to the backups of each cluster and of each namespace.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use magnetar_common::topic_name::NamespaceName;
 use serde_json::Value;
 
 use super::definitions::{add_records, namespace_of_key};
-use super::job::BackupError;
+use super::error::BackupError;
 use crate::records::routing_key;
 use crate::service::BrokerService;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use magnetar_broker_log::managed_ledger::Restored;
+use magnetar_broker_log::managed_ledger::{ImageSource, Restored};
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
@@ -15,11 +15,13 @@ use serde_json::Value;
 
 use super::catalog::{Contents, Manifest, Problem, RESTORED, RestoreNotice, contents_name};
 use super::definitions::{Definitions, Existing, namespace_of_key, namespaces, restore_topic};
+use super::error::BackupError;
 use super::hold;
-use super::job::{BackupError, CONCURRENCY, Job, log_env};
+use super::job::{CONCURRENCY, Job, log_env};
 use super::moment::GroupOffsets;
 use super::peers::{PeerRequest, call_owner, groups_with};
 use super::selection::Selection;
+use crate::access::is_access_key;
 use crate::service::BrokerService;
 
 /// Maximum size of the offsets in one request, which stays below the limit of the admin API.
@@ -91,17 +93,32 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
     let ledgers = log_env(service)?.ledgers;
     ledgers.skip_ids_up_to(LedgerId(manifest.ledger_ids_below)).await.map_err(BackupError::failed)?;
     // The policies come first, because a topic that is loaded without its retention deletes its messages.
-    let keeps_records = is_resumed || matches!(selection, Selection::Topic { .. });
-    contents
-        .definitions
-        .write(service, if keeps_records { Existing::Keep } else { Existing::ReplaceNamespaces })
-        .await?;
-    manifest.warnings.extend(contents.surroundings.write(service, selection).await?);
+    let existing = match selection {
+        _ if is_resumed => Existing::Keep,
+        Selection::Topic { .. } if manifest.instance == job.instance().await? => Existing::Keep,
+        Selection::Topic { .. } => Existing::ReplaceUnusedDefault,
+        _ => Existing::ReplaceNamespaces,
+    };
+    if is_resumed {
+        // The first attempt has written them before any topic, so a missing one was deleted on purpose.
+        contents.definitions.records.retain(|key, _| !is_access_key(key));
+    }
+    contents.definitions.write(service, existing).await?;
+    if let Selection::Namespace { from, to } = selection
+        && from.tenant() != to.tenant()
+    {
+        manifest.warnings.push(format!(
+            "{to} now has the grants and the rules of {from}, which belongs to another tenant; check who may use it"
+        ));
+    }
+    manifest
+        .warnings
+        .extend(contents.surroundings.write(service, selection, &contents.definitions.cluster).await?);
     manifest.warnings.extend(unmet_policies(service, &contents.definitions).await?);
     manifest.warnings.extend(expired_topics(service, &topics, manifest.started_ms).await?);
     let backup = &manifest;
     let restore = |(number, topic): (usize, TopicName)| async move {
-        let outcome = job.retrying(|| restore_one(job, backup, number, &topic)).await;
+        let outcome = job.retrying(|| restore_one(job, backup, number, &topic, selection)).await;
         job.progress.lock().topics_done += 1;
         match outcome {
             Ok(()) => Ok(None),
@@ -140,11 +157,17 @@ async fn restore_one(
     backup: &Manifest,
     number: usize,
     topic: &TopicName,
+    selection: &Selection,
 ) -> Result<(), BackupError> {
     let image = job.image(&backup.id, number).await?;
     let missing = image.missing_ledgers(&topic.managed_ledger_name(), &job.store).await?;
-    let source = Some((&*job.tier, &*job.store, backup.started_ms));
-    if restore_topic(&job.service, topic, &image, source).await? == Restored::NameTaken {
+    let source = ImageSource {
+        tier: &job.tier,
+        store: &job.store,
+        backup_ms: backup.started_ms,
+        is_copy: selection.renames(),
+    };
+    if restore_topic(&job.service, topic, &image, Some(&source)).await? == Restored::NameTaken {
         let reason = "a client has created it meanwhile; stop the clients, delete the topic, and run the restore again";
         return Err(BackupError::Refused(reason.into()));
     }

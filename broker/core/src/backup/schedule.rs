@@ -7,7 +7,8 @@ use magnetar_common::metadata::{Expect, MetadataError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::job::{BackupError, Job};
+use super::error::BackupError;
+use super::job::Job;
 use super::prune::Keep;
 use crate::jobs::{self, Scope};
 use crate::service::BrokerService;

@@ -93,7 +93,7 @@ impl Selection {
         }
     }
 
-    fn renames(&self) -> bool {
+    pub(super) fn renames(&self) -> bool {
         match self {
             Selection::All => false,
             Selection::Namespace { from, to } => from != to,

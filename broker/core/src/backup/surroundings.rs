@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::definitions::{Definitions, namespace_of_key};
-use super::job::BackupError;
+use super::error::BackupError;
 use super::selection::Selection;
 use crate::namespace::BookieAffinityGroup;
 use crate::service::BrokerService;
@@ -61,9 +61,27 @@ impl Surroundings {
         &self,
         service: &BrokerService,
         selection: &Selection,
+        backed_up_cluster: &str,
     ) -> Result<Vec<String>, BackupError> {
+        let mut warnings = Vec::new();
         if *selection == Selection::All {
-            let clusters = self.clusters.iter().map(|(name, record)| (layout::cluster(name), record));
+            // A cluster of another name is a test or a copy, and must not send its messages to the original's partners.
+            let is_successor = backed_up_cluster == service.config.cluster;
+            let names = Vec::from_iter(self.clusters.keys().map(String::as_str)).join(", ");
+            if is_successor && !names.is_empty() {
+                warnings.push(format!(
+                    "replicated topics now send their backlog and new messages to these clusters: {names}"
+                ));
+            } else if !names.is_empty() {
+                warnings.push(format!(
+                    "the backup is of cluster {backed_up_cluster}, so nothing is replicated until you create these clusters: {names}"
+                ));
+            }
+            let clusters = self
+                .clusters
+                .iter()
+                .filter(|_| is_successor)
+                .map(|(name, record)| (layout::cluster(name), record));
             for (key, record) in
                 clusters.chain(self.racks.iter().map(|racks| (layout::BOOKIE_RACKS.into(), racks)))
             {
@@ -73,7 +91,6 @@ impl Surroundings {
                 }
             }
         }
-        let mut warnings = Vec::new();
         for (name, group) in &self.affinity {
             let namespace = name.parse::<NamespaceName>().map_err(BackupError::failed)?;
             let Some(namespace) = selection.namespace_after(&namespace) else { continue };

@@ -102,6 +102,11 @@ impl PolicyCache {
         Ok(Arc::clone(&self.common(namespace).await?.grants))
     }
 
+    /// Returns the grants that would have to be read again, if they were current after `since` changes.
+    pub(crate) fn outdated_grants(&self, namespace: &NamespaceName, since: u64) -> Option<Arc<Grants>> {
+        Some(Arc::clone(&self.namespaces.outdated(namespace, self.changes(), since)?.grants))
+    }
+
     /// Returns the store from which the policies are read.
     pub fn store(&self) -> &NamespaceStore {
         &self.store

@@ -9,6 +9,7 @@ use std::time::Duration;
 use magnetar_common::layout;
 use parking_lot::Mutex;
 
+use crate::jobs::within;
 use crate::namespace::{PolicyChanges, StoreError};
 use crate::service::BrokerService;
 
@@ -62,6 +63,13 @@ impl<K: Clone + Eq + Hash, V: Clone> Cache<K, V> {
         Ok(value)
     }
 
+    /// Returns a value that [`Self::current`] would read again, if it was current after `since` changes.
+    pub(crate) fn outdated(&self, key: &K, changes: &PolicyChanges, since: u64) -> Option<V> {
+        let entries = self.entries.lock();
+        let known = entries.get(key)?;
+        (since..changes.count()).contains(&known.changes).then(|| known.value.clone())
+    }
+
     fn get(&self, key: &K) -> Option<Entry<V>> {
         self.entries.lock().get(key).cloned()
     }
@@ -112,6 +120,18 @@ impl BrokerService {
             Err(_) => return cache.get(key).map_or(read, |known| Ok(Some(known.value))),
         }
         read
+    }
+
+    /// Runs work that reads the metadata store, unless the store is silent. Only the first call of an outage waits.
+    pub async fn unless_silent<T>(&self, work: impl Future<Output = T>) -> Result<T, StoreError> {
+        let timed_out = || StoreError::Metadata("the request timed out".into());
+        if self.silence.0.load(Ordering::Relaxed) {
+            return Err(timed_out());
+        }
+        within(&self.clock, READ_TIMEOUT, work).await.ok_or_else(|| {
+            self.note_silence();
+            timed_out()
+        })
     }
 
     /// Marks the metadata store as silent until it has answered a read. An error counts as an answer, because later

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{MetadataError, Value, WatchEvent};
+use tokio::sync::oneshot;
 
 use super::areas::ROUTING;
 use super::record::RecordType;
@@ -31,6 +32,8 @@ struct Follower<'a> {
     /// Whether changes may have been missed since the current listing began.
     needs_listing: bool,
     listing: Option<Listing>,
+    /// The callers whose key the watch has reported. They wait until all earlier changes are read.
+    catching_up: Vec<oneshot::Sender<()>>,
 }
 
 /// A listing of all records that is in progress.
@@ -43,10 +46,20 @@ impl RecordStore {
     /// Follows the records until the metadata store closes.
     pub async fn follow(&self, types: Vec<RecordType>, clock: &SharedClock) {
         let mut watch = self.metadata().watch(&format!("{ROUTING}/"));
-        let mut follower =
-            Follower { store: self, types, stale: BTreeSet::new(), needs_listing: true, listing: None };
+        let mut follower = Follower {
+            store: self,
+            types,
+            stale: BTreeSet::new(),
+            needs_listing: true,
+            listing: None,
+            catching_up: Vec::new(),
+        };
         loop {
             if follower.is_idle() {
+                for reply in follower.catching_up.drain(..) {
+                    // The caller may have stopped waiting.
+                    _ = reply.send(());
+                }
                 tokio::select! {
                     biased;
                     () = self.requested.notified() => {}
@@ -74,6 +87,12 @@ impl Follower<'_> {
     }
 
     fn on_event(&mut self, event: WatchEvent) {
+        if let WatchEvent::Changed { key, .. } = &event {
+            let mut awaited = self.store.awaited.lock();
+            self.catching_up.retain(|reply| !reply.is_closed());
+            self.catching_up
+                .extend(awaited.extract_if(.., |(wanted, _)| wanted == key).map(|(_, reply)| reply));
+        }
         match event {
             WatchEvent::Changed { key, version, .. }
                 if self.store.copies.version_of(&key) >= Some(version) => {}

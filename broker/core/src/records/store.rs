@@ -28,6 +28,8 @@ pub struct RecordStore {
     /// The refreshes that are waiting. Each connection has a bounded number of them.
     pub(super) requests: Mutex<Vec<Refresh>>,
     pub(super) requested: Notify,
+    /// The callers that wait for the watch to report a key.
+    pub(super) awaited: Mutex<Vec<(String, oneshot::Sender<()>)>>,
     /// Given once all records have been read for the first time.
     pub(crate) loaded: Signal,
     may_have_parts: AtomicBool,
@@ -82,6 +84,7 @@ impl RecordStore {
             accounts,
             requests: Mutex::default(),
             requested: Notify::new(),
+            awaited: Mutex::default(),
             loaded: Signal::new(),
             may_have_parts: AtomicBool::new(false),
         }
@@ -118,6 +121,15 @@ impl RecordStore {
             return Err(StoreError::Metadata("the broker has not read its records yet".into()));
         }
         Ok(())
+    }
+
+    /// Resolves once the copies have every change up to the next one of this key.
+    pub(crate) fn caught_up_with(&self, key: &str) -> oneshot::Receiver<()> {
+        let (reply, caught_up) = oneshot::channel();
+        let mut awaited = self.awaited.lock();
+        awaited.retain(|(_, reply)| !reply.is_closed());
+        awaited.push((key.to_owned(), reply));
+        caught_up
     }
 
     /// Reads a record again. On success, the copy has every change that was complete before the call.

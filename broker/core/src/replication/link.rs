@@ -1,7 +1,6 @@
 //! Replicates one topic to one cluster: sends the topic's own entries, and acts on the markers that came from there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,16 +14,18 @@ use magnetar_broker_topic::{
 };
 use magnetar_common::backoff::Backoff;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto_base::ids::{LedgerId, Position};
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_pulsar::api::{CommandSend, KeyValue, MessageMetadata};
 use magnetar_proto_pulsar::entry;
+use magnetar_proto_pulsar::message;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, watch};
 
 use super::Shared;
-use super::markers::Marker;
+use super::markers::{Marker, REQUEST};
 use super::remote::Remote;
+use super::stall::{Stall, stall};
 use super::window::Window;
 use crate::client::{Consumer, ConsumerOptions, ForeignProducer};
 use crate::service::BrokerService;
@@ -33,36 +34,14 @@ use crate::service::BrokerService;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 /// Time for which a link waits for the remote cluster, and after which a link without work disconnects.
 const TIMEOUT: Duration = Duration::from_secs(30);
+const NO_RECEIPTS: &str = "the remote topic sends no receipts; it may be terminated or over a limit";
 const SCHEMAS_MAX: usize = 1_000;
 const PERMITS: u32 = 10_000;
 /// Memory that an entry without a receipt takes in addition to its bytes.
 const ENTRY_COST_BYTES: usize = 128;
 /// Maximum size of metadata that is decoded. Decoding can take twenty times the size in memory.
 const METADATA_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of characters of a reason, which may quote the remote cluster.
-const REASON_CHARS_MAX: usize = 500;
-
 static STALLS: FailureLog = FailureLog::new("replicate topics to other clusters");
-
-/// The reason why a link must start again.
-pub(super) struct Stall(String);
-
-pub(super) fn stall(reason: impl Display) -> Stall {
-    Stall(
-        reason
-            .to_string()
-            .chars()
-            .filter(|character| !character.is_control())
-            .take(REASON_CHARS_MAX)
-            .collect(),
-    )
-}
-
-impl<E: std::error::Error> From<E> for Stall {
-    fn from(error: E) -> Self {
-        stall(error)
-    }
-}
 
 struct Link {
     service: Arc<BrokerService>,
@@ -219,10 +198,12 @@ impl Link {
                 () = timer.expired() => {
                     let window = session.flight.window.lock();
                     let has_receipts = std::mem::replace(&mut receipts, window.receipts()) != receipts;
-                    match (std::mem::take(&mut is_busy) || has_receipts, window.is_empty()) {
-                        (true, _) => timer.set(Some(self.service.clock.now() + TIMEOUT)),
-                        (false, false) => return Err(stall("the remote topic sends no receipts; it may be terminated or over a limit")),
-                        (false, true) => break,
+                    if std::mem::take(&mut is_busy) || has_receipts {
+                        timer.set(Some(self.service.clock.now() + TIMEOUT));
+                    } else if window.is_empty() {
+                        break;
+                    } else {
+                        return Err(stall(NO_RECEIPTS));
                     }
                 }
                 _ = self.work.changed() => {
@@ -311,16 +292,33 @@ impl Link {
                     self.shared.work.send_replace(());
                 }
             }
-            Marker::Update { subscription, places } => {
-                // A position behind the marker itself was never given out by this topic.
-                let position =
-                    places.get(&self.service.config.cluster).filter(|position| **position < stored_at);
-                if position.is_some() || places.is_empty() {
-                    self.move_subscription(&subscription, position.copied()).await?;
+            Marker::Update { subscription, places } => match places.get(&self.service.config.cluster) {
+                Some(&position) => {
+                    let is_valid = self.is_valid_move(position, stored_at).await?;
+                    self.move_subscription(&subscription, is_valid.then_some(position)).await?;
                 }
-            }
+                None if places.is_empty() => self.move_subscription(&subscription, None).await?,
+                None => {}
+            },
         }
         Ok(())
+    }
+
+    /// Returns whether an update that is stored at `stored_at` may move a subscription to `position`.
+    async fn is_valid_move(&self, position: Position, stored_at: Position) -> Result<bool, Stall> {
+        // An update from before this link began may be about an earlier subscription of the same name.
+        let properties = self.topic.subscription_properties(&self.subscription(), None).await?;
+        let began_at = properties.get(replication::OWN_PROPERTY).and_then(|text| {
+            let (ledger, entry) = text.split_once(':')?;
+            Some(Position::new(LedgerId(ledger.parse().ok()?), EntryId(entry.parse().ok()?)))
+        });
+        if position >= stored_at || Some(stored_at) < began_at {
+            return Ok(false);
+        }
+        // This topic gives out only the positions of requests. Any other comes from before a rebuild of the cluster.
+        let Some(entry) = self.topic.read(position).await? else { return Ok(false) };
+        let summary = message::summarize_entry(&entry.headers_and_payload);
+        Ok(summary.is_ok_and(|summary| summary.marker_type == Some(REQUEST)))
     }
 
     /// Creates a replicated subscription if it is missing, and moves it to `position` if that is known.

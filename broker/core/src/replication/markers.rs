@@ -7,7 +7,7 @@ use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 
-const REQUEST: i32 = 10;
+pub(super) const REQUEST: i32 = 10;
 const RESPONSE: i32 = 11;
 const UPDATE: i32 = 13;
 

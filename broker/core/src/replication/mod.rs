@@ -17,6 +17,7 @@ mod link;
 mod markers;
 mod remote;
 mod snapshots;
+mod stall;
 mod window;
 
 use std::collections::{BTreeMap, HashMap};

@@ -14,7 +14,7 @@ use magnetar_common::topic_name::TopicName;
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use super::link::{Stall, stall};
+use super::stall::{Stall, stall};
 use crate::client::ForeignCluster;
 use crate::jobs::within;
 use crate::namespace::ClusterData;

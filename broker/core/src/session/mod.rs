@@ -16,6 +16,7 @@ mod unsent;
 use std::sync::Arc;
 
 use magnetar_broker_topic::accounts::{Account, Refused};
+use magnetar_broker_topic::policies::Grants;
 use magnetar_common::identity::{self, Rejected};
 use magnetar_common::net::Link;
 use magnetar_common::shutdown::Signal;
@@ -181,10 +182,39 @@ impl Session {
         self.check_and_enter(permission).await.map(drop)
     }
 
+    /// Works like [`Self::check`], for a permission that every request needs again. While the grants cannot be read, those
+    /// that the session has last known decide, so the caller must not remember the result.
+    pub async fn check_again(&self, permission: &Permission) -> Result<(), Denied> {
+        let checked = self.check(permission).await;
+        if matches!(checked, Err(Denied::Unknown(StoreError::Metadata(_))))
+            && let Some(grants) = self.outdated_grants(permission)
+        {
+            Box::pin(self.0.service.access.check_with(&self.0.caller, permission, Some(&grants))).await?;
+            return self.enter(permission).map(drop);
+        }
+        checked
+    }
+
+    fn outdated_grants(&self, permission: &Permission) -> Option<Arc<Grants>> {
+        let namespace = permission.namespace().filter(|_| self.0.service.access.is_on())?;
+        self.0.service.policies.outdated_grants(namespace, self.0.permits.changes_at_login)
+    }
+
     /// Checks a permission, counts the session against the connection limit of the permission's tenant, and returns that
     /// tenant's account. Administration needs neither, so that it works while a tenant is at its limits.
     async fn check_and_enter(&self, permission: &Permission) -> Result<Option<Account>, Denied> {
-        self.0.service.access.check(&self.0.caller, permission).await?;
+        let service = &self.0.service;
+        let check = || service.access.check(&self.0.caller, permission);
+        // A client that is at work must not wait for each read during an outage.
+        if self.outdated_grants(permission).is_some() && !service.access.is_superuser(&self.0.caller) {
+            Box::pin(service.unless_silent(check())).await??;
+        } else {
+            check().await?;
+        }
+        self.enter(permission)
+    }
+
+    fn enter(&self, permission: &Permission) -> Result<Option<Account>, Denied> {
         match permission.tenant() {
             Some(tenant) if !permission.is_administrative() => {
                 self.0.payers.enter(tenant).map(Some).map_err(|refused| self.deny(&refused))

@@ -58,7 +58,7 @@ impl Permit {
 
 pub(super) struct Permits {
     issued: Mutex<Vec<Weak<Issued>>>,
-    changes_at_login: u64,
+    pub(super) changes_at_login: u64,
     /// The notification that policies changed while a permit was being issued. The check after that change
     /// may have missed the permit.
     outdated: Notify,

@@ -76,6 +76,18 @@ pub(super) async fn read(source: &Source, layout: &Layout) -> Result<Vec<Offset>
     Ok(offsets)
 }
 
+/// Returns the names of the source's share groups, whose state cannot be copied.
+pub(super) async fn share_groups(source: &Source, layout: &Layout) -> Result<BTreeSet<String>, Stall> {
+    let mut names = BTreeSet::new();
+    for broker in &layout.brokers {
+        let listed = source.call(broker, &ListGroupsRequestData::default()).await?;
+        check(listed.error_code, "ListGroups")?;
+        let shared = listed.groups.iter().filter(|group| group.protocol_type.as_str() == "share");
+        names.extend(shared.map(|group| group.group_id.to_string()));
+    }
+    Ok(names)
+}
+
 /// Copies the offsets on the partitions that this broker owns.
 pub(super) async fn copy(kafka: &Kafka, mirror: &Mirror, layout: &Layout) -> Result<(), Stall> {
     if mirror.partitions.lock().is_empty() {

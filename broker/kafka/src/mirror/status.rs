@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use magnetar_broker_core::namespace::Owner;
-use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_common::topic_name::NamespaceName;
 use serde::{Deserialize, Serialize};
 
 use super::source::{EARLIEST, Key, LATEST, Layout, Source};
@@ -33,6 +33,7 @@ pub(super) struct Status {
     groups: BTreeSet<String>,
     /// The problems that concern no single topic.
     pub(super) problems: BTreeSet<String>,
+    notes: Vec<String>,
     #[serde(skip)]
     pub(super) source_ends: BTreeMap<Key, u64>,
 }
@@ -64,6 +65,11 @@ pub(super) async fn plan(kafka: &Kafka, namespace: &NamespaceName, source: &Sour
     let ends = source.all_offsets(&layout, LATEST).await?;
     let groups = groups::read(source, &layout).await?.into_iter().map(|found| found.group).collect();
     let mut status = Status { groups, ..Status::default() };
+    for group in groups::share_groups(source, &layout).await? {
+        status.notes.push(format!(
+            "the position of share group {group} is not copied; let it finish its records in the source"
+        ));
+    }
     for (name, settings) in topics::read_settings(source, &Vec::from_iter(layout.topics.keys())).await? {
         let topic = &layout.topics[&name];
         let sum = |offsets: &BTreeMap<Key, u64>| {
@@ -94,26 +100,31 @@ pub(super) async fn plan(kafka: &Kafka, namespace: &NamespaceName, source: &Sour
         }
         status.topics.push(TopicStatus { topic: name, ..row });
     }
-    status.topics.extend(deselected(kafka, namespace, source).await?);
+    status.topics.extend(left_behind(kafka, namespace, source, &layout).await?);
     Ok(status)
 }
 
-/// Returns a line for each mirrored topic that the pattern no longer selects. Such a topic falls behind its source.
-async fn deselected(
+/// Returns a line for each mirrored topic that is no longer copied. Such a topic may fall behind its source.
+async fn left_behind(
     kafka: &Kafka,
     namespace: &NamespaceName,
     source: &Source,
+    layout: &Layout,
 ) -> Result<Vec<TopicStatus>, Stall> {
-    let mirrored = topics::mirrored(kafka, namespace).await?;
     let selects = source.settings.selector()?;
-    let line = |topic: &TopicName| TopicStatus {
-        topic: topics::source_name(topic),
-        problem: Some(
-            "it is a mirror that --topics no longer selects; select it again, or delete it here".into(),
-        ),
-        ..TopicStatus::default()
-    };
-    Ok(mirrored.iter().filter(|topic| !selects(&topics::source_name(topic))).map(line).collect())
+    let mut lines = Vec::new();
+    for topic in topics::mirrored(kafka, namespace).await? {
+        let topic = topics::source_name(&topic);
+        let problem = if !selects(&topic) {
+            "it is a mirror that --topics no longer selects; select it again, or delete it here"
+        } else if !layout.topics.contains_key(&topic) {
+            "the source does not list it; give the mirror's user the permission for it there, or delete it here"
+        } else {
+            continue;
+        };
+        lines.push(TopicStatus { topic, problem: Some(problem.into()), ..TopicStatus::default() });
+    }
+    Ok(lines)
 }
 
 /// Compares the ends of all partitions on both sides.
@@ -178,7 +189,7 @@ pub(super) async fn status(
         }
         status.topics.push(row);
     }
-    status.topics.extend(deselected(kafka, namespace, source).await?);
+    status.topics.extend(left_behind(kafka, namespace, source, layout).await?);
     let failures =
         parts.into_iter().filter_map(|(_, part)| part.failure).chain(own_part(kafka, namespace).failure);
     status.problems = failures.collect();

@@ -59,7 +59,7 @@ pub use offloading::OffloadStatus;
 pub use open::{Conditions, Found, exists};
 pub use pages::PAGES;
 pub use reader::MlReader;
-pub use restore::{RETENTION_PAUSE_PROPERTY, Restored};
+pub use restore::{ImageSource, RESTORED_END_PROPERTY, RETENTION_PAUSE_PROPERTY, Restored};
 pub use shell::{ManagedLedger, MlEvent};
 pub use stored::StoredLedgers;
 

@@ -22,8 +22,22 @@ const ORIGIN_PROPERTY: &str = "magnetar.restored-from";
 /// between them does not count against the retention.
 pub const RETENTION_PAUSE_PROPERTY: &str = "magnetar.retention-pause";
 
+/// The property of a restored, indexed managed ledger that stores the index after its restored messages. The suffix ` copy`
+/// marks one that has another name than in its backup.
+pub const RESTORED_END_PROPERTY: &str = "magnetar.restored-end";
+
 /// Maximum size of the entries that are written to a restored ledger at a time.
 const WRITE_BYTES: usize = 1 << 20;
+
+/// The backup from which an image comes.
+pub struct ImageSource<'a> {
+    pub tier: &'a Tier,
+    pub store: &'a Store,
+    /// The time of the backup, in ms since 1970.
+    pub backup_ms: u64,
+    /// Whether the image is restored under another name.
+    pub is_copy: bool,
+}
 
 /// The effect of [`TopicImage::restore`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +50,8 @@ pub enum Restored {
 }
 
 impl TopicImage {
-    /// Creates the managed ledger `name`, unless it exists. `source` has the image's objects, if it has any, and the time
-    /// of its backup in ms since 1970. `checks` are part of the final transaction. After an error, the call can be repeated.
+    /// Creates the managed ledger `name`, unless it exists. `source` has the image's objects, if it has any.
+    /// `checks` are part of the final transaction. After an error, the call can be repeated.
     ///
     /// The caller must first make sure that new ledgers get higher ids than those of the image.
     #[magnetar_common::boxed]
@@ -46,7 +60,7 @@ impl TopicImage {
         env: &MlEnv,
         config: &MlConfig,
         name: &str,
-        source: Option<(&Tier, &Store, u64)>,
+        source: Option<&ImageSource<'_>>,
         checks: Vec<Op>,
     ) -> Result<Restored, ImageError> {
         let mut record = Record { owner: env.random.next_u64(), ..Record::decode(name, &self.record)? };
@@ -64,12 +78,19 @@ impl TopicImage {
         for cursor in leftovers {
             CursorStore::remove(env, config, name, cursor).await?;
         }
-        if let Some((.., backup_ms)) = source.filter(|_| !record.list.is_empty()) {
+        if let Some(source) = source.filter(|_| !record.list.is_empty()) {
+            // The pause of an earlier restore may not be over yet.
+            let earlier_ms = record.properties.get(RETENTION_PAUSE_PROPERTY).and_then(|text| pause_ms(text));
+            let from_ms = source.backup_ms.saturating_sub(earlier_ms.unwrap_or(0));
             record
                 .properties
-                .insert(RETENTION_PAUSE_PROPERTY.into(), format!("{backup_ms} {}", env.clock.unix_ms()));
+                .insert(RETENTION_PAUSE_PROPERTY.into(), format!("{from_ms} {}", env.clock.unix_ms()));
         }
-        let source = || source.map(|(tier, store, _)| (tier, store)).ok_or(ObjectError::NoStore);
+        if let Some((source, end)) = source.zip(record.list.next_index()) {
+            let suffix = if source.is_copy { " copy" } else { "" };
+            record.properties.insert(RESTORED_END_PROPERTY.into(), format!("{end}{suffix}"));
+        }
+        let source = || source.map(|source| (source.tier, source.store)).ok_or(ObjectError::NoStore);
         for id in Vec::from_iter(record.list.iter().map(|(id, _)| id)) {
             let store = source()?.1;
             let info = record.list.get_mut(id).expect("the ledger was just listed");
@@ -111,6 +132,11 @@ impl TopicImage {
     fn origin(&self) -> String {
         format!("{:08x}", crc32c(&self.record))
     }
+}
+
+fn pause_ms(property: &str) -> Option<u64> {
+    let (from_ms, to_ms) = property.split_once(' ')?;
+    to_ms.parse::<u64>().ok()?.checked_sub(from_ms.parse().ok()?)
 }
 
 impl AttachedLedger {

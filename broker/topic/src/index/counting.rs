@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use magnetar_broker_log::managed_ledger::{Indexes, ManagedLedger, MlError};
+use magnetar_broker_log::managed_ledger::{Indexes, ManagedLedger, MlError, RESTORED_END_PROPERTY};
 use magnetar_broker_message::Format;
 use magnetar_broker_message::entry::parse;
 use magnetar_proto_base::ids::LedgerId;
@@ -249,6 +249,12 @@ impl Base {
         if let Some(at) = index.snapshot_at {
             let from = if at >= first { at } else { saved_at };
             index.since_snapshot = replay(behind(ml, from), from, &mut producers).await?;
+        }
+        // A producer numbers its batches for each topic, so those of the original say nothing about a copy.
+        let copied =
+            ml.property(RESTORED_END_PROPERTY).and_then(|text| text.strip_suffix(" copy")?.parse().ok());
+        if let Some(end) = copied {
+            producers.forget_before(end);
         }
         index.producers = Some(producers);
         Ok(())

@@ -85,6 +85,20 @@ impl Producers {
         }
     }
 
+    /// Forgets the batches before an index, and the producers that have no others.
+    pub(super) fn forget_before(&mut self, index: u64) {
+        self.by_id.retain(|_, producer| {
+            producer.batches.retain(|batch| batch.index >= index);
+            !producer.batches.is_empty()
+        });
+    }
+
+    /// Returns whether the producer of a batch has stored nothing from this index on.
+    pub(super) fn is_idle_since(&self, header: &Header, index: u64) -> bool {
+        let known = header.sequence.and_then(|sequence| self.by_id.get(&sequence.producer_id));
+        known.is_some_and(|known| known.batches.iter().all(|batch| batch.index < index))
+    }
+
     /// Makes room for the producer of a batch. `unstable_from` is the first index of the oldest open transaction.
     pub(super) fn make_room(&mut self, header: &Header, unstable_from: Option<u64>) {
         let is_new = |sequence: Sequence| !self.by_id.contains_key(&sequence.producer_id);

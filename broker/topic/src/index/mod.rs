@@ -18,7 +18,9 @@ mod subscriptions;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use magnetar_broker_log::managed_ledger::{AppendRefused, Indexes, LedgerList, ManagedLedger};
+use magnetar_broker_log::managed_ledger::{
+    AppendRefused, Indexes, LedgerList, ManagedLedger, RESTORED_END_PROPERTY,
+};
 use magnetar_broker_message::conversion;
 use magnetar_broker_message::entry::with_checksum;
 use magnetar_proto_base::ids::Position;
@@ -91,6 +93,8 @@ pub(super) struct Index {
     /// The state of the idempotent producers, or `None` until the first producer connects. It includes
     /// batches that are not durable yet; the topic closes if their write fails.
     producers: Option<Producers>,
+    /// The index after the messages that a restore has brought back under their own name, or 0.
+    restored_end: u64,
     /// First index of the entry that holds the newest producer snapshot. `since_snapshot` counts the entries
     /// and bytes from there on.
     snapshot_at: Option<u64>,
@@ -120,6 +124,7 @@ impl Index {
             exact_times_from: property(EXACT_TIMES_PROPERTY).unwrap_or(end),
             has_noted_exact_times: false,
             producers: None,
+            restored_end: property(RESTORED_END_PROPERTY).unwrap_or(0),
             snapshot_at: None,
             since_snapshot: (0, 0),
             readers: Arc::default(),
@@ -186,10 +191,15 @@ impl Index {
     /// Checks an idempotent producer's sequence number. If the batch is a duplicate, returns the first index
     /// of the original.
     pub(super) fn check(&self, header: &Header) -> Result<Option<u64>, SequenceError> {
-        self.producers
-            .as_ref()
-            .expect("the producer state is recovered before any producer is accepted")
-            .check(header)
+        let producers =
+            self.producers.as_ref().expect("the producer state is recovered before any producer is accepted");
+        match producers.check(header) {
+            // The restore has lost the batches that the producer wrote after the backup.
+            Err(SequenceError::OutOfOrder { .. }) if producers.is_idle_since(header, self.restored_end) => {
+                Ok(None)
+            }
+            checked => checked,
+        }
     }
 
     /// Appends an entry prefixed with its stamp, and returns its position and its first index. `batch` is the

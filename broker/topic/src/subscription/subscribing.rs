@@ -75,6 +75,9 @@ impl Subscriptions {
             request.rollback = None;
             request.initial_position = InitialPosition::Latest;
         }
+        request.read_compacted |= is_replicator(&request.subscription)
+            && request.kind.is_single()
+            && base.policies.cleanup.compaction.is_some();
         self.may_subscribe(&request, base)?;
         let name: Name = Arc::from(request.subscription.as_str());
         let compacted = compacted.filter(|_| request.read_compacted);
@@ -182,6 +185,18 @@ impl Subscriptions {
         }
         Wish::parse(&properties)?;
         let mark = cursor_at(base, start, None).mark_delete();
+        self.create_durable(name, mark, properties, SubscriptionType::Exclusive, base).await
+    }
+
+    /// Creates a replicator's subscription at the start of the log, or of the compacted ledger if that is given.
+    pub(crate) async fn create_replicator(
+        &mut self,
+        name: &Name,
+        properties: BTreeMap<String, String>,
+        base: &mut Base,
+        compacted: Option<&Compacted>,
+    ) -> Result<(), TopicError> {
+        let mark = cursor_at(base, &StartPosition::Earliest, compacted).mark_delete();
         self.create_durable(name, mark, properties, SubscriptionType::Exclusive, base).await
     }
 

@@ -35,6 +35,8 @@ pub(in crate::access) struct NamespaceRules {
 /// A request for an operation on one name, or on all names if that is `None`.
 pub(in crate::access) struct Question<'a> {
     pub(in crate::access) principals: &'a [&'a str],
+    /// Whether the client is a user of another tenant, to which a rule for all allows nothing.
+    pub(in crate::access) is_foreign: bool,
     pub(in crate::access) host: Option<IpAddr>,
     pub(in crate::access) resource: Resource,
     pub(in crate::access) name: Option<&'a str>,
@@ -191,8 +193,9 @@ impl NamespaceRules {
         principals.iter().filter_map(|principal| self.patterns.get(*principal)).map(|(_, compiled)| compiled)
     }
 
-    pub(in crate::access) fn allows_anything(&self, principals: &[&str]) -> bool {
-        principals.iter().chain([&WILDCARD]).any(|principal| self.allowed.contains_key(*principal))
+    pub(in crate::access) fn allows_anything(&self, principals: &[&str], is_foreign: bool) -> bool {
+        let everyone = (!is_foreign).then_some(&WILDCARD);
+        principals.iter().chain(everyone).any(|principal| self.allowed.contains_key(*principal))
     }
 
     pub(in crate::access) fn denies_some_name(&self, question: &Question<'_>) -> bool {
@@ -220,12 +223,13 @@ impl NamespaceRules {
 
     /// Returns a rule with this effect that applies to the question.
     pub(in crate::access) fn find(&self, question: &Question<'_>, effect: Effect) -> Option<Arc<Rule>> {
-        let Question { principals, host, resource, name, operation } = *question;
+        let Question { principals, is_foreign, host, resource, name, operation } = *question;
+        let everyone = (effect == Effect::Deny || !is_foreign).then_some(&WILDCARD);
         let mut places = name.map_or_else(Vec::new, |name| self.name_places(resource, name, effect));
         places.push(name_place(resource, Match::Literal, WILDCARD, effect));
         places.retain(|place| self.below(place).next().is_some());
         for place in &places {
-            for principal in principals.iter().chain([&WILDCARD]) {
+            for principal in principals.iter().chain(everyone) {
                 for host in [None].into_iter().chain(host.map(Some)) {
                     let place = client_place(place, principal, host);
                     if let Some(rule) =

@@ -127,8 +127,11 @@ impl Rule {
             Resource::Topic | Resource::Schema if self.name.contains('/') => {
                 Err("a rule names a topic without its tenant and namespace; write a queue's / as %2F".into())
             }
-            Resource::Topic | Resource::Schema if self.matching == Match::Literal && self.names_partition() => {
-                Err("a rule names a whole topic, not a partition; write a queue's -partition- as %2Dpartition-".into())
+            Resource::Topic | Resource::Schema
+                if self.matching == Match::Literal && self.names_partition() =>
+            {
+                let escapes = "write it as %2Dpartition- for a queue, and as -partition= for a Kafka topic";
+                Err(format!("a rule names a whole topic; if -partition- is part of its name, {escapes}"))
             }
             Resource::Namespace if self.name != WILDCARD || self.matching != Match::Literal => {
                 Err("a rule for the namespace itself must have the literal name *".into())

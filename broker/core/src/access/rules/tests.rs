@@ -66,7 +66,7 @@ proptest! {
         let kept = Vec::from_iter(added.iter().filter(|rule| !removed.contains(rule)));
         for name in NAMES.into_iter().chain(["abcd", "a\0b", ""]) {
             for operation in OPERATIONS {
-                let question = Question { principals: &["a"], host, resource: Resource::Topic, name: Some(name), operation };
+                let question = Question { principals: &["a"], is_foreign: false, host, resource: Resource::Topic, name: Some(name), operation };
                 for effect in [Effect::Allow, Effect::Deny] {
                     let is_expected = kept.iter().any(|rule| rule.effect == effect && applies(rule, &question));
                     let found = index.find(&question, effect);
@@ -76,7 +76,7 @@ proptest! {
             }
         }
         let allows_anything = kept.iter().any(|rule| rule.effect == Effect::Allow && rule.principal != "ab");
-        prop_assert_eq!(index.allows_anything(&["a"]), allows_anything);
+        prop_assert_eq!(index.allows_anything(&["a"], false), allows_anything);
     }
 }
 
@@ -99,7 +99,7 @@ fn decide(grants: Value, rules: &[&str], permission: &Permission) -> Verdict {
         let rule = json!({ "effect": effect, "principal": principal, "operation": operation, "resource": resource, "name": name });
         index.add(Arc::new(serde_json::from_value(rule).expect("a rule")));
     }
-    Judge { names: &["me"], host: None, grants: &grants, rules: &index }.decide(permission)
+    Judge { names: &["me"], is_foreign: false, host: None, grants: &grants, rules: &index }.decide(permission)
 }
 
 fn everything() -> Value {

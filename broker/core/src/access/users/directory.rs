@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 use ring::hmac;
 use tokio::sync::Semaphore;
 
-use super::record::{PASSWORD_BYTES_MAX, Password, User};
+use super::record::{PASSWORD_BYTES_MAX, Password, User, short_name};
 use crate::access::scram::{DEFAULT_ITERATIONS, Hash, Verifier, new_salt};
 use crate::namespace::PolicyChanges;
 use crate::records::{RecordType, Update, key_of};
@@ -172,6 +172,27 @@ impl Directory {
         let index = self.index.read();
         let Some(names) = index.administrators.get(role) else { return false };
         names.iter().filter_map(|name| index.get(name)).any(|known| known.home.tenant() == tenant)
+    }
+
+    /// Returns whether a user has this name, and the role that the tenant knows by it.
+    pub(in crate::access) fn is_name_in_tenant(&self, tenant: &str, name: &str) -> bool {
+        self.index.read().get(name).is_some_and(|known| short_name(&known.user.role, tenant) == Some(name))
+    }
+
+    /// Returns whether another namespace than `home` has a user of this name.
+    pub(super) fn has_namesake(&self, name: &str, home: &NamespaceName) -> bool {
+        self.index.read().by_name.get(name).is_some_and(|users| users.iter().any(|known| known.home != *home))
+    }
+
+    /// Returns whether the user has a verifier of this password for each hash.
+    pub(super) async fn is_unchanged(&self, known: &KnownUser, password: &str) -> Result<bool, Rejected> {
+        let user = Arc::clone(&known.user);
+        let password = password.to_owned();
+        let is_unchanged = move |hash| {
+            let verifier = user.credentials.scram.get(&hash);
+            verifier.is_some_and(|verifier| verifier.matches(hash, password.as_bytes()))
+        };
+        self.hash(move || Hash::ALL.into_iter().all(is_unchanged)).await
     }
 
     /// Returns the key from which the salts of unknown users are derived.

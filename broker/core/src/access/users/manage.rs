@@ -11,7 +11,8 @@ use magnetar_common::topic_name::NamespaceName;
 use super::directory::KnownUser;
 use super::record::{PASSWORD_BYTES_MAX, Password, User, check_name, short_name, tenant_role};
 use crate::access::scram::new_salt;
-use crate::access::{Caller, Denied, Permission, user_of};
+use crate::access::{Caller, Denied, LOADING_TIMEOUT, Permission, user_of};
+use crate::jobs::within;
 use crate::namespace::{StoreError, Target};
 use crate::records::key_of;
 use crate::service::BrokerService;
@@ -124,9 +125,27 @@ impl BrokerService {
         Ok(())
     }
 
+    /// Returns the verifiers of a user's password. The same password keeps its verifiers, so that a tool that applies its
+    /// input again closes no connection.
+    #[magnetar_common::boxed]
+    pub async fn password_for(
+        &self,
+        caller: &Caller,
+        name: &str,
+        password: &str,
+    ) -> Result<Password, StoreError> {
+        if let Ok(known) = self.user_for(caller, name).await
+            && password.len() <= PASSWORD_BYTES_MAX
+            && self.access.users.is_unchanged(&known, password).await.is_ok_and(|is_unchanged| is_unchanged)
+        {
+            return Ok(Password(known.user.credentials.scram.clone()));
+        }
+        self.new_password(password).await
+    }
+
     /// Derives the verifiers of a new password.
     #[magnetar_common::boxed]
-    pub async fn new_password(&self, password: &str) -> Result<Password, StoreError> {
+    async fn new_password(&self, password: &str) -> Result<Password, StoreError> {
         // A login would take such a password for a token, or end it at the zero byte.
         if !(1..=PASSWORD_BYTES_MAX).contains(&password.len())
             || password.starts_with("token:")
@@ -253,13 +272,18 @@ impl BrokerService {
             }
             Ok(())
         };
+        let caught_up = self.records.caught_up_with(&key);
         self.records.change(home, &key, None, checked).await?;
-        // Another broker may have created the same name in another namespace a moment earlier.
-        if is_new && self.access.users.get(name).is_some_and(|known| known.home != *home) {
+        if !is_new {
+            return Ok(false);
+        }
+        // Another broker may have created the same name in another namespace a moment earlier. The later one withdraws.
+        within(&self.clock, LOADING_TIMEOUT, caught_up).await;
+        if self.access.users.has_namesake(name, home) {
             self.records.set::<User>(home, &key, None).await?;
             return Err(StoreError::Exists(format!("user {name:?}")).into());
         }
-        Ok(is_new)
+        Ok(true)
     }
 
     /// Deletes a user. As in RabbitMQ, its permissions of that kind go with it, unless another user has the same role.

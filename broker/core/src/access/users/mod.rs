@@ -10,8 +10,8 @@ mod record;
 pub(super) use self::directory::Directory;
 pub use self::directory::KnownUser;
 pub use self::manage::{Administered, UserError};
-pub(super) use self::record::PASSWORD_BYTES_MAX;
 pub use self::record::{
     ADMINISTRATOR, ImportedHash, Password, Secrets, User, check_name, short_name, tenant_role,
 };
 pub(crate) use self::record::{CREDENTIALS, is_user_key};
+pub(super) use self::record::{PASSWORD_BYTES_MAX, is_tenant_role};

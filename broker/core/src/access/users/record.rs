@@ -175,6 +175,10 @@ pub fn tenant_role(tenant: &str, name: &str) -> String {
     format!("{TENANT_ROLE_PREFIX}{tenant}/{name}")
 }
 
+pub(in crate::access) fn is_tenant_role(role: &str) -> bool {
+    role.starts_with(TENANT_ROLE_PREFIX)
+}
+
 /// Reverses [`tenant_role`]. Returns `None` for a role that does not belong to the tenant.
 pub fn short_name<'a>(role: &'a str, tenant: &str) -> Option<&'a str> {
     role.strip_prefix(TENANT_ROLE_PREFIX)?
