@@ -1,6 +1,8 @@
 """Stored users and rules from the command line: the first start, tenants, a cluster, backups, and secrets."""
 
+import concurrent.futures
 import json
+import signal
 import sys
 import tarfile
 import unittest
@@ -99,6 +101,99 @@ class Users(unittest.TestCase):
         self.assertIn("is the home of users", on.attempt("admin namespaces delete shop/eu").stderr)
         on.admin("tenants delete shop --force")
         wait_for(lambda: on.call("clerk", "GET", "/admin/v2/clusters")[0] == 401)
+
+    def test_a_grant_or_a_rule_for_all_reaches_no_user_of_another_tenant(self):
+        on = self.enterContext(Stage()).with_users()
+        on.admin("tenants create bank --allowed-clusters standalone")
+        on.admin("namespaces create bank/x")
+        on.admin("topics create shop/eu/t")
+        on.add_user("billing", "--role tenant:shop/billing")
+        on.add_user("namesake", "--role billing", home="bank/x")
+        on.add_user("teller", "--role tenant:bank/teller", home="bank/x")
+
+        def readers():
+            return [user for user in ("billing", "namesake", "teller") if on.call(user, "GET", "/admin/v2/persistent/shop/eu/t/stats")[0] == 200]
+
+        on.admin("namespaces grant-permission shop/eu --role billing --actions consume")
+        self.assertEqual(readers(), ["billing"])
+        on.admin("rules add shop/eu --role '*' --operation read --resource topic --name t")
+        self.assertEqual(readers(), ["billing", "namesake"])
+
+    def test_a_revocation_that_succeeds_ends_the_access(self):
+        on = self.enterContext(Stage()).with_users()
+        on.admin("topics create-partitioned-topic shop/eu/t -p 2")
+        on.add_user("clerk", "--role tenant:shop/clerk")
+        for granted, revoked in (
+            ("namespaces grant-permission shop/eu --role clerk", "namespaces revoke-permission shop/eu --role tenant:shop/clerk"),
+            ("namespaces grant-permission shop/eu --role tenant:shop/clerk", "namespaces revoke-permission shop/eu --role clerk"),
+            ("topics grant-permission shop/eu/t-partition-0 --role clerk", "topics revoke-permission shop/eu/t --role clerk"),
+        ):
+            on.admin(f"{granted} --actions consume")
+            on.admin(revoked)
+            self.assertEqual(on.call("clerk", "GET", "/admin/v2/persistent/shop/eu/t-partition-0/stats")[0], 403, revoked)
+        on.admin("namespaces grant-permission shop/eu --role clerk --actions consume")
+        self.assertIn("revoke it there", on.attempt("admin topics revoke-permission shop/eu/t --role clerk").stderr)
+
+    def test_a_rule_that_denies_holds_for_a_deletion_and_for_an_escaped_name(self):
+        on = self.enterContext(Stage()).with_users(PORTS)
+        on.add_user("clerk")
+        on.admin("namespaces grant-permission shop/eu --role clerk --actions consume,produce")
+        amqp(on.process, "owner").channel().queue_declare("orders", durable=True)
+        on.admin("rules add shop/eu --role clerk --operation read --resource topic --name orders --deny")
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "403"):
+            amqp(on.process, "clerk").channel().queue_delete("orders")
+        on.admin("rules add shop/eu --role clerk --operation all --resource topic --prefix pay-partition- --deny")
+        self.assertFalse(on.admin("access check shop/eu --of-user clerk --operation write --resource topic --name pay-partition=1")["allowed"])
+
+    def test_the_same_password_again_closes_no_connection(self):
+        on = self.enterContext(Stage()).with_users(PORTS)
+        channel = amqp(on.process, "owner").channel()
+        on.admin("users update owner --new-password-file owner.txt")
+        self.assertEqual(len(on.admin("connections list --protocol amqp")["items"]), 1)
+        channel.queue_declare("still-open")
+
+    def test_of_two_users_with_one_name_at_most_one_is_created(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        line = f"broker {etcd} --bind 127.0.0.1 --broker-port 0 --http-port 0"
+        brokers = [self.enterContext(Stage()).connect(on.serve(line)) for _ in range(2)]
+        brokers[0].admin("namespaces create public/other")
+        with concurrent.futures.ThreadPoolExecutor() as threads:
+            for number in range(100):
+                calls = [threads.submit(broker.call, "any", "PUT", f"/admin/v2/users/u{number}", {"home": home})
+                         for broker, home in zip(brokers, ("public/default", "public/other"))]
+                self.assertIn(sorted(call.result()[0] for call in calls), ([204, 409], [409, 409]))
+
+    def test_clients_at_work_go_on_when_etcd_hangs_after_a_change_of_policies(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        on.bookie(etcd, "b")
+        on.run("token keys . --algorithm HS256")
+        on.token, on.variables["MAGNETAR_TOKEN_FILE"] = on.token_of("root"), "root.jwt"
+        security = "--auth-token-secret secret.key --superusers root --auth-own-token root.jwt --auth-admin-password admin.txt"
+        on.broker(f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --lease 20 {PORTS} {security}")
+        on.add_user("clerk", home="public/default")
+        on.admin("namespaces grant-permission public/default --role clerk --actions consume,produce")
+        on.admin("namespaces create public/other")
+        on.admin("topics create t")
+        login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.username": "clerk", "sasl.password": password_of("clerk")}
+        settings = {"bootstrap.servers": on.process.told["kafka"], "log_level": 0} | login
+        producer = rdkafka.Producer(settings)
+        rocket = self.enterContext(RocketMq(on.process, AccessKey="clerk", SecurityToken=password_of("clerk")))
+        consumer = self.enterContext(rdkafka.Consumer(settings | {"group.id": "g", "auto.offset.reset": "earliest", "enable.auto.commit": False}))
+        consumer.subscribe(["t"])
+
+        def works():
+            producer.produce("t", "kafka")
+            self.assertEqual(producer.flush(SOON), 0)
+            rocket.send("t", "rocketmq")
+            self.assertEqual([record.value() for record in consumer.consume(2, SOON)], [b"kafka", b"rocketmq"])
+            consumer.commit(asynchronous=False)
+
+        works()
+        on.admin("namespaces grant-permission public/other --role anyone --actions consume")
+        on.etcd_process.send_signal(signal.SIGSTOP)
+        works()
 
     def test_no_change_but_its_deletion_takes_the_superuser_away(self):
         on = self.enterContext(Stage()).with_users("--amqp-port 0")

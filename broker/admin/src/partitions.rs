@@ -20,7 +20,7 @@ use super::extract::{JsonBody, Namespace, Params, RouteDomain, Topic};
 use super::message_id::MessagePosition;
 use super::routes::Requirement::{Lookup, TenantAdmin};
 use super::routes::{get, post};
-use super::topics::check_source;
+use super::topics::check_new_properties;
 use super::{Routes, Service, merged_stats, targets};
 
 /// Returns the partition metadata route for segments, because tools request it for every topic.
@@ -113,7 +113,7 @@ async fn read(
 
 async fn create(service: Service, Topic(topic): Topic, body: JsonBody<Partitions>) -> AdminResult<NoContent> {
     let (partitions, properties) = body.json()?.parts()?;
-    check_source(properties.as_ref().unwrap_or(&BTreeMap::new()))?;
+    check_new_properties(properties.as_ref().unwrap_or(&BTreeMap::new()))?;
     let record = PartitionedTopicMetadata { partitions, properties, ..PartitionedTopicMetadata::default() };
     service.store.create_partitioned(&topic, &record, service.config.max_partitions).await?;
     Ok(NoContent)

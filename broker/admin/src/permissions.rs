@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::NoContent;
+use magnetar_broker_core::access::users::{short_name, tenant_role};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::policies::{Action, GRANTS};
 use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 use serde_json::{Map, Value, json};
 
-use super::error::AdminResult;
+use super::error::{AdminError, AdminResult};
 use super::extract::{JsonBody, Last, Namespace, Subscription, Topic};
 use super::policies::{change, object_at, property_of};
 use super::responses::JsonOf;
@@ -84,15 +85,23 @@ async fn grant_namespace(
     .await
 }
 
+/// Returns the names under which a namespace's grants may list a role. A user of the tenant has two.
+fn names_of(namespace: &NamespaceName, role: &str) -> Vec<String> {
+    let other = match short_name(role, namespace.tenant()) {
+        Some(name) => name.to_owned(),
+        None => tenant_role(namespace.tenant(), role),
+    };
+    vec![role.to_owned(), other]
+}
+
 async fn revoke_namespace(
     service: Service,
     Namespace(name): Namespace,
     Last(role): Last<String>,
 ) -> AdminResult<NoContent> {
-    edit(&service, &name, |auth| {
-        object_at(auth, NAMESPACE_GRANTS).remove(&role);
-    })
-    .await
+    let names = names_of(&name, &role);
+    edit(&service, &name, |auth| object_at(auth, NAMESPACE_GRANTS).retain(|known, _| !names.contains(known)))
+        .await
 }
 
 /// Returns the roles that may use each restricted subscription of a namespace.
@@ -123,10 +132,11 @@ async fn revoke_subscription(
     Subscription(subscription): Subscription,
     Last(role): Last<String>,
 ) -> AdminResult<NoContent> {
+    let names = names_of(&name, &role);
     edit(&service, &name, |auth| {
         let subscription_grants = object_at(auth, SUBSCRIPTION_GRANTS);
         if let Some(Value::Array(roles)) = subscription_grants.get_mut(&subscription) {
-            roles.retain(|known| *known != role);
+            roles.retain(|known| !names.iter().any(|name| known == name));
         }
         subscription_grants.retain(|_, roles| roles.as_array().is_some_and(|roles| !roles.is_empty()));
     })
@@ -177,10 +187,28 @@ async fn revoke_topic(
     Topic(topic): Topic,
     Last(role): Last<String>,
 ) -> AdminResult<NoContent> {
+    let names = names_of(topic.namespace(), &role);
+    let granted = granted_as(&topic);
+    let is_covered = |name: &str| {
+        name.parse::<TopicName>().is_ok_and(|name| name == granted || name.without_partition() == granted)
+    };
+    let mut is_only_inherited = false;
     edit(&service, topic.namespace(), |auth| {
-        let topic_routes = object_at(auth, TOPIC_GRANTS);
-        object_at(topic_routes, granted_as(&topic).as_str()).remove(&role);
-        topic_routes.retain(|_, granted| granted.as_object().is_some_and(|granted| !granted.is_empty()));
+        is_only_inherited = object_at(auth, NAMESPACE_GRANTS).keys().any(|known| names.contains(known));
+        let by_topic = object_at(auth, TOPIC_GRANTS);
+        for (_, grants) in by_topic.iter_mut().filter(|(name, _)| is_covered(name)) {
+            for name in &names {
+                if grants.as_object_mut().and_then(|grants| grants.remove(name)).is_some() {
+                    is_only_inherited = false;
+                }
+            }
+        }
+        by_topic.retain(|_, granted| granted.as_object().is_some_and(|granted| !granted.is_empty()));
     })
-    .await
+    .await?;
+    if is_only_inherited {
+        let reason = format!("role {role:?} has its permission from namespace {}", topic.namespace());
+        return Err(AdminError::precondition(format!("{reason}; revoke it there")));
+    }
+    Ok(NoContent)
 }

@@ -236,6 +236,11 @@ impl<'a> Replay<'a> {
         // The caller's permission must be checked, because any producer can forge a dead letter that names
         // any topic.
         for (topic, _) in letters.iter().flatten() {
+            // A superuser may produce anywhere, so only a topic's own policy shows that it uses another tenant's topic.
+            if topic.namespace().tenant() != self.topic.namespace().tenant() {
+                let policies = service.policies.of(topic).await?;
+                is_allowed &= policies.dead_letters.names(self.topic);
+            }
             match service.access.check(caller, &Permission::Produce(Scope::Topic(topic.clone()))).await {
                 Err(Denied::Forbidden { .. }) => is_allowed = false,
                 checked => checked?,

@@ -22,6 +22,7 @@ use super::message_id::{MessageId, MessageIds, start_in_batch};
 use super::routes::Requirement::{Consume, ConsumeAll};
 use super::routes::{get, post, put};
 use super::subscription_changes::{self, Selection};
+use super::topics::check_properties_size;
 use super::{Routes, Service, backlog, entries, targets};
 
 pub(super) fn names() -> Routes {
@@ -96,6 +97,7 @@ async fn create(
     let id = body.json()?;
     let start = id.as_ref().map_or(Ok(StartPosition::Latest), MessageId::start)?;
     let properties = id.map(MessageId::into_properties).unwrap_or_default();
+    check_properties_size(&properties)?;
     service.topics.partitions_for_use(&topic, true).await?;
     let create = move |topic: Handle, name: String| {
         let start = start.clone();
@@ -131,6 +133,7 @@ async fn set_properties(
     body: JsonBody<BTreeMap<String, String>>,
 ) -> AdminResult<NoContent> {
     let properties = body.json()?;
+    check_properties_size(&properties)?;
     let set_properties = move |topic: Handle, name: String| {
         let properties = properties.clone();
         async move { topic.subscription_properties(&name, Some(properties)).await.map(drop) }

@@ -24,6 +24,9 @@ use super::routes::Requirement::{Consume, List, Lookup, TenantAdmin};
 use super::routes::{delete, get, post, put};
 use super::{Routes, Service, internal_info, partitions, targets};
 
+/// Maximum size of the properties of a topic or a subscription, which take room in the metadata store.
+const PROPERTY_BYTES_MAX: usize = 32 << 10;
+
 pub(super) fn segment_routes() -> Routes {
     Routes::new()
         .route(
@@ -102,7 +105,7 @@ async fn create(
         return Err(AdminError::conflict(format!("partitioned topic {topic} already exists")));
     }
     let properties = body.json()?.unwrap_or_default();
-    check_source(&properties)?;
+    check_new_properties(&properties)?;
     let handle = if params.flag("magnetarAddPartition") {
         service.topics.add_partition(&topic).await?
     } else {
@@ -116,12 +119,21 @@ async fn create(
 
 /// Returns 501 if the properties request a shadow topic, which Pulsar's tools mark with
 /// `PULSAR.SHADOW_SOURCE`.
-pub(super) fn check_source(properties: &BTreeMap<String, String>) -> AdminResult<()> {
+pub(super) fn check_new_properties(properties: &BTreeMap<String, String>) -> AdminResult<()> {
     if properties.contains_key("PULSAR.SHADOW_SOURCE") {
-        Err(not_implemented("replication to shadow topics"))
-    } else {
-        Ok(())
+        return Err(not_implemented("replication to shadow topics"));
     }
+    check_properties_size(properties)
+}
+
+pub(super) fn check_properties_size(properties: &BTreeMap<String, String>) -> AdminResult<()> {
+    let bytes: usize = properties.iter().map(|(key, value)| key.len() + value.len()).sum();
+    if bytes > PROPERTY_BYTES_MAX {
+        let reason =
+            format!("the properties would take {bytes} bytes, and the limit is {PROPERTY_BYTES_MAX}");
+        return Err(AdminError::precondition(reason));
+    }
+    Ok(())
 }
 
 fn changes(properties: BTreeMap<String, String>) -> Vec<(String, Option<String>)> {
@@ -141,7 +153,11 @@ async fn set_properties(
     Topic(topic): Topic,
     body: JsonBody<BTreeMap<String, String>>,
 ) -> AdminResult<NoContent> {
-    change_properties(&service, &topic, changes(body.json()?)).await
+    let added = body.json()?;
+    let Json(mut all) = properties(service.clone(), Topic(topic.clone())).await?;
+    all.extend(added.clone());
+    check_properties_size(&all)?;
+    change_properties(&service, &topic, changes(added)).await
 }
 
 async fn change_properties(

@@ -226,14 +226,12 @@ impl Endpoint for WebConsumer {
                 biased;
                 received = socket.receive() => self.on_command(&received?.bytes, clock.now())?,
                 () = timer.expired() => {
-                    while let Some(id) = self.pending.pop_due(clock.now()) {
-                        if let Some(consumer) = self.consumer_of(id) {
-                            consumer.redeliver(id.position);
-                        }
-                    }
+                    self.redeliver_overdue(clock.now());
                     None
                 }
-                () = account.wait_for_room(Purpose::Responses), if may_send && self.unsent.is_some() => self.next_message(clock.now())?,
+                () = account.wait_for_room(Purpose::Responses), if may_send && self.unsent.is_some() => {
+                    self.next_message(clock.now())?
+                }
                 (consumer, delivery) = entry, if may_receive || held.is_some() => {
                     self.turn = consumer + 1;
                     self.on_entry(consumer, delivery).await?;
@@ -298,6 +296,14 @@ impl WebConsumer {
             self.consumers[consumer].1.grant(stale.messages.count() as u32);
         }
         Ok(())
+    }
+
+    fn redeliver_overdue(&mut self, now: Duration) {
+        while let Some(id) = self.pending.pop_due(now) {
+            if let Some(consumer) = self.consumer_of(id) {
+                consumer.redeliver(id.position);
+            }
+        }
     }
 
     fn consumer_of(&self, id: MessageId) -> Option<&Consumer> {

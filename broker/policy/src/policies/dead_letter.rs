@@ -74,6 +74,14 @@ impl DeadLetterPolicies {
         }
     }
 
+    /// Returns whether any policy names this dead-letter topic.
+    pub fn names(&self, target: &TopicName) -> bool {
+        let mut named = self.of_all.iter().chain(self.of_subscriptions.values());
+        named.any(|policy| {
+            policy.dead_letter_topic.as_ref().is_some_and(|named| named.0.whole() == target.whole())
+        })
+    }
+
     /// Returns the subscription's redelivery limit and dead-letter topic, or `None` if there is no limit. A
     /// `-DLQ` topic has no dead-letter topic of its own unless the policy names one.
     pub fn of(&self, topic: &str, subscription: &str) -> Option<(u32, TopicName)> {
