@@ -8,7 +8,7 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_amqp::properties::Property;
 use magnetar_proto_amqp::{ShortString, Table, Value, table};
 
-use crate::message::{Message, RECENT_DEATHS};
+use crate::message::{BLIND_KEYS, Message, RECENT_DEATHS};
 use crate::names::SUBSCRIPTION;
 use crate::topology::DeadLetterTarget;
 
@@ -26,6 +26,8 @@ fn name_of(exit: Exit) -> &'static str {
 pub(crate) struct DeadLetter {
     pub(crate) message: Message,
     pub(crate) headers: Table,
+    /// The encoded keys of the header `BCC`, by which the letter is routed too.
+    pub(crate) blind_keys: Option<String>,
     reason: &'static str,
     /// Number of the first entries of `x-death` that brokers have written since a client last published the message.
     recent_deaths: usize,
@@ -107,13 +109,26 @@ impl DeadLetter {
             properties: properties.encode(),
             body: message.body.clone(),
         };
-        DeadLetter { message, headers, reason, recent_deaths }
+        DeadLetter { message, headers, blind_keys: None, reason, recent_deaths }
+    }
+
+    /// Returns the headers with the blind keys, which only routing sees.
+    pub(crate) fn routing_headers(&self) -> Table {
+        let mut headers = self.headers.clone();
+        if let Some(keys) =
+            self.blind_keys.as_deref().and_then(|keys| serde_json::from_str::<Vec<String>>(keys).ok())
+        {
+            let keys = Vec::from_iter(keys.iter().map(|key| table::text(key)));
+            headers.insert("BCC".into(), Value::FieldArray(keys.into()));
+        }
+        headers
     }
 
     /// Builds the entry. It names the topic of a durable queue, to which an operator can replay it.
     pub(crate) fn to_entry(&self, source: Option<&TopicName>, now_ms: u64, delay_ms: u64) -> Bytes {
         let recent_deaths = self.recent_deaths.to_string();
         let mut own = vec![(RECENT_DEATHS, recent_deaths.as_str())];
+        own.extend(self.blind_keys.as_deref().map(|keys| (BLIND_KEYS, keys)));
         if let Some(source) = source {
             own.extend([
                 (notes::REAL_TOPIC, source.as_str()),

@@ -36,6 +36,7 @@ use std::sync::{Arc, Weak};
 
 use magnetar_broker_core::calls::Tunnels;
 use magnetar_broker_core::jobs;
+use magnetar_broker_core::records::Cache;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_common::shutdown::{Gate, Signal};
@@ -72,6 +73,8 @@ struct State {
     connections: Gate,
     /// Each connection to a virtual host holds one strong reference.
     connections_by_host: Mutex<HashMap<NamespaceName, Weak<()>>>,
+    /// The namespaces that are known to exist.
+    live_hosts: Cache<NamespaceName, ()>,
     /// Ends all tasks of this crate when the broker shuts down.
     stopped: Signal,
 }

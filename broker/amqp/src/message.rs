@@ -19,6 +19,8 @@ const EXCHANGE: &str = "amqp.exchange";
 const ROUTING_KEY: &str = "amqp.routing-key";
 const PROPERTIES: &str = "amqp.properties";
 pub(crate) const RECENT_DEATHS: &str = "amqp.recent-deaths";
+/// The keys of the header `BCC` as a JSON array. Consumers do not get them, but a dead letter is routed by them.
+pub(crate) const BLIND_KEYS: &str = "amqp.bcc";
 
 /// Number of bytes at the start of an entry within which its first property begins.
 const FIRST_PROPERTY_BYTES: usize = 512;
@@ -61,6 +63,8 @@ pub(crate) struct Decoded {
     pub(crate) deliver_at_ms: u64,
     /// Number of the entries of `x-death` that a dead letter got since it was published.
     pub(crate) recent_deaths: usize,
+    /// The value of the property [`BLIND_KEYS`].
+    pub(crate) blind_keys: Option<String>,
 }
 
 impl Message {
@@ -195,12 +199,14 @@ pub(crate) fn decode(entry: &Bytes, queue: &str, expansion: &mut Expansion) -> D
     let undecoded = |single, body, reason| vec![foreign(single, body, queue, Some(reason))];
     let Ok((mut metadata, payload)) = contents::open_within(entry, expansion) else {
         let messages = undecoded(SingleMessageMetadata::default(), entry.clone(), "unreadable");
-        return Decoded { messages, deliver_at_ms: 0, recent_deaths: 0 };
+        return Decoded { messages, deliver_at_ms: 0, recent_deaths: 0, blind_keys: None };
     };
     let deliver_at_ms = metadata.deliver_at_time.unwrap_or(0).max(0).cast_unsigned();
     let properties = std::mem::take(&mut metadata.properties);
     let recent_deaths = properties.iter().find(|property| property.key == RECENT_DEATHS);
     let recent_deaths = recent_deaths.and_then(|property| property.value.parse().ok()).unwrap_or(0);
+    let blind_keys = properties.iter().find(|property| property.key == BLIND_KEYS);
+    let blind_keys = blind_keys.map(|property| property.value.clone());
     let single = SingleMessageMetadata { properties, ..contents::single_message_metadata(&metadata) };
     let reason = if metadata.encryption_keys.is_empty() { "unreadable" } else { "encrypted" };
     let messages = if metadata.num_chunks_from_msg.is_some_and(|chunks| chunks > 1) {
@@ -216,7 +222,7 @@ pub(crate) fn decode(entry: &Bytes, queue: &str, expansion: &mut Expansion) -> D
             None => undecoded(single, payload, reason),
         }
     };
-    Decoded { messages, deliver_at_ms, recent_deaths }
+    Decoded { messages, deliver_at_ms, recent_deaths, blind_keys }
 }
 
 fn message(single: SingleMessageMetadata, body: Bytes, queue: &str) -> Message {

@@ -6,11 +6,12 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use magnetar_broker_core::access::user_of;
 use magnetar_proto_amqp::properties::{Properties, Property};
+use magnetar_proto_amqp::table;
 use magnetar_proto_amqp::{Table, Value};
 
 use crate::exception::{Code, Exception};
 use crate::host::Host;
-use crate::message::{Message, expiration_ms};
+use crate::message::{BLIND_KEYS, Message, expiration_ms};
 use crate::topology::{Queue, Route};
 use crate::{names, replies};
 
@@ -102,7 +103,9 @@ impl Host {
             properties.set_string(Property::ReplyTo, address)?;
             message.properties = properties.encode();
         }
-        if headers.contains_key("BCC") {
+        let mut blind_keys = None;
+        if let Some(keys) = headers.inner().get("BCC") {
+            blind_keys = Some(table::value_to_json(keys).to_string());
             let mut visible = headers.inner().clone();
             visible.remove("BCC");
             headers = visible.into();
@@ -117,7 +120,8 @@ impl Host {
         let entry = if queues.is_empty() {
             Bytes::new()
         } else {
-            message.to_entry(&headers, self.amqp.service.clock.unix_ms(), delay_ms)
+            let own = blind_keys.as_deref().map(|keys| (BLIND_KEYS, keys));
+            message.to_entry_with(own.as_slice(), &headers, self.amqp.service.clock.unix_ms(), delay_ms)
         };
         Ok(Publication { message, queues, entry, is_reply })
     }

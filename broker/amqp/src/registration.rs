@@ -25,7 +25,7 @@ use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
 
 use crate::calls::Calls;
-use crate::host::SweepBindings;
+use crate::host::{RemoveDeadQueues, SweepBindings};
 use crate::queue::WakeQueues;
 use crate::{Amqp, State, connection, management, topology};
 
@@ -107,6 +107,7 @@ impl Protocol for AmqpProtocol {
             let maintain = async {
                 amqp.load_topology().await;
                 jobs::spawn(service, stop, WakeQueues(amqp.clone()));
+                jobs::spawn(service, stop, RemoveDeadQueues::new(&amqp));
                 jobs::spawn(service, stop, SweepBindings(amqp.clone()));
                 future::pending::<()>().await;
             };

@@ -20,7 +20,7 @@ use crate::message::Message;
 pub(crate) const PSEUDO_QUEUE: &str = "amq.rabbitmq.reply-to";
 
 /// Maximum size of the replies that wait for one connection.
-const WAITING_BYTES_MAX: usize = 8 << 20;
+const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Size of the waiting replies from which further ones are dropped while the tenant's memory for responses is exhausted.
 const SCARCE_WAITING_BYTES_MAX: usize = 64 << 10;
 

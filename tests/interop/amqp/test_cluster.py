@@ -2,7 +2,9 @@
 
 import concurrent.futures
 import os
+import signal
 import threading
+import time
 
 import pika
 from site_of_amqp import Case, Inbox, Stage, url_of, wait_for
@@ -59,6 +61,35 @@ class Cluster(Case):
             self.assertEqual(list(dict.fromkeys(received)), confirmed)
             self.brokers = [publisher, consumer, self.on.serve(self.line)]
             self.on.connect(publisher)
+
+    def test_queues_in_memory_outlast_an_outage_of_etcd_and_end_with_their_broker(self):
+        home, other = (self.channel(url_of(broker)) for broker in self.brokers[:2])
+        queue = self.queue(home, durable=False)
+        self.send(other, queue, ["kept"])
+        self.on.etcd_process.send_signal(signal.SIGSTOP)
+        # The outage lasts longer than a broker's lease, and than the time that a missing broker has to return.
+        end = time.monotonic() + 15
+        wait_for(lambda: time.monotonic() > end)
+        self.on.etcd_process.send_signal(signal.SIGCONT)
+        wait_for(lambda: self.on.attempt("admin brokers list standalone").stdout.count("127.0.0.1") == 3)
+        self.assertEqual(self.count(other, self.queue(other)), 0)
+        self.assertEqual(self.drain(home, queue), ["kept"])
+        self.brokers[0].kill()
+        self.on.connect(self.brokers[1])
+        wait_for(lambda: queue not in self.on.text("/api/bindings"))
+
+    def test_a_broker_that_pauses_costs_its_consumer_no_auto_delete_queue(self):
+        channel = self.channel(url_of(self.brokers[0]))
+        channel.queue_declare("q", durable=True, auto_delete=True)
+        owner, front, _ = self.owner_first("q")
+        self.on.connect(owner)
+        inbox = Inbox(self.channel(url_of(front)), "q")
+        front.send_signal(signal.SIGSTOP)
+        publisher = self.channel(url_of(owner))
+        wait_for(lambda: publisher.queue_declare("q", passive=True).method.consumer_count == 0)
+        self.send(publisher, "q", ["kept"])
+        front.send_signal(signal.SIGCONT)
+        self.assertEqual(inbox.bodies(1), ["kept"])
 
     def test_a_planned_move_stores_and_delivers_each_message_once(self):
         queue = self.queue(self.channel(url_of(self.brokers[0])))

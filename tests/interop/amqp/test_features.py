@@ -1,6 +1,7 @@
 """AMQP together with the other protocols, permissions, deletion, backups and the management API."""
 
 import base64
+import contextlib
 import json
 import socket
 import time
@@ -110,6 +111,78 @@ class Features(Case):
         wait_for(is_refused)
         self.assertEqual(len(self.drain(ch, queue)), len(stored))
         wait_for(lambda: not is_refused())
+
+    def test_closing_a_channel_without_confirms_reports_a_refused_message(self):
+        on, ch = self.start()
+        queue = self.queue(ch)
+        on.text(f"/admin/v2/persistent/public/default/{queue}/maxMessageSize", 100)
+        unconfirmed = self.connect().channel()
+        reasons = []
+        unconfirmed._impl.add_on_close_callback(lambda _channel, reason: reasons.append(reason.reply_code))
+        self.send(unconfirmed, queue, ["x" * 1_000])
+        with contextlib.suppress(pika.exceptions.AMQPError):
+            unconfirmed.close()
+        self.assertEqual(reasons, [406])
+
+    def test_a_consumer_with_room_in_its_prefetch_gets_every_large_message(self):
+        _, ch = self.start()
+        for arguments in ({"message_ttl": 0}, {"max_length": 1}):
+            queue = self.queue(ch, **arguments)
+            ch.basic_qos(prefetch_count=100)
+            inbox = Inbox(ch, queue)
+            publisher = self.connect().channel()
+            publisher.tx_select()
+            self.send(publisher, queue, ["x" * 100_000])
+            publisher.tx_commit()
+            inbox.bodies(1)
+            self.send(publisher, queue, ["x" * 100_000] * 15)
+            publisher.tx_commit()
+            self.assertEqual(len(inbox.bodies(16)), 16)
+
+    def test_a_dead_letter_follows_the_blind_keys_of_its_message(self):
+        _, ch = self.start()
+        ch.exchange_declare("dead", "direct")
+        source, target = self.queue(ch, dead_letter_exchange="dead"), self.queue(ch)
+        ch.queue_bind(target, "dead", source)
+        self.send(ch, "elsewhere", ["a"], headers={"BCC": [source]})
+        ch.basic_reject(ch.basic_get(source)[0].delivery_tag, requeue=False)
+        inbox = Inbox(ch, target)
+        self.assertEqual(inbox.bodies(1), ["a"])
+        self.assertEqual([name for name in inbox[0][1].headers if "bcc" in name.lower()], [])
+
+    def test_dead_letters_that_their_target_refuses_hold_up_no_other_message(self):
+        _, ch = self.start()
+        work = self.queue(ch, queue_type="quorum", overflow="reject-publish", dead_letter_strategy="at-least-once",
+                          dead_letter_exchange="", dead_letter_routing_key="later")
+        self.send(ch, work, range(300), expiration="1")
+        self.send(ch, work, ["live"])
+        wait_for(lambda: self.count(ch, work) == 1)
+        self.assertEqual(Inbox(ch, work).bodies(1), ["live"])
+        ch.queue_declare("later", durable=True)
+        wait_for(lambda: self.count(ch, "later") == 300)
+
+    def test_a_stream_gives_its_age_to_a_topic_that_has_no_retention(self):
+        on, ch = self.start()
+        on.admin("topics create events")
+        ch.queue_declare("events", durable=True, arguments={"x-queue-type": "stream", "x-max-age": "1h"})
+        self.assertEqual(json.loads(on.text("/admin/v2/persistent/public/default/events/retention"))["retentionTimeInMinutes"], 60)
+
+    def test_a_deleted_virtual_host_closes_its_connections(self):
+        on, _ = self.start()
+        on.admin("namespaces create public/gone")
+        connection = self.connect(url_of(on.process, "gone"))
+        on.admin("namespaces delete public/gone")
+        with self.refused(320, "deleted"):
+            wait_for(lambda: connection.process_data_events(0.1))
+
+    def test_a_forged_dead_letter_is_not_replayed_into_another_tenant(self):
+        on, ch = self.start()
+        on.admin("tenants create shop --allowed-clusters standalone")
+        on.admin("namespaces create shop/eu")
+        on.admin("topics create shop/eu/t")
+        queue = self.queue(ch)
+        self.send(ch, queue, ["forged"], headers={"REAL_TOPIC": "persistent://shop/eu/t", "REAL_SUBSCRIPTION": "amqp"})
+        self.assertEqual(on.admin(f"topics replay-dead-letters {queue} -s amqp"), {"entries": 0, "left": 1})
 
     def test_a_restored_backup_has_the_bindings_and_the_backlog_and_dead_letters_without_a_client(self):
         store = f"--object-store {self.enterContext(Stage()).folder}"

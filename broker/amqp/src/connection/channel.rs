@@ -11,7 +11,7 @@ use super::confirms::Confirms;
 use super::consuming::Unacknowledged;
 use super::publishing::Incoming;
 use super::transactions::Transaction;
-use super::{Connection, Failure, Handled};
+use super::{Connection, DRAIN_TIMEOUT, Failure, Handled};
 use crate::exception::{Code, Exception};
 use crate::queue::{Request, Settlement};
 use crate::replies::Address;
@@ -28,6 +28,8 @@ pub(super) struct Channel {
     pub(super) is_closing: bool,
     pub(super) incoming: Option<Incoming>,
     pub(super) confirms: Option<Confirms>,
+    /// Number of the copies that were published without confirms, and have no outcome yet.
+    pub(super) unconfirmed_copies: usize,
     pub(super) transaction: Option<Box<Transaction>>,
     pub(super) last_delivery_tag: u64,
     pub(super) unacknowledged: BTreeMap<u64, Unacknowledged>,
@@ -73,8 +75,9 @@ impl Connection {
                 self.channels.remove(&number);
             }
             Frame::Method(_, Method::Channel(channel::AMQPMethod::Close(_))) => {
+                Box::pin(self.await_unconfirmed(number)).await?;
                 // If both sides close at once, the channel stays until the client has answered too.
-                if !channel.is_closing {
+                if !self.channel(number).is_closing {
                     self.send_confirms();
                     let channel = self.channels.remove(&number).unwrap_or_default();
                     let auto_deleted = self.release(channel);
@@ -102,6 +105,17 @@ impl Connection {
             Frame::Heartbeat => {
                 return Err(Code::FrameError.because("a heartbeat must be on channel 0").into());
             }
+        }
+        Ok(())
+    }
+
+    /// Waits for the messages that a channel has published without confirms, so that a clean close hides no refusal.
+    async fn await_unconfirmed(&mut self, number: u16) -> Handled {
+        let is_stored = |connection: &Self| connection.channels[&number].unconfirmed_copies == 0;
+        if !self.serve_until(DRAIN_TIMEOUT, is_stored).await? {
+            let exception =
+                Code::PreconditionFailed.because("some of the channel's messages are not stored yet");
+            self.fail_channel_in(number, &exception, MethodId::PUBLISH);
         }
         Ok(())
     }

@@ -171,6 +171,7 @@ impl Connection {
             return Ok(());
         }
         let prefetch = u64::from(channel.consumer_prefetch);
+        let own_prefetch = if channel.channel_prefetch == 0 { channel.consumer_prefetch.into() } else { 0 };
         let is_unlimited = consume.no_ack || (prefetch == 0 && channel.channel_prefetch == 0);
         let queue = self.named_queue(number, consume.queue.as_str(), Operation::Read).await?;
         let mut offset = stream_offset(&consume.arguments, host.amqp.service.clock.unix_ms())?;
@@ -202,6 +203,7 @@ impl Connection {
             offset,
             was_active: false,
             is_unlimited,
+            prefetch: own_prefetch,
         };
         let link = loop {
             let (link, reply) = self.ask(&queue, Request::Consume(spec.clone())).await?;

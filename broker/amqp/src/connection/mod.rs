@@ -173,14 +173,18 @@ impl Connection {
 
     async fn run_while_permitted(&mut self) -> Failure {
         let session = self.session.clone();
+        let host = Arc::clone(&self.host);
         let Closer { closed, aborted } = self.closer.clone();
+        const ABORTED: &str = "the broker needs the connection's memory, or is shutting down";
+        const CLOSED: &str = "the broker is shutting down, or an administrator has closed the connection";
         // The session is watched here, so a client that is throttled or does not read cannot delay its end.
         let ended = async {
             tokio::select! {
                 biased;
-                () = aborted.given() => Code::ConnectionForced.because("the broker needs the connection's memory, or is shutting down"),
-                () = closed.given() => Code::ConnectionForced.because("the broker is shutting down, or an administrator has closed the connection"),
+                () = aborted.given() => Code::ConnectionForced.because(ABORTED),
+                () = closed.given() => Code::ConnectionForced.because(CLOSED),
                 ended = session.ended(Renewal::ByClient) => Code::ConnectionForced.because(ended),
+                () = host.deleted() => Code::ConnectionForced.because("the virtual host was deleted"),
             }
         };
         // The future is polled only when it was woken, and not for each message.
@@ -367,6 +371,8 @@ impl Connection {
             Failure::Disconnected(_) => self.is_disconnected = true,
             Failure::Closed => {}
         }
+        // A channel that has ended earlier has reported its refusals.
+        self.publishing.loss = None;
         let aborted = self.closer.aborted.clone();
         let amqp = self.host.amqp.clone();
         let exclusive = Vec::from_iter(self.exclusive_queues.values().cloned());
@@ -393,7 +399,7 @@ impl Connection {
                 "an AMQP connection has ended, and some of its unconfirmed messages may not be stored"
             );
         }
-        let Connection { mut output, links, .. } = *self;
+        let Connection { mut output, links, publishing, .. } = *self;
         drop(links);
         // The deletions are retried in a task of their own, so that the client need not wait for the metadata store.
         let (done, deleted) = tokio::sync::oneshot::channel::<()>();
@@ -404,6 +410,9 @@ impl Connection {
             _ = deleted => {}
         }
         if matches!(failure, Failure::Closed) {
+            if let Some(error) = publishing.loss {
+                output.close(0, &Code::InternalError.because(error.reason), MethodId::PUBLISH);
+            }
             output.method(0, Method::Connection(connection::AMQPMethod::CloseOk(Default::default())));
         }
         output

@@ -71,6 +71,8 @@ pub(super) struct Publishing {
     pub(super) uncommitted_bytes: usize,
     /// The copies of the current commit that have no outcome, and its first failure.
     pub(super) commit: (usize, Option<Exception>),
+    /// The last refusal of a message without confirms whose channel had ended.
+    pub(super) loss: Option<Exception>,
     /// The channels that may have confirms to send.
     due_channels: BTreeSet<u16>,
     /// The charge for the window and the uncommitted messages.
@@ -87,6 +89,7 @@ impl Publishing {
             charge: None,
             uncommitted_bytes: 0,
             commit: (0, None),
+            loss: None,
             due_channels: BTreeSet::new(),
             held: host.amqp.account_of(&host.namespace).charge(Purpose::Queues, 0),
         }
@@ -257,15 +260,24 @@ impl Connection {
             return self.add_to_transaction(number, publication, is_mandatory);
         }
         let confirm = channel.confirms.as_mut().map(|confirms| confirms.add(publication.queues.len()));
+        if confirm.is_none() {
+            channel.unconfirmed_copies += publication.queues.len();
+        }
         let awaiting = Awaiting::Channel(number, channel.id, confirm);
         if confirm.is_some() && publication.queues.is_empty() {
             self.publishing.due_channels.insert(number);
         }
-        for queue in &publication.queues {
+        let mut outcome = Ok(());
+        for (sent, queue) in publication.queues.iter().enumerate() {
+            // Each copy for another broker takes memory there. All are sent even if the socket fails meanwhile.
+            while sent > 0 && self.publishing.is_window_full() {
+                outcome =
+                    outcome.and(Box::pin(self.turn(false, std::future::pending::<()>())).await.map(drop));
+            }
             self.send_copy(&publication, queue, awaiting, None, charge.clone());
         }
         self.finish_publish(number, publication, is_mandatory);
-        Ok(())
+        outcome
     }
 
     pub(super) fn send_copy(
@@ -276,7 +288,7 @@ impl Connection {
         claim: Option<&Claim>,
         charge: Option<Arc<RequestCharge>>,
     ) {
-        let cost = MESSAGE_COST_BYTES + publication.entry.len() / publication.queues.len();
+        let cost = MESSAGE_COST_BYTES + publication.entry.len();
         self.publishing.window_bytes += cost;
         self.publishing.commit.0 += usize::from(matches!(awaiting, Awaiting::Commit));
         let claim = claim.cloned().map(Box::new);
@@ -318,7 +330,10 @@ impl Connection {
             }
             return;
         };
-        let channel = self.channels.get_mut(&number).filter(|channel| channel.id == id);
+        let mut channel = self.channels.get_mut(&number).filter(|channel| channel.id == id);
+        if let Some(channel) = channel.as_mut().filter(|_| confirm.is_none()) {
+            channel.unconfirmed_copies -= 1;
+        }
         match (channel.map(|channel| channel.confirms.as_mut().zip(confirm)), outcome) {
             (Some(Some((confirms, confirm))), outcome) => {
                 confirms.on_outcome(confirm, outcome == Outcome::Stored);
@@ -340,6 +355,7 @@ impl Connection {
                     MethodId::PUBLISH,
                 );
             }
+            (None, Outcome::Failed(error)) if confirm.is_none() => self.publishing.loss = Some(error),
             _ => {}
         }
     }

@@ -5,6 +5,7 @@
 
 mod binding_store;
 mod bindings;
+mod dead_queues;
 mod exchanges;
 mod permissions;
 mod queues;
@@ -12,6 +13,7 @@ mod settings;
 mod store;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use magnetar_broker_core::access::{Caller, Permission, Scope, audit};
 use magnetar_broker_core::namespace::SYSTEM_TENANT;
@@ -19,6 +21,7 @@ use magnetar_common::topic_name::NamespaceName;
 use serde_json::Value;
 
 pub(crate) use self::binding_store::SweepBindings;
+pub(crate) use self::dead_queues::RemoveDeadQueues;
 pub(crate) use self::permissions::{Publisher, may_consume, may_produce};
 pub(crate) use self::store::MemoryLease;
 use crate::Amqp;
@@ -39,6 +42,25 @@ pub(crate) struct Host {
 }
 
 impl Host {
+    /// Resolves once the virtual host's namespace no longer exists.
+    pub(crate) async fn deleted(&self) {
+        let service = &self.amqp.service;
+        let changes = service.policies.changes();
+        let mut count = changes.count();
+        loop {
+            changes.since(count).await;
+            // A burst of changes causes one check.
+            service.clock.sleep(Duration::from_secs(1)).await;
+            count = changes.count();
+            let read = async { Ok(service.store.namespace(&self.namespace).await?.map(drop)) };
+            let found =
+                service.read_through(&self.amqp.state.live_hosts, &self.namespace, Duration::MAX, read);
+            if matches!(Box::pin(found).await, Ok(None)) {
+                return;
+            }
+        }
+    }
+
     pub(crate) async fn check(&self, permission: Permission) -> Result<(), Exception> {
         Ok(self.amqp.service.access.check(&self.caller, &permission).await?)
     }

@@ -11,7 +11,7 @@ use super::{Host, check_equivalent, check_not_reserved, locked};
 use crate::Amqp;
 use crate::exception::{Code, Exception};
 use crate::links;
-use crate::queue::Request;
+use crate::queue::{Request, set_retention};
 use crate::topology::{Home, Queue, QueueKind, QueueRecord, Settings};
 
 impl Amqp {
@@ -67,6 +67,7 @@ impl Host {
         } else if self.amqp.service.store.topic_exists(&planned.topic).await? {
             self.check_adoption(planned).await?;
             received.home = Home::AdoptedTopic;
+            self.retain_for_stream(planned).await?;
         } else {
             self.check_new_topic(planned).await?;
         }
@@ -108,6 +109,22 @@ impl Host {
             )),
             _ => error,
         })
+    }
+
+    /// Gives a topic that exists and has no retention the limits of a new stream, if the caller may create such a topic.
+    async fn retain_for_stream(&self, planned: &Queue) -> Result<(), Exception> {
+        let service = &self.amqp.service;
+        let settings = &planned.settings;
+        let has_limit = settings.age_seconds_max.or(settings.bytes_max).is_some();
+        if settings.kind != QueueKind::Stream
+            || !has_limit
+            || service.policies.of(&planned.topic).await?.has_retention
+        {
+            return Ok(());
+        }
+        self.check(Object::Topic(planned.topic.clone()).permission(Operation::Create)).await?;
+        set_retention(&self.amqp, &planned.topic, planned).await?;
+        Ok(())
     }
 
     /// Checks that the caller may create the topic of a queue. Going beyond the namespace's policies needs the explicit

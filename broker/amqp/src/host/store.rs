@@ -1,11 +1,13 @@
 //! Writes the records of exchanges and queues, and has all brokers read them again.
 
 use std::collections::BTreeSet;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
+use magnetar_broker_core::namespace::Owner;
 use magnetar_broker_core::records::Record;
 use magnetar_common::metadata::{Lease, LeaseId};
 use magnetar_common::topic_name::NamespaceName;
@@ -17,10 +19,13 @@ use crate::topology::{Bindable, BindingRecord, ExchangeRecord, Home, Queue, Queu
 
 /// Delay before the removal of an earlier process's queues is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Time for which a change waits for another broker. That broker's watch brings it up to date later.
-const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time after which the queues in a broker's memory are deleted if the broker has not reached the metadata store.
-const LEASE_TTL: Duration = Duration::from_secs(10);
+/// Maximum time for which a change waits for another broker. That broker's watch brings it up to date later.
+const PEER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time after which a change asks a broker again, unless that broker has left the cluster.
+const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time to live of the records of a broker's queues in memory. It outlasts an outage of the metadata store, and
+/// [`RemoveDeadQueues`](super::RemoveDeadQueues) removes the queues of a failed broker sooner.
+const LEASE_TTL: Duration = Duration::from_secs(3_600);
 
 /// The lease of the records of the queues in this broker's memory. It is granted for the first such queue.
 #[derive(Default)]
@@ -77,12 +82,21 @@ impl Amqp {
         Ok(is_changed)
     }
 
+    /// Returns when every broker routes by the current record, or has left the cluster.
     pub(super) async fn refresh_others(&self, key: &str) {
-        let brokers = self.other_brokers();
-        let refresh =
-            |broker| self.tunnel_to(broker).call(crate::calls::Request::Refresh { key: key.to_owned() });
-        let refreshed = join_all(brokers.iter().map(refresh));
-        self.within(PEER_TIMEOUT, refreshed).await;
+        let refresh = |broker: Owner| async move {
+            while self.broker_at(&broker.http_url).is_some() {
+                let asked_at = self.service.clock.now();
+                let request = crate::calls::Request::Refresh { key: key.to_owned() };
+                let answer = self.within(PEER_CALL_TIMEOUT, self.tunnel_to(&broker).call(request)).await;
+                // A call fails at once if the process has ended, and late if it is only paused.
+                let is_refused = self.service.clock.now() < asked_at + PEER_CALL_TIMEOUT / 2;
+                if matches!(answer, Some(Ok(_))) || is_refused {
+                    return;
+                }
+            }
+        };
+        self.within(PEER_TIMEOUT, join_all(self.other_brokers().into_iter().map(refresh))).await;
     }
 
     /// Returns the bindings that lead to a queue or an exchange, by this broker's copies.

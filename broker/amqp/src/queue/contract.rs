@@ -111,6 +111,9 @@ pub(crate) struct ConsumerSpec {
     /// Whether the consumer has no prefetch limit.
     #[serde(default)]
     pub(crate) is_unlimited: bool,
+    /// The consumer's own prefetch limit, or 0 if it has none or its channel has one too.
+    #[serde(default)]
+    pub(crate) prefetch: u32,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -119,16 +119,20 @@ impl Publisher {
                 event = self.links.next() => if let LinkEvent::Published(copy, outcome) = event {
                     self.on_outcome(copy, outcome);
                 },
-                letter = letters.recv() => {
-                    let Some(letter) = letter else { return };
-                    let done = letter.message.and_then(|message| self.failed.remove(&message)).unwrap_or_default();
-                    let mut flight = InFlight { letter, done, copies_left: 0, failure: None };
-                    flight.failure = self.publish(&mut flight).await.err();
-                    self.keep_or_finish(self.next_number, flight);
-                    self.next_number += 1;
-                }
+                letter = letters.recv() => match letter {
+                    Some(letter) => self.on_letter(letter).await,
+                    None => return,
+                },
             }
         }
+    }
+
+    async fn on_letter(&mut self, letter: Letter) {
+        let done = letter.message.and_then(|message| self.failed.remove(&message)).unwrap_or_default();
+        let mut flight = InFlight { letter, done, copies_left: 0, failure: None };
+        flight.failure = self.publish(&mut flight).await.err();
+        self.keep_or_finish(self.next_number, flight);
+        self.next_number += 1;
     }
 
     /// Sends a copy to each queue that the letter is routed to. As in RabbitMQ, a letter without one is dropped, unless
@@ -142,7 +146,9 @@ impl Publisher {
         let index = message.and_then(|message| message.part).map_or(0, |part| part.index as usize);
         let Some(original) = decoded.messages.get(index).or(decoded.messages.last()) else { return Ok(()) };
         let now_ms = self.amqp.service.clock.unix_ms();
-        let letter = DeadLetter::new(original, decoded.recent_deaths, source.name(), *exit, target, now_ms);
+        let mut letter =
+            DeadLetter::new(original, decoded.recent_deaths, source.name(), *exit, target, now_ms);
+        letter.blind_keys = decoded.blind_keys.filter(|_| target.routing_key.is_none());
         let route = match self.amqp.state.topology.exchange(source.namespace(), &letter.message.exchange) {
             Some(exchange) => {
                 let properties = letter.message.decoded_properties();
@@ -152,7 +158,7 @@ impl Publisher {
                         exchange,
                         &letter.message.routing_key,
                         &properties,
-                        &letter.headers,
+                        &letter.routing_headers(),
                     )
                     .await
             }

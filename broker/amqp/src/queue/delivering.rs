@@ -236,7 +236,7 @@ impl Engine {
             holder: client,
             consumer: consumer_id,
             was_active: spec.was_active,
-            is_unlimited: spec.is_unlimited,
+            prefetch: if spec.is_unlimited { u32::MAX } else { spec.prefetch },
         });
         Ok(Ok(()))
     }

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::contract::*;
+pub(crate) use self::log::set_retention;
 use crate::Amqp;
 use crate::topology::Queue;
 

@@ -26,6 +26,8 @@ use crate::topology::{Queue, QueueKind};
 
 /// Maximum number of inputs of one kind that are handled before the other kinds get a turn.
 const BATCH_MAX: usize = 512;
+/// Time for which a consumer whose broker has fallen silent keeps its queue from being deleted.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time without clients after which an empty, durable queue is unloaded.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before a failed or postponed deletion is retried.
@@ -231,8 +233,9 @@ impl Task {
                 self.left_at = self.amqp.service.clock.now();
                 let had_consumers =
                     self.engine.as_mut().is_some_and(|engine| engine.leave(id, client.holder));
+                // A client cancels its consumers before it leaves, so this one has lost its tunnel and may return.
                 if had_consumers || !client.streams.is_empty() {
-                    self.on_consumer_left();
+                    self.on_consumer_left(RETURN_TIMEOUT);
                 }
             }
             Input::RecordDeleted => return Err(Closed::Missing),
@@ -287,15 +290,15 @@ impl Task {
                 if was_stream
                     || engine.as_mut().is_some_and(|engine| engine.cancel(id, &mut client.holder, consumer))
                 {
-                    self.on_consumer_left();
+                    self.on_consumer_left(Duration::ZERO);
                 }
             }
         }
         Ok(())
     }
 
-    fn on_consumer_left(&mut self) {
-        self.used_at = self.amqp.service.clock.now();
+    fn on_consumer_left(&mut self, grace: Duration) {
+        self.used_at = self.amqp.service.clock.now() + grace;
         if self.queue.record.auto_delete && self.consumers() == 0 {
             self.delete_at = Some(self.used_at);
         }

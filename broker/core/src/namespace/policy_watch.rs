@@ -167,8 +167,9 @@ async fn run(
                 continue;
             }
             () = &mut updating => {
-                let next = queued.pop_front();
-                updating = next.map_or_else(Fuse::terminated, |next| update_topics(next, &topics, &*source, &clock).boxed().fuse());
+                if let Some(next) = queued.pop_front() {
+                    updating = update_topics(next, &topics, &*source, &clock).boxed().fuse();
+                }
                 continue;
             }
         };

@@ -7,7 +7,7 @@ use magnetar_proto_base::ids::Position;
 
 use super::dead_letter::Verdict;
 use super::preparing::Prepared;
-use super::state::{Subscription, tag};
+use super::state::{DELAYED_REPLAY_MAX, Subscription, tag};
 use super::{Context, Subscriptions};
 use crate::client::{Addressee, Delivery};
 use crate::compaction;
@@ -16,10 +16,6 @@ use crate::dispatch::{ConsumerId, EntryInfo, Leases, Offer, Routing, STICKY_RANG
 use crate::rates::{Allowance, Throttle};
 use crate::replication;
 use crate::request::SubscriptionType;
-
-/// Size of the replay set at which no more due delayed entries are moved into it. They use less memory in the
-/// delay heap.
-pub(super) const DELAYED_REPLAY_MAX: usize = 1_000;
 
 /// The result of trying to dispatch one entry.
 #[derive(PartialEq, Eq)]

@@ -14,7 +14,6 @@ use super::consumer::Consumer;
 use super::dead_letter::DeadLetterQueue;
 use super::delayed::Delayed;
 use super::deliveries::QueueHistory;
-use super::dispatching::DELAYED_REPLAY_MAX;
 use super::durability::Durability;
 use super::preparing::Preparation;
 use super::queue::Queue;
@@ -28,6 +27,10 @@ use crate::dispatch::{
 };
 use crate::rates::{Allowance, Counter, Throttle};
 use crate::request::{KeySharedPolicy, Name, SubscriptionType};
+
+/// Size of the replay set at which no more due delayed entries are moved into it. They use less memory in the
+/// delay heap.
+pub(super) const DELAYED_REPLAY_MAX: usize = 1_000;
 
 /// The counters in a subscription's stats.
 #[derive(Default)]

@@ -88,7 +88,7 @@ impl Protocol {
     /// Adds a consumer with the holder's number.
     async fn consume(&self, holder: u64, credit: i64, was_active: bool) {
         self.peer.join(holder, "s", SubscriptionType::Shared, 0).await;
-        self.command(QueueCommand::Consume { holder, consumer: holder, was_active, is_unlimited: false });
+        self.command(QueueCommand::Consume { holder, consumer: holder, was_active, prefetch: 0 });
         self.command(QueueCommand::Credit { consumer: holder, change: credit });
     }
 
@@ -447,7 +447,7 @@ async fn a_burst_waits_briefly_for_a_consumer_without_a_limit() {
             holder: 1,
             consumer: 1,
             was_active: false,
-            is_unlimited: true,
+            prefetch: u32::MAX,
         });
         queue.status(true).await;
         publish(&topic, &["taken", "late"]).await;

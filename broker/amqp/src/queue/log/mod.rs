@@ -136,7 +136,7 @@ async fn check_exists(amqp: &Amqp, queue: &Queue) -> Result<(), Closed> {
 }
 
 /// Makes a stream's topic keep its messages, without a limit unless the stream has one.
-async fn set_retention(amqp: &Amqp, topic: &TopicName, queue: &Queue) -> Result<(), StoreError> {
+pub(crate) async fn set_retention(amqp: &Amqp, topic: &TopicName, queue: &Queue) -> Result<(), StoreError> {
     let in_units = |limit: Option<u64>, unit: u64| {
         limit.map_or(-1, |limit| limit.div_ceil(unit).clamp(1, i32::MAX as u64) as i64)
     };

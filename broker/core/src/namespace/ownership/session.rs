@@ -27,7 +27,7 @@ const CONCURRENCY: usize = 16;
 impl Cluster {
     /// Returns whether this broker is known to have held its lease a moment ago. After a pause of the process
     /// or its machine, returns false until the lease has been verified.
-    pub(super) fn is_in_session(&self) -> bool {
+    pub fn is_in_session(&self) -> bool {
         let now = millis(self.clock.now());
         let silent = now.saturating_sub(self.pulse_ms.load(Ordering::Acquire));
         self.session.borrow().is_some() && silent < millis(self.lease / 2)
@@ -225,43 +225,53 @@ impl Cluster {
             tokio::select! {
                 () = self.stopped.given() => return,
                 event = boundaries.next() => match event {
-                    Some(WatchEvent::Changed { key, .. }) => {
-                        if let Some(namespace) = namespace_of(&key, layout::LOCAL_POLICIES) {
-                            self.boundaries.forget(&namespace);
-                        }
-                    }
-                    Some(WatchEvent::Deleted { key }) => {
-                        if let Some(namespace) = namespace_of(&key, layout::LOCAL_POLICIES) {
-                            self.boundaries.forget(&namespace);
-                            self.release_namespace(namespace);
-                        }
-                    }
-                    Some(WatchEvent::Resync) => self.boundaries.forget_all(),
+                    Some(event) => self.on_boundaries_event(event),
                     None => return,
                 },
                 event = owners.next() => match event {
-                    Some(WatchEvent::Deleted { key }) => {
-                        self.note_change();
-                        if let Some(bundle) = bundle_of(&key) {
-                            self.check_held(vec![bundle]);
-                        }
-                    }
-                    Some(WatchEvent::Changed { key, .. }) => {
-                        self.note_change();
-                        if let Some(bundle) = bundle_of(&key) {
-                            self.settle_claim(bundle);
-                        }
-                    }
-                    Some(WatchEvent::Resync) => {
-                        self.note_change();
-                        self.check_held(self.table.all());
-                        let open_claims = self.open_claims.lock().clone();
-                        for bundle in open_claims {
-                            self.settle_claim(bundle);
-                        }
-                    }
+                    Some(event) => self.on_owner_event(event),
                     None => return,
                 },
+            }
+        }
+    }
+
+    fn on_boundaries_event(self: &Arc<Self>, event: WatchEvent) {
+        match event {
+            WatchEvent::Changed { key, .. } => {
+                if let Some(namespace) = namespace_of(&key, layout::LOCAL_POLICIES) {
+                    self.boundaries.forget(&namespace);
+                }
+            }
+            WatchEvent::Deleted { key } => {
+                if let Some(namespace) = namespace_of(&key, layout::LOCAL_POLICIES) {
+                    self.boundaries.forget(&namespace);
+                    self.release_namespace(namespace);
+                }
+            }
+            WatchEvent::Resync => self.boundaries.forget_all(),
+        }
+    }
+
+    fn on_owner_event(self: &Arc<Self>, event: WatchEvent) {
+        self.note_change();
+        match event {
+            WatchEvent::Deleted { key } => {
+                if let Some(bundle) = bundle_of(&key) {
+                    self.check_held(vec![bundle]);
+                }
+            }
+            WatchEvent::Changed { key, .. } => {
+                if let Some(bundle) = bundle_of(&key) {
+                    self.settle_claim(bundle);
+                }
+            }
+            WatchEvent::Resync => {
+                self.check_held(self.table.all());
+                let open_claims = self.open_claims.lock().clone();
+                for bundle in open_claims {
+                    self.settle_claim(bundle);
+                }
             }
         }
     }

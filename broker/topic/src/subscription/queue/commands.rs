@@ -42,10 +42,10 @@ impl Subscriptions {
                         self.consumers.remove(&key_of(consumer));
                     }
                 }
-                QueueCommand::Consume { holder, consumer, was_active, is_unlimited } => {
+                QueueCommand::Consume { holder, consumer, was_active, prefetch } => {
                     if let Some((_, id)) = self.consumers.get(&key_of(consumer)) {
                         subscription.add_to_holder(holder, consumer, *id, was_active, cx);
-                        subscription.queue_mut().unlimited.extend(is_unlimited.then_some(*id));
+                        subscription.queue_mut().prefetches.insert(*id, prefetch);
                     }
                 }
                 QueueCommand::Cancel { holder, consumer } => {
@@ -205,7 +205,7 @@ impl Subscription {
     /// Requeues the messages of a consumer or a holder that is leaving.
     pub(in crate::subscription) fn requeue_all_of(&mut self, id: ConsumerId, cx: &Context<'_>) {
         self.queue_mut().active.take_if(|active| *active == id);
-        self.queue_mut().unlimited.remove(&id);
+        self.queue_mut().prefetches.remove(&id);
         for message in self.dispatcher.pool().pending.messages_of(id) {
             self.dispatcher.pool_mut().end_lease(message);
             self.requeue(message, cx);
@@ -269,13 +269,22 @@ impl Subscription {
 
     pub(super) fn is_exhausted(&self, message: MessageId, cx: &Context<'_>) -> bool {
         let failed = self.dispatcher.attempts().of(message);
+        failed > 0 && self.failed_attempts_max(cx).is_some_and(|max| failed > max)
+    }
+
+    /// Returns whether a message has failed before, and is given up if it fails again.
+    pub(super) fn is_last_attempt(&self, message: MessageId, cx: &Context<'_>) -> bool {
+        let failed = self.dispatcher.attempts().of(message);
+        failed > 0 && self.failed_attempts_max(cx) == Some(failed)
+    }
+
+    fn failed_attempts_max(&self, cx: &Context<'_>) -> Option<u32> {
         let of_policy = || cx.topic.policies.dead_letters.of(&cx.topic.name, &self.name).map(|(max, _)| max);
-        failed > 0
-            && self.queue().options.failed_attempts_max.or_else(of_policy).is_some_and(|max| failed > max)
+        self.queue().options.failed_attempts_max.or_else(of_policy)
     }
 
     /// Removes a message at once if it gets no dead letter, and otherwise when its entry has been read.
-    fn make_leave(&mut self, message: MessageId, exit: Exit, cx: &Context<'_>) {
+    pub(super) fn make_leave(&mut self, message: MessageId, exit: Exit, cx: &Context<'_>) {
         if self.target_of(exit, cx).is_some() {
             self.queue_mut().leaving.insert(message, exit);
             self.queue_mut().leaving_order.push_back(message.position);

@@ -128,12 +128,13 @@ pub enum QueueCommand {
         holder: u64,
     },
     /// Gives a holder a consumer that has just subscribed. `was_active` restores a single active consumer after a move.
-    /// `is_unlimited` says that its permits only pace it, so a message should briefly wait for more before it is dropped.
+    /// While it holds fewer than `prefetch` messages, its permits only pace it, so a message briefly waits for more before
+    /// it is dropped.
     Consume {
         holder: u64,
         consumer: u64,
         was_active: bool,
-        is_unlimited: bool,
+        prefetch: u32,
     },
     /// Removes a consumer. Its holder keeps its messages.
     Cancel {

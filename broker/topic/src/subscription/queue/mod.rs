@@ -54,8 +54,8 @@ pub(super) struct Queue {
     opening: Opening,
     /// The only consumer that is served, if the queue has a single active consumer.
     active: Option<ConsumerId>,
-    /// The consumers that get more permits as fast as they take their messages.
-    unlimited: BTreeSet<ConsumerId>,
+    /// The number of messages up to which each consumer gets more permits as fast as it takes them.
+    prefetches: BTreeMap<ConsumerId, u32>,
     /// The source of the consumers' turns.
     turns: u64,
     /// All ready entries, if the queue has priorities or a length limit. Other queues deliver straight from the log.
@@ -262,7 +262,7 @@ impl Subscriptions {
             awaited_until: base.now() + RESUME_TIMEOUT,
             opening: Opening::Unneeded,
             active: None,
-            unlimited: BTreeSet::new(),
+            prefetches: BTreeMap::new(),
             turns: 0,
             ranking: (options.priority_max > 0 || options.limit.is_set()).then(Ranking::default),
             inherited: base.readable_up_to(),

@@ -17,6 +17,8 @@ use crate::subscription::state::Subscription;
 /// Time for which a new message may take to reach a consumer that is waiting already, although its time to live is 0 or the
 /// queue is over its limit.
 const IMMEDIATE_MS: u64 = 250;
+/// Number of dead letters that may wait for a target that refuses them, before the queue waits too.
+const WAITING_LETTERS_MAX: usize = 200_000;
 /// Number of messages that a queue's clients may hold although its tenant's memory for queues is exhausted.
 const GUARANTEED_LEASES: u32 = 64;
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +46,9 @@ impl Subscription {
                 break;
             }
         }
-        let leases = self.dispatcher.pool().unacked as usize + self.dispatcher.attempts().len();
+        let leases = self.dispatcher.pool().unacked as usize
+            + self.dispatcher.attempts().len()
+            + self.queue().leaving.len();
         let queue = self.queue_mut();
         queue.charge.set(LEASE_BYTES * leases + queue.ranking.as_ref().map_or(0, Ranking::memory_bytes));
         self.answer(is_opening, cx);
@@ -221,24 +225,25 @@ impl Subscription {
         traits: Traits,
         cx: &Context<'_>,
     ) -> Outcome {
+        self.end_pull_before_last_attempt(message, cx);
         let taker = self.next_taker(message, cx);
         let queue = self.queue();
         let due_ms = entry.time_ms().max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
-        let has_unlimited =
-            queue.active.map_or(!queue.unlimited.is_empty(), |active| queue.unlimited.contains(&active));
-        let is_awaited = (taker.is_some() || has_unlimited) && self.dispatcher.attempts().of(message) == 0;
-        let awaited_until_ms = if is_awaited { due_ms.min(cx.now_ms) + IMMEDIATE_MS } else { 0 };
         let ttl_ms = traits.ttl_ms.into_iter().chain(queue.options.message_ttl_ms).min();
-        let expires_ms = ttl_ms
-            .map(|ttl_ms| due_ms.saturating_add(ttl_ms).max(if ttl_ms == 0 { awaited_until_ms } else { 0 }));
+        let has_consumer = matches!(taker, Some(Taker::Consumer(_)));
         let overflows = queue.options.drops_head
-            && !matches!(taker, Some(Taker::Consumer(_)))
+            && !has_consumer
             && queue
                 .ranking
                 .as_ref()
                 .is_some_and(|ranking| queue.options.limit.is_exceeded_by(ranking.amount()));
+        let has_room = !has_consumer && (overflows || ttl_ms == Some(0)) && self.has_consumer_with_room();
+        let is_awaited = (taker.is_some() || has_room) && self.dispatcher.attempts().of(message) == 0;
+        let awaited_until_ms = if is_awaited { due_ms.min(cx.now_ms) + IMMEDIATE_MS } else { 0 };
+        let expires_ms = ttl_ms
+            .map(|ttl_ms| due_ms.saturating_add(ttl_ms).max(if ttl_ms == 0 { awaited_until_ms } else { 0 }));
         let dropped_ms =
-            overflows.then_some(if has_unlimited && due_ms <= cx.now_ms { awaited_until_ms } else { 0 });
+            overflows.then_some(if has_room && due_ms <= cx.now_ms { awaited_until_ms } else { 0 });
         let exit = if expires_ms.is_some_and(|at_ms| at_ms <= cx.now_ms) {
             Exit::Expired
         } else if self.is_exhausted(message, cx) {
@@ -264,8 +269,25 @@ impl Subscription {
         if exit == Exit::Exhausted && !self.is_exhausted(message, cx) {
             return self.offer_message(entry, message, traits, cx);
         }
-        self.queue_mut().has_seen_head = self.dead_letters.is_full() && self.dead_letters.is_failing();
+        let is_stuck = self.dead_letters.is_full() && self.dead_letters.is_failing();
+        // The message waits aside, so that those behind it are still delivered.
+        if is_stuck && self.queue().leaving.len() < WAITING_LETTERS_MAX && !self.queue().charge.is_exhausted()
+        {
+            self.make_leave(message, exit, cx);
+            return Outcome::Handled;
+        }
+        self.queue_mut().has_seen_head = is_stuck;
         Outcome::Refused
+    }
+
+    /// Returns whether a consumer that may get the next message holds fewer than its prefetch limit.
+    fn has_consumer_with_room(&self) -> bool {
+        let queue = self.queue();
+        let members = &self.dispatcher.pool().members;
+        queue.prefetches.iter().any(|(id, prefetch)| {
+            queue.active.is_none_or(|active| active == *id)
+                && members.get(*id).is_some_and(|member| member.unacked < *prefetch)
+        })
     }
 
     /// Returns whether the limits on rates, on unacknowledged messages and on memory allow another lease.

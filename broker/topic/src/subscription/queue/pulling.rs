@@ -59,6 +59,15 @@ impl Subscription {
             .is_some_and(|pull| !pull.terms.is_ordered || self.unsettled() <= pull.taken.len())
     }
 
+    /// Gives a message's last attempt a pull of its own, so that a message that kills its consumer takes no others with it.
+    pub(super) fn end_pull_before_last_attempt(&mut self, message: MessageId, cx: &Context<'_>) {
+        let has_others = self.queue().pulls.front().is_some_and(|pull| !pull.taken.is_empty());
+        if has_others && self.is_last_attempt(message, cx) {
+            let queue = self.queue_mut();
+            queue.pulled.extend(queue.pulls.pop_front());
+        }
+    }
+
     pub(super) fn hand_to_pull(&mut self, entry: &Entry, id: MessageId, cx: &Context<'_>) {
         let mut pull = self.queue_mut().pulls.pop_front().expect("a pull was chosen");
         self.dispatcher.pool_mut().lend(lease_holder(pull.terms.holder), id, 1);
@@ -70,7 +79,8 @@ impl Subscription {
         let bytes = entry.bytes.len().max(entry.summary.uncompressed_size as usize);
         pull.bytes += bytes / id.part.map_or(1, |part| part.size as usize);
         pull.taken.push(PulledMessage { id, entry: entry.clone(), delivery });
-        if pull.taken.len() < pull.terms.count_max && pull.bytes < pull.terms.bytes_max {
+        let has_room = pull.taken.len() < pull.terms.count_max && pull.bytes < pull.terms.bytes_max;
+        if has_room && !self.is_last_attempt(id, cx) {
             self.queue_mut().pulls.push_front(pull);
         } else {
             self.queue_mut().pulled.push(pull);
