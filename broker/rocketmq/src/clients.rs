@@ -81,7 +81,7 @@ impl Member {
 pub(crate) enum Notice {
     MembersChanged(String),
     /// Asks a producer for the outcome of a half message, which is in the encoding of a pull.
-    CheckBack(Held, Bytes),
+    CheckBack(Held, Bytes, Charge),
     /// Sends a request of the remoting protocol, and returns the body of a successful response.
     Request(Request, Bytes, oneshot::Sender<Bytes>),
 }
@@ -348,8 +348,12 @@ impl Rocket {
                     topic.parse().map_err(|error| Kind::Invalid.because(error))?,
                 ));
                 for (contact, client) in producers {
+                    // The check is repeated later if the notices that producers have not read fill the memory.
+                    let account = self.service.accounts.of_tenant(client.namespace.tenant());
                     if client.check(permission.clone()).await.is_ok()
-                        && contact.notices.try_send(Notice::CheckBack(*held, payload.clone())).is_ok()
+                        && !account.is_scarce(Purpose::Responses)
+                        && let charge = account.charge(Purpose::Responses, payload.len())
+                        && contact.notices.try_send(Notice::CheckBack(*held, payload.clone(), charge)).is_ok()
                     {
                         return Ok(Answer::Flag(true).into());
                     }

@@ -3,14 +3,16 @@
 //! A request reads only while it has one of its connection's turns, and waits without one. A client that does not take
 //! its responses therefore makes the broker hold only a few of them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::select_all;
+use futures::future::{join_all, select_all};
 use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::access::Client;
@@ -18,6 +20,9 @@ use crate::calls::{Answer, Bounds, GroupWork, Pop, Pull, Pulled};
 use crate::failure::{Kind, Outcome};
 
 const TURNS: usize = 8;
+/// Maximum number of queues in which a group is started at once, and of groups that a connection remembers for that.
+const STARTS_AT_A_TIME: usize = 32;
+const STARTED_MAX: usize = 256;
 /// The memory that is charged for a read before its size is known.
 const RESERVED_BYTES: usize = 512 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -34,6 +39,8 @@ pub(crate) struct Turn {
 /// The state that the pulls and pops of one connection share.
 pub(crate) struct Receiver {
     turns: Arc<Semaphore>,
+    /// The topics and groups that this connection has given an offset in every queue.
+    started: Mutex<BTreeSet<(TopicName, String)>>,
     /// Ends all waits, because the connection is closing.
     pub(crate) closing: Signal,
 }
@@ -47,7 +54,7 @@ pub(crate) struct PullResult {
 
 impl Receiver {
     pub(crate) fn new() -> Receiver {
-        Receiver { turns: Arc::new(Semaphore::new(TURNS)), closing: Signal::new() }
+        Receiver { turns: Arc::new(Semaphore::new(TURNS)), started: Mutex::default(), closing: Signal::new() }
     }
 
     /// Waits for a turn and for memory. While that is scarce, a turn takes the place of all others.
@@ -104,6 +111,9 @@ impl Receiver {
         let deadline = rocket.now() + wait.min(WAIT_MAX);
         let first = rocket.service.random.next_u64() as usize % partitions.len();
         partitions.rotate_left(first);
+        if !pop.starts_at_oldest && partitions.len() > 1 {
+            Box::pin(self.start_everywhere(client, &partitions, group)).await?;
+        }
         loop {
             let turn = self.turn(client).await;
             client.check_consumer(&topic, group).await?;
@@ -126,6 +136,28 @@ impl Receiver {
             let ready = self.wait(client, &partitions, group, None, deadline).await?;
             partitions.rotate_left(ready);
         }
+    }
+
+    /// Gives a group an offset in each queue at its first pop. It would otherwise skip what a queue gets before the group
+    /// first pops there.
+    async fn start_everywhere(&self, client: &Client, partitions: &[TopicName], group: &str) -> Outcome {
+        let key = (partitions[0].without_partition(), group.to_owned());
+        if self.started.lock().contains(&key) {
+            return Ok(());
+        }
+        client.check_consumer(&key.0, group).await?;
+        for some in partitions.chunks(STARTS_AT_A_TIME) {
+            let start = GroupWork::Wait { offset: None, timeout: Duration::ZERO };
+            // The pop reports a queue that is unavailable.
+            join_all(some.iter().map(|partition| client.rocket.ask_for(partition, group, start.clone())))
+                .await;
+        }
+        let mut started = self.started.lock();
+        if started.len() >= STARTED_MAX {
+            started.clear();
+        }
+        started.insert(key);
+        Ok(())
     }
 
     /// Waits until one of the partitions may have something, and returns its index.

@@ -58,6 +58,19 @@ class Features(unittest.TestCase):
         self.assertEqual(client.bodies("t", group="pulling") + client.bodies("%RETRY%pulling", group="pulling"), ["a", "retry"])
         self.assertEqual([message.body for message in client.pop("t", group="popping")], ["a"])
 
+    def test_the_first_pop_gives_a_group_an_offset_in_every_queue(self):
+        on, client = self.start()
+        client.create("t", 4)
+        for queue in range(4):
+            client.send("t", queue, queue)
+        client.request(200050, topic="t", consumerGroup="g", queueId=-1, maxMsgNums=1, invisibleTime=60_000, initMode=1)
+        self.assertEqual([on.admin(f"topics subscriptions t-partition-{queue}") for queue in range(4)], [["g"]] * 4)
+
+    def test_the_route_for_a_new_topic_has_no_more_queues_than_the_topic_will(self):
+        on, client = self.start()
+        on.text("/admin/v2/namespaces/public/default/autoTopicCreation", {"allowAutoTopicCreation": True, "topicType": "partitioned", "defaultNumPartitions": 2})
+        self.assertRegex(client.request(105, topic="TBW102")[1].decode(), r'"writeQueueNums": ?2\b')
+
     def test_every_protocol_reads_what_the_others_wrote(self):
         on, client = self.start("--kafka-port 0")
         client.create("t")

@@ -85,6 +85,9 @@ fn jms_value<'a>(message: &'a SingleMessageMetadata, name: &str) -> Option<Value
         "JMSDeliveryMode" => {
             Some(text(if property(name) == Some("1") { "NON_PERSISTENT" } else { "PERSISTENT" }))
         }
+        // A message is selected before its first delivery.
+        "JMSXDeliveryCount" => Some(Value::Integer(1)),
+        "JMSRedelivered" => Some(Value::Boolean(false)),
         "JMSXGroupID" => message.partition_key.as_deref().map(text),
         _ => {
             let value = property(name)?;

@@ -139,7 +139,12 @@ pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
     );
     tokio::select! {
         biased;
-        served = &mut connection => return served.unwrap_or_else(|error| tracing::debug!(peer = door.link.peer, %error, "a RocketMQ gRPC connection ended")),
+        served = &mut connection => {
+            if let Err(error) = served {
+                tracing::debug!(peer = door.link.peer, %error, "a RocketMQ gRPC connection ended");
+            }
+            return;
+        }
         () = shared.renewals.run(&door.rocket) => {}
         () = closer.closed.given() => {}
     }

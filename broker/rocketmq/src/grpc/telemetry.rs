@@ -88,7 +88,7 @@ impl Session {
     }
 
     fn check_back(&self, notice: Notice) -> Option<api::Telemetry> {
-        let Notice::CheckBack((ledger, entry), encoded) = notice else { return None };
+        let Notice::CheckBack((ledger, entry), encoded, _charge) = notice else { return None };
         let (place, message) = Message::decode_all(encoded).ok()?.pop()?;
         let topic = self.topics.iter().find(|topic| full_name(Some(topic)) == place.topic)?;
         let check_back = api::CheckBack {

@@ -26,7 +26,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time without a request after which a group is no longer kept in memory.
 const IDLE_TIME: Duration = Duration::from_secs(60);
-/// Age up to which the first message of a queue makes a new group start there, as it does in RocketMQ.
+/// A new group starts at the first message of a queue that has at most this many, or whose first message is this recent.
+/// RocketMQ does so while that message is likely to be in the page cache.
+const YOUNG_MESSAGES: u64 = 1_000_000;
 const YOUNG_MS: u64 = 3_600_000;
 
 pub(super) struct Group {
@@ -154,6 +156,10 @@ impl Group {
                 .into());
             }
             GroupWork::Unlock { client } => partition.locks.unlock(&self.name, client),
+            // A wait without a timeout only gives the group its offset in this queue.
+            GroupWork::Wait { offset: None, timeout: Duration::ZERO } => {
+                self.offset_or_start(rocket, partition, partition.default_start(rocket)).await?;
+            }
             GroupWork::Wait { offset: None, timeout } => {
                 _ = rocket.within(*timeout, self.wait_for_pop()).await
             }
@@ -396,10 +402,18 @@ impl Group {
 }
 
 impl Partition {
-    /// Returns whether the partition still has its first message, and that is recent.
-    pub(super) async fn is_young(&self, rocket: &Rocket) -> Outcome<bool> {
+    /// Returns the offset of a new group that has not asked for the oldest message.
+    pub(super) async fn default_start(&self, rocket: &Rocket) -> Outcome<u64> {
+        Ok(if self.is_young(rocket).await? { 0 } else { self.bounds().end })
+    }
+
+    /// Returns whether the partition still has its first message, and is short or recent.
+    async fn is_young(&self, rocket: &Rocket) -> Outcome<bool> {
         if self.bounds().start > 0 {
             return Ok(false);
+        }
+        if self.bounds().end <= YOUNG_MESSAGES {
+            return Ok(true);
         }
         Ok(self
             .find(0)

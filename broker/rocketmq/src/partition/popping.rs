@@ -151,9 +151,11 @@ impl Group {
     ) -> Outcome<Arc<Engine>> {
         self.detach();
         let start = async {
-            let starts_at_oldest =
-                pop.is_some_and(|pop| pop.starts_at_oldest) || partition.is_young(rocket).await?;
-            Ok(if starts_at_oldest { 0 } else { partition.bounds().end })
+            if pop.is_some_and(|pop| pop.starts_at_oldest) {
+                Ok(0)
+            } else {
+                partition.default_start(rocket).await
+            }
         };
         self.offset_or_start(rocket, partition, start).await?;
         // No message is exhausted before a pop has brought the group's limit.

@@ -62,12 +62,11 @@ impl Partition {
     async fn refresh(&self, rocket: &Rocket, writer: &mut Option<Open>, changes: u64) -> Outcome {
         if let Some(open) = writer.as_mut().filter(|open| !open.closed.is_given()) {
             // A producer goes on while the policies cannot be read.
-            if let Err(error @ ClientError::SchemaRequired) =
-                rocket.service.producer_schema(&self.name, None).await
-            {
-                return Err(error.into());
+            match rocket.service.unless_silent(rocket.service.producer_schema(&self.name, None)).await {
+                Ok(Err(error @ ClientError::SchemaRequired)) => return Err(error.into()),
+                Ok(_) => open.checked = changes,
+                Err(_) => {}
             }
-            open.checked = changes;
             return Ok(());
         }
         let (events, received) = mpsc::unbounded_channel();

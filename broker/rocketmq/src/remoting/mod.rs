@@ -312,7 +312,7 @@ impl Connection {
             Notice::MembersChanged(group) => {
                 Command::new(code::MEMBERS_CHANGED).with("consumerGroup", group).one_way()
             }
-            Notice::CheckBack(_, encoded) => {
+            Notice::CheckBack(_, encoded, _charge) => {
                 let Some((place, half)) =
                     Message::decode_all(encoded.clone()).ok().and_then(|mut messages| messages.pop())
                 else {

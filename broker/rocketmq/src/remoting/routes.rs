@@ -53,8 +53,14 @@ impl Request<'_> {
         let topic = self.topic()?;
         let (queues, permissions, has_standby) = match topic.local() {
             TEMPLATE_TOPIC => {
-                self.rocket.service.topics.first_use(&topic).await?.ok_or_else(|| no_topic(&topic))?;
-                (TEMPLATE_QUEUES, READ_AND_WRITE | INHERIT, false)
+                // A producer uses these queues until it reads the new topic's own route.
+                let partitions =
+                    self.rocket.service.topics.first_use(&topic).await?.ok_or_else(|| no_topic(&topic))?;
+                (
+                    if partitions == 0 { TEMPLATE_QUEUES } else { partitions.min(TEMPLATE_QUEUES) },
+                    READ_AND_WRITE | INHERIT,
+                    false,
+                )
             }
             CLUSTER | REPLY_TOPIC => (1, READ_AND_WRITE, false),
             _ => {
