@@ -56,6 +56,37 @@ class Unread(unittest.TestCase):
         group.commit(offsets=[rdkafka.TopicPartition("t", 0, 25)], asynchronous=False)
         wait_for(lambda: 15 < records.watermarks(on, "t")[0] <= 25)
 
+    def test_a_kafka_group_holds_a_partition_that_was_empty_at_its_last_commit(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 2")
+        on.admin("topics create-subscription t -s queue")
+        group = records.consumer(on, "g")
+        self.addCleanup(group.close)
+        records.watermarks(on, "t")
+        group.commit(offsets=[rdkafka.TopicPartition("t", 0, 0)], asynchronous=False)
+        for first in range(0, len(VALUES), 10):
+            on.admin("topics unload t")
+            records.produce(on, "t", VALUES[first : first + 10], (0, 1))
+        group.commit(offsets=[rdkafka.TopicPartition("t", 0, len(VALUES))], asynchronous=False)
+        on.admin("topics clear-backlog t -s queue")
+        wait_for(lambda: records.watermarks(on, "t")[0])
+        self.assertEqual(on.payloads("t-partition-1"), VALUES)
+
+    def test_truncation_spares_an_open_transaction(self):
+        on = self.on
+        consumer = on.client.subscribe("t", "s")
+        producer = rdkafka.Producer({"bootstrap.servers": on.process.told["kafka"], "transactional.id": "x", "log_level": 0})
+        on.send("t", ["before"])
+        consumer.close()
+        producer.init_transactions(SOON)
+        producer.begin_transaction()
+        producer.produce("t", "first")
+        producer.flush(SOON)
+        on.admin("topics truncate t")
+        producer.produce("t", "second")
+        producer.commit_transaction(SOON)
+        self.assertEqual([message.data() for message in receive(on.client.subscribe("t", "s"), 2)], [b"first", b"second"])
+
     def test_eviction_spares_what_an_open_transaction_keeps_from_a_consumer(self):
         on = self.on
         consumer = on.client.subscribe("t", "s")

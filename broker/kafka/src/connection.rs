@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use magnetar_broker_core::service;
-use magnetar_broker_core::session::{Evicted, Intake, Payer, UNCHARGED_BYTES};
+use magnetar_broker_core::session::{Intake, Payer, UNCHARGED_BYTES};
 use magnetar_broker_core::transactions::Origin;
 use magnetar_broker_topic::ConnectionId;
 use magnetar_common::clock::SharedClock;
@@ -19,7 +19,7 @@ use magnetar_common::shutdown::Signal;
 use magnetar_proto_kafka::frame::{Header, LENGTH_BYTES, RequestError};
 use magnetar_proto_kafka::messages::api_versions_response;
 use magnetar_proto_kafka::text;
-use magnetar_proto_kafka::{Api, Code, ProtocolError, produce};
+use magnetar_proto_kafka::{Api, Code, produce};
 use tokio::io::AsyncReadExt;
 
 use super::context::{Context, Operation};
@@ -29,6 +29,7 @@ use super::produce::ProduceState;
 use super::quotas::{ClientQuotas, Direction};
 use super::share::ShareSessions;
 use super::{KafkaHandler, REQUEST_ITEMS_MAX};
+use crate::close_reason::CloseReason;
 
 /// Maximum frame size before authentication. Fits the longest token.
 const UNAUTHENTICATED_BYTES_MAX: usize = 24 << 10;
@@ -50,30 +51,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks for timed-out requests, unused partitions and an idle connection.
 const TICK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The reason why a connection ended.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum CloseReason {
-    #[error(transparent)]
-    Disconnected(#[from] io::Error),
-    /// The broker closes the connection, for the given reason.
-    #[error("{0}")]
-    Rejected(String),
-    #[error(transparent)]
-    Request(#[from] RequestError),
-}
-
-impl From<ProtocolError> for CloseReason {
-    fn from(error: ProtocolError) -> Self {
-        CloseReason::Request(error.into())
-    }
-}
-
-impl From<Evicted> for CloseReason {
-    fn from(evicted: Evicted) -> Self {
-        CloseReason::Rejected(evicted.to_string())
-    }
-}
 
 /// The handle through which the rest of the broker closes a Kafka connection.
 struct Closer(Signal);
@@ -124,10 +101,13 @@ pub(crate) async fn serve(handler: Arc<KafkaHandler>, stream: Stream, link: Link
         large_frame_bytes: None,
         out: BytesMut::new(),
     };
+    let login_timeout = service.clock.sleep(deadline.saturating_sub(service.clock.now()));
     let reason = tokio::select! {
         biased;
         () = closed.given() => return,
-        () = link.overdue(service.clock.sleep(deadline.saturating_sub(service.clock.now()))) => CloseReason::Rejected("the client did not authenticate before the timeout".into()),
+        () = link.overdue(login_timeout) => {
+            CloseReason::Rejected("the client did not authenticate before the timeout".into())
+        }
         Err(reason) = connection.run() => reason,
     };
     match reason {

@@ -66,7 +66,7 @@ impl Context {
     }
 
     pub(super) async fn check(&self, permission: Permission, refused: Code) -> Result<(), KafkaError> {
-        self.session.check(&permission).await.map_err(|denied| match denied {
+        self.session.check_again(&permission).await.map_err(|denied| match denied {
             Denied::Forbidden { .. } => KafkaError::new(refused, denied),
             Denied::Unknown(error) => KafkaError::new(RETRIABLE, error),
         })
@@ -187,7 +187,8 @@ impl Context {
         enter: impl FnOnce(OpenPartition) -> F,
     ) -> Result<T, KafkaError> {
         let open = async {
-            let checked = self.service.policies.changes().count();
+            // The first use checks the permission again, because outdated grants may allow it here.
+            let checked = self.service.policies.changes().count().wrapping_sub(1);
             let (_, topic) = self.partition(name, number, operation).await?;
             let purpose = if operation == Operation::Write { Purpose::Publish } else { Purpose::Read };
             let handle = self.service.topics.get_or_load_for(&topic, false, purpose).await?;

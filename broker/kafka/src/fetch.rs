@@ -20,7 +20,7 @@ use magnetar_proto_kafka::{Code, batch};
 use tokio::sync::watch;
 
 use super::REQUEST_ITEMS_MAX;
-use super::connection::CloseReason;
+use super::close_reason::CloseReason;
 use super::context::{Context, OpenPartition, Operation};
 use super::error::{KafkaError, RETRIABLE};
 use super::fetch_session::{self, FetchSession, Wanted};

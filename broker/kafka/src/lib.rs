@@ -9,6 +9,7 @@
 //! paths.
 
 mod access;
+mod close_reason;
 mod commits;
 mod config;
 mod configs;

@@ -21,7 +21,7 @@ use magnetar_proto_kafka::messages::sasl_handshake_response::SaslHandshakeRespon
 use magnetar_proto_kafka::{Code, text};
 
 use super::KafkaHandler;
-use super::connection::CloseReason;
+use super::close_reason::CloseReason;
 use super::context::Context;
 use super::error::{KafkaError, error_fields};
 use super::sasl::{MECHANISMS, Mechanism, SaslLogin};

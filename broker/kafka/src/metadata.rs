@@ -40,6 +40,10 @@ impl Context {
         request: MetadataRequestData,
         header: &Header,
     ) -> MetadataResponseData {
+        // A broker without a lease knows no leader. Its clients ignore an empty response, and go on with those they know.
+        if self.service.cluster.as_ref().is_some_and(|cluster| !cluster.is_in_session()) {
+            return MetadataResponseData::default();
+        }
         let found = match request.topics.filter(|topics| header.version > 0 || !topics.is_empty()) {
             Some(mut requested) => {
                 let mut seen = HashSet::new();

@@ -25,7 +25,7 @@ use magnetar_proto_kafka::{Code, Text, text};
 use tokio::sync::{mpsc, watch};
 
 use super::REQUEST_ITEMS_MAX;
-use super::connection::CloseReason;
+use super::close_reason::CloseReason;
 use super::context::{Context, OpenPartition, Operation};
 use super::error::{KafkaError, RETRIABLE, error_fields};
 use super::settings::ProduceSettings;
@@ -257,8 +257,12 @@ impl ProduceState {
                  sessions",
         );
         if context.recheck(&mut session.opened, Operation::Write).await? {
-            session.settings =
-                context.produce_settings(&session.opened.topic).await.unwrap_or(session.settings);
+            let settings = context.service.unless_silent(context.produce_settings(&session.opened.topic));
+            match Box::pin(settings).await {
+                Ok(Ok(settings)) => session.settings = settings,
+                // The next batch tries again.
+                _ => session.opened.checked = session.opened.checked.wrapping_sub(1),
+            }
         }
         let ProduceSettings { batch_bytes_max, needs_keys, has_append_time } = session.settings;
         if batch.len() > batch_bytes_max {

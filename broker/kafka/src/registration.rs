@@ -288,7 +288,9 @@ impl Groups for KafkaProtocol {
                 .each(|_| true, |name, description, offsets| group(name, &description, offsets.iter()));
             tokio::time::timeout(timeout, all).await.ok()?.ok()
         });
-        join_all(groups).map(|groups| groups.into_iter().flatten().flatten().collect()).boxed()
+        join_all(groups)
+            .map(|answers| answers.into_iter().flat_map(Option::unwrap_or_default).collect())
+            .boxed()
     }
 }
 
@@ -329,9 +331,10 @@ async fn slowest_offset(
         let described = described.clone();
         let only = topic.partition();
         let of_group = move |_: &GroupName, _, offsets: &BTreeMap<_, _>| {
-            offsets_in(offsets, &described, only)
-                .filter_map(|(_, committed)| u64::try_from(committed.offset).ok())
-                .min()
+            let valid = |(_, committed): (_, &CommittedOffset)| u64::try_from(committed.offset).ok();
+            // A group that reads the topic commits nothing in a partition that has been empty so far.
+            let from_start = || offsets_in(offsets, &described, None).find_map(valid).map(|_| 0);
+            offsets_in(offsets, &described, only).filter_map(valid).min().or_else(from_start)
         };
         let coordinator = kafka.coordinator(shard).await.map_err(unavailable)?;
         lowest.extend(

@@ -7,7 +7,7 @@ use magnetar_proto_kafka::frame::{Header, RequestError};
 use magnetar_proto_kafka::messages::*;
 
 use super::REQUEST_ITEMS_MAX;
-use super::connection::CloseReason;
+use super::close_reason::CloseReason;
 use super::context::Context;
 
 impl Context {

@@ -12,7 +12,7 @@ use magnetar_proto_kafka::messages::metadata_request::{MetadataRequestData, Meta
 use magnetar_proto_kafka::messages::metadata_response::MetadataResponsePartition;
 use magnetar_proto_kafka::text;
 
-use super::connection::CloseReason;
+use super::close_reason::CloseReason;
 use super::context::Context;
 
 /// Maximum number of partitions in a page. Kafka has the same default.

@@ -478,6 +478,9 @@ impl Topic {
 
     async fn truncate(&mut self) -> Result<(), TopicError> {
         let Some(last) = self.base.log.stored()?.last_confirmed() else { return Ok(()) };
+        // The messages of an open transaction stay, so that its commit delivers all of them.
+        let last = if self.base.is_readable(last) { Some(last) } else { self.base.stable_mark().position() };
+        let Some(last) = last else { return Ok(()) };
         for name in self.subscriptions.names() {
             self.subscriptions.skip_to(&name, Some(last), &mut self.base).await?;
         }

@@ -32,6 +32,19 @@ class Sharing(Case):
         self.on.produce("risky", ["crash"])
         self.assertEqual(self.consume("risky", 1) + self.consume("risky", 1), ["0:crash:1", "0:crash:2"])
 
+    def test_a_record_that_kills_its_member_takes_no_other_with_it(self):
+        self.prepare("mixed", settings=",share.record.lock.duration.ms=2000,share.delivery.count.limit=2")
+        self.on.produce("mixed", ["crash", "a", "b"], linger_ms=500)
+        self.assertEqual(self.consume("mixed", 3), ["0:crash:1"])
+        # The member ends after the fetch that has its one record.
+        self.assertEqual(self.consume("mixed", 1), ["0:crash:2"])
+
+    def test_a_group_cannot_take_the_name_of_one_of_the_brokers_cursors(self):
+        self.on.create("kept")
+        self.on.produce("kept", ["a"])
+        with self.assertRaises(AssertionError):
+            self.on.tool(SHARER, "__compaction kept 1")
+
     def test_rejected_and_exhausted_records_become_dead_letters(self):
         on = self.on
         self.prepare("picky")

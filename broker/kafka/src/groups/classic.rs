@@ -14,8 +14,8 @@ use magnetar_proto_kafka::Code;
 
 use super::assignors::SubscribedTopic;
 use super::embedded::{self, PROTOCOL_TYPE};
-use super::group::{MEMBERS_MAX, MemberDescription, MemberIdentity};
 use super::headroom::{Growth, Headroom};
+use super::member::{MEMBERS_MAX, MemberDescription, MemberIdentity};
 use super::outbox::{Outbox, Reply};
 
 /// Time without a new member that an empty group waits before it completes its first rebalance. Members

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use magnetar_proto_kafka::Code;
 
 use super::assignors::{self, Assignor, Partitions, SubscribedTopic};
-use super::group::{MEMBERS_MAX, MemberDescription, MemberIdentity};
 use super::headroom::{Growth, Headroom};
+use super::member::{MEMBERS_MAX, MemberDescription, MemberIdentity};
 
 /// Kafka's default session timeout.
 pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(45);

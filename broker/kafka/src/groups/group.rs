@@ -3,34 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::Code;
 
-use super::assignors::{Partitions, SubscribedTopic};
 use super::classic::{Classic, State};
-use super::consumer::{
-    ConsumerHeartbeat, ConsumerHeartbeatResponse, Consumers, JOIN_EPOCH, Member, Subscription,
-};
+use super::consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, Consumers, JOIN_EPOCH, Member};
 use super::headroom::{Growth, Headroom};
+use super::member::{MemberDescription, MemberIdentity};
 use super::outbox::Outbox;
-use super::pending::PendingOffsets;
+use super::pending::{PendingOffsets, cost};
 use super::{GroupName, migration, parse_topic, records};
-
-pub(super) const MEMBERS_MAX: usize = 1_000;
 
 /// Retention time of a committed offset. As in Kafka, an offset expires when this time has passed since both
 /// its commit and the departure of the group's last member.
 pub(super) const OFFSET_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
-
-/// The identity that a request claims: member id, instance id and generation.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct MemberIdentity {
-    pub(crate) member: String,
-    pub(crate) instance: Option<String>,
-    /// The generation or member epoch. Negative for a client that is not a member of the group.
-    pub(crate) generation: i32,
-}
 
 /// A topic (partitioned or not) and a partition number.
 pub(crate) type Partition = (TopicName, i32);
@@ -61,24 +47,6 @@ pub(crate) struct Description {
     pub(crate) members: Vec<MemberDescription>,
 }
 
-/// The description of a group member. Has the fields of both the classic and the consumer protocol.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct MemberDescription {
-    pub(crate) id: String,
-    pub(crate) instance: Option<String>,
-    pub(crate) client_id: String,
-    pub(crate) host: String,
-    pub(crate) metadata: Bytes,
-    pub(crate) assignment: Bytes,
-    /// Whether the member uses the classic protocol in a group of the consumer protocol.
-    pub(crate) is_classic: bool,
-    pub(crate) epoch: i32,
-    pub(crate) subscription: Subscription,
-    pub(crate) topics: Vec<SubscribedTopic>,
-    pub(crate) assigned: Partitions,
-    pub(crate) target: Partitions,
-}
-
 /// A consumer group with its offsets. At most one of `classic` and `consumers` has members.
 #[derive(Default)]
 pub(super) struct Group {
@@ -96,10 +64,6 @@ pub(super) struct Group {
     pub(super) empty_since_ms: Option<u64>,
     /// The memory that is currently charged to the group's namespace for this group.
     pub(super) charged_bytes: usize,
-}
-
-pub(super) fn cost((topic, _): &Partition, committed: &CommittedOffset) -> usize {
-    2 * size_of::<(Partition, CommittedOffset)>() + topic.as_str().len() + committed.metadata.len()
 }
 
 impl Group {

@@ -14,8 +14,8 @@ use super::assignors::SubscribedTopic;
 use super::classic::{Join, JoinResponse, METADATA_BYTES_MAX, SyncRequest, SyncResponse, protocols_bytes};
 use super::consumer::{Consumers, Member, Profile, Subscription};
 use super::embedded::{self, ClassicSubscription, PROTOCOL_TYPE};
-use super::group::MemberIdentity;
 use super::headroom::Headroom;
+use super::member::MemberIdentity;
 
 impl Join {
     /// Returns the topics that the joining member subscribes to. The list is empty if the member is not a

@@ -6,7 +6,6 @@ use std::time::Duration;
 use magnetar_broker_topic::transactions::TransactionId;
 use magnetar_proto_kafka::Code;
 
-use super::group::cost;
 use super::outbox::Outbox;
 use super::{CommittedOffset, GroupName, Partition, records};
 
@@ -138,4 +137,9 @@ impl RecentEnds {
         }
         Ok(())
     }
+}
+
+/// Returns the memory that one offset is charged with.
+pub(super) fn cost((topic, _): &Partition, committed: &CommittedOffset) -> usize {
+    2 * size_of::<(Partition, CommittedOffset)>() + topic.as_str().len() + committed.metadata.len()
 }

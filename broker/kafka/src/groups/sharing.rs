@@ -12,7 +12,7 @@ use magnetar_proto_kafka::Code;
 use super::GroupName;
 use super::assignors::SubscribedTopic;
 use super::consumer::{JOIN_EPOCH, PARTITIONS_MAX, SESSION_TIMEOUT};
-use super::group::MEMBERS_MAX;
+use super::member::MEMBERS_MAX;
 
 /// The memory of a member or of a name, besides its texts.
 const ITEM_BYTES: usize = 256;

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::topic_name::TopicName;
 
-use super::group::{Group, MemberIdentity};
+use super::group::Group;
+use super::member::MemberIdentity;
 use super::{GroupName, classic, consumer, embedded, parse_topic};
 
 /// The number of subscriptions and consumers that groups have on each topic. Topics that no group uses are

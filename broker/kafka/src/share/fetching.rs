@@ -24,7 +24,7 @@ use magnetar_proto_kafka::{Api, Code, Text, fetch, id_of, uuid};
 use super::leases::{Acknowledgement, Acquired, Leases};
 use super::settings::ShareGroup;
 use crate::REQUEST_ITEMS_MAX;
-use crate::connection::CloseReason;
+use crate::close_reason::CloseReason;
 use crate::context::{Context, DESCRIPTION_AGE_MAX, Operation};
 use crate::error::{KafkaError, RETRIABLE, error_fields};
 use crate::fetch::{LOW_MEMORY_BYTES, RESPONSE_BYTES_MAX, size, wait_of};

@@ -90,7 +90,7 @@ impl Leases {
         opened: OpenPartition,
         name: &str,
     ) -> Result<Leases, KafkaError> {
-        context.check(subscribing(&opened.topic, name), Code::TopicAuthorizationFailed).await?;
+        context.check_subscribing(&opened.topic, name).await?;
         let account = context.service.accounts.of_tenant(opened.topic.namespace().tenant());
         let charge = account
             .try_charge(Purpose::Groups, PARTITION_BYTES)

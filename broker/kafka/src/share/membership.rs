@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use magnetar_broker_core::access::{Object, Permission, Scope, Subscriptions};
+use magnetar_broker_topic::is_internal_cursor;
+use magnetar_broker_topic::replication::is_replicator;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::frame::Header;
 use magnetar_proto_kafka::messages::list_groups_response::ListedGroup;
@@ -37,6 +39,17 @@ fn state_of(members: &[ShareHeartbeat]) -> &'static str {
 }
 
 impl Context {
+    /// Checks that the client may use a group's subscription on a topic.
+    pub(super) async fn check_subscribing(&self, topic: &TopicName, group: &str) -> Result<(), KafkaError> {
+        if is_internal_cursor(group) || is_replicator(group) {
+            return Err(KafkaError::new(
+                Code::InvalidGroupId,
+                format!("the name {group} is reserved for the broker"),
+            ));
+        }
+        self.check(subscribing(topic, group), Code::TopicAuthorizationFailed).await
+    }
+
     pub(crate) async fn share_heartbeat(
         &self,
         request: ShareGroupHeartbeatRequestData,
@@ -111,7 +124,7 @@ impl Context {
             let topic = self.topic(name)?;
             let name = self.short_name(&topic);
             if known.topics.as_ref().is_none_or(|topics| !topics.contains(&name)) {
-                self.check(subscribing(&topic, group), Code::TopicAuthorizationFailed).await?;
+                self.check_subscribing(&topic, group).await?;
                 added.insert(name);
             }
         }

@@ -143,7 +143,7 @@ impl Context {
     /// Returns a topic whose subscription of this group the client may change.
     async fn shared_topic(&self, name: &str, group: &str) -> Result<TopicDescription, KafkaError> {
         let topic = self.topic(name)?;
-        self.check(subscribing(&topic, group), Code::TopicAuthorizationFailed).await?;
+        self.check_subscribing(&topic, group).await?;
         self.existing(&topic, Duration::ZERO).await
     }
 

@@ -18,7 +18,7 @@ use magnetar_proto_kafka::messages::init_producer_id_request::InitProducerIdRequ
 use magnetar_proto_kafka::messages::init_producer_id_response::InitProducerIdResponseData;
 
 use super::code_of;
-use crate::connection::CloseReason;
+use crate::close_reason::CloseReason;
 use crate::context::{Context, Operation};
 use crate::error::KafkaError;
 
