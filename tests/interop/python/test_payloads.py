@@ -1,14 +1,35 @@
 """Compression codecs, chunked and large messages."""
 
+import datetime
 import hashlib
 import os
+import queue
 import urllib.request
 
 import pulsar
-from common import Case, HTTP_URL, TIMEOUT_MS, topic
+from common import Case, HTTP_URL, TIMEOUT_MS, admin, drain, topic
 
 
 class Payloads(Case):
+    def test_a_message_that_a_policy_rejects_fails_alone(self):
+        for deduplicates in (False, True):
+            with self.subTest(deduplicates=deduplicates):
+                name = topic("rejected")
+                consumer = self.client.subscribe(name, "s")
+                admin("POST", name, "/deduplicationEnabled", deduplicates)
+                admin("POST", name, "/maxMessageSize", 1_000)
+                admin("POST", name, "/delayedDelivery", {"active": True, "maxDeliveryDelayInMillis": 5_000})
+                producer, results = self.client.create_producer(name), queue.SimpleQueue()
+                producer.send(b"first")
+                for number in range(30):
+                    delay = {"deliver_after": datetime.timedelta(hours=1)} if number == 20 else {}
+                    payload = b"%d" % number + b" " * 2_000 * (number == 10)
+                    producer.send_async(payload, lambda result, _id: results.put(result), **delay)
+                failed = [number for number in range(30) if results.get(timeout=TIMEOUT_MS / 1000) != pulsar.Result.Ok]
+                self.assertEqual(failed, [10, 20])
+                producer.send(b"last")
+                self.assertEqual(drain(consumer, 30), ["first", *(str(number) for number in range(30) if number not in failed), "last"])
+
     def test_every_compression_codec(self):
         codecs = [c for c in pulsar.CompressionType.__members__.values()]
         self.assertGreaterEqual(len(codecs), 5)

@@ -51,15 +51,14 @@ impl Client for Connection {
     }
 
     fn refuse(&self, producer_id: u64, sequence_id: u64, error: &TopicError) {
-        self.send(
-            api::CommandSendError {
-                producer_id,
-                sequence_id,
-                error: error.server_error().into(),
-                message: error.to_string(),
-            }
-            .into(),
-        );
+        let is_final = matches!(error, TopicError::NotAllowed(_) | TopicError::Invalid(_));
+        let code = if is_final && self.client().resends_rejected_messages() {
+            ServerError::ChecksumError
+        } else {
+            error.server_error()
+        };
+        let message = error.to_string();
+        self.send(api::CommandSendError { producer_id, sequence_id, error: code.into(), message }.into());
     }
 
     fn admit(&self, request_id: u64, outcome: Result<ProducerReady, TopicError>) {

@@ -71,6 +71,12 @@ impl ClientInfo {
         self.version.starts_with("pulsar-rs")
     }
 
+    /// Returns whether `ChecksumError` is the only error that makes the client give up a message. After any other,
+    /// the C++ core reconnects and resends all its pending messages until they time out.
+    pub fn resends_rejected_messages(&self) -> bool {
+        self.version.starts_with("Pulsar-CPP")
+    }
+
     /// Returns whether the client discards the reason in an ERROR response to CONNECT. The C++ core, Go and
     /// the Rust crate do; the first two retry until they time out.
     pub fn ignores_refused_connect(&self) -> bool {

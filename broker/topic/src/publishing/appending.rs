@@ -75,6 +75,8 @@ enum Kind {
     Marker(TransactionId, Outcome),
     /// A duplicate. Nothing was appended, and its receipt is sent after that of the entry at its position.
     Duplicate,
+    /// A rejected message. Its error is sent after the receipt of the entry at its position.
+    Refused(Box<TopicError>),
 }
 
 /// Distinguishes a message that has just arrived from one that was deferred.
@@ -211,7 +213,25 @@ impl Publishing {
                 if deduplication.is_some() && publish.format == Format::Pulsar {
                     return self.interrupt(publish.key, Interruption::Refused { sequence_id: last, error });
                 }
-                return producer.client.refuse(publish.key.producer_id, last, &error);
+                // Pulsar's clients take an error only for their oldest pending message. For any other, they
+                // reconnect and resend the messages behind it.
+                let must_wait = publish.format == Format::Pulsar && producer.in_flight > 0;
+                let Some(position) = self.in_flight.back().map(|entry| entry.position).filter(|_| must_wait)
+                else {
+                    return producer.client.refuse(publish.key.producer_id, last, &error);
+                };
+                producer.in_flight += 1;
+                let sender = Sender {
+                    producer: publish.key,
+                    serial: producer.serial,
+                    client: Arc::clone(&producer.client),
+                    sequence_id: last,
+                    highest_sequence_id: None,
+                    arrived,
+                    appended: arrived,
+                    _ticket: publish.ticket,
+                };
+                return self.in_flight.push_back(InFlight::refused(position, sender, error));
             }
         };
         let send =
@@ -317,7 +337,7 @@ impl Publishing {
                     base.update_stable_position();
                     None
                 }
-                Kind::Duplicate => {
+                Kind::Duplicate | Kind::Refused(_) => {
                     self.settle(entry.sender, base);
                     continue;
                 }
@@ -593,11 +613,26 @@ impl InFlight {
         InFlight { position, sender: None, format, bytes, index, summary, kind: Kind::Entry(None, None) }
     }
 
-    /// Sends the receipt for this message. A non-persistent topic reports the same dummy position for every
-    /// message.
+    fn refused(position: Position, sender: Sender, error: TopicError) -> Self {
+        InFlight {
+            position,
+            sender: Some(sender),
+            format: Format::Pulsar,
+            bytes: Bytes::new(),
+            index: None,
+            summary: Summary::default(),
+            kind: Kind::Refused(Box::new(error)),
+        }
+    }
+
+    /// Sends the receipt or the error for this message. A non-persistent topic reports the same dummy position
+    /// for every message.
     fn receipt(&self, is_stored: bool) {
         let position = if is_stored { self.position } else { NON_PERSISTENT_POSITION };
         let Some(sender) = &self.sender else { return };
+        if let Kind::Refused(error) = &self.kind {
+            return sender.client.refuse(sender.producer.producer_id, sender.sequence_id, error);
+        }
         sender.client.receipt(Receipt {
             producer_id: sender.producer.producer_id,
             sequence_id: sender.sequence_id,
