@@ -11,7 +11,7 @@ const USAGE: &str = "usage: bench soak [--minutes N] [--rate N] [--brokers N] [-
   --brokers    number of brokers; the last one is restarted periodically (default 3)
   --logs       directory for the logs of all processes
 Prints each process's memory, open files, threads, disk, etcd's size and p99 every minute, and fails if one of them grows
-or a message is lost. Needs etcd in PATH or in MAGNETAR_ETCD. Set MAGNETAR_BIN to use another magnetar binary.";
+or a message is lost. Start it through tests/run, which provides etcd and the clients. Set MAGNETAR_BIN to use another magnetar binary.";
 
 /// Runs `bench soak` with these arguments.
 pub(super) fn run(arguments: &[String]) -> Result<()> {
@@ -27,5 +27,7 @@ pub(super) fn run(arguments: &[String]) -> Result<()> {
             _ => bail!("{USAGE}"),
         }
     }
-    soak::run(magnetar_tests::etcd::program().map_err(anyhow::Error::msg)?, &plan)
+    let etcd = magnetar_tests::etcd::program().map_err(anyhow::Error::msg)?;
+    let python = magnetar_tests::python::variable("MAGNETAR_PYTHON").map_err(anyhow::Error::msg)?;
+    soak::run(etcd, python.as_ref(), &plan)
 }

@@ -7,7 +7,8 @@
 //! used and deleted, or used briefly and then left idle until they are unloaded. Messages expire, and
 //! namespaces are created and deleted. Clients stay for seconds, and half of them disconnect without closing.
 //! Ledgers are short, so rollover and trimming happen all the time. Meanwhile one broker and two bookies are
-//! restarted, gracefully or with SIGKILL, and etcd is compacted and defragmented ([`faults`]).
+//! restarted, gracefully or with SIGKILL, and etcd is compacted and defragmented ([`faults`]). Clients of the other
+//! protocols run beside these, with moves, backups and deletions of their own ([`other_clients`]).
 //!
 //! **Checks.** Every subscription receives every acknowledged message and nothing that was not sent to its
 //! topic, in the topic order or key order that its type guarantees ([`deliveries`]). No process exits
@@ -19,6 +20,7 @@ mod consumer;
 mod deliveries;
 mod etcd_maintenance;
 mod faults;
+mod other_clients;
 mod processes;
 mod producer;
 mod report;
@@ -26,16 +28,18 @@ mod slope;
 mod workloads;
 mod world;
 
+use self::other_clients::OtherClients;
 use self::processes::{Process, Samples};
 use self::report::Report;
 use self::workloads::WorkloadConfig;
 use self::world::World;
 use crate::cluster::{Cluster, Layout};
+use crate::process::free_ports;
 use crate::site::Site;
 use crate::wait;
 use anyhow::{Result, bail};
 use magnetar_common::clock::Clock;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,6 +72,7 @@ const BROKER_SETTINGS: &[&str] = &[
     "MAGNETAR_BROKER_LEDGER_ENTRIES_MAX=2000",
     "MAGNETAR_BROKER_LEDGER_AGE_MAX=60s",
     "MAGNETAR_BROKER_IDLE_TOPICS=20s",
+    "MAGNETAR_BROKER_ROCKETMQ_DRAIN_TIMEOUT=0",
 ];
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Limits the number of recent Raft log entries that etcd keeps in memory.
@@ -86,11 +91,12 @@ pub struct Plan {
     pub logs: Option<PathBuf>,
 }
 
-/// Runs a soak test with the given etcd binary and prints its progress. The error lists every check that
-/// failed.
-pub fn run(etcd: PathBuf, plan: &Plan) -> Result<()> {
+/// Runs a soak test with the given etcd and Python programs, and prints its progress. The error lists every check
+/// that failed.
+pub fn run(etcd: PathBuf, python: &Path, plan: &Plan) -> Result<()> {
+    let backups = tempfile::tempdir()?;
     let layout = Layout {
-        brokers: vec![Site::local_with(BROKER_SETTINGS); plan.brokers],
+        brokers: (0..plan.brokers).map(|_| broker_site(backups.path())).collect::<Result<_>>()?,
         bookies: vec![Site::local(); BOOKIES],
         bookie_flags: BOOKIE_FLAGS,
         etcd_flags: ETCD_FLAGS,
@@ -105,12 +111,17 @@ pub fn run(etcd: PathBuf, plan: &Plan) -> Result<()> {
     let config = WorkloadConfig { rate: plan.rate.into(), idle: IDLE_TIMEOUT };
     let workloads = runtime.spawn(workloads::run_all(world.clone(), config));
 
+    let mut others = OtherClients::start(python, &cluster)?;
+
     let mut samples = Samples::new();
     std::thread::scope(|scope| {
         let faults = scope.spawn(|| faults::inject(&mut cluster, &processes, &world, plan));
         let mut report = Report::default();
         let mut due = REPORT_INTERVAL;
         while world.clock.now() < plan.span && !workloads.is_finished() && !interrupted.is_finished() {
+            if others.have_failed() {
+                break;
+            }
             wait::pause(SAMPLE_INTERVAL.min(plan.span.saturating_sub(world.clock.now())));
             processes::sample(&world, &processes, &mut samples);
             if world.clock.now() >= due.min(plan.span) {
@@ -141,6 +152,9 @@ pub fn run(etcd: PathBuf, plan: &Plan) -> Result<()> {
         Ok(Err(error)) => world.problem(format!("{error:#}")),
         Err(error) => world.problem(format!("the client workloads failed: {error}")),
     }
+    if let Err(error) = others.finish() {
+        world.problem(format!("{error:#}"));
+    }
     let mut failures = world.problems();
     let roles = cluster.brokers.iter().map(|broker| &broker.role).chain(&cluster.bookies);
     for (process, role) in processes.iter().zip(roles) {
@@ -156,6 +170,16 @@ pub fn run(etcd: PathBuf, plan: &Plan) -> Result<()> {
     }
     println!("\nno message was lost, and no resource usage is growing");
     Ok(())
+}
+
+/// Returns the site of a broker that serves every protocol, on ports that it keeps across restarts.
+fn broker_site(backups: &Path) -> Result<Site> {
+    let mut settings = vec![format!("MAGNETAR_BROKER_OBJECT_STORE={}?offload=false", backups.display())];
+    for protocol in ["KAFKA", "AMQP", "ROCKETMQ"] {
+        settings.push(format!("MAGNETAR_BROKER_{protocol}_PORT={}", free_ports()?.0));
+    }
+    let settings = settings.iter().map(String::as_str).chain(BROKER_SETTINGS.iter().copied());
+    Ok(Site::local_with(&Vec::from_iter(settings)))
 }
 
 /// Resolves on SIGINT or SIGTERM, so that an interrupted run still removes its data directory.
