@@ -113,8 +113,9 @@ pub(crate) async fn waiting<T: Send + 'static>(
     loop {
         tokio::select! {
             done = &mut work => return done?,
-            () = clock.sleep(Duration::from_secs(1)) => status.show(&format!("waiting for the broker: {} s", clock.now().as_secs())),
+            () = clock.sleep(Duration::from_secs(1)) => {}
         }
+        status.show(&format!("waiting for the broker: {} s", clock.now().as_secs()));
     }
 }
 

@@ -340,8 +340,9 @@ impl Broker {
             let clock = &self.service.clock;
             tokio::select! {
                 () = cluster.drain() => {}
-                () = clock.sleep(DRAIN_TIMEOUT) => tracing::warn!("timed out handing over bundles at shutdown; the remaining bundles are released when \
-                     the lease ends"),
+                () = clock.sleep(DRAIN_TIMEOUT) => tracing::warn!(
+                    "timed out handing over bundles at shutdown; the others are released when the lease ends"
+                ),
             }
             if self.service.connections.count() > 0 {
                 clock.sleep(LOOKUP_GRACE_PERIOD).await;

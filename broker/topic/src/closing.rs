@@ -222,7 +222,8 @@ impl Topic {
             biased;
             _ = join(cursors, rest) => {}
             () = clock.sleep(STORAGE_CLOSE_TIMEOUT) => {
-                CLOSE_FAILURES.failed(clock.now(), &name, &"the cursors and ledgers did not close in time; the next load recovers them");
+                let reason = "the cursors and ledgers did not close in time; the next load recovers them";
+                CLOSE_FAILURES.failed(clock.now(), &name, &reason);
             }
         }
     }

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use magnetar_broker_log::offload::{Attributes, ObjectError, ObjectStore, Upload};
-use magnetar_common::text::printable;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Attribute, Error, MultipartUpload, ObjectMeta, ObjectStoreExt, PutPayload};
@@ -19,13 +18,11 @@ use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::bucket::{Bucket, Clients};
+use super::secrets::Secrets;
 
 /// The niceness of the threads that run the requests.
 const NICENESS: i32 = 10;
 const THREADS_MAX: usize = 4;
-
-/// Maximum length of an error, which includes the body of the store's response.
-const ERROR_BYTES_MAX: usize = 400;
 
 /// Number of temporary files that are looked for when an object is deleted from a directory.
 const UNFINISHED_FILES_MAX: usize = 16;
@@ -37,27 +34,6 @@ const SMALL_WRITE_BYTES: usize = 64 << 10;
 const LARGE_READ_BYTES: Range<u64> = 2 << 20..64 << 20;
 
 type Request<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
-
-/// The credentials of a store, which some servers repeat in their errors.
-#[derive(Default)]
-pub(super) struct Secrets(Vec<String>);
-
-impl Secrets {
-    pub(super) fn add(&mut self, secret: &str) {
-        self.0.extend(Some(secret.to_owned()).filter(|secret| !secret.is_empty()));
-    }
-
-    /// Hides the secrets in a text. The details of an XML error are dropped, because they may quote a platform's token.
-    pub(super) fn hidden(&self, text: &str) -> String {
-        let element =
-            |name: &str| text.split_once(&format!("<{name}>"))?.1.split_once('<').map(|(content, _)| content);
-        let start = text.split('<').next().unwrap_or(text).trim_end();
-        let text = Vec::from_iter([Some(start), element("Code"), element("Message")].into_iter().flatten())
-            .join(" ");
-        let text = printable(&self.0.iter().fold(text, |text, secret| text.replace(secret, "(hidden)")));
-        text[..text.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()
-    }
-}
 
 #[derive(Clone)]
 enum Place {

@@ -8,9 +8,9 @@ use magnetar_common::clock::{Clock, SystemClock};
 use object_store::ObjectStore;
 use parking_lot::Mutex;
 
-use super::adapter::Secrets;
 use super::connect::client;
 use super::location::{Cloud, Credentials};
+use super::secrets::Secrets;
 
 /// The timeout of a large transfer, as a multiple of the configured one. Several parts of 8 MiB may share a slow line.
 const TRANSFER_TIMEOUT_FACTOR: u32 = 20;

@@ -13,9 +13,10 @@ use object_store::local::LocalFileSystem;
 use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
 use tokio_rustls::rustls::crypto::ring;
 
-use super::adapter::{Adapter, Secrets};
+use super::adapter::Adapter;
 use super::bucket::Bucket;
 use super::location::{Cloud, Credentials, Encryption, Location, Place, Provider};
+use super::secrets::Secrets;
 
 /// The client retries only briefly, so that an outage shows in the metrics. Its callers retry for longer.
 const RETRIES_MAX: usize = 3;

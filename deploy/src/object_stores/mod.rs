@@ -6,6 +6,7 @@ mod adapter;
 mod bucket;
 mod connect;
 mod location;
+mod secrets;
 
 use std::sync::Arc;
 

@@ -80,26 +80,25 @@ async fn work(
     let mut acks_due = None;
     let mut finished = pin!(progress.finished.notified());
     while wanted.is_none_or(|wanted| progress.received.load(Ordering::Relaxed) < wanted) {
-        tokio::select! {
-            entry = consumer.receive() => {
-                let entry = entry?;
-                let messages = entry.messages()?;
-                let now_ns = unix_nanos();
-                recorder.with(|into| {
-                    for message in &messages {
-                        into.record(message.payload.len() as u64, age_ns(&message.payload, now_ns));
-                    }
-                });
-                consumer.ack(&entry);
-                acks_due.get_or_insert_with(|| clock.sleep(ACK_DELAY));
-                                progress.received.fetch_add(messages.len() as u64, Ordering::Relaxed);
-            }
+        let entry = tokio::select! {
+            entry = consumer.receive() => entry?,
             Some(()) = OptionFuture::from(acks_due.as_mut()) => {
                 consumer.flush_acks();
                 acks_due = None;
+                continue;
             }
             () = &mut finished => break,
-        }
+        };
+        let messages = entry.messages()?;
+        let now_ns = unix_nanos();
+        recorder.with(|into| {
+            for message in &messages {
+                into.record(message.payload.len() as u64, age_ns(&message.payload, now_ns));
+            }
+        });
+        consumer.ack(&entry);
+        acks_due.get_or_insert_with(|| clock.sleep(ACK_DELAY));
+        progress.received.fetch_add(messages.len() as u64, Ordering::Relaxed);
     }
     progress.finished.notify_waiters();
     consumer.close().await?;

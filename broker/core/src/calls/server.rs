@@ -59,28 +59,28 @@ async fn exchange<C: Contract>(
     // The events have the encoding that the caller has chosen.
     let mut encoding = Encoding::Json;
     loop {
+        let mut answered = None;
+        let mut event = None;
         tokio::select! {
             biased;
-            Some(first) = answers.next() => {
-                let mut next = Some(first);
-                while let Some(answered) = next {
-                    if let Ok((number, event)) = answered {
-                        calls.remove(&number);
-                        wire.send(Packet::<C>::Event(number, event).encode(encoding));
-                    }
-                    next = answers.next().now_or_never().flatten();
-                }
-                wire.exchange_now()?;
-            }
-            Some(first) = events.recv() => {
-                let mut next = Some(first);
-                while let Some((number, event)) = next {
-                    wire.send(Packet::<C>::Event(number, event).encode(encoding));
-                    next = events.try_recv().ok();
-                }
-                wire.exchange_now()?;
-            }
+            Some(first) = answers.next() => answered = Some(first),
+            Some(first) = events.recv() => event = Some(first),
             exchanged = wire.exchange() => exchanged?,
+        }
+        let has_output = answered.is_some() || event.is_some();
+        while let Some(answer) = answered {
+            if let Ok((number, event)) = answer {
+                calls.remove(&number);
+                wire.send(Packet::<C>::Event(number, event).encode(encoding));
+            }
+            answered = answers.next().now_or_never().flatten();
+        }
+        while let Some((number, content)) = event {
+            wire.send(Packet::<C>::Event(number, content).encode(encoding));
+            event = events.try_recv().ok();
+        }
+        if has_output {
+            wire.exchange_now()?;
         }
         while let Some(parts) = wire.receive()? {
             let packet;

@@ -172,6 +172,20 @@ impl Drop for Membership {
     }
 }
 
+/// Doubles the time for which a segment may stay silent, or forgets it once the segment is drained.
+fn adjust_silence(silences: &mut HashMap<u64, Duration>, id: u64, progress: &Progress) {
+    match progress {
+        Progress::Unread => {}
+        Progress::Silent => {
+            let timeout = silences.entry(id).or_insert(SILENCE_TIMEOUT_MIN);
+            *timeout = SILENCE_TIMEOUT_MAX.min(*timeout * 2);
+        }
+        Progress::Drained => {
+            silences.remove(&id);
+        }
+    }
+}
+
 async fn run(
     service: Arc<BrokerService>,
     mut feed: LayoutFeed,
@@ -196,11 +210,7 @@ async fn run(
             }
             Some((id, progress)) = checks.next() => {
                 being_checked.remove(&id);
-                match progress {
-                    Progress::Unread => {}
-                    Progress::Silent => _ = silences.insert(id, SILENCE_TIMEOUT_MAX.min(*silences.get(&id).unwrap_or(&SILENCE_TIMEOUT_MIN) * 2)),
-                    Progress::Drained => _ = silences.remove(&id),
-                }
+                adjust_silence(&mut silences, id, &progress);
                 group.on_progress(id, progress);
                 false
             }

@@ -73,56 +73,83 @@ impl Lane {
     }
 }
 
+/// The lanes of all target topics. Each has one attempt in progress.
+#[derive(Default)]
+struct Lanes {
+    by_target: BTreeMap<TopicName, Lane>,
+    loaded_count: usize,
+    loaded_bytes: usize,
+}
+
+impl Lanes {
+    /// Adds a message that is due. Returns the first attempt of a new lane.
+    fn add(&mut self, message: HeldMessage) -> Option<(TopicName, Batch)> {
+        let lane = self.by_target.get_mut(&message.target);
+        if lane.as_ref().is_none_or(|lane| !lane.has_failed) {
+            self.loaded_count += 1;
+            self.loaded_bytes += message.stored.len();
+        }
+        match lane {
+            Some(lane) if lane.has_failed => lane.postponed.push_back(message.position),
+            Some(lane) => lane.loaded.push(message),
+            None => {
+                let target = message.target.clone();
+                self.by_target.insert(target.clone(), Lane::default());
+                return Some((target, Batch::Loaded(vec![message])));
+            }
+        }
+        None
+    }
+
+    /// Records the end of an attempt. Returns the lane's next attempt, if it has one.
+    fn after(&mut self, attempt: Attempt) -> Option<(TopicName, Batch)> {
+        let lane = self.by_target.get_mut(&attempt.target).expect("a lane stays until its attempt has ended");
+        let waiting_count = lane.loaded.len();
+        let waiting_bytes = bytes_of(&lane.loaded);
+        let next = lane.after(&attempt);
+        self.loaded_count -= attempt.freed.0;
+        self.loaded_bytes -= attempt.freed.1;
+        if lane.has_failed {
+            self.loaded_count -= waiting_count;
+            self.loaded_bytes -= waiting_bytes;
+        }
+        if next.is_none() {
+            self.by_target.remove(&attempt.target);
+        }
+        Some((attempt.target, next?))
+    }
+}
+
 impl Schedule {
     pub(super) async fn release_when_due(&self, host: &impl Host) -> Result<Infallible, ClientError> {
         let mut consumer = self.consume(host.service()).await?;
         let rereading = Semaphore::new(REREADING_MAX);
-        // Each lane has one attempt in progress.
-        let mut lanes = BTreeMap::<TopicName, Lane>::new();
+        let mut lanes = Lanes::default();
         let mut attempts = FuturesUnordered::new();
         let mut skips = FuturesUnordered::new();
-        let mut loaded_count = 0;
-        let mut loaded_bytes = 0;
         loop {
-            let has_room = loaded_count + skips.len() < WORKING_MAX && loaded_bytes < WORKING_BYTES_MAX;
-            tokio::select! {
+            let has_room =
+                lanes.loaded_count + skips.len() < WORKING_MAX && lanes.loaded_bytes < WORKING_BYTES_MAX;
+            let next = tokio::select! {
                 biased;
-                Some(attempt) = attempts.next() => {
-                    let Attempt { target, freed, .. } = &attempt;
-                    let lane = lanes.get_mut(target).expect("a lane stays until its attempt has ended");
-                    let waiting = (lane.loaded.len(), bytes_of(&lane.loaded));
-                    let next = lane.after(&attempt);
-                    let dropped = if lane.has_failed { waiting } else { (0, 0) };
-                    loaded_count -= freed.0 + dropped.0;
-                    loaded_bytes -= freed.1 + dropped.1;
-                    match next {
-                        Some(batch) => attempts.push(self.attempt(host, attempt.target, batch, &rereading)),
-                        None => _ = lanes.remove(target),
-                    }
+                Some(attempt) = attempts.next() => lanes.after(attempt),
+                Some(skipped) = skips.next() => {
+                    skipped?;
+                    None
                 }
-                Some(skipped) = skips.next() => skipped?,
                 delivery = consumer.receive(), if has_room => {
                     let delivery = delivery?;
+                    let position = delivery.position;
                     consumer.grant(1);
-                    let Some(message) = HeldMessage::parse(&self.name, delivery.position, delivery.bytes) else {
-                        skips.push(self.skip(delivery.position));
+                    let Some(message) = HeldMessage::parse(&self.name, position, delivery.bytes) else {
+                        skips.push(self.skip(position));
                         continue;
                     };
-                    let lane = lanes.get_mut(&message.target);
-                    if lane.as_ref().is_none_or(|lane| !lane.has_failed) {
-                        loaded_count += 1;
-                        loaded_bytes += message.stored.len();
-                    }
-                    match lane {
-                        Some(lane) if lane.has_failed => lane.postponed.push_back(message.position),
-                        Some(lane) => lane.loaded.push(message),
-                        None => {
-                            let target = message.target.clone();
-                            lanes.insert(target.clone(), Lane::default());
-                            attempts.push(self.attempt(host, target, Batch::Loaded(vec![message]), &rereading));
-                        }
-                    }
+                    lanes.add(message)
                 }
+            };
+            if let Some((target, batch)) = next {
+                attempts.push(self.attempt(host, target, batch, &rereading));
             }
         }
     }

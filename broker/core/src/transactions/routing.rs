@@ -226,7 +226,9 @@ async fn at_owner(
     tokio::select! {
         biased;
         result = Box::pin(attempt) => result,
-        () = service.clock.sleep(ATTEMPT_TIMEOUT) => Err(unavailable(format!("the broker of {topic} did not respond in time"))),
+        () = service.clock.sleep(ATTEMPT_TIMEOUT) => {
+            Err(unavailable(format!("the broker of {topic} did not respond in time")))
+        }
     }
 }
 

@@ -7,7 +7,26 @@ use magnetar_broker_topic::{Gauges, TopicStats};
 use magnetar_common::topic_name::TopicName;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::stored_topic::Due;
+/// The time at which an unloaded topic must be loaded for maintenance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Due {
+    Never,
+    /// Maintenance is due at this time, in ms since the Unix epoch.
+    At(u64),
+    /// The records do not show the due time, because the last owner did not close the topic or a cursor's
+    /// state is too large for its record.
+    Unknown,
+}
+
+impl Due {
+    pub(super) fn earlier(self, at: Option<u64>) -> Due {
+        match (self, at) {
+            (Due::At(one), Some(other)) => Due::At(one.min(other)),
+            (Due::Never, Some(at)) => Due::At(at),
+            (due, _) => due,
+        }
+    }
+}
 
 /// Maximum number of topics and subscriptions whose statistics are kept, which takes some tens of MB. Further
 /// topics are still maintained, but appear in the metrics only while they are loaded.

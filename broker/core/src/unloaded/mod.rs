@@ -29,11 +29,12 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde_json::{Map, Value};
 
 use claims::Claims;
+use figures::Due;
 pub use figures::{Figures, Unloaded};
 use namespaces::Namespaces;
 use records::Pages;
 pub(crate) use records::TopicRecords;
-use stored_topic::{Due, RecordError, StoredTopic};
+use stored_topic::{RecordError, StoredTopic};
 
 use crate::jobs::Job;
 use crate::namespace::StoreError;

@@ -10,7 +10,7 @@ use magnetar_broker_topic::replication::{self, is_replicator};
 use magnetar_broker_topic::{COMPACTION_CURSOR, CompactionSummary, is_internal_cursor};
 use magnetar_common::metadata::{SharedMetadata, Value};
 
-use super::figures::{Figures, SubscriptionFigures};
+use super::figures::{Due, Figures, SubscriptionFigures};
 
 /// The reason why a topic's records could not be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -30,27 +30,6 @@ pub(super) struct StoredTopic {
     longest_unused_ms: Option<u64>,
     /// The clusters for which the topic has a replicator's subscription.
     replicated_to: BTreeSet<String>,
-}
-
-/// The time at which an unloaded topic must be loaded for maintenance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Due {
-    Never,
-    /// Maintenance is due at this time, in ms since the Unix epoch.
-    At(u64),
-    /// The records do not show the due time, because the last owner did not close the topic or a cursor's
-    /// state is too large for its record.
-    Unknown,
-}
-
-impl Due {
-    pub(super) fn earlier(self, at: Option<u64>) -> Due {
-        match (self, at) {
-            (Due::At(one), Some(other)) => Due::At(one.min(other)),
-            (Due::Never, Some(at)) => Due::At(at),
-            (due, _) => due,
-        }
-    }
 }
 
 impl StoredTopic {

@@ -9,9 +9,10 @@ use magnetar_broker_topic::policies::{AgeQuota, QuotaAction, StorageQuota, Topic
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 
+use super::figures::Due;
 use super::figures::{Figures, SubscriptionFigures};
 use super::records::TopicRecords;
-use super::stored_topic::{Due, StoredTopic};
+use super::stored_topic::StoredTopic;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

@@ -7,7 +7,7 @@ use futures::stream::{self, StreamExt};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_common::topic_name::TopicName;
 
-use super::stored_topic::Due;
+use super::figures::Due;
 use super::{Figures, RETRY_DELAY, VisitResult, inspect_topic, later, pause_after_work};
 use crate::namespace::{LoadError, Purpose};
 use crate::service::BrokerService;

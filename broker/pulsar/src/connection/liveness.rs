@@ -21,23 +21,21 @@ pub(crate) async fn is_gone(holder: &Outbound, clock: &SharedClock, timeout: Dur
     holder.send(api::CommandPing {}.into());
     tokio::select! {
         biased;
-        () = holder.reached(State::Closing) => true,
-        () = holder.pong_since(pongs) => false,
-        () = clock.sleep(timeout) => {
-            if holder.received_so_far() != received || holder.is_paused() {
-                return false;
-            }
-            let client = holder.client();
-            tracing::warn!(
-                peer = client.address,
-                client = client.version,
-                "a connection that blocks a new producer or consumer does not respond to PING; \
-                 disconnecting it"
-            );
-            holder.abort();
-            true
-        }
+        () = holder.reached(State::Closing) => return true,
+        () = holder.pong_since(pongs) => return false,
+        () = clock.sleep(timeout) => {}
     }
+    if holder.received_so_far() != received || holder.is_paused() {
+        return false;
+    }
+    let client = holder.client();
+    tracing::warn!(
+        peer = client.address,
+        client = client.version,
+        "a connection that blocks a new producer or consumer does not respond to PING; disconnecting it"
+    );
+    holder.abort();
+    true
 }
 
 #[cfg(test)]

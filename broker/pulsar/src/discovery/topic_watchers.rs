@@ -35,25 +35,31 @@ impl Context {
         };
         let context = self.clone();
         self.spawn(request_permit, async move {
-            tokio::select! {
+            let started = tokio::select! {
                 biased;
-                () = stop.given() => {
-                    context.send_error(command.request_id, PulsarError::not_ready("the topic list watcher was closed, or replaced by a request with the same id"));
-                }
-                started = context.start_watching(&command) => match started {
-                    Ok((watch, feed, charge)) => drop(tokio::spawn(async move {
+                () = stop.given() => None,
+                started = context.start_watching(&command) => Some(started),
+            };
+            match started {
+                Some(Ok((watch, feed, charge))) => {
+                    tokio::spawn(async move {
                         let _charge = charge;
                         tokio::select! {
                             biased;
                             () = stop.given() => {}
                             () = context.send_topic_updates(command.watcher_id, watch, feed) => {}
                         }
-                    })),
-                    Err(error) => {
-                        context.watchers.done(command.watcher_id, &stop);
-                        context.send_error(command.request_id, error);
-                    }
-                },
+                    });
+                }
+                Some(Err(error)) => {
+                    context.watchers.done(command.watcher_id, &stop);
+                    context.send_error(command.request_id, error);
+                }
+                None => {
+                    let reason =
+                        "the topic list watcher was closed, or replaced by a request with the same id";
+                    context.send_error(command.request_id, PulsarError::not_ready(reason));
+                }
             }
         });
     }

@@ -38,9 +38,10 @@ impl Context {
         };
         let context = self.clone();
         self.spawn(request_permit, async move {
+            let closed = "the consumer was closed, or replaced by a request with the same id";
             let joined = tokio::select! {
                 biased;
-                () = stop.given() => Err(PulsarError::not_ready("the consumer was closed, or replaced by a request with the same id")),
+                () = stop.given() => Err(PulsarError::not_ready(closed)),
                 joined = context.join(&command) => joined,
             };
             match joined {

@@ -10,7 +10,8 @@ use magnetar_proto_pulsar::stamp::Stamp;
 
 use super::compacted::Compacted;
 use super::entry::CompactedEntry;
-use super::job::{Job, JobError};
+use super::error::JobError;
+use super::job::Job;
 use crate::delivery::after;
 use crate::index::EntryIndex;
 

@@ -7,25 +7,24 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_broker_log::managed_ledger::{MlError, MlReader};
+use magnetar_broker_log::managed_ledger::MlReader;
 use magnetar_broker_message::Expansion;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_ledger::{Client, LedgerError, LedgerOptions, Writer};
 use magnetar_proto_base::ids::{LedgerId, Position};
-use magnetar_proto_pulsar::entry::EntryError;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::compacted::Compacted;
 use super::content::parse_content;
 use super::entry::{self, CompactedEntry};
+use super::error::JobError;
 use super::input::Input;
-use super::newest::{KeyTable, TooManyKeys};
+use super::newest::KeyTable;
 use super::options::is_of_same_topic;
 use super::summary::Summary;
 use super::thinning::EntryCompactor;
 use crate::converter::Converter;
-use crate::error::TopicError;
 use crate::event::Events;
 use crate::index::Locator;
 use crate::transactions::PositionSet;
@@ -62,29 +61,6 @@ pub(super) struct JobOutput {
     pub(super) removed: u64,
     pub(super) summary: Summary,
     pub(super) took: Duration,
-}
-
-/// The reason why a compaction failed. A failed compaction leaves the topic unchanged.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum JobError {
-    #[error("could not read the topic: {0}")]
-    Topic(#[from] MlError),
-    #[error("{0}")]
-    Ledger(#[from] LedgerError),
-    #[error("{0}")]
-    Keys(#[from] TooManyKeys),
-    #[error("could not find the index of an entry: {0}")]
-    Index(#[from] TopicError),
-    #[error("could not decompress entries: {0}")]
-    Worker(TopicError),
-    #[error("the entry at {0} is corrupt: {1}")]
-    Entry(Position, EntryError),
-    #[error("the topic's readable entries end at {0:?}, before the compaction horizon {1}")]
-    Short(Option<Position>, Position),
-    #[error("could not create compacted ledger {0}: another ledger already has that id")]
-    IdTaken(LedgerId),
-    #[error("the topic was closed")]
-    Closed,
 }
 
 pub(super) struct Job {

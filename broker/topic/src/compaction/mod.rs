@@ -22,6 +22,7 @@ mod compacted;
 mod content;
 mod deleting;
 mod entry;
+mod error;
 mod input;
 mod job;
 mod lifecycle;

@@ -118,7 +118,9 @@ impl Partition {
                 412,
                 Refused::tolerate(404, source.header(path, "x-pulsar-replicated-from")),
             )?;
-            origins.extend(origin.flatten().flatten());
+            if let Some(Some(header)) = origin {
+                origins.extend(header);
+            }
         }
         Ok(origins.into_iter().find(|origin| origin != target))
     }
