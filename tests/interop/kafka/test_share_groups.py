@@ -40,10 +40,10 @@ class Sharing(Case):
         self.assertEqual(self.consume("mixed", 1), ["0:crash:2"])
 
     def test_a_group_cannot_take_the_name_of_one_of_the_brokers_cursors(self):
-        self.on.create("kept")
-        self.on.produce("kept", ["a"])
+        self.on.create("guarded")
+        self.on.produce("guarded", ["a"])
         with self.assertRaises(AssertionError):
-            self.on.tool(SHARER, "__compaction kept 1")
+            self.on.tool(SHARER, "__compaction guarded 1")
 
     def test_rejected_and_exhausted_records_become_dead_letters(self):
         on = self.on

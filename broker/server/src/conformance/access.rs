@@ -29,7 +29,7 @@ pub(super) async fn a_stored_user_is_disconnected_when_it_is_changed_or_deleted<
         assert_eq!(site.login_with::<D>(Login::Secret).await.err(), Some(Failure::Unauthenticated));
         create_user(&site).await;
         let (mut producer, mut consumer) = working_pair_with::<D>(&site, Login::Secret).await;
-        let mut bystander: D = site.producer("acme", ACME).await;
+        let mut bystander: D = site.producer(ACME_ADMIN, ACME).await;
         site.admin(method, &format!("users/{USER}"), change).await;
         if method == "DELETE" {
             assert_ended(producer, consumer).await;
