@@ -91,6 +91,15 @@ class Cluster(Case):
         front.send_signal(signal.SIGCONT)
         self.assertEqual(inbox.bodies(1), ["kept"])
 
+    def test_a_binding_is_confirmed_only_when_a_paused_broker_knows_it_or_has_left(self):
+        paused = self.on.serve(self.line.replace("--lease 3", "--lease 8"))
+        wait_for(lambda: len(self.on.admin("brokers list standalone")) == 4)
+        channel = self.channel(url_of(self.brokers[0]))
+        queue = self.queue(channel, durable=False)
+        paused.send_signal(signal.SIGSTOP)
+        channel.queue_bind(queue, "amq.direct", "key")
+        self.assertEqual(len(self.on.admin("brokers list standalone")), 3)
+
     def test_a_planned_move_stores_and_delivers_each_message_once(self):
         queue = self.queue(self.channel(url_of(self.brokers[0])))
         self.on.admin(f"topics create-subscription {queue} -s audit")

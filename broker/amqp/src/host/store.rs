@@ -23,6 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time after which a change asks a broker again, unless that broker has left the cluster.
 const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const PEER_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The time to live of the records of a broker's queues in memory. It outlasts an outage of the metadata store, and
 /// [`RemoveDeadQueues`](super::RemoveDeadQueues) removes the queues of a failed broker sooner.
 const LEASE_TTL: Duration = Duration::from_secs(3_600);
@@ -85,15 +86,16 @@ impl Amqp {
     /// Returns when every broker routes by the current record, or has left the cluster.
     pub(super) async fn refresh_others(&self, key: &str) {
         let refresh = |broker: Owner| async move {
+            let began_at = self.service.clock.now();
             while self.broker_at(&broker.http_url).is_some() {
-                let asked_at = self.service.clock.now();
                 let request = crate::calls::Request::Refresh { key: key.to_owned() };
                 let answer = self.within(PEER_CALL_TIMEOUT, self.tunnel_to(&broker).call(request)).await;
                 // A call fails at once if the process has ended, and late if it is only paused.
-                let is_refused = self.service.clock.now() < asked_at + PEER_CALL_TIMEOUT / 2;
+                let is_refused = self.service.clock.now() < began_at + PEER_CALL_TIMEOUT / 2;
                 if matches!(answer, Some(Ok(_))) || is_refused {
                     return;
                 }
+                self.service.clock.sleep(PEER_RETRY_DELAY).await;
             }
         };
         self.within(PEER_TIMEOUT, join_all(self.other_brokers().into_iter().map(refresh))).await;
