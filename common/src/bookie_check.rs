@@ -4,13 +4,14 @@
 //! The check is a GetBookieInfo request that asks for nothing, and has a hash of the id in the bits that BookKeeper does not
 //! use. Apache's bookies and release 6abd530 ignore those bits, so they pass for any id.
 
-use crate::net::Stream;
-use bytes::BytesMut;
+use std::io;
+
 use magnetar_proto_base::checksum::crc32c;
 use magnetar_proto_bookkeeper::v3::{self, GetBookieInfoRequest, OperationType, Request};
-use magnetar_proto_bookkeeper::{BookieId, Code, frame};
-use std::io;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use magnetar_proto_bookkeeper::{BookieId, Code};
+
+use crate::bookie_request::exchange;
+use crate::net::Stream;
 
 /// The response of a bookie with another id.
 pub const MISMATCH: Code = Code::Unauthorized;
@@ -35,19 +36,6 @@ pub async fn may_be(stream: &mut Stream, bookie: &BookieId) -> io::Result<bool> 
         get_bookie_info_request: Some(GetBookieInfoRequest { requested: Some(requested_for(bookie)) }),
         ..Request::default()
     };
-    let mut buffer = BytesMut::new();
-    v3::encode(&request, &mut buffer);
-    stream.writer.write_all(&buffer).await?;
-    stream.writer.flush().await?;
-    buffer.clear();
-    let mut decoder = frame::Decoder::new(RESPONSE_BYTES_MAX);
-    loop {
-        if let Some(packet) = decoder.decode(&mut buffer).map_err(io::Error::other)? {
-            let response = v3::decode_response(packet).map_err(io::Error::other)?;
-            return Ok(Code::from_v3(response.status) != MISMATCH);
-        }
-        if stream.reader.read_buf(&mut buffer).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
+    let response = exchange(stream, &request, RESPONSE_BYTES_MAX).await?;
+    Ok(Code::from_v3(response.status) != MISMATCH)
 }

@@ -10,6 +10,8 @@ pub mod address;
 pub mod backoff;
 #[doc(hidden)]
 pub mod bookie_check;
+#[doc(hidden)]
+pub mod bookie_request;
 pub mod bookies;
 pub mod budget;
 pub mod bundles;

@@ -5,13 +5,12 @@
 //! missing or malformed response is an error, never an empty list.
 
 use crate::connection::Context;
-use bytes::{Bytes, BytesMut};
-use magnetar_common::net::Stream;
+use bytes::Bytes;
+use magnetar_common::bookie_request::exchange;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::v3::{self, OperationType, Request, Response};
-use magnetar_proto_bookkeeper::{BookieId, Code, frame};
+use magnetar_proto_bookkeeper::{BookieId, Code};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Timeout for connecting to the bookie, sending one request and receiving its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -97,25 +96,12 @@ async fn send_request(
     expected: Option<&BookieId>,
     request: &Request,
 ) -> Result<Response, InfoError> {
-    let exchange = async {
-        let (Stream { mut reader, mut writer, .. }, _) = context.dial(address, expected).await?;
-        let mut buffer = BytesMut::new();
-        v3::encode(request, &mut buffer);
-        writer.write_all(&buffer).await?;
-        writer.flush().await?;
-        buffer.clear();
-        let mut decoder = frame::Decoder::new(FRAME_BYTES_MAX);
-        loop {
-            if let Some(packet) = decoder.decode(&mut buffer).map_err(|_| InfoError::Malformed)? {
-                return v3::decode_response(packet).map_err(|_| InfoError::Malformed);
-            }
-            if reader.read_buf(&mut buffer).await? == 0 {
-                return Err(InfoError::Io(std::io::ErrorKind::UnexpectedEof.into()));
-            }
-        }
+    let ask = async {
+        let (mut stream, _) = context.dial(address, expected).await?;
+        Ok(exchange(&mut stream, request, FRAME_BYTES_MAX).await?)
     };
     tokio::select! {
-        answer = exchange => answer,
+        answer = ask => answer,
         () = context.env.clock.sleep(REQUEST_TIMEOUT) => Err(InfoError::Timeout),
     }
 }

@@ -2,13 +2,11 @@
 //! in protocol version 3, even if it uses version 2 afterwards. The client must never fall back to plaintext
 //! when TLS is configured.
 
-use bytes::BytesMut;
+use magnetar_common::bookie_request::exchange;
 use magnetar_common::net::Stream;
 use magnetar_common::net::tls::TlsClient;
-use magnetar_proto_bookkeeper::frame;
 use magnetar_proto_bookkeeper::v3::{self, OperationType, Request, StartTlsRequest, StatusCode};
 use std::io;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The transaction id of the START_TLS request, which is the first request on the connection.
 const TXN_ID: u64 = 0;
@@ -23,36 +21,12 @@ pub(super) async fn start(mut stream: Stream, address: &str, tls: &TlsClient) ->
         start_tls_request: Some(StartTlsRequest {}),
         ..Request::default()
     };
-    let mut out = BytesMut::new();
-    v3::encode(&request, &mut out);
-    stream.writer.write_all(&out).await?;
-    stream.writer.flush().await?;
-    let mut decoder = frame::Decoder::new(RESPONSE_BYTES_MAX);
-    let mut buffer = BytesMut::new();
-    let response = loop {
-        if let Some(response) = decoder.decode(&mut buffer).map_err(io::Error::other)? {
-            break v3::decode_response(response).map_err(io::Error::other)?;
-        }
-        if stream.reader.read_buf(&mut buffer).await? == 0 {
-            return Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "the bookie closed the connection in response to START_TLS",
-            ));
-        }
-    };
+    let response = exchange(&mut stream, &request, RESPONSE_BYTES_MAX).await?;
     if response.status != StatusCode::Eok as i32 {
         return Err(io::Error::new(
             io::ErrorKind::ConnectionRefused,
             "the bookie does not support TLS; start it with --tls-cert and --tls-key, or remove --tls-ca \
              to connect without TLS",
-        ));
-    }
-    // A bookie sends nothing between its response and the handshake, so any extra bytes were injected by a
-    // third party.
-    if !buffer.is_empty() {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "received unexpected plaintext after the START_TLS response",
         ));
     }
     tls.connect(stream, address).await
