@@ -23,6 +23,9 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 /// Maximum length of a topic's local name, in bytes. A longer name would not fit into every path that
 /// contains it.
 const LOCAL_BYTES_MAX: usize = 4096;
+/// The tenant in which the brokers keep their own topics.
+#[doc(hidden)]
+pub const SYSTEM_TENANT: &str = "pulsar";
 const PARTITION_SUFFIX: &str = "-partition-";
 
 /// Encodes a topic or cursor name as one component of a metadata key or REST path. The result is identical to

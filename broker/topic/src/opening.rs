@@ -11,7 +11,7 @@ use magnetar_common::Environment;
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::runtime::chained;
-use magnetar_common::topic_name::{Domain, TopicName};
+use magnetar_common::topic_name::{Domain, SYSTEM_TENANT, TopicName};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::accounts::{self, Accounts};
@@ -229,7 +229,7 @@ async fn start(
         transactions: None,
         replicators: Box::default(),
         unstable_from: None,
-        meters: env.meters.clone().filter(|_| name.namespace().tenant() != "pulsar"),
+        meters: env.meters.clone().filter(|_| name.namespace().tenant() != SYSTEM_TENANT),
         cut_off: None,
         log,
         index: None,

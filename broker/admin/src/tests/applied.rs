@@ -75,7 +75,7 @@ async fn a_dynamic_setting_is_applied_unless_the_namespace_or_the_topic_has_a_va
     set_setting(&admin, "isSchemaValidationEnforced", "true").await;
     assert_eq!(
         applied(&admin, "retention").await,
-        json!({"retentionTimeInMinutes": 5, "retentionSizeInMB": 0})
+        json!({"retentionTimeInMinutes": 5, "retentionSizeInMB": -1})
     );
     assert_eq!(applied(&admin, "maxConsumersPerSubscription").await, 7);
     assert_eq!(admin.get(&format!("{NAMESPACE}/schemaValidationEnforced?applied=true")).await.json(), true);

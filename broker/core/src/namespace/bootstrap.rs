@@ -5,16 +5,13 @@ use std::collections::BTreeMap;
 use magnetar_common::bundles::Bundles;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
-use magnetar_common::topic_name::NamespaceName;
+use magnetar_common::topic_name::{NamespaceName, SYSTEM_TENANT};
 
 use super::broker_settings::{INSTALLED_DEFAULTS, NEW_DEFAULTS};
 use super::error::StoreError;
 use super::membership::check_name;
 use super::policies::{ClusterData, Policies, TenantInfo};
 use super::records::put;
-
-/// The tenant of the brokers' internal topics.
-pub const SYSTEM_TENANT: &str = "pulsar";
 
 /// The tenants of a new cluster: the default tenant and the system tenant.
 const TENANTS: [&str; 2] = ["public", SYSTEM_TENANT];

@@ -12,7 +12,7 @@ use magnetar_common::topic_name::NamespaceName;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::bootstrap::SYSTEM_TENANT;
+use super::SYSTEM_TENANT;
 use super::error::StoreError;
 use super::policies::{BY_CLUSTER, Policies};
 use super::store::NamespaceStore;
@@ -20,6 +20,8 @@ use super::store::NamespaceStore;
 /// The name of the setting that limits a broker's concurrent lookups.
 pub const LOOKUPS: &str = "maxConcurrentLookupRequest";
 
+const RETENTION_SIZE: &str = "defaultRetentionSizeInMB";
+const RETENTION_TIME: &str = "defaultRetentionTimeInMinutes";
 /// The names of the settings for how long a topic without a subscription and a retention policy keeps its messages.
 pub const UNREAD_TIME: &str = "unreadRetentionTimeInMinutes";
 const UNREAD_SIZE: &str = "unreadRetentionSizeInMB";
@@ -63,8 +65,8 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("brokerDeleteInactiveTopicsMaxInactiveDurationSeconds", Kind::Number, "inactive_topic_policies/maxInactiveDurationSeconds"),
     ("brokerDeleteInactiveTopicsMode", MODES, "inactive_topic_policies/inactiveTopicDeleteMode"),
     ("defaultNumPartitions", Kind::Count, "autoTopicCreationOverride/defaultNumPartitions"),
-    ("defaultRetentionSizeInMB", Kind::Number, "retention_policies/retentionSizeInMB"),
-    ("defaultRetentionTimeInMinutes", Kind::Number, "retention_policies/retentionTimeInMinutes"),
+    (RETENTION_SIZE, Kind::Number, "retention_policies/retentionSizeInMB"),
+    (RETENTION_TIME, Kind::Number, "retention_policies/retentionTimeInMinutes"),
     ("dispatchThrottlingRatePerSubscriptionInByte", Kind::Number, "subscriptionDispatchRate/dispatchThrottlingRateInByte"),
     ("dispatchThrottlingRatePerSubscriptionInMsg", Kind::Number, "subscriptionDispatchRate/dispatchThrottlingRateInMsg"),
     ("dispatchThrottlingRatePerTopicInByte", Kind::Number, "topicDispatchRate/dispatchThrottlingRateInByte"),
@@ -172,10 +174,25 @@ impl BrokerSettings {
     /// explicitly set inactivity rule deletes more topics than the default rule does.
     pub fn with_defaults(&self) -> BrokerSettings {
         let in_force = |&(name, kind, _): &(&str, Kind, &str)| {
-            let set = self.texts.get(name).filter(|text| kind.parse(text).is_some());
-            (name.to_owned(), set.cloned().unwrap_or_else(|| default_text(name, kind)))
+            let set = self.text(name).filter(|text| kind.parse(text).is_some());
+            (name.to_owned(), set.map_or_else(|| default_text(name, kind), str::to_owned))
         };
         BrokerSettings { texts: SETTINGS.iter().map(in_force).collect() }
+    }
+
+    /// Returns a setting's text. If only one limit of the default retention is set, the other is unlimited, because a
+    /// limit of 0 would delete the messages that the operator wants to keep.
+    fn text(&self, name: &str) -> Option<&str> {
+        if let Some(text) = self.texts.get(name) {
+            return Some(text);
+        }
+        let other = match name {
+            RETENTION_SIZE => RETENTION_TIME,
+            RETENTION_TIME => RETENTION_SIZE,
+            _ => return None,
+        };
+        let limit = Kind::Number.parse(self.texts.get(other)?)?;
+        (limit != 0).then_some("-1")
     }
 
     pub fn into_texts(self) -> BTreeMap<String, String> {
@@ -197,7 +214,7 @@ impl BrokerSettings {
     pub fn complete(&self, policies: &mut Policies, cluster: &str) {
         let mut defaults = Map::new();
         for (name, kind, path) in SETTINGS.iter().filter(|(_, _, path)| !path.is_empty()) {
-            let Some(value) = self.texts.get(*name).and_then(|text| kind.parse(text)) else { continue };
+            let Some(value) = self.text(name).and_then(|text| kind.parse(text)) else { continue };
             let mut parts = path.split('/').peekable();
             let mut place = &mut defaults;
             while let Some(part) = parts.next() {
@@ -355,6 +372,16 @@ mod tests {
         let storage = json!({"limitSize": 1000, "policy": "producer_exception"});
         assert_eq!(record["backlog_quota_map"]["destination_storage"], storage);
         assert_eq!(record.get("somethingOfAnApacheBroker"), None);
+    }
+
+    #[test]
+    fn one_limit_of_the_default_retention_leaves_the_other_unlimited() {
+        for (name, time, size) in [(RETENTION_TIME, 30, -1), (RETENTION_SIZE, -1, 30)] {
+            let mut policies = Policies::default();
+            settings(&[(name, "30")]).complete(&mut policies, "here");
+            let expected = json!({"retentionTimeInMinutes": time, "retentionSizeInMB": size});
+            assert_eq!(policies.others["retention_policies"], expected);
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use magnetar_common::topic_name::NamespaceName;
 use magnetar_ledger::placement::Isolation;
 use serde_json::{Map, Value};
 
-use super::bootstrap::SYSTEM_TENANT;
+use super::SYSTEM_TENANT;
 use super::error::StoreError;
 use super::policies::BY_CLUSTER;
 use super::store::NamespaceStore;

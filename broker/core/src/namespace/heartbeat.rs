@@ -7,7 +7,7 @@
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, check_part};
 
-use super::bootstrap::SYSTEM_TENANT;
+use super::SYSTEM_TENANT;
 use super::error::StoreError;
 use super::store::NamespaceStore;
 

@@ -42,11 +42,12 @@ mod topic_watch;
 mod written;
 
 pub use bookie_affinity::BookieAffinityGroup;
-pub use bootstrap::{SYSTEM_TENANT, bootstrap};
+pub use bootstrap::bootstrap;
 pub use broker_settings::{BrokerSettings, LOOKUPS, UNREAD_TIME};
 pub use error::{LoadError, StoreError};
 pub use heartbeat::{heartbeat_of, is_heartbeat};
 pub use loading::{LoadTopic, Purpose};
+pub use magnetar_common::topic_name::SYSTEM_TENANT;
 pub use marks::Target;
 pub use marks::{Mark, Mode};
 

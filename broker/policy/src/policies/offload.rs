@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use magnetar_broker_log::offload::OffloadPolicy;
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{SYSTEM_TENANT, TopicName};
 use serde_json::{Map, Value};
 
 use super::cleanup::{Configs, Setting, stored};
@@ -77,5 +77,5 @@ pub(super) fn read(namespace: &Map<String, Value>, topic: &Map<String, Value>) -
 
 /// Returns whether the topic is one of the brokers' own, which must work while an object store is unavailable.
 pub fn stays_on_bookies(topic: &TopicName) -> bool {
-    topic.namespace().tenant() == "pulsar" || topic.local().starts_with("__")
+    topic.namespace().tenant() == SYSTEM_TENANT || topic.local().starts_with("__")
 }

@@ -1,6 +1,6 @@
 //! Reads the policies that copy a topic's messages to other clusters.
 
-use magnetar_common::topic_name::{Domain, Form, TopicName};
+use magnetar_common::topic_name::{Domain, Form, SYSTEM_TENANT, TopicName};
 use serde_json::{Map, Value};
 
 use super::Rate;
@@ -34,5 +34,5 @@ pub(super) fn stays_local(topic: &TopicName) -> bool {
     topic.domain() != Domain::Persistent
         || topic.form() != Form::Regular
         || topic.local().starts_with("__")
-        || topic.namespace().tenant() == "pulsar"
+        || topic.namespace().tenant() == SYSTEM_TENANT
 }

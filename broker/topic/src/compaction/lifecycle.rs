@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore};
 use magnetar_broker_log::managed_ledger::{MarkDelete, parse_position};
+use magnetar_common::topic_name::{SYSTEM_TENANT, TopicName};
 use magnetar_ledger::{Client, LedgerOptions};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
@@ -26,6 +27,10 @@ use crate::subscription::{Durability, take_up_cursor};
 
 /// The topic property that stores the position of the last expired entry of the compacted ledger.
 const EXPIRED_PROPERTY: &str = "magnetar.compacted-expired";
+
+/// Number of uncompacted ledgers above which one of the brokers' own topics is compacted, however small they are. Each
+/// move and each rollover starts a ledger, so a quiet topic would collect thousands before it reaches its threshold.
+const OWN_LEDGERS_MAX: usize = 3;
 
 impl Compaction {
     /// Returns the durable mark-delete position of the compaction cursor. Entries after it must not be
@@ -386,9 +391,18 @@ impl Topic {
             return false;
         };
         let idle = self.compaction.as_ref().filter(|compaction| compaction.running.is_none());
-        let ml = self.base.log.stored();
-        idle.zip(ml.ok())
-            .is_some_and(|(compaction, ml)| ml.bytes_after(compaction.cursor.mark_delete()) > threshold)
+        let (Some(compaction), Ok(ml)) = (idle, self.base.log.stored()) else { return false };
+        let mark = compaction.cursor.mark_delete();
+        let bytes = ml.bytes_after(mark);
+        let is_own =
+            self.base.name.parse::<TopicName>().is_ok_and(|name| name.namespace().tenant() == SYSTEM_TENANT);
+        if is_own && bytes > 0 {
+            let later = ml.ledgers().iter().filter(|(id, _)| *id > mark.ledger_id);
+            if later.count() > OWN_LEDGERS_MAX {
+                return true;
+            }
+        }
+        bytes > threshold
     }
 
     pub(crate) fn compaction_status(&self) -> CompactionStatus {

@@ -226,6 +226,23 @@ async fn a_threshold_starts_compaction_by_itself_and_holds_the_log_until_then() 
 }
 
 #[tokio::test]
+async fn the_brokers_own_topics_are_compacted_when_their_ledgers_are_many_and_small() {
+    let world = with_small_ledgers().await;
+    let topic = world.named("persistent://pulsar/system/state").await;
+    topic.set_policies(TopicPolicies { compaction_threshold: Some(4 << 20), ..Default::default() });
+    let mut producer = Peer::producing(&topic).await;
+    for n in 0..30 {
+        publish(&mut producer, &[("a", &format!("{n}"))]).await;
+    }
+    world.clock.advance(Duration::from_secs(11));
+    until("the topic is compacted", || async {
+        topic.compaction_status().await.unwrap().status == CompactionState::Success
+    })
+    .await;
+    assert_eq!(texts(&topic).await, ["29"]);
+}
+
+#[tokio::test]
 async fn deleting_the_compaction_cursor_ends_compaction_and_frees_the_log() {
     let world = with_small_ledgers().await;
     let topic = world.topic().await;
