@@ -23,6 +23,8 @@ use super::secrets::Secrets;
 /// The niceness of the threads that run the requests.
 const NICENESS: i32 = 10;
 const THREADS_MAX: usize = 4;
+/// Maximum number of threads that wait for the files of directory stores.
+const FILE_THREADS_MAX: usize = 16;
 
 /// Number of temporary files that are looked for when an object is deleted from a directory.
 const UNFINISHED_FILES_MAX: usize = 16;
@@ -57,10 +59,14 @@ fn runtime() -> io::Result<Handle> {
     let threads =
         std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2).min(THREADS_MAX));
     let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(threads).thread_name("object-store").enable_all();
+    builder
+        .worker_threads(threads)
+        .max_blocking_threads(FILE_THREADS_MAX)
+        .thread_name("object-store")
+        .enable_all();
     // On Linux the priority applies to the calling thread only. A refusal is harmless.
     builder.on_thread_start(|| {
-        _ = cfg!(target_os = "linux").then(|| rustix::process::setpriority_process(None, NICENESS))
+        _ = rustix::process::setpriority_process(None, NICENESS);
     });
     let runtime = builder.build()?;
     Ok(RUNTIME.get_or_init(|| runtime).handle().clone())
