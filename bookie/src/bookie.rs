@@ -213,8 +213,8 @@ impl Bookie {
 
         if let Some(other) = registration::running_twin(&metadata, &env, &identity.bookie, &address).await? {
             return Err(StartError::Unwelcome(format!(
-                "bookie {} is already running at {other}, so these directories are a copy of its own; empty them, \
-                 or stop that bookie first",
+                "bookie {} seems to be already running at {other}; a copy of its directories must not run beside it. If \
+                 this is that bookie at a new address, start it again when its old session has expired",
                 identity.bookie
             )));
         }

@@ -36,7 +36,7 @@ pub(crate) struct Announcement {
     pub(crate) mode: watch::Receiver<Mode>,
 }
 
-/// Returns the address of another running process that is registered as this bookie, such as the original of a cloned disk.
+/// Returns the address of a running process that may be this bookie too, such as the original of a cloned disk.
 pub(crate) async fn running_twin(
     metadata: &SharedMetadata,
     env: &Environment,
@@ -46,15 +46,18 @@ pub(crate) async fn running_twin(
     let registered = Bookies::read(metadata).await?.info(bookie).map(ServiceInfo::address);
     let Some(address) = registered.filter(|address| address != own_address) else { return Ok(None) };
     // The registration may be left over from a crash of this bookie at another address.
-    let is_running = async {
-        let Ok(mut stream) = env.network.connect(&address).await else { return false };
-        // A bookie that requires TLS closes the connection.
-        bookie_check::may_be(&mut stream, bookie).await.unwrap_or(true)
+    let mut timeout = env.clock.sleep(TWIN_TIMEOUT);
+    let connected = tokio::select! {
+        biased;
+        connected = env.network.connect(&address) => connected.ok(),
+        () = &mut timeout => None,
     };
+    let Some(mut stream) = connected else { return Ok(None) };
+    // A bookie that requires TLS closes the connection, and one that is suspended does not answer.
     let is_running = tokio::select! {
         biased;
-        is_running = is_running => is_running,
-        () = env.clock.sleep(TWIN_TIMEOUT) => false,
+        may_be = bookie_check::may_be(&mut stream, bookie) => may_be.unwrap_or(true),
+        () = timeout => true,
     };
     Ok(is_running.then_some(address))
 }

@@ -57,8 +57,10 @@ class Identity(unittest.TestCase):
     def test_a_clone_of_a_running_bookie_does_not_start(self):
         self.copy_while_running("a", "clone")
         places = "--bookie-id a --journal-dir clone/journal --ledger-dir clone/ledgers"
-        started = self.on.attempt(f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places}")
-        self.assertIn("is already running", started.stderr)
+        for state in (signal.SIGCONT, signal.SIGSTOP):
+            self.bookies["a"].send_signal(state)
+            started = self.on.attempt(f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places}")
+            self.assertIn("already running", started.stderr)
 
     def test_a_bookie_that_returns_from_a_snapshot_cuts_no_ledger_short(self):
         on = self.on

@@ -125,7 +125,8 @@ impl<'a> RecoveryAttempt<'a> {
         let mut machine = RecoveryMachine::new(quorum_of(self.id, record)?, start, WINDOW_ENTRIES);
         let mut answers = FuturesUnordered::new();
         let mut asked = BTreeMap::<Option<EntryId>, usize>::new();
-        let mut absences = Vec::new();
+        let clock = &self.client.env().clock;
+        let mut absences = Vec::<(_, _, Duration)>::new();
         let mut absences_due = None;
         loop {
             // The in-flight bytes must be counted before the entries are sent, or the bookies would appear to
@@ -157,10 +158,16 @@ impl<'a> RecoveryAttempt<'a> {
             if let Some(outcome) = machine.outcome() {
                 return outcome.map_err(|failure| self.error_of(failure, &last_segment, start));
             }
-            if let Some(at) = absences.iter().position(|(_, entry)| !asked.contains_key(entry)) {
-                let (slot, entry) = absences.remove(at);
+            let now = clock.now();
+            if let Some(at) =
+                absences.iter().position(|(_, entry, due)| *due <= now || !asked.contains_key(entry))
+            {
+                let (slot, entry, _) = absences.remove(at);
                 machine.on_answer(slot, entry, Answer::Absent);
                 continue;
+            }
+            if let Some((_, _, due)) = absences.first() {
+                absences_due.get_or_insert_with(|| clock.sleep(*due - now));
             }
             let (slot, entry, answer) = tokio::select! {
                 biased;
@@ -170,7 +177,7 @@ impl<'a> RecoveryAttempt<'a> {
                     continue;
                 }
                 Some(()) = OptionFuture::from(absences_due.as_mut()) => {
-                    asked.clear();
+
                     absences_due = None;
                     continue;
                 }
@@ -180,8 +187,7 @@ impl<'a> RecoveryAttempt<'a> {
             }
             match answer? {
                 Answer::Absent if entry.is_some() => {
-                    absences.push((slot, entry));
-                    absences_due.get_or_insert_with(|| self.client.env().clock.sleep(ABSENCE_DELAY));
+                    absences.push((slot, entry, clock.now() + ABSENCE_DELAY))
                 }
                 answer => machine.on_answer(slot, entry, answer),
             }

@@ -83,7 +83,9 @@ impl<T: Send + 'static> Engine<T> {
             self.journal.files.remove_excess_spares();
         }
         self.set_low_space(journal_low || with_space == 0 || of_ledgers == Some(0), exhausted);
-        if with_space > 0 && self.flush.is_stuck() {
+        // A flush shows how much room the cached entries really take.
+        let waits_for_cache = of_ledgers == Some(0) && cached > 0;
+        if with_space > 0 && (self.flush.is_stuck() || waits_for_cache) {
             self.flush.request();
         }
     }
