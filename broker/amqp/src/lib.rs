@@ -74,7 +74,8 @@ struct State {
     /// Each connection to a virtual host holds one strong reference.
     connections_by_host: Mutex<HashMap<NamespaceName, Weak<()>>>,
     /// The namespaces that are known to exist.
-    live_hosts: Cache<NamespaceName, ()>,
+    /// Connections take turns here, so that only the first one reads the metadata store.
+    live_hosts: tokio::sync::Mutex<Cache<NamespaceName, ()>>,
     /// Ends all tasks of this crate when the broker shuts down.
     stopped: Signal,
 }

@@ -88,6 +88,9 @@ class Cluster(Case):
         publisher = self.channel(url_of(owner))
         wait_for(lambda: publisher.queue_declare("q", passive=True).method.consumer_count == 0)
         self.send(publisher, "q", ["kept"])
+        visitor = self.channel(url_of(owner))
+        Inbox(visitor, "q")
+        visitor.close()
         front.send_signal(signal.SIGCONT)
         self.assertEqual(inbox.bodies(1), ["kept"])
 

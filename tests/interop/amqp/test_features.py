@@ -139,6 +139,59 @@ class Features(Case):
             publisher.tx_commit()
             self.assertEqual(len(inbox.bodies(16)), 16)
 
+    def test_a_consumer_that_is_busy_during_a_burst_gets_what_fits_into_its_prefetch(self):
+        _, ch = self.start()
+        # The test's own wait for this queue's message keeps the consumers from reading.
+        timer = self.queue(ch, message_ttl=1_500)
+        for arguments in ({"message_ttl": 0}, {"message_ttl": 500}, {"max_length": 5}):
+            queue = self.queue(ch, **arguments)
+            busy = self.channel()
+            busy.basic_qos(prefetch_count=250)
+            inbox = Inbox(busy, queue)
+            self.send(ch, queue, ["x" * 100_000] * 150)
+            self.send(ch, timer, ["tick"])
+            wait_for(lambda: self.count(ch, timer) == 0)
+            self.assertEqual(len(inbox.bodies(150)), 150)
+
+    def test_a_queue_is_deleted_only_when_its_dead_letters_are_stored(self):
+        _, ch = self.start()
+        for auto_delete in (True, False):
+            target = self.queue(ch)
+            arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
+            source = ch.queue_declare(self.name(), durable=True, auto_delete=auto_delete, arguments=arguments).method.queue
+            self.send(ch, source, range(200))
+            worker = self.channel()
+            inbox = Inbox(worker, source)
+            inbox.bodies(200)
+            worker.basic_nack(inbox[-1][0].delivery_tag, multiple=True, requeue=False)
+            worker.close()
+            ch.queue_delete(source, if_empty=True)
+            self.assertEqual(self.count(ch, target), 200)
+
+    def test_stuck_dead_letters_count_against_the_limit_and_keep_the_queue_from_being_empty(self):
+        _, ch = self.start()
+        work = self.queue(ch, queue_type="quorum", overflow="reject-publish", dead_letter_strategy="at-least-once",
+                          dead_letter_exchange="", dead_letter_routing_key="missing", max_length=3)
+        for body in range(3):
+            self.send(ch, work, [body])
+            ch.basic_reject(ch.basic_get(work)[0].delivery_tag, requeue=False)
+        with self.assertRaises(pika.exceptions.NackError):
+            self.send(ch, work, ["one more", "two more"])
+        self.drain(ch, work)
+        with self.refused(406, "dead letters"):
+            ch.queue_delete(work, if_empty=True)
+
+    def test_a_channel_whose_close_waits_for_its_messages_holds_up_no_other(self):
+        on, ch = self.start()
+        queue = self.queue(ch)
+        on.text(f"/admin/v2/persistent/public/default/{queue}/publishRate", {"publishThrottlingRateInMsg": 1, "publishThrottlingRateInByte": -1})
+        other = self.queue(ch)
+        unconfirmed = ch.connection.channel()
+        self.send(unconfirmed, queue, range(1_000))
+        unconfirmed._impl.close()
+        self.send(ch, other, ["a"])
+        self.assertTrue(unconfirmed._impl.is_closing)
+
     def test_a_dead_letter_follows_the_blind_keys_of_its_message(self):
         _, ch = self.start()
         ch.exchange_declare("dead", "direct")
@@ -161,11 +214,15 @@ class Features(Case):
         ch.queue_declare("later", durable=True)
         wait_for(lambda: self.count(ch, "later") == 300)
 
-    def test_a_stream_gives_its_age_to_a_topic_that_has_no_retention(self):
+    def test_a_topic_without_retention_has_that_of_its_stream_until_the_stream_is_deleted(self):
         on, ch = self.start()
         on.admin("topics create events")
-        ch.queue_declare("events", durable=True, arguments={"x-queue-type": "stream", "x-max-age": "1h"})
-        self.assertEqual(json.loads(on.text("/admin/v2/persistent/public/default/events/retention"))["retentionTimeInMinutes"], 60)
+        path = "/admin/v2/persistent/public/default/events/retention"
+        for limits, minutes in (({"x-max-age": "1h"}, 60), ({}, -1)):
+            ch.queue_declare("events", durable=True, arguments={"x-queue-type": "stream"} | limits)
+            self.assertEqual(json.loads(on.text(path))["retentionTimeInMinutes"], minutes)
+            ch.queue_delete("events")
+            self.assertNotIn("retentionTimeInMinutes", on.text(path))
 
     def test_a_deleted_virtual_host_closes_its_connections(self):
         on, _ = self.start()

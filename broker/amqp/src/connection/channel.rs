@@ -11,7 +11,7 @@ use super::confirms::Confirms;
 use super::consuming::Unacknowledged;
 use super::publishing::Incoming;
 use super::transactions::Transaction;
-use super::{Connection, DRAIN_TIMEOUT, Failure, Handled};
+use super::{Connection, Failure, Handled};
 use crate::exception::{Code, Exception};
 use crate::queue::{Request, Settlement};
 use crate::replies::Address;
@@ -26,6 +26,8 @@ pub(super) struct Channel {
     pub(super) id: u64,
     /// Whether the broker has closed the channel, and waits for the client's answer.
     pub(super) is_closing: bool,
+    /// Whether the client has closed the channel, and gets its answer when `unconfirmed_copies` is 0.
+    owes_close_ok: bool,
     pub(super) incoming: Option<Incoming>,
     pub(super) confirms: Option<Confirms>,
     /// Number of the copies that were published without confirms, and have no outcome yet.
@@ -74,16 +76,9 @@ impl Connection {
             Frame::Method(_, Method::Channel(channel::AMQPMethod::CloseOk(_))) if channel.is_closing => {
                 self.channels.remove(&number);
             }
+            _ if channel.owes_close_ok => {}
             Frame::Method(_, Method::Channel(channel::AMQPMethod::Close(_))) => {
-                Box::pin(self.await_unconfirmed(number)).await?;
-                // If both sides close at once, the channel stays until the client has answered too.
-                if !self.channel(number).is_closing {
-                    self.send_confirms();
-                    let channel = self.channels.remove(&number).unwrap_or_default();
-                    let auto_deleted = self.release(channel);
-                    Box::pin(self.await_auto_deletion(auto_deleted)).await?;
-                }
-                self.output.method(number, Method::Channel(channel::AMQPMethod::CloseOk(Default::default())));
+                Box::pin(self.on_close(number)).await?
             }
             _ if channel.is_closing => {}
             Frame::Header { body_bytes, properties } => {
@@ -109,15 +104,34 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the messages that a channel has published without confirms, so that a clean close hides no refusal.
-    async fn await_unconfirmed(&mut self, number: u16) -> Handled {
-        let is_stored = |connection: &Self| connection.channels[&number].unconfirmed_copies == 0;
-        if !self.serve_until(DRAIN_TIMEOUT, is_stored).await? {
-            let exception =
-                Code::PreconditionFailed.because("some of the channel's messages are not stored yet");
-            self.fail_channel_in(number, &exception, MethodId::PUBLISH);
+    async fn on_close(&mut self, number: u16) -> Handled {
+        if !self.channel(number).is_closing {
+            self.send_confirms();
+            let open = self.channel(number);
+            let closed =
+                Channel { id: open.id, unconfirmed_copies: open.unconfirmed_copies, ..Channel::default() };
+            let channel = std::mem::replace(open, closed);
+            let auto_deleted = self.release(channel);
+            self.await_auto_deletion(auto_deleted).await?;
         }
+        self.channel(number).owes_close_ok = true;
+        self.answer_close_if_due(number);
         Ok(())
+    }
+
+    /// Answers the client's close once the messages without confirms have their outcomes, so that a clean close hides no
+    /// refusal. The other channels go on meanwhile, because their acknowledgements may make room for those messages.
+    pub(super) fn answer_close_if_due(&mut self, number: u16) {
+        let Some(channel) = self.channels.get_mut(&number) else { return };
+        if !channel.owes_close_ok || channel.unconfirmed_copies > 0 {
+            return;
+        }
+        channel.owes_close_ok = false;
+        // If both sides close at once, the channel stays until the client has answered too.
+        if !channel.is_closing {
+            self.channels.remove(&number);
+        }
+        self.output.method(number, Method::Channel(channel::AMQPMethod::CloseOk(Default::default())));
     }
 
     fn open_channel(&mut self, number: u16, frame: &Frame) -> Handled {
@@ -192,11 +206,14 @@ impl Connection {
         let Some(channel) = self.channels.get_mut(&number).filter(|channel| !channel.is_closing) else {
             return;
         };
-        let channel = std::mem::replace(channel, Channel { is_closing: true, ..Channel::default() });
+        let closing =
+            Channel { is_closing: true, owes_close_ok: channel.owes_close_ok, ..Channel::default() };
+        let channel = std::mem::replace(channel, closing);
         self.host.amqp.service.meters.count_error("amqp", exception.code);
         tracing::debug!(peer = self.host.peer, reason = exception.to_string(), "closing an AMQP channel");
         self.release(channel);
         self.output.close(number, exception, cause);
+        self.answer_close_if_due(number);
     }
 
     /// Cancels the consumers of a channel that has ended, and returns its messages. Returns the auto-delete queues

@@ -348,7 +348,7 @@ impl Connection {
                 }
             }
             // Without confirms, closing the channel is the only way to tell the client of a loss.
-            (Some(None), Outcome::Failed(error)) => {
+            (Some(None), Outcome::Failed(error)) if confirm.is_none() => {
                 self.fail_channel_in(
                     number,
                     &Code::PreconditionFailed.because(error.reason),
@@ -357,6 +357,9 @@ impl Connection {
             }
             (None, Outcome::Failed(error)) if confirm.is_none() => self.publishing.loss = Some(error),
             _ => {}
+        }
+        if confirm.is_none() {
+            self.answer_close_if_due(number);
         }
     }
 

@@ -11,7 +11,7 @@ use magnetar_proto_amqp::tx::AMQPMethod;
 
 use super::channel::unexpected_method;
 use super::consuming::Unacknowledged;
-use super::publishing::Awaiting;
+use super::publishing::{Awaiting, Publishing};
 use super::{Connection, Failure, Handled};
 use crate::exception::{Code, Exception};
 use crate::links::REQUEST_TIMEOUT;
@@ -240,17 +240,27 @@ impl Connection {
     ) -> Handled {
         for (publication, _) in publications {
             for queue in publication.queues.iter().filter(|queue| queue.is_stored() == are_stored) {
+                // Each copy for another broker takes memory there.
+                if self.publishing.commit.0 > 0 && self.publishing.is_window_full() {
+                    self.await_copies(|publishing| publishing.commit.0 == 0 || !publishing.is_window_full())
+                        .await?;
+                }
                 self.send_copy(publication, queue, Awaiting::Commit, claim, None);
             }
         }
-        if !self.serve_until(REQUEST_TIMEOUT, |connection| connection.publishing.commit.0 == 0).await? {
+        self.await_copies(|publishing| publishing.commit.0 == 0).await?;
+        self.publishing.commit.1.take().map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    async fn await_copies(&mut self, is_done: fn(&Publishing) -> bool) -> Handled {
+        if !self.serve_until(REQUEST_TIMEOUT, |connection| is_done(&connection.publishing)).await? {
             // The outcomes would be taken for those of the next commit, so the whole connection ends.
             self.closer.closed.give();
             return Err(Code::InternalError
                 .because("the queues did not confirm the messages of a commit in time")
                 .into());
         }
-        self.publishing.commit.1.take().map_or(Ok(()), |error| Err(error.into()))
+        Ok(())
     }
 }
 

@@ -53,8 +53,8 @@ impl Host {
             service.clock.sleep(Duration::from_secs(1)).await;
             count = changes.count();
             let read = async { Ok(service.store.namespace(&self.namespace).await?.map(drop)) };
-            let found =
-                service.read_through(&self.amqp.state.live_hosts, &self.namespace, Duration::MAX, read);
+            let live_hosts = self.amqp.state.live_hosts.lock().await;
+            let found = service.read_through(&live_hosts, &self.namespace, Duration::MAX, read);
             if matches!(Box::pin(found).await, Ok(None)) {
                 return;
             }

@@ -11,7 +11,7 @@ use super::{Host, check_equivalent, check_not_reserved, locked};
 use crate::Amqp;
 use crate::exception::{Code, Exception};
 use crate::links;
-use crate::queue::{Request, set_retention};
+use crate::queue::{Request, lend_retention};
 use crate::topology::{Home, Queue, QueueKind, QueueRecord, Settings};
 
 impl Amqp {
@@ -116,14 +116,16 @@ impl Host {
         let service = &self.amqp.service;
         let settings = &planned.settings;
         let has_limit = settings.age_seconds_max.or(settings.bytes_max).is_some();
-        if settings.kind != QueueKind::Stream
-            || !has_limit
-            || service.policies.of(&planned.topic).await?.has_retention
-        {
+        if settings.kind != QueueKind::Stream || service.policies.of(&planned.topic).await?.has_retention {
             return Ok(());
         }
-        self.check(Object::Topic(planned.topic.clone()).permission(Operation::Create)).await?;
-        set_retention(&self.amqp, &planned.topic, planned).await?;
+        let creation = Object::Topic(planned.topic.clone()).permission(Operation::Create);
+        // A stream without limits may also just read the topic as it is.
+        if !has_limit && !service.access.allows(&self.caller, &creation).await? {
+            return Ok(());
+        }
+        self.check(creation).await?;
+        lend_retention(&self.amqp, planned).await?;
         Ok(())
     }
 

@@ -1,12 +1,12 @@
 //! Writes the records of exchanges and queues, and has all brokers read them again.
 
 use std::collections::BTreeSet;
-
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
+use magnetar_broker_core::calls::Broken;
 use magnetar_broker_core::namespace::Owner;
 use magnetar_broker_core::records::Record;
 use magnetar_common::metadata::{Lease, LeaseId};
@@ -19,7 +19,8 @@ use crate::topology::{Bindable, BindingRecord, ExchangeRecord, Home, Queue, Queu
 
 /// Delay before the removal of an earlier process's queues is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum time for which a change waits for another broker. That broker's watch brings it up to date later.
+/// Maximum time for which a change waits for another broker. One that is still registered after this time has reached the
+/// metadata store since the change, and so has been told by its watch.
 const PEER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time after which a change asks a broker again, unless that broker has left the cluster.
 const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,16 +84,13 @@ impl Amqp {
         Ok(is_changed)
     }
 
-    /// Returns when every broker routes by the current record, or has left the cluster.
+    /// Returns when every broker routes by the current record, has ended or has left the cluster, or after [`PEER_TIMEOUT`].
     pub(super) async fn refresh_others(&self, key: &str) {
         let refresh = |broker: Owner| async move {
-            let began_at = self.service.clock.now();
             while self.broker_at(&broker.http_url).is_some() {
                 let request = crate::calls::Request::Refresh { key: key.to_owned() };
                 let answer = self.within(PEER_CALL_TIMEOUT, self.tunnel_to(&broker).call(request)).await;
-                // A call fails at once if the process has ended, and late if it is only paused.
-                let is_refused = self.service.clock.now() < began_at + PEER_CALL_TIMEOUT / 2;
-                if matches!(answer, Some(Ok(_))) || is_refused {
+                if matches!(answer, Some(Ok(_) | Err(Broken { is_refused: true, .. }))) {
                     return;
                 }
                 self.service.clock.sleep(PEER_RETRY_DELAY).await;

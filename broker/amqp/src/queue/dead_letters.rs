@@ -1,7 +1,7 @@
 //! Routes the dead letters of a queue through its dead-letter exchange. The engine keeps each message until all its copies
 //! are durable, and retries it after a failure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,6 +20,8 @@ use crate::topology::{Queue, Route};
 
 /// Maximum number of failed letters whose finished copies are remembered. The engine retries far fewer at a time.
 const FAILED_MAX: usize = 1_000;
+/// Size of the copies without an outcome from which further ones wait. Each copy for another broker takes memory there.
+const WINDOW_BYTES: usize = 4 << 20;
 
 /// The handle to the task that publishes a queue's dead letters. The task ends with its last handle.
 #[derive(Clone)]
@@ -46,6 +48,7 @@ struct InFlight {
 struct Copy {
     letter: u64,
     queue: u64,
+    bytes: usize,
 }
 
 struct Publisher {
@@ -54,6 +57,9 @@ struct Publisher {
     converter: Converter,
     links: Links<Copy>,
     in_flight: BTreeMap<u64, InFlight>,
+    /// The copies that wait for room in the window.
+    unsent: VecDeque<(Arc<Queue>, Bytes, Copy)>,
+    window_bytes: usize,
     next_number: u64,
     failed: BTreeMap<MessageId, Vec<u64>>,
 }
@@ -75,6 +81,8 @@ impl DeadLetters {
             converter: topic.converter().await?,
             links: Links::new(amqp),
             in_flight: BTreeMap::new(),
+            unsent: VecDeque::new(),
+            window_bytes: 0,
             next_number: 0,
             failed: BTreeMap::new(),
         };
@@ -124,6 +132,12 @@ impl Publisher {
                     None => return,
                 },
             }
+            while self.window_bytes < WINDOW_BYTES
+                && let Some((queue, entry, copy)) = self.unsent.pop_front()
+            {
+                self.window_bytes += copy.bytes;
+                self.links.publish(&queue, entry, None, copy);
+            }
         }
     }
 
@@ -170,12 +184,8 @@ impl Publisher {
         let entry = letter.to_entry(source.is_stored().then_some(&source.topic), now_ms, route.delay_ms);
         for queue in route.queues {
             if !letter.is_cycle_at(queue.name()) && !flight.done.contains(&queue.id()) {
-                self.links.publish(
-                    &queue,
-                    entry.clone(),
-                    None,
-                    Copy { letter: self.next_number, queue: queue.id() },
-                );
+                let copy = Copy { letter: self.next_number, queue: queue.id(), bytes: entry.len() };
+                self.unsent.push_back((queue, entry.clone(), copy));
                 flight.copies_left += 1;
             }
         }
@@ -185,6 +195,7 @@ impl Publisher {
     fn on_outcome(&mut self, copy: Copy, outcome: Outcome) {
         let mut flight = self.in_flight.remove(&copy.letter).expect("a letter stays until its last outcome");
         flight.copies_left -= 1;
+        self.window_bytes -= copy.bytes;
         match outcome {
             Outcome::Dropped
                 if self

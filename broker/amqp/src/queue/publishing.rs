@@ -76,6 +76,10 @@ impl Task {
             LengthLimit { messages: self.queue.settings.length_max, bytes: self.queue.settings.bytes_max };
         let now_ms = self.amqp.service.clock.unix_ms();
         let mut ready = status.ready;
+        // As in RabbitMQ, the dead letters that the queue must keep count against its limit.
+        if self.queue.settings.dead_letters.as_ref().is_some_and(|target| target.is_at_least_once) {
+            ready.messages += status.leaving;
+        }
         let mut credit = status.credit;
         while let Some((client, publish)) = self.admitting.pop_front() {
             let decoded = message::decode(&publish.entry, self.queue.name(), &mut Expansion::largest());

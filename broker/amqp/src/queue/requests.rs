@@ -91,7 +91,7 @@ impl Task {
     }
 
     /// Returns the status after all commands so far. A stream counts its whole log as ready.
-    fn status(&mut self, must_be_exact: bool) -> BoxFuture<'static, Option<QueueStatus>> {
+    pub(super) fn status(&mut self, must_be_exact: bool) -> BoxFuture<'static, Option<QueueStatus>> {
         let topic = self.log.topic.clone();
         let Some(engine) = &mut self.engine else {
             return Box::pin(async move {
@@ -163,12 +163,17 @@ impl Task {
         status: QueueStatus,
     ) -> Result<(), Closed> {
         let counts = self.counts(status);
+        let is_deletion = matches!(request, Request::Delete { .. });
+        let has_dead_letters = is_deletion && status.leaving > 0 && !self.await_dead_letters().await;
         let refuse =
             |state| Err(Code::PreconditionFailed.because(format_args!("{} {state}", self.queue.describe())));
         let reply = match request {
             Request::Consume(_) => Ok(Reply::Consuming { offset: None }),
             Request::Delete { only_if_unused: true, .. } if counts.consumers > 0 => refuse("in use"),
             Request::Delete { only_if_empty: true, .. } if counts.ready > 0 => refuse("not empty"),
+            Request::Delete { only_if_empty: true, .. } if has_dead_letters => {
+                refuse("has dead letters that are not stored yet")
+            }
             Request::Delete { .. } => match self.delete().await {
                 Ok(()) => {
                     self.reply(client, Ok(Reply::Counts(counts)));

@@ -32,6 +32,9 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before a failed or postponed deletion is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time for which a deletion waits for the queue's dead letters, and the interval at which it checks them.
+const DEAD_LETTERS_TIMEOUT: Duration = Duration::from_secs(5);
+const DEAD_LETTERS_INTERVAL: Duration = Duration::from_millis(10);
 /// Time for which an ending queue waits for the receipts of the entries that it has sent.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -61,6 +64,10 @@ pub(super) struct Task {
     pub(super) rate: PublishRate,
     /// The time of the last consumer, get or declaration.
     pub(super) used_at: Duration,
+    /// The time until which a consumer whose broker has fallen silent may return.
+    awaited_until: Duration,
+    /// Whether the last deletion has waited in vain for the dead letters.
+    has_stuck_letters: bool,
     /// The time at which the queue deletes itself, because it is unused or a deletion has failed.
     pub(super) delete_at: Option<Duration>,
     /// The time since which the queue has had no client, or at which it was last found to have messages.
@@ -115,6 +122,8 @@ impl Task {
             is_admitting: false,
             rate: PublishRate::new(now),
             used_at: now,
+            awaited_until: now,
+            has_stuck_letters: false,
             delete_at: None,
             left_at: now,
             review_from: Some(now),
@@ -235,7 +244,8 @@ impl Task {
                     self.engine.as_mut().is_some_and(|engine| engine.leave(id, client.holder));
                 // A client cancels its consumers before it leaves, so this one has lost its tunnel and may return.
                 if had_consumers || !client.streams.is_empty() {
-                    self.on_consumer_left(RETURN_TIMEOUT);
+                    self.awaited_until = self.left_at + RETURN_TIMEOUT;
+                    self.on_consumer_left();
                 }
             }
             Input::RecordDeleted => return Err(Closed::Missing),
@@ -278,6 +288,7 @@ impl Task {
             }
             (Command::Settle { .. }, None) => {}
             (Command::Resume(spec), _) => {
+                self.awaited_until = Duration::ZERO;
                 if Box::pin(self.add_consumer(id, &spec)).await?.is_err() {
                     self.send(id, Event::Cancelled { consumer: spec.id });
                 }
@@ -290,17 +301,17 @@ impl Task {
                 if was_stream
                     || engine.as_mut().is_some_and(|engine| engine.cancel(id, &mut client.holder, consumer))
                 {
-                    self.on_consumer_left(Duration::ZERO);
+                    self.on_consumer_left();
                 }
             }
         }
         Ok(())
     }
 
-    fn on_consumer_left(&mut self, grace: Duration) {
-        self.used_at = self.amqp.service.clock.now() + grace;
+    fn on_consumer_left(&mut self) {
+        self.used_at = self.amqp.service.clock.now();
         if self.queue.record.auto_delete && self.consumers() == 0 {
-            self.delete_at = Some(self.used_at);
+            self.delete_at = Some(self.used_at.max(self.awaited_until));
         }
     }
 
@@ -316,7 +327,7 @@ impl Task {
 
     fn expires_at(&self) -> Option<Duration> {
         let expires_ms = self.queue.settings.expires_ms.filter(|_| self.consumers() == 0)?;
-        Some(self.used_at + Duration::from_millis(expires_ms))
+        Some(self.used_at.max(self.awaited_until) + Duration::from_millis(expires_ms))
     }
 
     fn idle_at(&self) -> Option<Duration> {
@@ -354,6 +365,31 @@ impl Task {
         Ok(())
     }
 
+    /// Returns whether all dead letters are stored, because a deletion would lose the others. The queue serves no client
+    /// while it waits for them, so it does not wait again for letters that are stuck.
+    pub(super) async fn await_dead_letters(&mut self) -> bool {
+        let clock = Arc::clone(&self.amqp.service.clock);
+        let deadline = clock.now() + DEAD_LETTERS_TIMEOUT;
+        while self.engine.is_some() {
+            let status = self.status(false);
+            if let Some(engine) = &mut self.engine {
+                engine.flush();
+            }
+            match status.await {
+                Some(status) if status.leaving == 0 => break,
+                Some(_) if !self.has_stuck_letters && clock.now() < deadline => {
+                    clock.sleep(DEAD_LETTERS_INTERVAL).await
+                }
+                _ => {
+                    self.has_stuck_letters = true;
+                    return false;
+                }
+            }
+        }
+        self.has_stuck_letters = false;
+        true
+    }
+
     /// Deletes the queue's messages and its record.
     pub(super) async fn delete(&mut self) -> Result<(), Exception> {
         // The deletion of a topic also deletes the records of its queue and of the queue's bindings.
@@ -366,6 +402,10 @@ impl Task {
     /// Deletes the queue if its own rules say so.
     async fn delete_if_due(&mut self) -> Result<(), Closed> {
         if self.delete_at.is_none_or(|at| at > self.amqp.service.clock.now()) {
+            return Ok(());
+        }
+        if !self.await_dead_letters().await {
+            self.delete_at = Some(self.amqp.service.clock.now() + RETRY_DELAY);
             return Ok(());
         }
         let Err(error) = self.delete().await else { return Err(Closed::Deleted) };

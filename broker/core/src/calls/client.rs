@@ -31,11 +31,17 @@ pub struct Broken {
     pub reason: String,
     /// Whether the other broker may have received the request.
     pub was_sent: bool,
+    /// Whether nothing listens at the broker's address. Its process has then ended, and is not only paused or cut off.
+    pub is_refused: bool,
 }
 
 impl Broken {
     fn just_now(was_sent: bool) -> Broken {
-        Broken { reason: "the connection to the other broker has just ended".into(), was_sent }
+        Broken {
+            reason: "the connection to the other broker has just ended".into(),
+            was_sent,
+            is_refused: false,
+        }
     }
 }
 
@@ -123,7 +129,8 @@ impl<C: Contract> Tunnel<C> {
         let run = async move {
             let Err(error) = task.exchange(&clock, connect).await;
             tracing::debug!(peer, protocol = C::NAME, %error, "a tunnel has ended; its callers look their topics up again");
-            task.fail_all(format!("could not reach broker {peer}: {error}"));
+            let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
+            task.fail_all(format!("could not reach broker {peer}: {error}"), is_refused);
         };
         (tunnel, run)
     }
@@ -254,14 +261,14 @@ impl<C: Contract> Task<C> {
         }
     }
 
-    fn fail_all(mut self, reason: String) {
+    fn fail_all(mut self, reason: String, is_refused: bool) {
         self.queued.close();
         for recipient in self.waiting.into_values() {
-            recipient.fail(Broken { reason: reason.clone(), was_sent: true });
+            recipient.fail(Broken { reason: reason.clone(), was_sent: true, is_refused });
         }
         while let Ok((_, recipient)) = self.queued.try_recv() {
             if let Some(recipient) = recipient {
-                recipient.fail(Broken { reason: reason.clone(), was_sent: false });
+                recipient.fail(Broken { reason: reason.clone(), was_sent: false, is_refused });
             }
         }
     }

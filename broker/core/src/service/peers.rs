@@ -212,8 +212,7 @@ impl PeerClient {
             (Err(error), Some(request)) if !error.is_connect() => self.send_once(request).await,
             (answer, _) => answer,
         };
-        // The error's source is reported, because the pool's own message names only the step that failed.
-        answer.map_err(|error| io::Error::other(error.source().unwrap_or(&error).to_string()))
+        answer.map_err(|error| cause_of(&error))
     }
 
     async fn send_once(&self, request: Request<Bytes>) -> Result<Response<Incoming>, legacy::Error> {
@@ -264,6 +263,13 @@ impl PeerClient {
             () = self.environment.clock.sleep(CALL_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
         }
     }
+}
+
+/// Returns the source of an error, because the pool's own message names only the step that failed.
+fn cause_of(error: &legacy::Error) -> io::Error {
+    let source = error.source().unwrap_or(error);
+    let kind = source.downcast_ref::<io::Error>().map_or(io::ErrorKind::Other, io::Error::kind);
+    io::Error::new(kind, source.to_string())
 }
 
 /// Returns the target URL if the response is a redirect to an absolute HTTP or HTTPS URL.

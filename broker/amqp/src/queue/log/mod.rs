@@ -10,7 +10,7 @@ use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::{Converter, Handle, MemoryLog, TopicError};
 use magnetar_common::topic_name::TopicName;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 pub(super) use self::writer::{Writer, Written};
 use super::Closed;
@@ -19,6 +19,9 @@ use crate::message::{self, Decoded};
 use crate::names::SUBSCRIPTION;
 use crate::topology::{Home, Queue, QueueKind};
 
+/// The topic's policy, and the key beside it that holds a copy of the value that a stream has set there.
+const RETENTION: &str = "retention_policies";
+const LENT_RETENTION: &str = "magnetarStreamRetention";
 /// The expansion limit for decoding an entry in the queue's task. Larger entries are decoded on a worker thread.
 const INLINE_DECODING_BYTES: usize = 512 << 10;
 
@@ -108,6 +111,9 @@ impl Log {
         if queue.record.home == Home::Topic && !is_shared {
             return Ok(amqp.service.delete_topic(&queue.topic, true).await?);
         }
+        if queue.record.home == Home::AdoptedTopic && queue.settings.kind == QueueKind::Stream {
+            take_retention_back(amqp, &queue.topic).await?;
+        }
         match self.topic.delete_subscription(SUBSCRIPTION, true).await {
             Ok(()) | Err(TopicError::SubscriptionNotFound(_)) => Ok(()),
             Err(error) => Err(error.into()),
@@ -119,7 +125,9 @@ async fn create_topic(amqp: &Amqp, queue: &Queue) -> Result<Handle, Closed> {
     // The topic is also missing if it was just deleted, together with the queue's record.
     check_exists(amqp, queue).await?;
     if queue.settings.kind == QueueKind::Stream {
-        set_retention(amqp, &queue.topic, queue).await.map_err(ClientError::from)?;
+        let retention = retention_of(queue);
+        let set = |policies: &mut Map<_, _>| _ = policies.insert(RETENTION.into(), retention.clone());
+        amqp.service.store.update_topic_policies(&queue.topic, set).await.map_err(ClientError::from)?;
     }
     let topic = match amqp.service.topics.create(&queue.topic).await {
         Err(LoadError::Store(StoreError::Exists(_))) => {
@@ -135,19 +143,37 @@ async fn check_exists(amqp: &Amqp, queue: &Queue) -> Result<(), Closed> {
     amqp.state.topology.current(queue).map(drop).ok_or(Closed::Missing)
 }
 
-/// Makes a stream's topic keep its messages, without a limit unless the stream has one.
-pub(crate) async fn set_retention(amqp: &Amqp, topic: &TopicName, queue: &Queue) -> Result<(), StoreError> {
+/// Returns the retention of a stream's topic, which has no limit unless the stream has one.
+fn retention_of(stream: &Queue) -> Value {
     let in_units = |limit: Option<u64>, unit: u64| {
         limit.map_or(-1, |limit| limit.div_ceil(unit).clamp(1, i32::MAX as u64) as i64)
     };
-    let retention = json!({
-        "retentionTimeInMinutes": in_units(queue.settings.age_seconds_max, 60),
-        "retentionSizeInMB": in_units(queue.settings.bytes_max, 1 << 20),
-    });
-    let set = |policies: &mut serde_json::Map<_, _>| {
-        _ = policies.insert("retention_policies".into(), retention.clone())
+    json!({
+        "retentionTimeInMinutes": in_units(stream.settings.age_seconds_max, 60),
+        "retentionSizeInMB": in_units(stream.settings.bytes_max, 1 << 20),
+    })
+}
+
+/// Gives a topic that is older than its stream the stream's retention, for as long as the stream exists.
+pub(crate) async fn lend_retention(amqp: &Amqp, stream: &Queue) -> Result<(), StoreError> {
+    let retention = retention_of(stream);
+    let set = |policies: &mut Map<_, _>| {
+        policies.insert(RETENTION.into(), retention.clone());
+        policies.insert(LENT_RETENTION.into(), retention.clone());
     };
-    amqp.service.store.update_topic_policies(topic, set).await
+    amqp.service.store.update_topic_policies(&stream.topic, set).await
+}
+
+/// Undoes [`lend_retention`]. A retention that an administrator has set meanwhile stays.
+async fn take_retention_back(amqp: &Amqp, topic: &TopicName) -> Result<(), StoreError> {
+    let remove = |policies: &mut Map<String, Value>| {
+        if let Some(lent) = policies.remove(LENT_RETENTION)
+            && policies.get(RETENTION) == Some(&lent)
+        {
+            policies.remove(RETENTION);
+        }
+    };
+    amqp.service.store.update_topic_policies(topic, remove).await
 }
 
 /// Decodes an entry in Pulsar's format.

@@ -7,6 +7,7 @@
 mod commands;
 mod contract;
 mod offering;
+mod prefetch;
 mod pulling;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -56,6 +57,7 @@ pub(super) struct Queue {
     active: Option<ConsumerId>,
     /// The number of messages up to which each consumer gets more permits as fast as it takes them.
     prefetches: BTreeMap<ConsumerId, u32>,
+    reservation: Option<prefetch::Reservation>,
     /// The source of the consumers' turns.
     turns: u64,
     /// All ready entries, if the queue has priorities or a length limit. Other queues deliver straight from the log.
@@ -263,6 +265,7 @@ impl Subscriptions {
             opening: Opening::Unneeded,
             active: None,
             prefetches: BTreeMap::new(),
+            reservation: None,
             turns: 0,
             ranking: (options.priority_max > 0 || options.limit.is_set()).then(Ranking::default),
             inherited: base.readable_up_to(),

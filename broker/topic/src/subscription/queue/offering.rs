@@ -6,6 +6,7 @@ use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::entry;
 
+use super::prefetch::Reservation;
 use super::{Exit, LEASE_BYTES, Opening, PullTerms, Stage, Traits, count_parts, has_part};
 use crate::delivery::{Runs, after};
 use crate::dispatch::{ConsumerId, Leases, MessageId, Part, Ranking};
@@ -227,21 +228,31 @@ impl Subscription {
     ) -> Outcome {
         self.end_pull_before_last_attempt(message, cx);
         let taker = self.next_taker(message, cx);
+        let has_consumer = matches!(taker, Some(Taker::Consumer(_)));
+        if !has_consumer {
+            self.review_reservation(cx);
+        }
         let queue = self.queue();
         let due_ms = entry.time_ms().max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
         let ttl_ms = traits.ttl_ms.into_iter().chain(queue.options.message_ttl_ms).min();
-        let has_consumer = matches!(taker, Some(Taker::Consumer(_)));
-        let overflows = queue.options.drops_head
+        let is_new = self.dispatcher.attempts().of(message) == 0;
+        let reservation = queue.reservation.filter(|_| is_new);
+        let mut overflows = false;
+        if queue.options.drops_head
             && !has_consumer
-            && queue
-                .ranking
-                .as_ref()
-                .is_some_and(|ranking| queue.options.limit.is_exceeded_by(ranking.amount()));
-        let has_room = !has_consumer && (overflows || ttl_ms == Some(0)) && self.has_consumer_with_room();
-        let is_awaited = (taker.is_some() || has_room) && self.dispatcher.attempts().of(message) == 0;
+            && let Some(ranking) = &queue.ranking
+        {
+            let ready = reservation.map_or(ranking.amount(), |reserved| reserved.rest_of(ranking.amount()));
+            overflows = queue.options.limit.is_exceeded_by(ready);
+        }
+        let has_room = !has_consumer && (overflows || ttl_ms == Some(0)) && self.room_in_prefetches() > 0;
+        let is_awaited = (taker.is_some() || has_room) && is_new;
         let awaited_until_ms = if is_awaited { due_ms.min(cx.now_ms) + IMMEDIATE_MS } else { 0 };
-        let expires_ms = ttl_ms
-            .map(|ttl_ms| due_ms.saturating_add(ttl_ms).max(if ttl_ms == 0 { awaited_until_ms } else { 0 }));
+        let expires_ms = ttl_ms.map(|ttl_ms| {
+            let at_ms =
+                if ttl_ms == 0 { due_ms.max(awaited_until_ms) } else { due_ms.saturating_add(ttl_ms) };
+            reservation.map_or(at_ms, |reserved| reserved.extend(at_ms))
+        });
         let dropped_ms =
             overflows.then_some(if has_room && due_ms <= cx.now_ms { awaited_until_ms } else { 0 });
         let exit = if expires_ms.is_some_and(|at_ms| at_ms <= cx.now_ms) {
@@ -252,6 +263,8 @@ impl Subscription {
             Exit::Dropped
         } else if let Some(taker) = taker {
             self.hand_out(entry, message, taker, cx);
+            let queue = self.queue_mut();
+            queue.reservation = queue.reservation.and_then(Reservation::after_delivery);
             return Outcome::Handled;
         } else {
             if let Some(at_ms) = expires_ms.into_iter().chain(dropped_ms).min() {
@@ -280,18 +293,8 @@ impl Subscription {
         Outcome::Refused
     }
 
-    /// Returns whether a consumer that may get the next message holds fewer than its prefetch limit.
-    fn has_consumer_with_room(&self) -> bool {
-        let queue = self.queue();
-        let members = &self.dispatcher.pool().members;
-        queue.prefetches.iter().any(|(id, prefetch)| {
-            queue.active.is_none_or(|active| active == *id)
-                && members.get(*id).is_some_and(|member| member.unacked < *prefetch)
-        })
-    }
-
     /// Returns whether the limits on rates, on unacknowledged messages and on memory allow another lease.
-    fn may_lend(&mut self, cx: &Context<'_>) -> bool {
+    pub(super) fn may_lend(&mut self, cx: &Context<'_>) -> bool {
         let pool = self.dispatcher.pool();
         if pool.blocked || self.allowance.is_spent() {
             return false;
