@@ -118,6 +118,8 @@ class Users(unittest.TestCase):
         self.assertEqual(readers(), ["billing"])
         on.admin("rules add shop/eu --role '*' --operation read --resource topic --name t")
         self.assertEqual(readers(), ["billing", "namesake"])
+        on.admin("rules add shop/eu --role billing --operation all --resource topic --name t --deny")
+        self.assertEqual(readers(), [])
 
     def test_a_revocation_that_succeeds_ends_the_access(self):
         on = self.enterContext(Stage()).with_users()

@@ -80,7 +80,7 @@ async fn grant_namespace(
 ) -> AdminResult<NoContent> {
     let actions = body.json()?;
     edit(&service, &name, |auth| {
-        object_at(auth, NAMESPACE_GRANTS).insert(role.clone(), json!(actions));
+        replace_grant(&service, &name, object_at(auth, NAMESPACE_GRANTS), &role, &actions);
     })
     .await
 }
@@ -92,6 +92,23 @@ fn names_of(namespace: &NamespaceName, role: &str) -> Vec<String> {
         None => tenant_role(namespace.tenant(), role),
     };
     vec![role.to_owned(), other]
+}
+
+/// Sets a role's actions, and removes those that a user has under its other name.
+fn replace_grant(
+    service: &BrokerService,
+    namespace: &NamespaceName,
+    grants: &mut Map<String, Value>,
+    role: &str,
+    actions: &[Action],
+) {
+    let tenant = namespace.tenant();
+    if service.access.is_user_name_in(tenant, short_name(role, tenant).unwrap_or(role)) {
+        for name in names_of(namespace, role) {
+            grants.remove(&name);
+        }
+    }
+    grants.insert(role.to_owned(), json!(actions));
 }
 
 async fn revoke_namespace(
@@ -177,7 +194,7 @@ async fn grant_topic(
     let actions = body.json()?;
     edit(&service, topic.namespace(), |auth| {
         let grants = object_at(object_at(auth, TOPIC_GRANTS), granted_as(&topic).as_str());
-        grants.insert(role.clone(), json!(actions));
+        replace_grant(&service, topic.namespace(), grants, &role, &actions);
     })
     .await
 }
@@ -196,6 +213,9 @@ async fn revoke_topic(
     edit(&service, topic.namespace(), |auth| {
         is_only_inherited = object_at(auth, NAMESPACE_GRANTS).keys().any(|known| names.contains(known));
         let by_topic = object_at(auth, TOPIC_GRANTS);
+        if let Some(Value::Object(of_whole)) = by_topic.get(granted.without_partition().as_str()) {
+            is_only_inherited |= of_whole.keys().any(|known| names.contains(known));
+        }
         for (_, grants) in by_topic.iter_mut().filter(|(name, _)| is_covered(name)) {
             for name in &names {
                 if grants.as_object_mut().and_then(|grants| grants.remove(name)).is_some() {
@@ -207,7 +227,10 @@ async fn revoke_topic(
     })
     .await?;
     if is_only_inherited {
-        let reason = format!("role {role:?} has its permission from namespace {}", topic.namespace());
+        let reason = format!(
+            "role {role:?} has its permission from namespace {}, or from the partitioned topic",
+            topic.namespace()
+        );
         return Err(AdminError::precondition(format!("{reason}; revoke it there")));
     }
     Ok(NoContent)

@@ -421,7 +421,12 @@ impl Client {
                 }
             }
         };
-        let checked = Box::pin(self.session.check(&permission)).await;
+        let mut checked = Box::pin(self.session.check(&permission)).await;
+        if matches!(checked, Err(Denied::Unknown(_)))
+            && let Some(forbidden) = self.session.last_known_refusal(&permission).await
+        {
+            checked = Err(forbidden);
+        }
         let mut granted = self.granted.lock();
         match checked {
             Ok(()) if granted.len() >= GRANTED_MAX => granted.clear(),

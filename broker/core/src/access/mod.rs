@@ -176,6 +176,11 @@ impl Access {
         Ok(None)
     }
 
+    /// Returns whether a tenant's grants and rules mean one of its users by this name.
+    pub fn is_user_name_in(&self, tenant: &str, name: &str) -> bool {
+        self.users.is_name_in_tenant(tenant, name)
+    }
+
     /// Returns the decision for a role, which has further roles from its token and connects from `host`.
     pub async fn explain(
         &self,
@@ -231,13 +236,22 @@ impl Access {
         }
         // The name of one of the tenant's users means that user, and not the role of the same name outside the tenant.
         let own_name = short_name(&party.role, tenant);
-        names.retain(|name| Some(*name) == own_name || !self.users.is_name_in_tenant(tenant, name));
+        let mut own_names = names.clone();
+        own_names.retain(|name| Some(*name) == own_name || !self.is_user_name_in(tenant, name));
         // Any tenant can create users, so a rule that allows something to all does not mean those of other tenants.
         let is_foreign = own_name.is_none() && is_tenant_role(&party.role);
         self.rules.read(namespace, |rules| {
             rules.check_readable()?;
-            Ok(Judge { names: &names, is_foreign, host: party.host, grants: &grants, rules }
-                .decide(permission))
+            let judge = |names: &[&str]| {
+                Judge { names, is_foreign, host: party.host, grants: &grants, rules }.decide(permission)
+            };
+            // A rule that denies a name still means all of its bearers, so that a new user widens nobody's access.
+            let verdict = judge(&names);
+            Ok(if verdict.is_allowed() && own_names.len() < names.len() {
+                judge(&own_names)
+            } else {
+                verdict
+            })
         })
     }
 }

@@ -195,6 +195,15 @@ impl Session {
         checked
     }
 
+    /// Returns the refusal if the last known grants forbid what the session has been allowed so far. It is for a check that
+    /// could not read the current grants.
+    #[magnetar_common::boxed]
+    pub async fn last_known_refusal(&self, permission: &Permission) -> Option<Denied> {
+        let grants = self.outdated_grants(permission)?;
+        let checked = self.0.service.access.check_with(&self.0.caller, permission, Some(&grants)).await;
+        checked.err().filter(|denied| matches!(denied, Denied::Forbidden { .. }))
+    }
+
     fn outdated_grants(&self, permission: &Permission) -> Option<Arc<Grants>> {
         let namespace = permission.namespace().filter(|_| self.0.service.access.is_on())?;
         self.0.service.policies.outdated_grants(namespace, self.0.permits.changes_at_login)
@@ -210,6 +219,12 @@ impl Session {
             Box::pin(service.unless_silent(check())).await??;
         } else {
             check().await?;
+        }
+        if let Some(namespace) = permission.namespace()
+            && service.access.is_on()
+            && !service.access.is_superuser(&self.0.caller)
+        {
+            self.0.permits.note_use(namespace);
         }
         self.enter(permission)
     }

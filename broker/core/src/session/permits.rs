@@ -5,13 +5,13 @@
 //! instead, and a revocation only makes those requests fail. In both cases, existing access continues while
 //! the grants cannot be read.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
 use magnetar_broker_topic::accounts::{Charge, Purpose};
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -23,6 +23,9 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// The memory that is charged for whatever holds a permit, such as a producer or a consumer.
 const HOLDER_BYTES: usize = 2 << 10;
+
+/// Maximum number of namespaces whose grants a session keeps current.
+const NAMESPACES_MAX: usize = 8;
 
 /// The permissions with which a producer, a consumer or a stream was opened. They are checked again until the last clone is dropped.
 #[derive(Clone, Default)]
@@ -58,6 +61,9 @@ impl Permit {
 
 pub(super) struct Permits {
     issued: Mutex<Vec<Weak<Issued>>>,
+    /// The namespaces that the session has used last. Their grants are read after each change even if the client is idle,
+    /// because an outage would otherwise bring back the access that the change has revoked.
+    namespaces: Mutex<VecDeque<NamespaceName>>,
     pub(super) changes_at_login: u64,
     /// The notification that policies changed while a permit was being issued. The check after that change
     /// may have missed the permit.
@@ -66,7 +72,20 @@ pub(super) struct Permits {
 
 impl Permits {
     pub(super) fn new(changes_at_login: u64) -> Self {
-        Self { issued: Mutex::default(), changes_at_login, outdated: Notify::new() }
+        Self {
+            issued: Mutex::default(),
+            namespaces: Mutex::default(),
+            changes_at_login,
+            outdated: Notify::new(),
+        }
+    }
+
+    pub(super) fn note_use(&self, namespace: &NamespaceName) {
+        let mut namespaces = self.namespaces.lock();
+        if !namespaces.contains(namespace) {
+            namespaces.truncate(NAMESPACES_MAX - 1);
+            namespaces.push_front(namespace.clone());
+        }
     }
 
     fn add(&self, permit: &Arc<Issued>) {
@@ -111,9 +130,14 @@ impl Session {
         if *checked == count {
             return Ok(false);
         }
-        match self.check(&permission()).boxed().await {
+        let permission = permission();
+        match self.check(&permission).boxed().await {
             Ok(()) => *checked = count,
-            Err(Denied::Unknown(_)) => {}
+            Err(Denied::Unknown(_)) => {
+                if let Some(forbidden) = self.last_known_refusal(&permission).await {
+                    return Err(forbidden);
+                }
+            }
             Err(forbidden) => return Err(forbidden),
         }
         Ok(*checked == count)
@@ -163,6 +187,12 @@ impl Session {
                 }
             }
             tokio::task::consume_budget().await;
+        }
+        let service = &self.0.service;
+        let namespaces = self.0.permits.namespaces.lock().clone();
+        for namespace in &namespaces {
+            // A check that needs the grants later reads them itself if this fails.
+            let _ = service.unless_silent(service.policies.grants(namespace)).await;
         }
         outcome
     }

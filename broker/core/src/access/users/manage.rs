@@ -278,7 +278,12 @@ impl BrokerService {
             return Ok(false);
         }
         // Another broker may have created the same name in another namespace a moment earlier. The later one withdraws.
-        within(&self.clock, LOADING_TIMEOUT, caught_up).await;
+        if !matches!(within(&self.clock, LOADING_TIMEOUT, caught_up).await, Some(Ok(()))) {
+            self.records.set::<User>(home, &key, None).await?;
+            return Err(
+                StoreError::Metadata("could not check in time that the user's name is free".into()).into()
+            );
+        }
         if self.access.users.has_namesake(name, home) {
             self.records.set::<User>(home, &key, None).await?;
             return Err(StoreError::Exists(format!("user {name:?}")).into());
