@@ -237,6 +237,27 @@ class Backups(unittest.TestCase):
         self.assertEqual([user["name"] for user in on.admin("users list")], ["admin"])
         self.assertIn("another tenant", on.run("backup restore latest --namespace shop/eu --as public/copy"))
 
+    def test_a_whole_restore_after_a_partial_one_brings_everything_and_a_part_comes_from_the_own_backup(self):
+        store = f"--object-store {self.enterContext(Stage()).folder}"
+        on = self.enterContext(Stage()).with_users(store)
+        on.admin("namespaces create shop/urgent")
+        on.admin("namespaces set-retention public/default --time 365d --size -1")
+        for topic in ("t", "shop/urgent/t"):
+            on.send(topic, ["real"])
+        on.admin("rules add shop/eu --role partner --operation read --resource topic --name t --deny")
+        backup(on, "create")
+
+        drill = self.enterContext(Stage()).broker(f"standalone {store}")
+        backup(drill, "restore latest --namespace shop/urgent")
+        backup(drill, "restore latest")
+        for line in ("namespaces get-retention public/default", "rules list shop/eu"):
+            self.assertEqual(drill.admin(line), on.admin(line))
+
+        drill.send("t", ["drill"])
+        backup(drill, "create")
+        backup(on, "restore latest --topic t --as copy")
+        self.assertEqual(on.payloads("copy"), ["real"])
+
     def test_a_cluster_of_another_name_does_not_replicate_what_it_restores(self):
         store = f"--object-store {self.enterContext(Stage()).folder}"
         old = self.standalone(store)

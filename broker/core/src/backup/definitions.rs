@@ -1,6 +1,6 @@
 //! Reads and writes definitions: everything that operators and clients have set up, without messages and positions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -19,6 +19,7 @@ use serde_json::{Map, Value};
 
 use super::error::BackupError;
 use super::job::{CONCURRENCY, log_env};
+use crate::access::is_access_key;
 use crate::access::users::{CREDENTIALS, is_user_key};
 use crate::config::BrokerConfig;
 use crate::namespace::{
@@ -287,11 +288,12 @@ impl Definitions {
         })
     }
 
-    /// Checks all records, and then writes them, parents first.
+    /// Checks all records, and then writes them, parents first. An earlier attempt has written those of the `restored` namespaces.
     pub(super) async fn write(
         &self,
         service: &BrokerService,
         existing: Existing,
+        restored: &BTreeSet<NamespaceName>,
     ) -> Result<Imported, BackupError> {
         if self.format != FORMAT {
             return Err(BackupError::Refused(format!(
@@ -306,7 +308,10 @@ impl Definitions {
         for (key, value) in &self.records {
             let invalid = |reason: String| BackupError::Refused(reason).about(format_args!("record {key:?}"));
             let (kind, namespace) = classify(key).ok_or_else(|| invalid("it is not a definition".into()))?;
-            if skipped.contains(key) {
+            let is_restored = namespace.as_ref().is_some_and(|namespace| restored.contains(namespace));
+            let existing = if is_restored { Existing::Keep } else { existing };
+            // Users and rules are written before any topic, so a missing one was deleted on purpose.
+            if skipped.contains(key) || (is_restored && is_access_key(key)) {
                 imported.count(false);
                 continue;
             }
@@ -619,7 +624,7 @@ pub async fn import(service: &BrokerService, definitions: Definitions) -> Result
             .map_err(|error| invalid(error.to_string()))?;
         images.push((topic, TopicImage::empty(service.random.next_u64(), properties, subscriptions)));
     }
-    let mut imported = definitions.write(service, Existing::ReplaceUnusedDefault).await?;
+    let mut imported = definitions.write(service, Existing::ReplaceUnusedDefault, &BTreeSet::new()).await?;
     let create = |(topic, image): (TopicName, TopicImage)| async move {
         let is_taken = is_name_taken(service, &topic).await?;
         Ok::<_, BackupError>(

@@ -9,7 +9,7 @@ use magnetar_broker_log::managed_ledger::{ImageSource, Restored};
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
-use magnetar_common::topic_name::{Domain, TopicName, decode};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 use magnetar_proto_base::ids::LedgerId;
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ use super::job::{CONCURRENCY, Job, log_env};
 use super::moment::GroupOffsets;
 use super::peers::{PeerRequest, call_owner, groups_with};
 use super::selection::Selection;
-use crate::access::is_access_key;
+
 use crate::service::BrokerService;
 
 /// Maximum size of the offsets in one request, which stays below the limit of the admin API.
@@ -34,11 +34,13 @@ pub async fn restore(job: &Job, id: &str, selection: Selection) -> Result<Manife
     job.exclusively("restore", Box::pin(restore_locked(job, id, &selection))).await
 }
 
-/// Returns the newest backup that `id` can mean, and that has the selection.
+/// Returns the newest backup that `id` can mean, and that has the selection. A part comes from the cluster's own backups if
+/// one has it, because another cluster, such as that of a drill, may use the same store.
 async fn choose(job: &Job, id: &str, selection: &Selection) -> Result<(Manifest, Contents), BackupError> {
     let instance = job.instance().await?;
     let source = selection.source().map(|namespace| namespace.as_str());
     let mut second_choice = None;
+    let mut of_other_cluster = None;
     for known in job.candidates(id).await? {
         let manifest = job.manifest(&known).await?;
         let scope = manifest.namespace.as_deref();
@@ -48,19 +50,23 @@ async fn choose(job: &Job, id: &str, selection: &Selection) -> Result<(Manifest,
         // A scheduled job may have backed this cluster up while it was still empty.
         let is_preferred =
             (scope.is_none() || source.is_some()) && (manifest.topics > 0 || manifest.instance != instance);
-        if !is_preferred && second_choice.is_some() {
+        let is_foreign_part = source.is_some() && manifest.instance != instance;
+        if (!is_preferred && second_choice.is_some()) || (is_foreign_part && of_other_cluster.is_some()) {
             continue;
         }
         let contents: Contents = job.read_json(&contents_name(&known)).await?;
         if selection.is_in(&contents.definitions, &contents.topics()?) {
-            if is_preferred {
+            if is_foreign_part {
+                of_other_cluster = Some((manifest, contents));
+            } else if is_preferred {
                 return Ok((manifest, contents));
+            } else {
+                second_choice = Some((manifest, contents));
             }
-            second_choice = Some((manifest, contents));
         }
     }
     let subject = if id == "latest" { "no backup has" } else { "the backup does not have" };
-    second_choice.ok_or_else(|| BackupError::Refused(format!("{subject} {selection}")))
+    of_other_cluster.or(second_choice).ok_or_else(|| BackupError::Refused(format!("{subject} {selection}")))
 }
 
 async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Manifest, BackupError> {
@@ -84,7 +90,7 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
     for problem in &mut manifest.problems {
         problem.reason = format!("the backup lacks it: {}", problem.reason);
     }
-    let is_resumed = check_target(job, &manifest.id, &contents, &topics, selection).await?;
+    let restored = check_target(job, &manifest.id, &contents, &topics, selection).await?;
     if let Err(error) = leave_notice(job, &manifest.id).await {
         let warning =
             format!("the store has no notice of this restore, so pruning may delete the backup: {error}");
@@ -94,16 +100,11 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
     ledgers.skip_ids_up_to(LedgerId(manifest.ledger_ids_below)).await.map_err(BackupError::failed)?;
     // The policies come first, because a topic that is loaded without its retention deletes its messages.
     let existing = match selection {
-        _ if is_resumed => Existing::Keep,
         Selection::Topic { .. } if manifest.instance == job.instance().await? => Existing::Keep,
         Selection::Topic { .. } => Existing::ReplaceUnusedDefault,
         _ => Existing::ReplaceNamespaces,
     };
-    if is_resumed {
-        // The first attempt has written them before any topic, so a missing one was deleted on purpose.
-        contents.definitions.records.retain(|key, _| !is_access_key(key));
-    }
-    contents.definitions.write(service, existing).await?;
+    contents.definitions.write(service, existing, &restored).await?;
     if let Selection::Namespace { from, to } = selection
         && from.tenant() != to.tenant()
     {
@@ -255,15 +256,15 @@ async fn unmet_policies(
     Ok(definitions.policies().filter_map(describe).take(WARNINGS_MAX).collect())
 }
 
-/// Fails if a namespace of the backup has a topic that does not come from the backup. Returns whether an earlier attempt
-/// has restored topics.
+/// Fails if a namespace of the backup has a topic that does not come from the backup. Returns the namespaces that an
+/// earlier attempt has restored.
 async fn check_target(
     job: &Job,
     id: &str,
     contents: &Contents,
     topics: &[(usize, TopicName)],
     selection: &Selection,
-) -> Result<bool, BackupError> {
+) -> Result<BTreeSet<NamespaceName>, BackupError> {
     let service = &job.service;
     let mut existing = BTreeSet::new();
     let mut partitioned = Vec::new();
@@ -274,12 +275,13 @@ async fn check_target(
         namespaces(service, Some(to.namespace())).await?;
     }
     let restored = contents.definitions.records.keys().filter_map(|key| namespace_of_key(key));
-    for namespace in BTreeSet::from_iter(restored.chain(selection.target().cloned())) {
-        existing.extend(service.store.stored_topics(&namespace).await?);
+    let targets = BTreeSet::from_iter(restored.chain(selection.target().cloned()));
+    for namespace in &targets {
+        existing.extend(service.store.stored_topics(namespace).await?);
         partitioned.extend(
             service
                 .store
-                .partitioned_topics(Domain::Persistent, &namespace)
+                .partitioned_topics(Domain::Persistent, namespace)
                 .await?
                 .into_iter()
                 .map(|topic| (layout::partitioned_topic(&topic), topic)),
@@ -287,7 +289,7 @@ async fn check_target(
         partitioned.extend(
             service
                 .store
-                .scalable_topics(&namespace)
+                .scalable_topics(namespace)
                 .await?
                 .into_iter()
                 .map(|topic| (layout::scalable_topic(&topic), topic)),
@@ -329,8 +331,17 @@ async fn check_target(
              name with --as"
         )));
     }
+    let mut restored = BTreeSet::from_iter(present.iter().map(|(_, topic)| topic.namespace().clone()));
     stream::iter(present).map(check).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
-    Ok(is_resumed)
+    // A namespace without topics shows no earlier attempt by itself, so it counts as restored if all others do.
+    if is_resumed && topics.iter().all(|(_, topic)| restored.contains(topic.namespace())) {
+        for namespace in targets {
+            if service.store.namespace(&namespace).await?.is_some() {
+                restored.insert(namespace);
+            }
+        }
+    }
+    Ok(restored)
 }
 
 async fn import_groups(job: &Job, exported: GroupOffsets, selection: &Selection) -> Result<(), BackupError> {

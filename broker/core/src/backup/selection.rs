@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
+use magnetar_broker_topic::policies::cleanup::{MIRROR_OF, OWN_PROPERTY};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
 use serde_json::{Map, Value};
@@ -195,6 +195,7 @@ impl Selection {
                 }
                 if let Some(Value::Object(kafka)) = record.get_mut(OWN_PROPERTY) {
                     kafka.remove("id");
+                    kafka.remove(MIRROR_OF);
                 }
             }
             selected.insert(key, record);
