@@ -273,6 +273,28 @@ class Replication(unittest.TestCase):
         self.link(a)
         b.expect(list("xyz"), "shop/eu/t")
 
+    def test_the_gaps_of_a_compacted_batch_do_not_arrive_as_messages(self):
+        a, b = self.sites(flags="--kafka-port 0 --kafka-namespace shop/eu")
+        records.create(a, "t", config={"cleanup.policy": "compact", "segment.ms": "500", "max.compaction.lag.ms": "500"})
+        a.send("shop/eu/t", ["old", "kept"], each=lambda number: {"partition_key": f"k{number}"}, batch=2)
+        a.send("shop/eu/t", ["new"], each=lambda _: {"partition_key": "k0"})
+        wait_for(lambda: len(records.read(a, "t")) == 2)
+        self.link(a)
+        b.expect(["kept", "new"], "shop/eu/t")
+        consumer = b.client.subscribe("shop/eu/t", "s", initial_position=pulsar.InitialPosition.Earliest)
+        self.assertEqual([message.data() for message in receive(consumer, 2)], [b"kept", b"new"])
+
+    def test_a_target_that_keeps_everything_does_not_get_a_topics_shorter_retention(self):
+        a, b = self.sites()
+        b.admin("namespaces set-retention shop/eu --time -1 --size -1")
+        a.admin("topics create shop/eu/t")
+        path = "/admin/v2/persistent/shop/eu/t/retention"
+        a.text(path, {"retentionTimeInMinutes": 1, "retentionSizeInMB": -1})
+        self.link(a)
+        a.send("shop/eu/t", ["a"])
+        b.expect(["a"], "shop/eu/t")
+        self.assertNotIn("retentionTimeInMinutes", b.text(path))
+
     def test_an_update_from_before_a_link_began_moves_no_subscription(self):
         a, b = self.sites()
         self.link(a, b)

@@ -1,11 +1,11 @@
 //! Decodes an entry into its metadata and its individual messages. No IO.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto_pulsar::{batch, entry};
 use prost::Message;
 
-use super::compression::inflate_within;
+use super::compression::{deflate, inflate_within};
 use super::conversion;
 use super::expansion::Expansion;
 
@@ -122,6 +122,27 @@ pub fn messages_within(
     let mut messages = Vec::new();
     for_each_message(metadata, payload, expansion, |single, payload| messages.push((single, payload)))?;
     Some(messages)
+}
+
+pub fn closed_batch(
+    mut metadata: MessageMetadata,
+    messages: &[(SingleMessageMetadata, Bytes)],
+) -> Option<Bytes> {
+    let mut plain = BytesMut::new();
+    batch::encode(messages.iter().map(|(single, payload)| (single.clone(), &payload[..])), &mut plain);
+    metadata.num_messages_in_batch = Some(i32::try_from(messages.len()).ok()?);
+    metadata.uncompressed_size = Some(u32::try_from(plain.len()).ok()?);
+    metadata.compacted_batch_indexes.clear();
+    let payload = deflate(metadata.compression(), plain.freeze())?;
+    Some(entry::build(&metadata, &payload))
+}
+
+/// Rebuilds a batch without the slots of the messages that compaction has removed. Returns `None` if it cannot be decoded.
+pub fn without_gaps(stored: &Bytes, expansion: &mut Expansion) -> Option<Bytes> {
+    let (metadata, payload) = open_within(stored, expansion).ok()?;
+    let mut messages = messages_within(&metadata, &payload, expansion)?;
+    messages.retain(|(single, _)| !single.compacted_out());
+    closed_batch(metadata, &messages)
 }
 
 /// Returns the metadata for sending one message of a batch as an uncompressed entry of its own.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_message::contents::without_gaps;
 use magnetar_broker_topic::replication::{self, LinkStatus, PREFIX, SOURCE_LEDGERS_KEPT, SOURCE_POSITION};
 use magnetar_broker_topic::{
     Acked, Acks, Delivery, Handle, InitialPosition, StartPosition, SubscriptionType, Timer, TopicError,
@@ -17,7 +18,7 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_pulsar::api::{CommandSend, KeyValue, MessageMetadata};
 use magnetar_proto_pulsar::entry;
-use magnetar_proto_pulsar::message;
+
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, watch};
@@ -129,6 +130,12 @@ pub(super) async fn run(
     }
 }
 
+fn decode(bytes: &Bytes, position: Position) -> Result<(MessageMetadata, Bytes), Stall> {
+    let parts = entry::split(bytes).ok().filter(|parts| parts.metadata.len() <= METADATA_BYTES_MAX);
+    let parts = parts.and_then(|parts| Some((MessageMetadata::decode(parts.metadata).ok()?, parts.payload)));
+    parts.ok_or_else(|| stall(format_args!("the entry {position} cannot be decoded")))
+}
+
 fn cumulative(position: Position) -> Acks {
     Acks { cumulative: true, entries: vec![Acked { position, remaining: Vec::new(), batch_size: None }] }
 }
@@ -226,14 +233,17 @@ impl Link {
     async fn handle(
         &mut self,
         session: &mut Session,
-        Delivery { position, bytes, .. }: Delivery,
+        Delivery { position, bytes, ack_set, .. }: Delivery,
     ) -> Result<(), Stall> {
-        let parts = entry::split(&bytes).ok().filter(|parts| parts.metadata.len() <= METADATA_BYTES_MAX);
-        let parts =
-            parts.and_then(|parts| Some((MessageMetadata::decode(parts.metadata).ok()?, parts.payload)));
-        let (metadata, payload) =
-            parts.ok_or_else(|| stall(format_args!("the entry {position} cannot be decoded")))?;
+        let (mut metadata, mut payload) = decode(&bytes, position)?;
         session.consumer.grant(metadata.num_messages_in_batch().max(1).cast_unsigned());
+        // The remote topic would deliver the gaps of a compacted batch as empty messages.
+        if !ack_set.is_empty() {
+            let converter = Box::pin(self.topic.converter()).await?;
+            if let Some(closed) = Box::pin(converter.run(bytes, without_gaps)).await? {
+                (metadata, payload) = decode(&closed, position)?;
+            }
+        }
         self.report(|status| status.reached_ms = Some(metadata.publish_time));
         if let Some(kind) = metadata.marker_type {
             let is_from_remote = metadata.replicated_from.as_ref() == Some(&self.cluster);
@@ -248,6 +258,7 @@ impl Link {
                 self.shared.needs_ticks.notify_one();
             }
             if metadata.replicated_from.is_none()
+                && metadata.num_messages_in_batch != Some(0)
                 && (metadata.replicate_to.is_empty() || metadata.replicate_to.contains(&self.cluster))
             {
                 self.bound_repeats(session, position.ledger_id).await?;
@@ -292,20 +303,27 @@ impl Link {
                     self.shared.work.send_replace(());
                 }
             }
-            Marker::Update { subscription, places } => match places.get(&self.service.config.cluster) {
-                Some(&position) => {
-                    let is_valid = self.is_valid_move(position, stored_at).await?;
-                    self.move_subscription(&subscription, is_valid.then_some(position)).await?;
+            Marker::Update { subscription, places, request } => {
+                match places.get(&self.service.config.cluster) {
+                    Some(&position) => {
+                        let is_valid = self.is_valid_move(position, request, stored_at).await?;
+                        self.move_subscription(&subscription, is_valid.then_some(position)).await?;
+                    }
+                    None if places.is_empty() => self.move_subscription(&subscription, None).await?,
+                    None => {}
                 }
-                None if places.is_empty() => self.move_subscription(&subscription, None).await?,
-                None => {}
-            },
+            }
         }
         Ok(())
     }
 
     /// Returns whether an update that is stored at `stored_at` may move a subscription to `position`.
-    async fn is_valid_move(&self, position: Position, stored_at: Position) -> Result<bool, Stall> {
+    async fn is_valid_move(
+        &self,
+        position: Position,
+        request: Option<String>,
+        stored_at: Position,
+    ) -> Result<bool, Stall> {
         // An update from before this link began may be about an earlier subscription of the same name.
         let properties = self.topic.subscription_properties(&self.subscription(), None).await?;
         let began_at = properties.get(replication::OWN_PROPERTY).and_then(|text| {
@@ -317,8 +335,12 @@ impl Link {
         }
         // This topic gives out only the positions of requests. Any other comes from before a rebuild of the cluster.
         let Some(entry) = self.topic.read(position).await? else { return Ok(false) };
-        let summary = message::summarize_entry(&entry.headers_and_payload);
-        Ok(summary.is_ok_and(|summary| summary.marker_type == Some(REQUEST)))
+        let Ok((metadata, payload)) = decode(&entry.headers_and_payload, position) else { return Ok(false) };
+        if metadata.marker_type != Some(REQUEST) {
+            return Ok(false);
+        }
+        // The rebuilt cluster may have another request at the same position.
+        Ok(request.is_none_or(|id| Marker::decode(REQUEST, payload) == Some(Marker::Request { id })))
     }
 
     /// Creates a replicated subscription if it is missing, and moves it to `position` if that is known.

@@ -29,6 +29,8 @@ pub(super) enum Marker {
     Update {
         subscription: String,
         places: Places,
+        /// The id of the request that is stored at those positions. Apache Pulsar and release 6abd530 neither send nor read it.
+        request: Option<String>,
     },
 }
 
@@ -63,14 +65,20 @@ struct WithPlaces {
     name: String,
     #[prost(message, repeated, tag = "2")]
     places: Vec<Place>,
+    #[prost(string, optional, tag = "1001")]
+    request: Option<String>,
 }
 
-fn encode_places<'a>(name: &str, places: impl IntoIterator<Item = (&'a str, Position)>) -> Vec<u8> {
+fn encode_places<'a>(
+    name: &str,
+    places: impl IntoIterator<Item = (&'a str, Position)>,
+    request: Option<String>,
+) -> Vec<u8> {
     let place = |(cluster, position): (&str, Position)| Place {
         cluster: cluster.into(),
         id: Id { ledger: position.ledger_id.0, entry: position.entry_id.0 },
     };
-    WithPlaces { name: name.into(), places: places.into_iter().map(place).collect() }.encode_to_vec()
+    WithPlaces { name: name.into(), places: places.into_iter().map(place).collect(), request }.encode_to_vec()
 }
 
 impl Marker {
@@ -80,10 +88,14 @@ impl Marker {
             Marker::Request { id } => {
                 (REQUEST, Request { id: id.clone(), source: own.into() }.encode_to_vec())
             }
-            Marker::Response { id, position } => (RESPONSE, encode_places(id, [(own, *position)])),
-            Marker::Update { subscription, places } => (
+            Marker::Response { id, position } => (RESPONSE, encode_places(id, [(own, *position)], None)),
+            Marker::Update { subscription, places, request } => (
                 UPDATE,
-                encode_places(subscription, places.iter().map(|(cluster, position)| (&**cluster, *position))),
+                encode_places(
+                    subscription,
+                    places.iter().map(|(cluster, position)| (&**cluster, *position)),
+                    request.clone(),
+                ),
             ),
         }
     }
@@ -93,7 +105,7 @@ impl Marker {
         if kind == REQUEST {
             return Some(Marker::Request { id: Request::decode(payload).ok()?.id });
         }
-        let WithPlaces { name, places } = WithPlaces::decode(payload).ok()?;
+        let WithPlaces { name, places, request } = WithPlaces::decode(payload).ok()?;
         // Pulsar writes -1 as the entry of an empty ledger, which would otherwise read as the ledger's end.
         let position = |id: Id| {
             Some(Position::new(
@@ -104,7 +116,7 @@ impl Marker {
         let mut places = places.into_iter().filter_map(|place| Some((place.cluster, position(place.id)?)));
         match kind {
             RESPONSE => Some(Marker::Response { id: name, position: places.next()?.1 }),
-            UPDATE => Some(Marker::Update { subscription: name, places: places.collect() }),
+            UPDATE => Some(Marker::Update { subscription: name, places: places.collect(), request }),
             _ => None,
         }
     }
@@ -117,8 +129,11 @@ mod tests {
     #[test]
     fn markers_have_the_bytes_of_apache_pulsar() {
         let position = Position::new(LedgerId(5), EntryId(1));
-        let update =
-            Marker::Update { subscription: "s".into(), places: Places::from([("b".into(), position)]) };
+        let update = Marker::Update {
+            subscription: "s".into(),
+            places: Places::from([("b".into(), position)]),
+            request: None,
+        };
         assert_eq!(update.encode("a"), (13, b"\x0a\x01s\x12\x09\x0a\x01b\x12\x04\x08\x05\x10\x01".to_vec()));
         for marker in
             [update, Marker::Request { id: "i".into() }, Marker::Response { id: "i".into(), position }]

@@ -166,6 +166,9 @@ impl Remote {
                 if known.is_success() && !matches!(&known.body[..], b"" | b"null") {
                     return Ok(());
                 }
+                if property == "retention_policies" && self.keeps_everything(&path).await? {
+                    return Ok(());
+                }
                 let answer = self.request(Method::POST, &path, value.to_string()).await?;
                 if answer.is_success() {
                     Ok(())
@@ -181,6 +184,13 @@ impl Remote {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the retention at this path is unlimited, as that of an archive or of a namespace that is being migrated.
+    async fn keeps_everything(&self, path: &str) -> Result<bool, String> {
+        let applied = self.request(Method::GET, &format!("{path}?applied=true"), String::new()).await?;
+        let applied: Value = serde_json::from_slice(&applied.body).unwrap_or_default();
+        Ok(applied["retentionTimeInMinutes"] == -1 && applied["retentionSizeInMB"] == -1)
     }
 
     /// A conflict counts as success, because the link of another partition may have been faster.

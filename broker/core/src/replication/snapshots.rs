@@ -35,7 +35,13 @@ pub(super) struct Snapshots {
     announced: BTreeSet<String>,
     /// The markers that each cluster's link has not taken yet.
     requests: BTreeMap<String, String>,
-    updates: BTreeMap<String, BTreeMap<String, Places>>,
+    updates: BTreeMap<String, BTreeMap<String, Update>>,
+}
+
+#[derive(Clone, Default)]
+struct Update {
+    places: Places,
+    request: Option<String>,
 }
 
 struct Round {
@@ -50,6 +56,8 @@ struct Snapshot {
     /// The position of the last response, if one has arrived.
     local: Option<Position>,
     places: Places,
+    /// The id of the first round's request, which is stored at `places`.
+    request: String,
 }
 
 impl Snapshots {
@@ -74,10 +82,11 @@ impl Snapshots {
         {
             self.is_quiet = true;
             self.began_at = Some(now);
+            let id = format!("{random:016x}");
             self.begin(
-                format!("{random:016x}"),
+                id.clone(),
                 self.clusters.len() == 1,
-                Snapshot { at: now, local: None, places: Places::new() },
+                Snapshot { at: now, local: None, places: Places::new(), request: id },
             );
         }
         self.announce(topic);
@@ -88,10 +97,11 @@ impl Snapshots {
             let newest = self.complete[..passed]
                 .last()
                 .filter(|snapshot| snapshot.local > self.known.get(name).copied());
-            let Some(Snapshot { local: Some(local), places, .. }) = newest else { continue };
+            let Some(Snapshot { local: Some(local), places, request, .. }) = newest else { continue };
             self.known.insert(name.clone(), *local);
+            let update = Update { places: places.clone(), request: Some(request.clone()) };
             for cluster in &self.clusters {
-                self.updates.entry(cluster.clone()).or_default().insert(name.clone(), places.clone());
+                self.updates.entry(cluster.clone()).or_default().insert(name.clone(), update.clone());
             }
         }
         self.is_ticking = is_wanted || is_behind || self.round.is_some() || !self.is_quiet;
@@ -178,7 +188,11 @@ impl Snapshots {
 
     pub(super) fn take(&mut self, cluster: &str) -> Vec<Marker> {
         let updates = self.updates.remove(cluster).into_iter().flatten();
-        let updates = updates.map(|(subscription, places)| Marker::Update { subscription, places });
+        let updates = updates.map(|(subscription, Update { places, request })| Marker::Update {
+            subscription,
+            places,
+            request,
+        });
         updates.chain(self.requests.remove(cluster).map(|id| Marker::Request { id })).collect()
     }
 }

@@ -6,14 +6,14 @@
 //! messages, so each message gets them. A batch that cannot be opened, such as an encrypted one, carries them
 //! in the entry's own metadata.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use magnetar_broker_message::Expansion;
-use magnetar_broker_message::compression::deflate;
-use magnetar_broker_message::contents::{messages_within, open_within, unbatched_metadata};
+
+use magnetar_broker_message::contents::{closed_batch, messages_within, open_within, unbatched_metadata};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
-use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto_pulsar::{batch, entry};
+use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
+use magnetar_proto_pulsar::entry;
 use prost::Message;
 
 use super::notes::{self, ORIGIN_MESSAGE_ID, REAL_SUBSCRIPTION, REAL_TOPIC, REASON, SCHEMA_VERSION};
@@ -172,21 +172,11 @@ fn take_origin(metadata: &mut MessageMetadata) -> Option<TopicName> {
     Some(topic)
 }
 
-fn closed_batch(mut metadata: MessageMetadata, messages: &[(SingleMessageMetadata, Bytes)]) -> Option<Bytes> {
-    let mut plain = BytesMut::new();
-    batch::encode(messages.iter().map(|(single, payload)| (single.clone(), &payload[..])), &mut plain);
-    metadata.num_messages_in_batch = Some(i32::try_from(messages.len()).ok()?);
-    metadata.uncompressed_size = Some(u32::try_from(plain.len()).ok()?);
-    metadata.compacted_batch_indexes.clear();
-    let payload = deflate(metadata.compression(), plain.freeze())?;
-    Some(entry::build(&metadata, &payload))
-}
-
 #[cfg(test)]
 mod tests {
     use magnetar_broker_message::contents::open;
     use magnetar_proto_base::ids::{EntryId, LedgerId};
-    use magnetar_proto_pulsar::api::CompressionType;
+    use magnetar_proto_pulsar::api::{CompressionType, SingleMessageMetadata};
 
     use super::*;
 
