@@ -30,6 +30,7 @@ use super::quotas::{ClientQuotas, Direction};
 use super::share::ShareSessions;
 use super::{KafkaHandler, REQUEST_ITEMS_MAX};
 use crate::close_reason::CloseReason;
+use crate::metadata::has_lease;
 
 /// Maximum frame size before authentication. Fits the longest token.
 const UNAUTHENTICATED_BYTES_MAX: usize = 24 << 10;
@@ -183,11 +184,28 @@ impl Connection {
                     tick = clock.sleep(TICK_INTERVAL);
                     self.on_tick(clock.now())?;
                 }
-                read = read, if !was_full => if read? == 0 {
-                    return Err(CloseReason::Disconnected(io::ErrorKind::UnexpectedEof.into()));
-                },
+                read = read, if !was_full => if read? == 0 { break },
             }
         }
+        // A client that wants no responses may leave while its last batches are still throttled.
+        while self.producing.write_responses(&mut self.out, &self.handler.service.meters)?
+            && self.producing.has_requests_without_acks()
+        {
+            self.await_produce_event().await;
+        }
+        Err(CloseReason::Disconnected(io::ErrorKind::UnexpectedEof.into()))
+    }
+
+    async fn await_produce_event(&mut self) {
+        let clock = &self.handler.service.clock;
+        tokio::select! {
+            () = self.producing.receive_events() => {}
+            () = clock.sleep(TICK_INTERVAL) => self.producing.on_tick(clock.now()),
+        }
+    }
+
+    fn has_open_partitions(&self) -> bool {
+        !self.producing.is_empty() || !self.fetching.is_empty() || !self.sharing.is_empty()
     }
 
     fn on_tick(&mut self, now: Duration) -> Result<(), CloseReason> {
@@ -264,6 +282,10 @@ impl Connection {
         }
         self.finish_produce_requests().await?;
         match header.api {
+            // The response would be empty, which only a client that knows its partitions already ignores.
+            Api::Metadata if !self.has_open_partitions() && !has_lease(&self.handler.service) => {
+                Err(CloseReason::Rejected("this broker has no lease, and so knows no topic".into()))
+            }
             Api::ApiVersions => self.on_versions(&header, versions),
             Api::SaslHandshake => self.authentication.on_handshake(&header, frame, &mut self.out),
             Api::SaslAuthenticate => self.authentication.on_authenticate(&header, frame, &mut self.out).await,
@@ -301,11 +323,7 @@ impl Connection {
     /// Sends the responses to all earlier Produce requests.
     async fn finish_produce_requests(&mut self) -> Result<(), CloseReason> {
         while self.producing.write_responses(&mut self.out, &self.handler.service.meters)? {
-            let clock = &self.handler.service.clock;
-            tokio::select! {
-                () = self.producing.receive_events() => {}
-                () = clock.sleep(TICK_INTERVAL) => self.producing.on_tick(clock.now()),
-            }
+            self.await_produce_event().await;
         }
         self.flush().await
     }

@@ -113,6 +113,10 @@ pub(super) fn isolation(level: i8) -> Isolation {
 }
 
 impl FetchState {
+    pub(super) fn is_empty(&self) -> bool {
+        self.readers.is_empty()
+    }
+
     pub(super) fn on_tick(&mut self, now: Duration) {
         self.session.take_if(|session| now >= session.used_at + IDLE_READER_TIMEOUT);
         self.readers.retain(|key, open| {

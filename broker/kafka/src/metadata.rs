@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::access::Object;
 use magnetar_broker_core::namespace::topic_list::is_system;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_core::transactions;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
@@ -34,6 +35,10 @@ use super::state::{TopicDescription, shard_topic};
 /// error.
 type TopicLookup = (Option<Text>, u128, Result<TopicDescription, KafkaError>);
 
+pub(crate) fn has_lease(service: &BrokerService) -> bool {
+    service.cluster.as_ref().is_none_or(|cluster| cluster.is_in_session())
+}
+
 impl Context {
     pub(super) async fn metadata(
         &self,
@@ -41,7 +46,7 @@ impl Context {
         header: &Header,
     ) -> MetadataResponseData {
         // A broker without a lease knows no leader. Its clients ignore an empty response, and go on with those they know.
-        if self.service.cluster.as_ref().is_some_and(|cluster| !cluster.is_in_session()) {
+        if !has_lease(&self.service) {
             return MetadataResponseData::default();
         }
         let found = match request.topics.filter(|topics| header.version > 0 || !topics.is_empty()) {

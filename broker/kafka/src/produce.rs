@@ -372,6 +372,15 @@ impl ProduceState {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.sessions.is_empty()
+    }
+
+    /// Returns whether a request with `acks=0` is not stored yet.
+    pub(super) fn has_requests_without_acks(&self) -> bool {
+        self.pending.iter().any(|pending| !pending.expects_response)
+    }
+
     /// Appends the responses of the completed requests to `out`, in request order. Returns whether any
     /// requests are still pending.
     pub(super) fn write_responses(

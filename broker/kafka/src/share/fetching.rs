@@ -108,6 +108,10 @@ fn fields(error: &Option<KafkaError>) -> (i16, Option<Text>) {
 }
 
 impl ShareSessions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Handles either request. Returns the encoded response, which the caller must charge at once.
     pub(crate) async fn serve(
         &mut self,
@@ -316,12 +320,15 @@ impl Session {
                 };
                 let acquire = async {
                     leases.refresh(context, group).await?;
-                    leases.acquire(context, records_left, bytes_left).await
+                    leases
+                        .acquire(context, records_left, bytes_left, records_left < request.records_max)
+                        .await
                 };
                 match acquire.await {
                     Ok(acquired) if acquired.records == 0 => {}
                     Ok(acquired) => {
-                        records_left -= acquired.records;
+                        records_left =
+                            if acquired.is_last_attempt { 0 } else { records_left - acquired.records };
                         bytes_left = bytes_left.saturating_sub(acquired.bytes);
                         charge.add(acquired.bytes);
                         outcomes.entry(*key).or_default().acquired = acquired;

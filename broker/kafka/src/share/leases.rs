@@ -53,6 +53,8 @@ pub(super) struct Acquired {
     pub(super) ranges: Vec<AcquiredRecords>,
     pub(super) records: usize,
     pub(super) bytes: usize,
+    /// Whether a record is at its last attempt, and so needs a response of its own.
+    pub(super) is_last_attempt: bool,
 }
 
 struct Lease {
@@ -168,6 +170,7 @@ impl Leases {
         context: &Context,
         count_max: usize,
         bytes_max: usize,
+        has_others: bool,
     ) -> Result<Acquired, KafkaError> {
         let is_waiting = self.watch().is_some_and(|woken| woken.now_or_never().is_none());
         let count_max = count_max.min(HELD_MAX.saturating_sub(self.held.len()));
@@ -185,6 +188,7 @@ impl Leases {
             bytes_max,
             invisible_for: Some(lock_time),
             is_ordered: false,
+            has_others,
         };
         let (reply, pulled) = oneshot::channel();
         self.queue.send(vec![QueueCommand::Pull { terms, reply }]);
@@ -260,7 +264,8 @@ impl Leases {
         until: Duration,
     ) -> Acquired {
         let start = self.reader.bounds().map_or(0, |bounds| bounds.start);
-        let mut acquired = Acquired::default();
+        let is_last_attempt = pulled.iter().any(|message| message.is_last_attempt);
+        let mut acquired = Acquired { is_last_attempt, ..Acquired::default() };
         let mut removed = Vec::new();
         for PulledMessage { id, delivery, .. } in pulled {
             let offsets = stored.get(&id.position).map(|entry| match id.part {

@@ -92,7 +92,7 @@ impl Engine {
         let mut of_entry = self.batch.lock().take().map(|(messages, _)| messages).unwrap_or_default();
         let mut messages = Vec::with_capacity(pulled.len());
         let mut empty = Vec::new();
-        for PulledMessage { id, entry, delivery } in pulled {
+        for PulledMessage { id, entry, delivery, .. } in pulled {
             if of_entry.first().is_none_or(|known| known.id.position != id.position) {
                 let indexed = Entry { index: self.offset_of(entry).await?, ..entry.clone() };
                 of_entry = partition.messages_of(&indexed, entry.bytes.clone(), &mut inline).await?;
@@ -210,6 +210,7 @@ impl Group {
             bytes_max: POP_BYTES_MAX,
             invisible_for: Some(pop.invisible_for),
             is_ordered: pop.is_ordered,
+            has_others: false,
         };
         let mut steps = 0;
         let mut examined = 0;

@@ -191,12 +191,21 @@ pub struct PullTerms {
     pub invisible_for: Option<Duration>,
     /// Whether the pull takes nothing while an earlier message is held or on its way to the dead letters.
     pub is_ordered: bool,
+    /// Whether the client gets other messages in the same response. The pull then takes no message's last attempt.
+    pub has_others: bool,
 }
 
 impl PullTerms {
     /// Returns the terms for one message, which the holder keeps until it settles the message or leaves.
     pub fn one_for(holder: u64) -> PullTerms {
-        PullTerms { holder, count_max: 1, bytes_max: usize::MAX, invisible_for: None, is_ordered: false }
+        PullTerms {
+            holder,
+            count_max: 1,
+            bytes_max: usize::MAX,
+            invisible_for: None,
+            is_ordered: false,
+            has_others: false,
+        }
     }
 }
 
@@ -213,6 +222,7 @@ pub struct PulledMessage {
     /// The message's entry, in Pulsar's format.
     pub entry: Entry,
     pub delivery: Delivery,
+    pub is_last_attempt: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -61,8 +61,8 @@ impl Subscription {
 
     /// Gives a message's last attempt a pull of its own, so that a message that kills its consumer takes no others with it.
     pub(super) fn end_pull_before_last_attempt(&mut self, message: MessageId, cx: &Context<'_>) {
-        let has_others = self.queue().pulls.front().is_some_and(|pull| !pull.taken.is_empty());
-        if has_others && self.is_last_attempt(message, cx) {
+        let has_others = |pull: &Pull| pull.terms.has_others || !pull.taken.is_empty();
+        while self.queue().pulls.front().is_some_and(has_others) && self.is_last_attempt(message, cx) {
             let queue = self.queue_mut();
             queue.pulled.extend(queue.pulls.pop_front());
         }
@@ -78,9 +78,10 @@ impl Subscription {
         let delivery = self.prepare_delivery(entry, self.dispatcher.attempts().of(id), id.ack_set(), 1, cx);
         let bytes = entry.bytes.len().max(entry.summary.uncompressed_size as usize);
         pull.bytes += bytes / id.part.map_or(1, |part| part.size as usize);
-        pull.taken.push(PulledMessage { id, entry: entry.clone(), delivery });
+        let is_last_attempt = self.is_last_attempt(id, cx);
+        pull.taken.push(PulledMessage { id, entry: entry.clone(), delivery, is_last_attempt });
         let has_room = pull.taken.len() < pull.terms.count_max && pull.bytes < pull.terms.bytes_max;
-        if has_room && !self.is_last_attempt(id, cx) {
+        if has_room && !is_last_attempt {
             self.queue_mut().pulls.push_front(pull);
         } else {
             self.queue_mut().pulled.push(pull);
