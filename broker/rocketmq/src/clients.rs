@@ -315,9 +315,13 @@ impl Rocket {
         Ok(members)
     }
 
-    /// Asks one broker after the other until one has a client for the call. Returns the payload of its answer.
+    /// Asks one broker after the other until one has a client for the call. Returns the payload of its answer. The first
+    /// broker is a random one, so that the clients of all brokers take turns.
     pub(crate) async fn call_a_client(&self, call: ClientCall, payload: Bytes) -> Option<Bytes> {
-        for attempt in self.call_all(call, payload) {
+        let mut attempts = self.call_all(call, payload);
+        let first = self.service.random.next_u64() as usize % attempts.len().max(1);
+        attempts.rotate_left(first);
+        for attempt in attempts {
             if let Some(reply) = attempt.await.ok().filter(Reply::is_true) {
                 return Some(reply.payload);
             }
@@ -348,10 +352,18 @@ impl Rocket {
                     topic.parse().map_err(|error| Kind::Invalid.because(error))?,
                 ));
                 for (contact, client) in producers {
-                    // The check is repeated later if the notices that producers have not read fill the memory.
+                    if client.check(permission.clone()).await.is_err() {
+                        continue;
+                    }
+                    // While memory is scarce, only a producer that has read its earlier notices gets another one. The
+                    // check is repeated later if none has.
                     let account = self.service.accounts.of_tenant(client.namespace.tenant());
-                    if client.check(permission.clone()).await.is_ok()
-                        && !account.is_scarce(Purpose::Responses)
+                    let has_room = if contact.notices.capacity() == contact.notices.max_capacity() {
+                        !account.is_exhausted(Purpose::Responses)
+                    } else {
+                        !account.is_scarce(Purpose::Responses)
+                    };
+                    if has_room
                         && let charge = account.charge(Purpose::Responses, payload.len())
                         && contact.notices.try_send(Notice::CheckBack(*held, payload.clone(), charge)).is_ok()
                     {

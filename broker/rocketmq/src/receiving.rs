@@ -20,8 +20,9 @@ use crate::calls::{Answer, Bounds, GroupWork, Pop, Pull, Pulled};
 use crate::failure::{Kind, Outcome};
 
 const TURNS: usize = 8;
-/// Maximum number of queues in which a group is started at once, and of groups that a connection remembers for that.
+/// Maximum number of queues in which a group is started at once.
 const STARTS_AT_A_TIME: usize = 32;
+/// Maximum number of groups that a connection remembers as started.
 const STARTED_MAX: usize = 256;
 /// The memory that is charged for a read before its size is known.
 const RESERVED_BYTES: usize = 512 << 10;
@@ -146,11 +147,15 @@ impl Receiver {
             return Ok(());
         }
         client.check_consumer(&key.0, group).await?;
+        let mut is_complete = true;
         for some in partitions.chunks(STARTS_AT_A_TIME) {
             let start = GroupWork::Wait { offset: None, timeout: Duration::ZERO };
-            // The pop reports a queue that is unavailable.
-            join_all(some.iter().map(|partition| client.rocket.ask_for(partition, group, start.clone())))
-                .await;
+            let starts = some.iter().map(|partition| client.rocket.ask_for(partition, group, start.clone()));
+            is_complete &= join_all(starts).await.iter().all(Result::is_ok);
+        }
+        if !is_complete {
+            // The pop reports a queue that is unavailable, and the next pop starts the group there.
+            return Ok(());
         }
         let mut started = self.started.lock();
         if started.len() >= STARTED_MAX {
