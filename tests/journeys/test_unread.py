@@ -72,6 +72,45 @@ class Unread(unittest.TestCase):
         wait_for(lambda: records.watermarks(on, "t")[0])
         self.assertEqual(on.payloads("t-partition-1"), VALUES)
 
+    def test_an_inactive_topic_is_kept_while_a_kafka_group_lags_in_it(self):
+        on = self.on
+        group = records.consumer(on, "g")
+        self.addCleanup(group.close)
+        for topic, offset in (("lagging", 2), ("read", len(VALUES))):
+            on.admin(f"topics create {topic}")
+            records.produce(on, topic, VALUES)
+            group.commit(offsets=[rdkafka.TopicPartition(topic, 0, offset)], asynchronous=False)
+        on.admin("namespaces set-inactive-topic-policies public/default -t 1s -m delete_when_subscriptions_caught_up")
+        wait_for(lambda: "default/read" not in on.run("admin topics list public/default"), seconds=3 * SOON)
+        self.assertEqual(on.payloads("lagging"), VALUES)
+
+    def test_commands_that_would_do_something_else_than_they_say_change_nothing(self):
+        on = self.on
+        on.admin("topics create-subscription t -s s")
+        on.send("t", VALUES)
+        policies = on.admin("namespaces policies public/default")
+        for line in (
+            "tenants update public/default --allowed-clusters standalone",
+            "tenants delete public/default",
+            "clusters delete standalone/failureDomain",
+            "namespaces set-backlog-quota public/default --limitTime 3s -p producer_exception",
+            "namespaces set-backlog-quota public/default --limit 1M --type message_age -p producer_exception",
+        ):
+            self.assertRegex(on.attempt(f"admin {line}").stderr, "slash|--limitTime", line)
+        self.assertEqual(on.admin("namespaces policies public/default"), policies)
+        on.admin("topics skip t -s s -n 0")
+        self.assertEqual(on.admin("topics stats t")["subscriptions"]["s"]["msgBacklog"], len(VALUES))
+
+    def test_throttled_records_without_acks_are_stored_after_their_producer_has_left(self):
+        on = self.on
+        on.admin("topics create t")
+        on.admin("tenants set-limits public --msg-publish-rate 5")
+        with rdkafka.Producer(records.settings(on) | {"acks": 0, "linger.ms": 0, "batch.num.messages": 1}) as producer:
+            for value in VALUES:
+                producer.produce("t", value)
+            producer.flush(SOON)
+        wait_for(lambda: self.stored("t") == len(VALUES))
+
     def test_truncation_spares_an_open_transaction(self):
         on = self.on
         consumer = on.client.subscribe("t", "s")

@@ -33,6 +33,9 @@ pub(super) struct Namespace(pub(super) NamespaceName);
 /// percent-decoded exactly once.
 pub(super) struct Topic(pub(super) TopicName);
 
+/// The parameters that become one part of a metadata key. With a slash, a tenant's name would be a namespace's key.
+const KEY_PARTS: [&str; 3] = ["tenant", "cluster", "domain"];
+
 /// The path parameters deserialized as `T`, for names that have no dedicated extractor.
 pub(super) struct InPath<T>(pub(super) T);
 
@@ -95,6 +98,15 @@ where
     type Rejection = AdminError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> AdminResult<Self> {
+        if let Ok(params) = RawPathParams::from_request_parts(parts, state).await {
+            for (name, text) in &params {
+                if KEY_PARTS.contains(&name) && text.contains('/') {
+                    return Err(AdminError::bad_request(format!(
+                        "the {name} name {text:?} must not contain a slash"
+                    )));
+                }
+            }
+        }
         Ok(Self(path(parts, state).await?))
     }
 }

@@ -94,7 +94,7 @@ pub(super) async fn run(
         for message in batch.drain(..) {
             match message {
                 Message::Close(reason, mark, reply) => {
-                    close = topic.may_close(reason, mark, reply);
+                    close = Box::pin(topic.may_close(reason, mark, reply)).await;
                     if close.is_some() {
                         break;
                     }

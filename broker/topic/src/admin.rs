@@ -324,7 +324,7 @@ impl Handle {
         self.run(move |topic| {
             async move {
                 topic.base.log.stored()?;
-                let last = topic.subscriptions.nth_unacked(&name, entries.max(1), &topic.base)?;
+                let last = topic.subscriptions.nth_unacked(&name, entries, &topic.base)?;
                 topic.subscriptions.skip_to(&name, last, &mut topic.base).await.map(drop)
             }
             .boxed()

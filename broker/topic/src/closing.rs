@@ -59,7 +59,7 @@ fn log_close_result(clock: &SharedClock, topic: &str, what: &str, closed: Result
 impl Topic {
     /// Returns the close request if the topic may close. Otherwise replies with the reason and returns
     /// `None`.
-    pub(super) fn may_close(
+    pub(super) async fn may_close(
         &mut self,
         reason: CloseReason,
         mark: Option<Box<Op>>,
@@ -67,7 +67,7 @@ impl Topic {
     ) -> Option<CloseRequest> {
         let (upkeep, parts) = self.upkeep_parts();
         let is_used = parts.is_used();
-        let allowed = match reason {
+        let mut allowed = match reason {
             CloseReason::Unused | CloseReason::Delete { force: false } if is_used => Err(TopicError::InUse(
                 "topic has producers or consumers connected (`stats` lists them); close them, or use --force"
                     .into(),
@@ -83,6 +83,9 @@ impl Topic {
             CloseReason::Inactive { before } => upkeep.check_deletable(before, &parts),
             _ => Ok(()),
         };
+        if allowed.is_ok() && matches!(reason, CloseReason::Inactive { .. }) {
+            allowed = self.base.check_groups_allow_deletion().await;
+        }
         match allowed {
             Ok(()) => Some(match reason {
                 CloseReason::Delete { .. } | CloseReason::Inactive { .. } => {

@@ -12,7 +12,9 @@ use magnetar_common::backoff::Backoff;
 
 use super::TopicParts;
 use crate::base::Base;
+use crate::error::TopicError;
 use crate::event::Event;
+use crate::policies::Keeps;
 
 /// Time for which an answer counts. A group may commit its first offset, or move back, at any time.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(5);
@@ -70,6 +72,27 @@ impl Base {
             Some((mark, at)) if self.now() < at + ANSWER_LIFETIME => Some(mark),
             _ => Some(self.log.ledgers().earliest()),
         }
+    }
+
+    /// Checks that no group keeps the topic from being deleted as inactive. A group counts as a subscription does.
+    pub(crate) fn check_groups_allow_deletion(&self) -> BoxFuture<'static, Result<(), TopicError>> {
+        let index = self.index.as_ref().filter(|_| self.holding_groups().is_some());
+        let (Some(index), Some(offsets), Some(rule)) =
+            (index, &self.env.group_offsets, self.policies.inactive)
+        else {
+            return Box::pin(async { Ok(()) });
+        };
+        let end = index.range().1;
+        let request = offsets.slowest(&self.name);
+        Box::pin(async move {
+            let reason = match request.await {
+                Ok(None) => return Ok(()),
+                Ok(Some(offset)) if offset >= end && rule.keeps == Keeps::Backlogs => return Ok(()),
+                Ok(Some(_)) => "a Kafka group uses it".to_owned(),
+                Err(error) => format!("the offsets of its groups are unknown: {error}"),
+            };
+            Err(TopicError::InUse(format!("the topic cannot be deleted as inactive: {reason}")))
+        })
     }
 
     pub(super) fn is_asking_groups(&self) -> bool {

@@ -97,13 +97,13 @@ pub(super) const VERBS: &[Verb] = &[
         "clear-backlog",
         "/namespaces/{namespace}/clearBacklog",
         &[NAMESPACE, SUBSCRIPTION],
-        "Skip the backlog of all subscriptions in a namespace, or of those with the given name",
+        "Skip the backlog of all subscriptions in a namespace, or of those with the given name. Kafka's consumer groups need `readers reset`",
     )
     .or("sub", "/namespaces/{namespace}/clearBacklog/{sub}"),
     post(
         "unsubscribe",
         "/namespaces/{namespace}/unsubscribe/{sub}",
         &[NAMESPACE, SUBSCRIPTION.required()],
-        "Delete a subscription from every topic of a namespace",
+        "Delete a subscription from every topic of a namespace. Kafka's consumer groups need `readers delete`",
     ),
 ];

@@ -151,6 +151,15 @@ fn retention(values: &Values) -> Result<Option<Value>> {
 fn backlog_quota(values: &Values) -> Result<Option<Value>> {
     let size = values.find("limit").map_or(Ok(-1), bytes)?;
     let time = values.find("limitTime").map_or(Ok(-1), seconds)?;
+    let is_by_age = values.find("type") == Some("message_age");
+    anyhow::ensure!(
+        is_by_age || size >= 0 || time < 0,
+        "--limitTime has no effect without --type message_age"
+    );
+    anyhow::ensure!(
+        !is_by_age || time >= 0 || size < 0,
+        "a quota of the type message_age needs --limitTime, and not --limit"
+    );
     let policy = values.get("policy")?;
     // The policy is validated here because a broker treats an unknown name as producer_request_hold.
     let known = ["producer_request_hold", "producer_exception", "consumer_backlog_eviction"];

@@ -62,7 +62,11 @@ pub(super) const VERBS: &[Verb] = &[
     post(
         "skip",
         "/{topic}/subscription/{subscription}/skip/{count}",
-        &[TOPIC, SUBSCRIPTION, option("count", Some('n'), "Number of messages to skip").required()],
+        &[
+            TOPIC,
+            SUBSCRIPTION,
+            option("count", Some('n'), "Number of entries to skip; a batch is one entry").required(),
+        ],
         "Skip the next messages of a subscription",
     ),
     post(
