@@ -14,6 +14,7 @@ from stage import ROOT, SOON, Stage, password_of, wait_for
 
 sys.path.append(str(ROOT / "tests/interop/rocketmq"))
 from site_of_rocketmq import Client as RocketMq
+from site_of_rocketmq import Refused
 
 PORTS = "--kafka-port 0 --amqp-port 0 --rocketmq-port 0"
 KEY_SECRET = "the-secret-of-a-key"
@@ -166,7 +167,7 @@ class Users(unittest.TestCase):
                          for broker, home in zip(brokers, ("public/default", "public/other"))]
                 self.assertIn(sorted(call.result()[0] for call in calls), ([204, 409], [409, 409]))
 
-    def test_clients_at_work_go_on_when_etcd_hangs_after_a_change_of_policies(self):
+    def broker_with_clerk(self):
         on = self.enterContext(Stage())
         etcd = on.etcd()
         on.bookie(etcd, "b")
@@ -179,7 +180,24 @@ class Users(unittest.TestCase):
         on.admin("namespaces create public/other")
         on.admin("topics create t")
         login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.username": "clerk", "sasl.password": password_of("clerk")}
-        settings = {"bootstrap.servers": on.process.told["kafka"], "log_level": 0} | login
+        return on, {"bootstrap.servers": on.process.told["kafka"], "log_level": 0} | login
+
+    def test_an_outage_brings_back_no_access_that_an_idle_client_has_lost(self):
+        on, _ = self.broker_with_clerk()
+        rocket = self.enterContext(RocketMq(on.process, AccessKey="clerk", SecurityToken=password_of("clerk")))
+        rocket.send("t", "allowed")
+        on.admin("namespaces revoke-permission public/default --role clerk")
+        # A message that expires in another namespace lets the time pass in which sessions check their permissions.
+        channel = self.enterContext(pika.BlockingConnection(pika.URLParameters(
+            f"amqp://admin:{(on.folder / 'admin.txt').read_text().strip()}@{on.process.told['amqp']}/other"))).channel()
+        channel.queue_declare("timer", arguments={"x-message-ttl": 4_000})
+        channel.basic_publish("", "timer", "tick")
+        wait_for(lambda: channel.queue_declare("timer", passive=True).method.message_count == 0)
+        on.etcd_process.send_signal(signal.SIGSTOP)
+        self.assertRaisesRegex(Refused, "may not", rocket.send, "t", "revoked")
+
+    def test_clients_at_work_go_on_when_etcd_hangs_after_a_change_of_policies(self):
+        on, settings = self.broker_with_clerk()
         producer = rdkafka.Producer(settings)
         rocket = self.enterContext(RocketMq(on.process, AccessKey="clerk", SecurityToken=password_of("clerk")))
         consumer = self.enterContext(rdkafka.Consumer(settings | {"group.id": "g", "auto.offset.reset": "earliest", "enable.auto.commit": False}))

@@ -337,6 +337,9 @@ async fn slowest_offset(
             offsets_in(offsets, &described, only).filter_map(valid).min().or_else(from_start)
         };
         let coordinator = kafka.coordinator(shard).await.map_err(unavailable)?;
+        if coordinator.has_reader_without_commit(topic.without_partition()).await.map_err(unavailable)? {
+            return Ok(Some(0));
+        }
         lowest.extend(
             coordinator.each(|_| true, of_group).await.map_err(unavailable)?.into_iter().flatten().min(),
         );

@@ -52,6 +52,17 @@ class Cluster(unittest.TestCase):
         self.on.admin("namespaces unload public/default")
         self.assertEqual((second.lock("t", "bob"), third.lock("t", "ada"), first.bodies("t")), (False, True, ["x"] * 3))
 
+    def test_the_producers_of_all_brokers_take_turns_at_check_backs(self):
+        waiting = [client for client in self.clients if not client.check_backs()]
+        for _ in range(30):
+            self.clients[0].send_half("t", "half", first_check=1)
+
+        def all_were_asked():
+            waiting[:] = [client for client in waiting if not client.check_backs()]
+            return not waiting
+
+        wait_for(all_were_asked)
+
     def test_a_broker_that_shuts_down_serves_its_producers_until_they_have_left(self):
         leaving, producer = self.brokers[0], self.enterContext(Client(self.brokers[0]))
 
