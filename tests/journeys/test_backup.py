@@ -243,7 +243,7 @@ class Backups(unittest.TestCase):
         on.admin("namespaces create shop/urgent")
         on.admin("namespaces set-retention public/default --time 365d --size -1")
         for topic in ("t", "shop/urgent/t"):
-            on.send(topic, ["real"])
+            on.run(f"client produce {topic} -m real")
         on.admin("rules add shop/eu --role partner --operation read --resource topic --name t --deny")
         backup(on, "create")
 

@@ -1,4 +1,4 @@
-"""Times the journeys, and measures what an open console costs: the tables of docs/reference/benchmarks.md#looking-at-messages.
+"""Times the journeys, and measures what an open console costs.
 
 usage: timed.py [search] [letters] [console]    MAGNETAR_BIN names the binary. `search` needs faketime.
 """

@@ -1,4 +1,4 @@
-"""Compares the server CPU per message of two builds: the table of docs/reference/benchmarks.md#cost-of-unused-features.
+"""Compares the server CPU per message of two builds.
 
 usage: timed_cpu.py OTHER_BINARY    MAGNETAR_BIN names the binary to compare with it.
 

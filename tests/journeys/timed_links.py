@@ -1,4 +1,4 @@
-"""Measures a link between two standalones over a long distance: the table of docs/reference/benchmarks.md#geo-replication.
+"""Measures a link between two standalones over a long distance.
 
 usage: unshare -n timed_links.py [lag] [latency] [throughput]    MAGNETAR_BIN names the binary.
 

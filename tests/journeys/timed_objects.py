@@ -1,4 +1,4 @@
-"""Measures tiered storage and restores: the table of docs/reference/benchmarks.md#tiered-storage-and-backups.
+"""Measures tiered storage and restores.
 
 usage: timed_objects.py [read] [steady] [latency] [restore]    MAGNETAR_BIN names the binary.
 """

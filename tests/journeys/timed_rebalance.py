@@ -1,4 +1,4 @@
-"""Measures a rebalance from three bookies to six under load: the table of docs/reference/benchmarks.md#rebalancing.
+"""Measures a rebalance from three bookies to six under load.
 
 usage: timed_rebalance.py [shared] [separate] [FLAG...]    MAGNETAR_BIN names the binary. The flags are those of `bookie rebalance`.
 

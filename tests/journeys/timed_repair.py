@@ -1,4 +1,4 @@
-"""Measures the repair of a failed ledger disk with default settings: the figures of docs/reference/benchmarks.md#repair.
+"""Measures the repair of a failed ledger disk with default settings.
 
 usage: timed_repair.py [GIGABYTES]    MAGNETAR_BIN names the binary. The failed disk holds 2 GB by default.
 """

@@ -155,18 +155,18 @@ class Features(Case):
 
     def test_a_queue_is_deleted_only_when_its_dead_letters_are_stored(self):
         _, ch = self.start()
-        for auto_delete in (True, False):
+        for kind in ({"auto_delete": True}, {"exclusive": True}, {}):
+            worker = self.channel()
             target = self.queue(ch)
             arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
-            source = ch.queue_declare(self.name(), durable=True, auto_delete=auto_delete, arguments=arguments).method.queue
-            self.send(ch, source, range(200))
-            worker = self.channel()
+            source = worker.queue_declare(self.name(), durable=True, arguments=arguments, **kind).method.queue
+            self.send(ch, source, range(500))
             inbox = Inbox(worker, source)
-            inbox.bodies(200)
+            inbox.bodies(500)
             worker.basic_nack(inbox[-1][0].delivery_tag, multiple=True, requeue=False)
-            worker.close()
+            worker.connection.close()
             ch.queue_delete(source, if_empty=True)
-            self.assertEqual(self.count(ch, target), 200)
+            self.assertEqual(self.count(ch, target), 500)
 
     def test_stuck_dead_letters_count_against_the_limit_and_keep_the_queue_from_being_empty(self):
         _, ch = self.start()
@@ -184,13 +184,16 @@ class Features(Case):
     def test_a_channel_whose_close_waits_for_its_messages_holds_up_no_other(self):
         on, ch = self.start()
         queue = self.queue(ch)
-        on.text(f"/admin/v2/persistent/public/default/{queue}/publishRate", {"publishThrottlingRateInMsg": 1, "publishThrottlingRateInByte": -1})
+        rate = f"/admin/v2/persistent/public/default/{queue}/publishRate"
+        on.text(rate, {"publishThrottlingRateInMsg": 1, "publishThrottlingRateInByte": -1})
         other = self.queue(ch)
         unconfirmed = ch.connection.channel()
         self.send(unconfirmed, queue, range(1_000))
         unconfirmed._impl.close()
         self.send(ch, other, ["a"])
         self.assertTrue(unconfirmed._impl.is_closing)
+        on.text(rate, {"publishThrottlingRateInMsg": -1, "publishThrottlingRateInByte": -1})
+        wait_for(lambda: self.count(ch, queue) == 1_000 and unconfirmed._impl.is_closed)
 
     def test_a_dead_letter_follows_the_blind_keys_of_its_message(self):
         _, ch = self.start()

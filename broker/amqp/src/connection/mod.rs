@@ -387,6 +387,11 @@ impl Connection {
             // The answer of a queue also shows that it has seen the client's acknowledgements, even if it has just moved.
             let queues = [auto_deleted, self.links.unconfirmed()].concat();
             let _ = self.await_auto_deletion(queues).await;
+            // A queue that deletes itself stores its dead letters first. If that fails, its record is deleted below.
+            for queue in exclusive.iter().filter(|queue| queue.settings.dead_letters.is_some()) {
+                let _ =
+                    self.ask(queue, Request::Delete { only_if_unused: false, only_if_empty: false }).await;
+            }
         };
         tokio::select! {
             biased;
