@@ -111,7 +111,7 @@ fn standalone(seconds: u64) -> Result<()> {
     server.stop()
 }
 
-/// Returns the loads to measure, in the order of docs/reference/benchmarks.md.
+/// Returns the loads to measure.
 fn loads() -> Vec<Load> {
     let load = |name, rate, batching| Load { name, rate, batching, size: PAYLOAD_BYTES, producers: 1 };
     vec![

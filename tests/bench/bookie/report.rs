@@ -1,4 +1,4 @@
-//! Prints the result tables for docs/reference/benchmarks.md, one row at a time as results arrive.
+//! Prints the result tables, one row at a time as results arrive.
 //!
 //! This module must not depend on how a result was measured.
 

@@ -1,4 +1,4 @@
-//! Prints the table of `bench peer` for docs/reference/benchmarks.md.
+//! Prints the table of `bench peer`.
 //!
 //! The table must show the spread, so each result is a median with its minimum and maximum.
 
