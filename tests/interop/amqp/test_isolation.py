@@ -3,7 +3,7 @@
 import json
 
 import pika
-from site_of_amqp import Case, Inbox, Stage, url_of
+from site_of_amqp import Case, Inbox, Stage, url_of, wait_for
 
 
 class Isolation(Case):
@@ -84,6 +84,8 @@ class Isolation(Case):
         # The broker has passed the messages to their queue when it answers a later method.
         unconfirmed.basic_qos()
         self.assertEqual(self.count(channel, throttled), 1)
+        self.on.text("/admin/v2/namespaces/shop/eu/publishRate", {"publishThrottlingRateInByte": -1})
+        wait_for(lambda: self.count(channel, throttled) == 3)
 
     def test_no_record_is_stored_that_cannot_be_read_back(self):
         channel = self.channel(self.url_for("shop"))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_proto_amqp::frame::{Frame, MethodId};
@@ -11,7 +12,7 @@ use super::confirms::Confirms;
 use super::consuming::Unacknowledged;
 use super::publishing::Incoming;
 use super::transactions::Transaction;
-use super::{Connection, Failure, Handled};
+use super::{Connection, DRAIN_TIMEOUT, Failure, Handled};
 use crate::exception::{Code, Exception};
 use crate::queue::{Request, Settlement};
 use crate::replies::Address;
@@ -26,8 +27,8 @@ pub(super) struct Channel {
     pub(super) id: u64,
     /// Whether the broker has closed the channel, and waits for the client's answer.
     pub(super) is_closing: bool,
-    /// Whether the client has closed the channel, and gets its answer when `unconfirmed_copies` is 0.
-    owes_close_ok: bool,
+    /// The time at which the client has closed the channel. It gets its answer when `unconfirmed_copies` is 0.
+    closed_at: Option<Duration>,
     pub(super) incoming: Option<Incoming>,
     pub(super) confirms: Option<Confirms>,
     /// Number of the copies that were published without confirms, and have no outcome yet.
@@ -76,7 +77,7 @@ impl Connection {
             Frame::Method(_, Method::Channel(channel::AMQPMethod::CloseOk(_))) if channel.is_closing => {
                 self.channels.remove(&number);
             }
-            _ if channel.owes_close_ok => {}
+            _ if channel.closed_at.is_some() => {}
             Frame::Method(_, Method::Channel(channel::AMQPMethod::Close(_))) => {
                 Box::pin(self.on_close(number)).await?
             }
@@ -114,7 +115,7 @@ impl Connection {
             let auto_deleted = self.release(channel);
             self.await_auto_deletion(auto_deleted).await?;
         }
-        self.channel(number).owes_close_ok = true;
+        self.channel(number).closed_at = Some(self.host.amqp.service.clock.now());
         self.answer_close_if_due(number);
         Ok(())
     }
@@ -123,15 +124,31 @@ impl Connection {
     /// refusal. The other channels go on meanwhile, because their acknowledgements may make room for those messages.
     pub(super) fn answer_close_if_due(&mut self, number: u16) {
         let Some(channel) = self.channels.get_mut(&number) else { return };
-        if !channel.owes_close_ok || channel.unconfirmed_copies > 0 {
+        if channel.closed_at.is_none() || channel.unconfirmed_copies > 0 {
             return;
         }
-        channel.owes_close_ok = false;
+        channel.closed_at = None;
         // If both sides close at once, the channel stays until the client has answered too.
         if !channel.is_closing {
             self.channels.remove(&number);
         }
         self.output.method(number, Method::Channel(channel::AMQPMethod::CloseOk(Default::default())));
+    }
+
+    /// Answers with an error the closes that have waited too long for their messages.
+    pub(super) fn fail_overdue_closes(&mut self) {
+        let now = self.host.amqp.service.clock.now();
+        let mut overdue = Vec::new();
+        for (number, channel) in &self.channels {
+            if channel.closed_at.is_some_and(|at| now >= at + DRAIN_TIMEOUT) {
+                overdue.push(*number);
+            }
+        }
+        for number in overdue {
+            let exception =
+                Code::PreconditionFailed.because("some of the channel's messages are not stored yet");
+            self.fail_channel_in(number, &exception, MethodId::PUBLISH);
+        }
     }
 
     fn open_channel(&mut self, number: u16, frame: &Frame) -> Handled {
@@ -206,8 +223,7 @@ impl Connection {
         let Some(channel) = self.channels.get_mut(&number).filter(|channel| !channel.is_closing) else {
             return;
         };
-        let closing =
-            Channel { is_closing: true, owes_close_ok: channel.owes_close_ok, ..Channel::default() };
+        let closing = Channel { is_closing: true, closed_at: channel.closed_at, ..Channel::default() };
         let channel = std::mem::replace(channel, closing);
         self.host.amqp.service.meters.count_error("amqp", exception.code);
         tracing::debug!(peer = self.host.peer, reason = exception.to_string(), "closing an AMQP channel");

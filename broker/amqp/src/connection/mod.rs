@@ -341,6 +341,7 @@ impl Connection {
         let heartbeat = self.opened.heartbeat;
         self.tick = self.host.amqp.service.clock.sleep(heartbeat.map_or(IDLE_TICK, |interval| interval / 2));
         self.close_overdue_channels();
+        self.fail_overdue_closes();
         let channels = &self.channels;
         let held = std::cell::LazyCell::new(|| {
             BTreeSet::from_iter(channels.values().flat_map(Channel::queues_with_deliveries))
