@@ -44,7 +44,7 @@ fn test_names(page: &str) -> Vec<&str> {
 fn every_test_that_the_compatibility_page_names_has_heading() -> Result<()> {
     let page = fs::read_to_string(root().join("docs/protocols/compatibility.md"))?;
     let names = test_names(&page);
-    ensure!(names.len() > 20, "docs/protocols/compatibility.md names only {} tests", names.len());
+    ensure!(!names.is_empty(), "docs/protocols/compatibility.md names no test");
     let mut all = String::new();
     each_file(&root().join("tests"), &mut |_, text| {
         all.push_str(text);

@@ -221,6 +221,7 @@ class Replication(unittest.TestCase):
 
     def test_the_other_cluster_gets_a_replicated_subscription_at_once_and_a_topics_own_retention(self):
         a, b = self.sites()
+        b.admin("namespaces set-retention shop/eu --time 1d --size -1")
         self.link(a, b)
         path = f"/admin/v2/persistent/{TOPIC}"
         a.admin(f"topics create-subscription {TOPIC} -s s")

@@ -433,12 +433,12 @@ async fn dead_letters_are_in_the_order_of_their_rejection() {
 }
 
 #[tokio::test]
-async fn a_burst_waits_briefly_for_a_consumer_without_a_limit() {
+async fn only_a_bounded_part_of_a_burst_waits_for_a_consumer_that_does_not_read() {
     let world = World::start().await;
     let limit = LengthLimit { messages: Some(0), bytes: None };
-    for (name, options) in [
-        ("ttl", QueueOptions { message_ttl_ms: Some(0), ..plain() }),
-        ("limit", QueueOptions { limit, ..plain() }),
+    for (name, options, left_max) in [
+        ("ttl", QueueOptions { message_ttl_ms: Some(0), ..plain() }, 0),
+        ("limit", QueueOptions { limit, ..plain() }, 256),
     ] {
         let topic = world.named(name).await;
         let mut queue = Protocol::attach(&topic, options).await;
@@ -454,7 +454,10 @@ async fn a_burst_waits_briefly_for_a_consumer_without_a_limit() {
         queue.command(QueueCommand::Credit { consumer: 1, change: 1 });
         assert_eq!(queue.peer.texts(1).await, ["taken"]);
         world.clock.advance(Duration::from_secs(1));
-        assert_eq!(queue.status(true).await.ready.messages, 0);
+        assert_eq!(queue.status(true).await.ready.messages, 1);
+        publish(&topic, &["later"; 300]).await;
+        world.clock.advance(Duration::from_secs(31));
+        assert!(queue.status(true).await.ready.messages <= left_max);
     }
 }
 
