@@ -30,10 +30,9 @@ fn each_file(folder: &Path, visit: &mut impl FnMut(&Path, &str) -> Result<()>) -
     Ok(())
 }
 
-/// Returns the test names in the tables of a page: the code spans that consist of one snake_case word.
+/// Returns the test names in a page: the code spans that consist of one snake_case word.
 fn test_names(page: &str) -> Vec<&str> {
-    let rows = page.lines().filter(|line| line.starts_with('|'));
-    let quoted = rows.flat_map(|row| row.split('`').skip(1).step_by(2));
+    let quoted = page.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
     let is_function = |name: &&str| {
         name.contains('_') && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
     };
@@ -41,7 +40,7 @@ fn test_names(page: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_test_that_the_compatibility_page_names_has_heading() -> Result<()> {
+fn every_test_that_the_compatibility_page_names_exists() -> Result<()> {
     let page = fs::read_to_string(root().join("docs/protocols/compatibility.md"))?;
     let names = test_names(&page);
     ensure!(!names.is_empty(), "docs/protocols/compatibility.md names no test");

@@ -100,6 +100,7 @@ class Cluster(Case):
         channel = self.channel(url_of(self.brokers[0]))
         queue = self.queue(channel, durable=False)
         paused.send_signal(signal.SIGSTOP)
+        os.waitpid(paused.pid, os.WUNTRACED)
         channel.queue_bind(queue, "amq.direct", "key")
         self.assertEqual(len(self.on.admin("brokers list standalone")), 3)
 
