@@ -177,7 +177,6 @@ impl<'a> RecoveryAttempt<'a> {
                     continue;
                 }
                 Some(()) = OptionFuture::from(absences_due.as_mut()) => {
-
                     absences_due = None;
                     continue;
                 }

@@ -8,7 +8,6 @@
 
 use bytes::Bytes;
 use magnetar_broker_message::Expansion;
-
 use magnetar_broker_message::contents::{closed_batch, messages_within, open_within, unbatched_metadata};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
