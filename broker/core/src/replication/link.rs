@@ -18,7 +18,6 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_pulsar::api::{CommandSend, KeyValue, MessageMetadata};
 use magnetar_proto_pulsar::entry;
-
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, watch};

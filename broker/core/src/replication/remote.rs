@@ -189,6 +189,10 @@ impl Remote {
     /// Returns whether the retention at this path is unlimited, as that of an archive or of a namespace that is being migrated.
     async fn keeps_everything(&self, path: &str) -> Result<bool, String> {
         let applied = self.request(Method::GET, &format!("{path}?applied=true"), String::new()).await?;
+        // A shorter retention must not be set while the present one is unknown.
+        if !applied.is_success() {
+            return Err(String::from_utf8_lossy(&applied.body).into_owned());
+        }
         let applied: Value = serde_json::from_slice(&applied.body).unwrap_or_default();
         Ok(applied["retentionTimeInMinutes"] == -1 && applied["retentionSizeInMB"] == -1)
     }
