@@ -91,10 +91,31 @@ class Actions(unittest.TestCase):
             (message,) = on.browse(f"shop/eu/{name}")
             self.assertEqual((message["payload"], message["key"], message["properties"]), (MARKUP, "k", {"a": "b=c"}))
             self.act("Purge", destroys=True)
-            # A topic deletes its ledgers just after it has responded.
-            wait_for(lambda name=name: not on.browse(f"shop/eu/{name}"))
+            self.assertEqual(on.browse(f"shop/eu/{name}"), [])
             self.act("Delete", destroys=True)
             self.assertNotIn(name, on.run("admin topics list shop/eu"))
+
+    def test_a_refresh_does_not_replace_the_outcome_of_an_action(self):
+        self.on.admin("topics create shop/eu/refreshed")
+        self.page.clock.install()
+        self.open("topic", topic="shop/eu/refreshed")
+        self.page.evaluate(STORE, self.forbidden)
+        expect(self.notice).to_contain_text("out of date")
+        self.page.get_by_label("Refresh").uncheck()
+        self.page.evaluate(STORE, self.allowed)
+        held = []
+        self.page.route(re.compile(r"/console/topics?\?"), lambda route: held.append(route))
+        with self.page.expect_request(re.compile(r"/console/topics\?")):
+            self.fill("Delete", {}, None).click()
+        # A refresh of the deleted topic is due while the next page loads, and would get its response after that page.
+        self.page.get_by_label("Refresh").check()
+        self.page.clock.run_for(3000)
+        held.pop(0).continue_()
+        expect(self.notice).to_have_text("The topic was deleted.")
+        self.page.unroute_all()
+        self.on.admin("topics create shop/eu/after-the-deletion")
+        expect(self.main).to_contain_text("after-the-deletion")
+        self.assertEqual(self.notice.inner_text(), "The topic was deleted.")
 
     def test_a_user_gets_a_rule_and_a_key_and_is_disconnected_and_deleted(self):
         on, name = self.on, MARKUP.replace("{force}", "")

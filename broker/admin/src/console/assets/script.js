@@ -8,10 +8,15 @@ const CREDENTIALS = "magnetar-authorization";
 const SIGN_ON = "magnetar-sign-on";
 
 const byId = (id) => document.getElementById(id);
-const showNotice = (text) => (byId("notice").textContent = text);
 // Aborts the previous page's requests on navigation.
 let visit = new AbortController();
+// Whether the notice reports a failed refresh. The next successful refresh removes only such a notice.
 let isStale = false;
+
+function showNotice(text) {
+  byId("notice").textContent = text;
+  isStale = false;
+}
 
 function call(url, options) {
   const authorization = sessionStorage.getItem(CREDENTIALS);
@@ -48,6 +53,8 @@ async function show(url, notice = "") {
 const isInUse = (part) => part.querySelector(":focus-visible, details[open]") || !getSelection().isCollapsed;
 
 async function refresh() {
+  // The page is being replaced, and its subject may have been deleted.
+  if (byId("main").ariaBusy) return;
   const part = byId("live") ?? byId("fresh");
   if (!part || document.hidden || !byId("refresh").checked || isInUse(part)) return;
   const signal = AbortSignal.any([visit.signal, AbortSignal.timeout(REFRESH_TIMEOUT_MS)]);
@@ -64,14 +71,13 @@ async function refresh() {
     fresh.querySelectorAll(".scroll").forEach((table, at) => (table.scrollLeft = scrolled[at]));
   }
   if (isStale) showNotice("");
-  isStale = false;
 }
 
 async function keepFresh() {
   await refresh().catch((error) => {
     if (error.name === "AbortError") return;
-    isStale = true;
     showNotice(`This page is out of date: ${error.message}`);
+    isStale = true;
   });
   setTimeout(keepFresh, REFRESH_MS);
 }
