@@ -224,6 +224,13 @@ impl Topic {
         self.subscriptions.on_entries();
     }
 
+    /// Handles the events that the log has ready, so that the topic's state covers every confirmed entry.
+    pub(super) fn handle_pending_log_events(&mut self) {
+        while let Some(event) = self.base.log.next().now_or_never() {
+            self.on_ledger(event);
+        }
+    }
+
     /// Waits until all accepted messages are durable and their receipts are sent, or until the topic fails.
     pub(super) async fn store_all(&mut self) {
         while !self.publishing.is_settled() && self.base.failed.is_none() {

@@ -174,7 +174,7 @@ impl Handle {
     }
 
     /// Durably acknowledges all entries for every subscription, and deletes all stored entries regardless of
-    /// retention. Disk space is freed when the bookies have run garbage collection.
+    /// retention. No reader finds them after the return. Disk space is freed when the bookies have run garbage collection.
     #[magnetar_common::boxed]
     pub async fn truncate(&self) -> Result<(), TopicError> {
         self.run(|topic| topic.truncate().boxed()).await
@@ -474,20 +474,6 @@ impl Topic {
             )));
         }
         self.subscriptions.delete(&name, &mut self.base).await
-    }
-
-    async fn truncate(&mut self) -> Result<(), TopicError> {
-        let Some(last) = self.base.log.stored()?.last_confirmed() else { return Ok(()) };
-        // The messages of an open transaction stay, so that its commit delivers all of them.
-        let last = if self.base.is_readable(last) { Some(last) } else { self.base.stable_mark().position() };
-        let Some(last) = last else { return Ok(()) };
-        for name in self.subscriptions.names() {
-            self.subscriptions.skip_to(&name, Some(last), &mut self.base).await?;
-        }
-        self.forget_compacted().await?;
-        self.upkeep.force_truncation(last);
-        self.base.due.trim = true;
-        Ok(())
     }
 
     /// Terminates the topic without notifying its producers, and returns the position of its last entry.

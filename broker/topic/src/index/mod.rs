@@ -141,6 +141,11 @@ impl Index {
         self.bounds.borrow().start
     }
 
+    /// Returns the index after the last message that precedes all open transactions.
+    pub(super) fn stable_end(&self) -> u64 {
+        self.bounds.borrow().stable
+    }
+
     pub(super) fn range(&self) -> (u64, u64) {
         (self.start(), self.end)
     }

@@ -117,6 +117,12 @@ impl Deduplication {
         &mut self.durability
     }
 
+    /// Takes a snapshot, and returns when it is durable.
+    pub(crate) async fn persist_snapshot(&mut self, list: &LedgerList) -> Result<(), TopicError> {
+        self.take_snapshot(list);
+        self.durability.persist_now(&self.cursor).await
+    }
+
     fn take_snapshot(&mut self, list: &LedgerList) {
         let Some(up_to) = self.up_to else { return };
         self.entries = 0;

@@ -328,7 +328,7 @@ async fn the_start_index_does_not_move_back_if_the_log_is_trimmed_during_the_fir
     let mut producer = Peer::producing(&topic).await;
     publish(&mut producer, &[("a", "old"); 5]).await;
     compact(&topic).await;
-    // A truncation does this, and its trim may have to wait.
+    // A truncation does this, and may fail before it hides the log.
     topic.run(|topic| Box::pin(topic.forget_compacted())).await.unwrap();
     publish(&mut producer, &[("a", "new")]).await;
 

@@ -133,6 +133,15 @@ impl Base {
         }
     }
 
+    /// Takes a snapshot of the transaction table, and returns when it is durable.
+    pub(crate) async fn persist_transactions(&mut self) -> Result<(), TopicError> {
+        self.snapshot_transactions();
+        match self.transactions.as_mut().and_then(|transactions| transactions.storage.as_mut()) {
+            Some(storage) => storage.durability.persist_now(&storage.cursor).await,
+            None => Ok(()),
+        }
+    }
+
     /// Makes sure that entries of transactions can be stored and recovered.
     pub(super) async fn prepare_transaction_storage(&mut self) -> Result<(), TopicError> {
         if self.transactions().has_storage() {

@@ -13,6 +13,7 @@ mod inactivity;
 mod measure;
 mod quota;
 mod review;
+mod truncation;
 mod unread;
 
 use std::time::Duration;
@@ -206,7 +207,7 @@ impl Upkeep {
 
     /// Truncates like [`Self::truncate`], but does not wait until the idempotent producers are saved. An operator
     /// can thereby remove a ledger that cannot be read.
-    pub(super) fn force_truncation(&mut self, last: Position) {
+    fn force_truncation(&mut self, last: Position) {
         self.truncate(last);
         self.is_truncation_forced = true;
     }
