@@ -41,6 +41,39 @@ def topic_id(on, topic):
 
 
 class Standalone(Case):
+    def test_a_kafka_consumer_stops_a_deletion_without_force(self):
+        on = self.on
+        on.admin("topics create read-plain")
+        on.create("read-partitioned")
+        for topic, verb in (("read-plain", "delete"), ("read-partitioned", "delete-partitioned-topic")):
+            on.send(topic, ["a"])
+            consumer = on.consumer()
+            consumer.assign([rdkafka.TopicPartition(topic, 0, 0)])
+            take(consumer, 1)
+            self.assertIn("consumers connected", on.attempt(f"admin topics {verb} {topic}").stderr)
+            consumer.close()
+            wait_for(lambda line=f"admin topics {verb} {topic}": on.attempt(line).returncode == 0)
+
+    def test_a_truncation_hides_all_messages_at_once_and_survives_a_kill(self):
+        on = self.enterContext(Site()).broker()
+        on.create("t")
+        on.admin("namespaces set-deduplication public/default --enable")
+        on.send("t", ["deduplicated"])
+        producer = rdkafka.Producer(on.settings({"transactional.id": "writer"}))
+        producer.init_transactions(SOON)
+        producer.begin_transaction()
+        producer.produce("t", "committed")
+        producer.commit_transaction(SOON)
+        producer.begin_transaction()
+        producer.produce("t", "open")
+        producer.flush(SOON)
+        on.admin("topics truncate t")
+        self.assertEqual(on.payloads("t"), ["open"])
+        on.kill_and_start()
+        self.assertEqual((on.payloads("t"), on.bounds("t")[0]), (["open"], 3))
+        producer.commit_transaction(SOON)
+        wait_for(lambda: values(on.read("t")) == ["open"])
+
     def test_clients_of_a_deleted_partitioned_topic_do_not_recreate_its_partitions(self):
         on = self.on
         call(on, "PUT", "namespaces/public/parts")

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::http::Method;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use magnetar_broker_topic::{ConsumerUsage, StartPosition, TopicError, is_internal_cursor};
+use magnetar_broker_topic::{ConsumerUsage, IndexStats, StartPosition, TopicError, is_internal_cursor};
 use magnetar_common::topic_name::{TopicName, encode};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -72,6 +72,7 @@ struct Stats {
     #[serde(default)]
     publishers: Vec<IgnoredAny>,
     subscriptions: BTreeMap<String, Subscription>,
+    kafka: Option<IndexStats>,
 }
 
 #[derive(Deserialize)]
@@ -178,12 +179,16 @@ pub(crate) async fn has_clients(service: &BrokerService, partition: &TopicName) 
     if service.ownership.is_owned(partition) && service.topics.get(partition).is_none() {
         return Ok(false);
     }
-    match stats(service, partition).await {
-        Ok(stats) => Ok(!stats.publishers.is_empty()
-            || stats.subscriptions.values().any(|subscription| !subscription.consumers.is_empty())),
-        Err(error) if error.is_not_found() => Ok(false),
-        Err(error) => Err(error),
-    }
+    let stats = match stats(service, partition).await {
+        Ok(stats) => stats,
+        Err(error) if error.is_not_found() => return Ok(false),
+        Err(error) => return Err(error),
+    };
+    // A mirror reads its own partitions by offset.
+    let own_readers = usize::from(service.policies.of(partition).await?.is_mirror);
+    Ok(!stats.publishers.is_empty()
+        || stats.subscriptions.values().any(|subscription| !subscription.consumers.is_empty())
+        || stats.kafka.is_some_and(|index| index.consumers > own_readers))
 }
 
 async fn stats(service: &BrokerService, partition: &TopicName) -> Result<Stats, ChangeError> {
