@@ -35,7 +35,7 @@ use crate::error::{FatalError, OpenError};
 use crate::identity::{Identity, IdentityError, Locks};
 use crate::journal::{Complete, DeviceOptions};
 use crate::metrics::Metrics;
-use crate::registration::{self, Announcement, Registration};
+use crate::registration::{self, Announcement, Registration, RegistrationError};
 use crate::server::{self, Durable, Server, complete};
 use crate::shards::layout::{self, SHARDS_MAX};
 use crate::shards::{Shard, ShardDamage, Shards};
@@ -80,6 +80,15 @@ pub enum StartError {
     /// The async runtime shut down during startup.
     #[error("bookie startup was interrupted because the process is shutting down")]
     Interrupted,
+}
+
+impl From<RegistrationError> for StartError {
+    fn from(error: RegistrationError) -> Self {
+        match error {
+            RegistrationError::Twin { .. } => StartError::Unwelcome(error.to_string()),
+            RegistrationError::Metadata(error) => StartError::Metadata(error),
+        }
+    }
 }
 
 /// A callback that runs before a bookie without data first claims its id. If the callback returns an error,
@@ -211,13 +220,8 @@ impl Bookie {
         let address = format!("{host}:{port}");
         let (identity, locks) = claim.establish(config.bookie_id.clone(), &address, policy).await?;
 
-        if let Some(other) = registration::running_twin(&metadata, &env, &identity.bookie, &address).await? {
-            return Err(StartError::Unwelcome(format!(
-                "bookie {} seems to be already running at {other}; a copy of its directories must not run beside it. If \
-                 this is that bookie at a new address, start it again when its old session has expired",
-                identity.bookie
-            )));
-        }
+        // The registration checks this again. A copy must not get as far as to report its missing entries.
+        registration::check_has_no_twin(&metadata, &env, &identity.bookie, &address).await?;
 
         let mut disks = Vec::new();
         for dirs in layout::shard_dirs(&journal_dirs, &config.ledger_dirs) {
@@ -254,7 +258,8 @@ impl Bookie {
         );
         let announcement = Announcement {
             metadata: metadata.clone(),
-            clock: env.clock.clone(),
+            env: env.clone(),
+            shards: shards.clone(),
             bookie: identity.bookie.clone(),
             service: ServiceInfo { host, port, tls: config.tls.is_some(), rack: config.rack.clone() },
             ttl: config.lease_ttl,

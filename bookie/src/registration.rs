@@ -1,19 +1,21 @@
 //! Keeps the bookie registered in the metadata store, as writable or read-only, while it serves requests.
-//! When the engine starts to reject adds, the registration must change to read-only within the time of one
-//! metadata write.
+//! When the engine starts to reject adds, the registration must change to read-only without a
+//! delay. A registration never replaces that of a running copy of the bookie.
 
+use std::io;
 use std::time::Duration;
 
 use magnetar_common::Environment;
 use magnetar_common::bookie_check;
-use magnetar_common::bookies::{self, Bookies, ServiceInfo};
-use magnetar_common::clock::SharedClock;
+use magnetar_common::bookies::{SeenRegistration, ServiceInfo};
 use magnetar_common::metadata::{Lease, MetadataError, SharedMetadata};
 use magnetar_proto_bookkeeper::BookieId;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::engine::Mode;
+use crate::error::FatalError;
+use crate::shards::Shards;
 
 /// Delay before a failed registration is retried. The delay is short compared with the lease, and long enough
 /// not to load the metadata store.
@@ -29,22 +31,35 @@ pub(crate) struct Registration {
 
 pub(crate) struct Announcement {
     pub(crate) metadata: SharedMetadata,
-    pub(crate) clock: SharedClock,
+    pub(crate) env: Environment,
+    pub(crate) shards: Shards,
     pub(crate) bookie: BookieId,
     pub(crate) service: ServiceInfo,
     pub(crate) ttl: Duration,
     pub(crate) mode: watch::Receiver<Mode>,
 }
 
-/// Returns the address of a running process that may be this bookie too, such as the original of a cloned disk.
-pub(crate) async fn running_twin(
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RegistrationError {
+    #[error(
+        "bookie {bookie} seems to be already running at {address}; a copy of its directories must not run beside it. If \
+         this is that bookie at a new address, start it again when its old session has expired"
+    )]
+    Twin { bookie: BookieId, address: String },
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+}
+
+/// Reads the bookie's registration. Fails if it names a running process that may be this bookie too, such as the original of
+/// a cloned disk.
+pub(crate) async fn check_has_no_twin(
     metadata: &SharedMetadata,
     env: &Environment,
     bookie: &BookieId,
     own_address: &str,
-) -> Result<Option<String>, MetadataError> {
-    let registered = Bookies::read(metadata).await?.info(bookie).map(ServiceInfo::address);
-    let Some(address) = registered.filter(|address| address != own_address) else { return Ok(None) };
+) -> Result<SeenRegistration, RegistrationError> {
+    let seen = SeenRegistration::read(metadata, bookie).await?;
+    let Some(address) = seen.address().filter(|address| address != own_address) else { return Ok(seen) };
     // The registration may be left over from a crash of this bookie at another address.
     let mut timeout = env.clock.sleep(TWIN_TIMEOUT);
     let connected = tokio::select! {
@@ -52,32 +67,31 @@ pub(crate) async fn running_twin(
         connected = env.network.connect(&address) => connected.ok(),
         () = &mut timeout => None,
     };
-    let Some(mut stream) = connected else { return Ok(None) };
+    let Some(mut stream) = connected else { return Ok(seen) };
     // A bookie that requires TLS closes the connection, and one that is suspended does not answer.
     let is_running = tokio::select! {
         biased;
         may_be = bookie_check::may_be(&mut stream, bookie) => may_be.unwrap_or(true),
         () = timeout => true,
     };
-    Ok(is_running.then_some(address))
+    if is_running { Err(RegistrationError::Twin { bookie: bookie.clone(), address }) } else { Ok(seen) }
 }
 
 impl Announcement {
     /// Registers the bookie under `lease`, as writable or read-only according to its current mode.
-    async fn announce(&mut self, lease: &Lease) -> Result<(), MetadataError> {
-        let read_only = self.mode.borrow_and_update().is_read_only();
-        let metadata = &self.metadata;
-        let bookie = &self.bookie;
-        let service = &self.service;
-        if read_only {
-            bookies::register_read_only(metadata, bookie, service, lease.id()).await
-        } else {
-            bookies::register(metadata, bookie, service, lease.id()).await
+    async fn announce(&mut self, lease: &Lease) -> Result<(), RegistrationError> {
+        let address = self.service.address();
+        loop {
+            let seen = check_has_no_twin(&self.metadata, &self.env, &self.bookie, &address).await?;
+            let is_read_only = self.mode.borrow_and_update().is_read_only();
+            if seen.replace(&self.metadata, &self.service, is_read_only, lease.id()).await? {
+                return Ok(());
+            }
         }
     }
 
     /// Acquires a new lease and registers the bookie under it.
-    async fn register(&mut self) -> Result<Lease, MetadataError> {
+    async fn register(&mut self) -> Result<Lease, RegistrationError> {
         let lease = self.metadata.grant_lease(self.ttl).await?;
         self.announce(&lease).await?;
         Ok(lease)
@@ -85,7 +99,7 @@ impl Announcement {
 
     /// Registers the bookie, and spawns a task that registers it again whenever its mode changes or its lease
     /// is lost.
-    pub(crate) async fn start(mut self) -> Result<Registration, MetadataError> {
+    pub(crate) async fn start(mut self) -> Result<Registration, RegistrationError> {
         let lease = self.register().await?;
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(self.keep_registered(lease, stopped));
@@ -106,6 +120,13 @@ impl Announcement {
         let mode = *self.mode.borrow();
         tracing::info!(bookie = %self.bookie, %mode, "updated the bookie registration");
         true
+    }
+
+    /// Stops the bookie, because readers would look at its copy for the entries that it accepts.
+    fn give_way(&self, twin: &RegistrationError) {
+        for shard in self.shards.all() {
+            shard.fail(FatalError::journal(io::Error::other(twin.to_string())));
+        }
     }
 
     async fn keep_registered(mut self, mut lease: Lease, mut stopped: oneshot::Receiver<()>) {
@@ -130,6 +151,7 @@ impl Announcement {
             lease = loop {
                 match self.register().await {
                     Ok(lease) => break lease,
+                    Err(twin @ RegistrationError::Twin { .. }) => return self.give_way(&twin),
                     Err(error) => {
                         tracing::warn!(
                             bookie = %self.bookie,
@@ -140,7 +162,7 @@ impl Announcement {
                 }
                 tokio::select! {
                     _ = &mut stopped => return,
-                    () = self.clock.sleep(RETRY_DELAY) => {}
+                    () = self.env.clock.sleep(RETRY_DELAY) => {}
                 }
             };
         }

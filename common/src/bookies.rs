@@ -1,10 +1,12 @@
 //! Registers bookies in the metadata store and tracks the registered bookies and their addresses.
 //!
-//! A bookie calls [`register`], and the ledger client watches a [`BookieDirectory`]. Keys and records use
+//! A bookie registers itself, and the ledger client watches a [`BookieDirectory`]. Keys and records use
 //! BookKeeper's format, so Apache's clients find Magnetar's bookies and vice versa.
 
 use crate::format_version::{self, FormatVersion};
-use crate::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Value, Version, Watch, WatchEvent};
+use crate::metadata::{
+    Expect, LeaseId, MetadataError, Op, SharedMetadata, Value, Version, Watch, WatchEvent,
+};
 use crate::{layout, version};
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -106,6 +108,58 @@ pub async fn register_read_only(
 ) -> Result<(), MetadataError> {
     store.put_ephemeral(&layout::bookie_read_only(id), info.encode(), Expect::Any, lease).await?;
     delete_if_exists(store, &layout::bookie(id)).await
+}
+
+/// The registrations of one bookie as they were read at some time.
+#[doc(hidden)]
+pub struct SeenRegistration {
+    id: BookieId,
+    writable: Option<Value>,
+    read_only: Option<Value>,
+}
+
+impl SeenRegistration {
+    pub async fn read(store: &SharedMetadata, id: &BookieId) -> Result<Self, MetadataError> {
+        let writable = store.get(&layout::bookie(id)).await?;
+        let read_only = store.get(&layout::bookie_read_only(id)).await?;
+        Ok(Self { id: id.clone(), writable, read_only })
+    }
+
+    /// Returns the registered address, if there is one.
+    pub fn address(&self) -> Option<String> {
+        let registered = self.writable.as_ref().or(self.read_only.as_ref())?;
+        Some(ServiceInfo::decode(&self.id, registered.bytes.clone())?.address())
+    }
+
+    /// Registers the bookie for the life of the lease. Returns false if the registrations have changed since they were read.
+    pub async fn replace(
+        self,
+        store: &SharedMetadata,
+        info: &ServiceInfo,
+        is_read_only: bool,
+        lease: LeaseId,
+    ) -> Result<bool, MetadataError> {
+        let mut ops = Vec::new();
+        for (key, seen, is_wanted) in [
+            (layout::bookie(&self.id), self.writable, !is_read_only),
+            (layout::bookie_read_only(&self.id), self.read_only, is_read_only),
+        ] {
+            let expect = seen.map_or(Expect::Missing, |seen| Expect::Version(seen.version));
+            if is_wanted {
+                // The new key comes first, so that a watch never shows the bookie as missing.
+                ops.insert(0, Op::Put { key, value: info.encode(), expect, lease: Some(lease) });
+            } else if expect == Expect::Missing {
+                ops.push(Op::Check { key, expect });
+            } else {
+                ops.push(Op::Delete { key, expect });
+            }
+        }
+        match store.transact(ops).await {
+            Ok(_) => Ok(true),
+            Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 /// Returns the release of a bookie, if it announces one, and the newest format version that it supports. Returns `None`

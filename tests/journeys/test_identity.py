@@ -4,7 +4,7 @@ import shutil
 import signal
 import unittest
 
-from stage import Stage, wait_for
+from stage import SOON, Stage, wait_for
 
 QUICK = "--journal-segment 8MiB --journal-limit 16MiB"
 TOPICS = [f"t{number}" for number in range(6)]
@@ -61,6 +61,26 @@ class Identity(unittest.TestCase):
             self.bookies["a"].send_signal(state)
             started = self.on.attempt(f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places}")
             self.assertIn("already running", started.stderr)
+
+    def test_only_one_of_the_copies_that_start_together_runs(self):
+        on = self.on
+        self.bookies["a"].terminate()
+        self.bookies["a"].wait()
+        folders = [shutil.copytree(on.folder / "a", on.folder / f"copy{number}") for number in range(4)]
+        role = f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 --bookie-id a {QUICK}"
+        copies = [on.spawn(f"{role} --journal-dir {folder}/journal --ledger-dir {folder}/ledgers") for folder in folders]
+        refused = [copy for copy in copies if not copy.stdout.readline()]
+        self.assertEqual(["already running" in copy.stderr.read() for copy in refused], [True] * 3)
+
+    def test_a_bookie_exits_if_its_clone_has_started_while_it_was_suspended(self):
+        on = self.on
+        self.copy_while_running("a", "clone")
+        self.bookies["a"].send_signal(signal.SIGSTOP)
+        places = "--bookie-id a --journal-dir clone/journal --ledger-dir clone/ledgers"
+        wait_for(lambda: on.spawn(f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places} {QUICK}").stdout.readline())
+        self.bookies["a"].send_signal(signal.SIGCONT)
+        self.assertEqual(self.bookies["a"].wait(SOON), 1)
+        self.assertIn("already running", (on.folder / "log").read_text())
 
     def test_a_bookie_that_returns_from_a_snapshot_cuts_no_ledger_short(self):
         on = self.on
