@@ -31,6 +31,18 @@ class Migration(unittest.TestCase):
         self.assertEqual(texts(receive(on.client.subscribe("shop/eu/late", "s"), 2)), ["local", "open"])
         moving.check_definitions_and_backlog(self, on)
 
+    def test_a_subscription_that_is_rewound_in_the_source_before_the_end_skips_nothing(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        moving.prepare(source, "old")
+        flags = moving.start(self, source, on)
+        on.run(f"migrate start {flags}")
+        producer = source.client.create_producer(TOPIC)
+        self.assertIn("still has producers", on.attempt(f"migrate finish {flags} --timeout 1s").stderr)
+        producer.close()
+        source.text(f"/admin/v2/persistent/{TOPIC}/subscription/lagging/resetcursor", {"ledgerId": -1, "entryId": -1})
+        on.run(f"migrate finish {flags}")
+        self.assertEqual(texts(receive(on.client.subscribe(TOPIC, "lagging"), 1)), ["m0"])
+
     def test_a_message_that_was_not_replicated_keeps_the_migration_from_finishing(self):
         source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
         self.assertIn("both clusters are named", on.attempt(f"migrate plan --from {on.http}").stderr)

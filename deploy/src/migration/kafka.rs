@@ -86,9 +86,12 @@ impl Source for KafkaSource {
         report.notes.extend(different.map(|group| {
             format!("group {group} keeps its own offsets, because it is ahead here or has members")
         }));
-        Ok(Attempt::Finished(
-            report.concluded("every partition ends at the same offset on both sides; clients can move"),
-        ))
+        let conclusion = if promoted["uncomparedTopics"].as_array().is_none_or(Vec::is_empty) {
+            "every partition ends at the same offset on both sides; clients can move"
+        } else {
+            "the mirror has ended, but the topics that were promoted earlier may lack records of the source"
+        };
+        Ok(Attempt::Finished(report.concluded(conclusion)))
     }
 
     fn fail_over(&mut self) -> Result<Report> {

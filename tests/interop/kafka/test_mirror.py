@@ -251,7 +251,7 @@ class FromMagnetar(unittest.TestCase):
         self.assertIn("no longer selects", on.attempt("migrate finish --timeout 1s").stderr)
         migrate(on, start)
         catch_up(on)
-        on.admin("topics delete-partitioned-topic a --force")
+        on.admin("topics delete-partitioned-topic a")
         on.run("migrate finish --timeout 60s")
         self.assertEqual([values(on.read(topic)) for topic in "ab"], [["1"], ["1", "2"]])
 
@@ -263,6 +263,20 @@ class FromMagnetar(unittest.TestCase):
         catch_up(on)
         source.admin("topics delete-partitioned-topic t --force")
         self.assertIn("does not list it", on.attempt("migrate finish --timeout 1s").stderr)
+
+    def test_a_mirror_after_a_failover_does_not_claim_that_the_promoted_topics_are_complete(self):
+        source, on = self.enterContext(Site()).broker(), self.enterContext(Site()).broker()
+        source.create("t")
+        source.produce("t", ["copied"])
+        start = f"start --from kafka://{source.bootstrap}"
+        migrate(on, start)
+        catch_up(on)
+        migrate(on, "failover")
+        source.produce("t", ["left behind"])
+        migrate(on, start)
+        finished = on.run("migrate finish")
+        self.assertIn("topic t was promoted earlier", finished)
+        self.assertIn("may lack records", finished)
 
     def test_only_a_superuser_mirrors_and_a_deleted_namespace_ends_its_mirror(self):
         source, on = self.enterContext(Site()).broker(), self.enterContext(Site()).secured()

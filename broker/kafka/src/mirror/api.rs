@@ -215,9 +215,12 @@ async fn promote(kafka: &Kafka, namespace: &NamespaceName) -> Result<Value, Fail
     // A producer that is still connected to the source may have written meanwhile.
     let after = source.all_offsets(&layout, LATEST).await;
     let is_unchanged = after.ok().map(|ends| ends == before.source_ends);
-    Ok(
-        json!({ "promotedTopics": promoted, "differentGroups": different_groups, "isSourceUnchanged": is_unchanged }),
-    )
+    Ok(json!({
+        "promotedTopics": promoted,
+        "uncomparedTopics": before.uncompared,
+        "differentGroups": different_groups,
+        "isSourceUnchanged": is_unchanged,
+    }))
 }
 
 /// Stops the mirror, and makes its topics accept messages. It needs neither the source nor the record, and can be repeated.

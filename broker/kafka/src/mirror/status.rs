@@ -36,6 +36,9 @@ pub(super) struct Status {
     notes: Vec<String>,
     #[serde(skip)]
     pub(super) source_ends: BTreeMap<Key, u64>,
+    /// The topics that an earlier mirror has promoted.
+    #[serde(skip)]
+    pub(super) uncompared: Vec<String>,
 }
 
 /// A broker's part of a mirror.
@@ -140,7 +143,13 @@ pub(super) async fn status(
         let mut row =
             TopicStatus { topic: name.clone(), partitions: topic.leaders.len(), ..TopicStatus::default() };
         let partitions = match topics::local(kafka, namespace, name, topic).await? {
-            Local::Promoted => continue,
+            Local::Promoted => {
+                status
+                    .notes
+                    .push(format!("topic {name} was promoted earlier, so it is neither copied nor compared"));
+                status.uncompared.push(name.clone());
+                continue;
+            }
             Local::Mirror { partitions } => partitions,
             Local::Missing => 0,
             Local::Blocked(Stall(reason)) => {

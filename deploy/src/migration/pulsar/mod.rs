@@ -14,7 +14,7 @@ use magnetar_common::text::count;
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::{Value, json};
 
-use self::survey::{Partition, Survey};
+use self::survey::{EARLIEST, Partition, Survey};
 use super::{Attempt, Report, Source};
 use crate::admin::{Refused, Rest, encode, topic_path};
 
@@ -23,6 +23,16 @@ const CHECK_SETTING: &str = "clusterMigrationCheckDurationSeconds";
 /// The lag up to which clients are redirected. Producers wait while the source sends the rest.
 const REDIRECT_LAG_MAX: u64 = 10_000;
 const URLS: [&str; 4] = ["serviceUrl", "serviceUrlTls", "brokerServiceUrl", "brokerServiceUrlTls"];
+const NOT_COPIED: &str =
+    "messages that their producers have excluded from replication are neither copied nor counted";
+
+/// Whether subscriptions move to their positions in the source. A position cannot move back, while the source may still
+/// rewind it, so it is copied as late as possible.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Positions {
+    Leave,
+    Copy,
+}
 
 /// One of the two clusters.
 struct Cluster {
@@ -162,6 +172,7 @@ impl PulsarSource {
         }
         report.groups =
             survey.partitions().flat_map(|partition| partition.positions.keys().cloned()).collect();
+        report.notes.push(NOT_COPIED.into());
         report.notes.extend(self.other_origin(survey)?);
         report.notes.extend(policies::not_copied(&self.source_policies()?));
         if Refused::tolerate(404, self.target.rest.text(&self.namespace_path("")))?.is_some() {
@@ -190,9 +201,15 @@ impl PulsarSource {
         Ok(())
     }
 
-    /// Copies the positions of a partition's subscriptions. Returns the source position of its last message here.
-    fn follow(&self, partition: &Partition) -> Result<Option<SourcePosition>> {
-        let body = json!({ "cluster": self.source.name, "subscriptions": partition.positions });
+    /// Creates a partition's subscriptions. Returns the source position of its last message here.
+    fn follow(&self, partition: &Partition, positions: Positions) -> Result<Option<SourcePosition>> {
+        let mut subscriptions = partition.positions.clone();
+        if positions == Positions::Leave {
+            for position in subscriptions.values_mut() {
+                *position = EARLIEST;
+            }
+        }
+        let body = json!({ "cluster": self.source.name, "subscriptions": subscriptions });
         loop {
             let response = self.target.rest.post(format!("{}/followSource", partition.path), body.clone());
             let mut response =
@@ -203,12 +220,12 @@ impl PulsarSource {
         }
     }
 
-    /// Copies the positions in a survey, and returns the reason if one of its last messages is not here.
-    fn follow_all(&self, survey: &Survey) -> Result<Option<String>> {
+    /// Creates the topics and subscriptions of a survey, and returns the reason if one of its last messages is not here.
+    fn follow_all(&self, survey: &Survey, positions: Positions) -> Result<Option<String>> {
         self.create_topics(survey)?;
         let mut missing = None;
         for partition in survey.partitions() {
-            if self.follow(partition)? < partition.last && self.compares {
+            if self.follow(partition, positions)? < partition.last && self.compares {
                 missing = Some(format!(
                     "the last message of {} is not here; see --skip-comparison",
                     partition.name
@@ -240,7 +257,7 @@ impl PulsarSource {
         );
         let milestone = self.milestone.take().unwrap_or(survey);
         let lagging = (lag > REDIRECT_LAG_MAX).then(|| format!("{} entries are not copied yet", count(lag)));
-        if let Some(reason) = self.follow_all(&milestone)?.or(lagging) {
+        if let Some(reason) = self.follow_all(&milestone, Positions::Copy)?.or(lagging) {
             self.milestone = Some(milestone);
             return Ok(Attempt::Waiting(reason));
         }
@@ -280,7 +297,7 @@ impl Source for PulsarSource {
             self.namespace_path("/retention"),
             json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 }),
         )?;
-        self.follow_all(&survey)?;
+        self.follow_all(&survey, Positions::Leave)?;
 
         // A record that exists is kept, because an operator may have given it credentials.
         source.ensure(self.target.record_path(), Some(urls_of(&target.get(&self.target.record_path())?)))?;
@@ -333,7 +350,9 @@ impl Source for PulsarSource {
         if self.redirects && !self.has_redirected {
             return self.redirect(survey, report.lag());
         }
-        let missing = self.follow_all(&survey)?;
+        // A redirected consumer can arrive at any time.
+        let positions = if self.redirects { Positions::Copy } else { Positions::Leave };
+        let missing = self.follow_all(&survey, positions)?;
         let with = |clients: &str, is_connected: fn(&Partition) -> bool| {
             survey
                 .partitions()
@@ -348,6 +367,8 @@ impl Source for PulsarSource {
         {
             return Ok(Attempt::Waiting(reason));
         }
+        self.follow_all(&survey, Positions::Copy)?;
+        report.notes.push(NOT_COPIED.into());
         for name in survey.topics.keys() {
             policies::copy_of_topic(&self.source.rest, &self.target.rest, &topic_path(name)?)
                 .with_context(|| format!("cannot copy the retention of {name}"))?;

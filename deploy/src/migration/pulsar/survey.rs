@@ -11,6 +11,9 @@ use serde_json::Value;
 use crate::admin::{Refused, Rest, encode, topic_path};
 use crate::migration::report::{Report, TopicReport};
 
+/// The position of a subscription that has acknowledged nothing.
+pub(super) const EARLIEST: SourcePosition = (-1, -1);
+
 const COMPACTED: &str = "it is compacted, and the messages that only its compacted ledger has are not copied";
 
 pub(super) struct Survey {
@@ -79,7 +82,7 @@ impl Partition {
             .iter()
             .filter(|(_, stats)| stats["isDurable"] != false && stats["durable"] != false);
         let positions = durable
-            .map(|(name, _)| ((*name).clone(), cursors.get(*name).copied().unwrap_or((-1, -1))))
+            .map(|(name, _)| ((*name).clone(), cursors.get(*name).copied().unwrap_or(EARLIEST)))
             .collect();
         let link = &stats["replication"][target];
         let producers = stats["publishers"].as_array().into_iter().flatten();
