@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use magnetar_broker_core::calls::Broken;
+use magnetar_broker_core::config::Membership;
 use magnetar_broker_core::namespace::Owner;
 use magnetar_broker_core::records::Record;
 use magnetar_common::metadata::{Lease, LeaseId};
@@ -19,9 +20,7 @@ use crate::topology::{Bindable, BindingRecord, ExchangeRecord, Home, Queue, Queu
 
 /// Delay before the removal of an earlier process's queues is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum time for which a change waits for another broker. One that is still registered after this time has reached the
-/// metadata store since the change, and so has been told by its watch.
-const PEER_TIMEOUT: Duration = Duration::from_secs(20);
+const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 /// Time after which a change asks a broker again, unless that broker has left the cluster.
 const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const PEER_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -84,8 +83,11 @@ impl Amqp {
         Ok(is_changed)
     }
 
-    /// Returns when every broker routes by the current record, has ended or has left the cluster, or after [`PEER_TIMEOUT`].
+    /// Returns when every broker routes by the current record, has ended or has left the cluster, or after two leases.
+    /// A broker that is still registered then has reached the metadata store since the change, so its watch has reported it.
     pub(super) async fn refresh_others(&self, key: &str) {
+        let Membership::Cluster { lease } = self.service.config.membership else { return };
+        let timeout = lease.saturating_mul(2).max(PEER_TIMEOUT_MIN);
         let refresh = |broker: Owner| async move {
             while self.broker_at(&broker.http_url).is_some() {
                 let request = crate::calls::Request::Refresh { key: key.to_owned() };
@@ -96,7 +98,7 @@ impl Amqp {
                 self.service.clock.sleep(PEER_RETRY_DELAY).await;
             }
         };
-        self.within(PEER_TIMEOUT, join_all(self.other_brokers().into_iter().map(refresh))).await;
+        self.within(timeout, join_all(self.other_brokers().into_iter().map(refresh))).await;
     }
 
     /// Returns the bindings that lead to a queue or an exchange, by this broker's copies.
