@@ -66,6 +66,19 @@ class Administration(Case):
         for change in ("PUT users ann", "DELETE permissions sales ann", "PUT policies sales p", "DELETE connections"):
             self.assertRegex(log, f"audit.*owner.*{change}")
 
+    def test_a_user_that_is_deleted_with_its_home_leaves_no_permission_to_a_namesake(self):
+        on = self.on
+        on.admin("tenants create branch --allowed-clusters standalone")
+        for deletion in ("namespaces delete branch/home", "tenants delete branch"):
+            on.admin("namespaces create branch/home")
+            on.add_user("ann", home="branch/home")
+            status, answer = on.call("admin", "PUT", "/api/permissions/%2F/ann", {"configure": ".*", "write": ".*", "read": ".*"})
+            self.assertLess(status, 300, answer)
+            on.admin(f"{deletion} --force")
+            on.add_user("ann")
+            self.assertEqual(on.call("admin", "GET", "/api/permissions/%2F/ann")[0], 404)
+            on.admin("users delete ann")
+
     def test_a_policy_changes_the_ttl_and_the_dead_letters_of_a_queue_that_holds_messages(self):
         channel = self.channel()
         queue, letters = self.queue(channel), channel.queue_declare("letters", durable=True).method.queue

@@ -3,7 +3,7 @@
 //! The administrators of a tenant control the roles that [`tenant_role`] returns. Any other role may have permissions in
 //! other tenants, so only a superuser may give it to a user, or change a user that has it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use magnetar_common::topic_name::NamespaceName;
@@ -101,10 +101,15 @@ impl BrokerService {
         }
     }
 
-    /// Fails if a deletion would take a user with it that the caller may not delete, or that is a superuser.
-    pub async fn check_may_delete_homes(&self, caller: &Caller, target: &Target) -> Result<(), UserError> {
+    /// Returns the users that a deletion takes with it. Fails if the caller may not delete one, or if one is a superuser.
+    pub async fn users_deleted_with(
+        &self,
+        caller: &Caller,
+        target: &Target,
+    ) -> Result<Vec<Arc<KnownUser>>, UserError> {
         self.access.wait_for_copies().await?;
         let is_superuser = self.administered_by(caller).includes(None).await?;
+        let mut users = Vec::new();
         for known in self.access.users.all() {
             let is_deleted = match target {
                 Target::Tenant(tenant) => known.home.tenant() == tenant,
@@ -120,6 +125,33 @@ impl BrokerService {
                     "namespace {} is the home of the superuser {:?}; create another one elsewhere, and delete this one first",
                     known.home, known.user.name
                 ))));
+            }
+            users.push(known);
+        }
+        Ok(users)
+    }
+
+    /// Removes RabbitMQ's permissions of users that are deleted, in the tenants that the caller administers. A role that
+    /// another user has too keeps them.
+    #[magnetar_common::boxed]
+    pub async fn remove_pattern_grants_of(
+        &self,
+        caller: &Caller,
+        deleted: &[Arc<KnownUser>],
+    ) -> Result<(), StoreError> {
+        let names = BTreeSet::from_iter(deleted.iter().map(|known| &known.user.name));
+        let mut roles = BTreeSet::from_iter(deleted.iter().map(|known| &known.user.role));
+        for other in self.access.users.all() {
+            if !names.contains(&other.user.name) {
+                roles.remove(&other.user.role);
+            }
+        }
+        let mut administered = self.administered_by(caller);
+        for role in roles {
+            for namespace in self.namespaces_with_rules() {
+                if administered.includes(Some(namespace.tenant())).await? {
+                    self.remove_pattern_grant(&namespace, role).await?;
+                }
             }
         }
         Ok(())
@@ -295,17 +327,9 @@ impl BrokerService {
     #[magnetar_common::boxed]
     pub async fn delete_user(&self, caller: &Caller, name: &str) -> Result<(), UserError> {
         let known = self.user_for(caller, name).await?;
-        let mut administered = self.administered_by(caller);
-        let is_superuser = administered.includes(None).await?;
+        let is_superuser = self.administered_by(caller).includes(None).await?;
         check_controlled(&known.user, known.home.tenant(), is_superuser)?;
-        let role = &known.user.role;
-        if !self.access.users.all().iter().any(|other| other.user.role == *role && other.user.name != name) {
-            for namespace in self.namespaces_with_rules() {
-                if administered.includes(Some(namespace.tenant())).await? {
-                    self.remove_pattern_grant(&namespace, role).await?;
-                }
-            }
-        }
+        self.remove_pattern_grants_of(caller, std::slice::from_ref(&known)).await?;
         let delete = |stored: &mut Option<User>| {
             let user = stored.take().ok_or_else(|| not_found(name))?;
             check_controlled(&user, known.home.tenant(), is_superuser)
