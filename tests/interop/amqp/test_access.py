@@ -79,6 +79,16 @@ class Administration(Case):
             self.assertEqual(on.call("admin", "GET", "/api/permissions/%2F/ann")[0], 404)
             on.admin("users delete ann")
 
+    def test_a_user_that_was_handed_to_its_tenant_loses_its_earlier_permissions_too(self):
+        on = self.on
+        on.admin("topics create shop/eu/t")
+        for user, method, body in (("ann", "PUT", {"configure": "", "write": "", "read": ""}), ("bob", "DELETE", None)):
+            on.add_user(user)
+            self.tool(f"declare permission vhost=/ user={user} configure=.* write=.* read=.*")
+            on.admin(f"users update {user} --role tenant:shop/{user}")
+            self.assertLess(on.call("owner", method, f"/api/permissions/%2F/{user}", body)[0], 300)
+            self.assertEqual(on.call(user, "GET", "/admin/v2/persistent/shop/eu/t/stats")[0], 403)
+
     def test_a_policy_changes_the_ttl_and_the_dead_letters_of_a_queue_that_holds_messages(self):
         channel = self.channel()
         queue, letters = self.queue(channel), channel.queue_declare("letters", durable=True).method.queue

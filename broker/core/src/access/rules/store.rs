@@ -6,6 +6,7 @@ use magnetar_common::topic_name::NamespaceName;
 
 use super::patterns::PatternGrant;
 use super::rule::Rule;
+use crate::access::users::short_name;
 use crate::namespace::{SYSTEM_TENANT, StoreError};
 use crate::records::key_of;
 use crate::service::BrokerService;
@@ -67,7 +68,8 @@ impl BrokerService {
         let key = key_of::<PatternGrant>(namespace, &grant.principal);
         let is_new = self.records.read::<PatternGrant>(&key).await?.is_none();
         self.records.set(namespace, &key, Some(grant)).await?;
-        Ok(is_new)
+        let had_other = self.remove_pattern_grant_of_short_name(namespace, &grant.principal).await?;
+        Ok(is_new && !had_other)
     }
 
     /// Deletes a role's RabbitMQ permissions. Returns false if it has none.
@@ -77,7 +79,23 @@ impl BrokerService {
         namespace: &NamespaceName,
         principal: &str,
     ) -> Result<bool, StoreError> {
-        self.records.set::<PatternGrant>(namespace, &key_of::<PatternGrant>(namespace, principal), None).await
+        let had_other = self.remove_pattern_grant_of_short_name(namespace, principal).await?;
+        let key = key_of::<PatternGrant>(namespace, principal);
+        Ok(self.records.set::<PatternGrant>(namespace, &key, None).await? || had_other)
+    }
+
+    /// Deletes the permissions under `NAME` that apply to the tenant's user with the role `tenant:TENANT/NAME`.
+    async fn remove_pattern_grant_of_short_name(
+        &self,
+        namespace: &NamespaceName,
+        role: &str,
+    ) -> Result<bool, StoreError> {
+        let tenant = namespace.tenant();
+        let Some(name) = short_name(role, tenant).filter(|name| self.access.is_user_name_in(tenant, name))
+        else {
+            return Ok(false);
+        };
+        self.records.set::<PatternGrant>(namespace, &key_of::<PatternGrant>(namespace, name), None).await
     }
 
     /// Checks that users, rules and policies can be stored in a namespace, and will be enforced.
