@@ -89,6 +89,15 @@ class Administration(Case):
             self.assertLess(on.call("owner", method, f"/api/permissions/%2F/{user}", body)[0], 300)
             self.assertEqual(on.call(user, "GET", "/admin/v2/persistent/shop/eu/t/stats")[0], 403)
 
+    def test_an_empty_hash_locks_a_user_out_but_writing_it_back_does_not(self):
+        on = self.on
+        on.add_user("ann")
+        for method, path in (("PUT", "/api/users/ann"), ("POST", "/api/definitions")):
+            self.assertLess(on.call("admin", method, path, on.call("admin", "GET", path)[1])[0], 300)
+            self.assertEqual(on.call("ann", "GET", "/api/whoami")[0], 200)
+        rabbitmqadmin(on, "admin", "declare user name=ann password_hash= tags=")
+        self.assertEqual(on.call("ann", "GET", "/api/whoami")[0], 401)
+
     def test_a_policy_changes_the_ttl_and_the_dead_letters_of_a_queue_that_holds_messages(self):
         channel = self.channel()
         queue, letters = self.queue(channel), channel.queue_declare("letters", durable=True).method.queue

@@ -4,6 +4,7 @@ use magnetar_broker_core::access::users::UserError;
 use magnetar_broker_core::access::{Permission, audit};
 use magnetar_broker_core::namespace::{SYSTEM_TENANT, StoreError, Target, recording};
 
+use super::users::DescribedUser;
 use super::{Answer, Answered, Call, unknown_route};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
@@ -73,7 +74,8 @@ impl Call {
             ("DELETE", ["vhosts", host]) => self.delete_virtual_host(host).await,
             ("PUT", ["users", name]) => {
                 self.check_administrator().await?;
-                Ok(Answer::Done { is_created: self.put_user(name, &self.json()?).await? })
+                let user = self.json::<DescribedUser>()?.clearing_password_on_empty_hash();
+                Ok(Answer::Done { is_created: self.put_user(name, &user).await? })
             }
             ("DELETE", ["users", name]) => {
                 self.check_administrator().await?;

@@ -69,7 +69,7 @@ impl Call {
         }
         if host.is_none() {
             listing.write(r#"],"users":["#);
-            self.push_users(&mut listing).await?;
+            self.push_users(&mut listing, "").await?;
             listing.write(r#"],"permissions":["#);
             self.push_permissions(&mut listing, &self.all_administered(None).await?, None).await?;
         }

@@ -15,6 +15,9 @@ use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
 
+/// Stands for a password's hash in a response, so that a tool that writes the user back keeps the password.
+const REDACTED_HASH: &str = "redacted";
+
 /// A user in a request or in a file of definitions. What it leaves out stays as it is.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -22,7 +25,7 @@ pub(super) struct DescribedUser {
     pub(super) name: String,
     /// The value is not a string only by mistake. The parser's error for a wrong type would quote it.
     password: Value,
-    /// An empty hash leaves the password as it is, because every response and export has one.
+    /// In a file, an empty hash leaves the password as it is, because every export has one.
     password_hash: Option<String>,
     /// A list, or one string with commas.
     tags: Value,
@@ -39,6 +42,18 @@ pub(super) struct DescribedPermission {
 }
 
 impl DescribedUser {
+    /// Lets an empty hash remove the password, which is how RabbitMQ's tools lock a user out.
+    pub(super) fn clearing_password_on_empty_hash(mut self) -> Self {
+        if self.password.is_null() && self.password_hash.as_deref() == Some("") {
+            self.password = Value::from("");
+        }
+        self
+    }
+
+    fn new_hash(&self) -> Option<&str> {
+        self.password_hash.as_deref().filter(|hash| !hash.is_empty() && *hash != REDACTED_HASH)
+    }
+
     pub(super) fn check(&self, name: &str) -> Result<(), Exception> {
         let invalid =
             |reason: &str| Code::PreconditionFailed.because(format_args!("user '{name}': {reason}"));
@@ -46,11 +61,7 @@ impl DescribedUser {
         if !self.password.is_null() && !self.password.is_string() {
             return Err(invalid("the password must be a string"));
         }
-        if self
-            .password_hash
-            .as_deref()
-            .is_some_and(|hash| !hash.is_empty() && ImportedHash::new(hash).is_none())
-        {
+        if self.new_hash().is_some_and(|hash| ImportedHash::new(hash).is_none()) {
             return Err(invalid("the password_hash must use SHA-256 or SHA-512; give a password instead"));
         }
         Ok(())
@@ -77,10 +88,11 @@ impl DescribedPermission {
     }
 }
 
-fn user_view(user: &User) -> Value {
+fn user_view(user: &User, shown_hash: &str) -> Value {
+    let hash = if user.credentials.has_password() { shown_hash } else { "" };
     json!({
         "name": user.name, "tags": user.tags, "limits": {},
-        "password_hash": "", "hashing_algorithm": "rabbit_password_hashing_sha256",
+        "password_hash": hash, "hashing_algorithm": "rabbit_password_hashing_sha256",
     })
 }
 
@@ -95,23 +107,27 @@ impl Call {
         Ok(Answer::Json(json!({ "name": name, "tags": [tag] })))
     }
 
-    pub(super) async fn push_users(&self, listing: &mut Listing) -> Result<(), Exception> {
+    /// Lists the users, with `shown_hash` in place of each password's hash.
+    pub(super) async fn push_users(&self, listing: &mut Listing, shown_hash: &str) -> Result<(), Exception> {
         for known in self.amqp.service.users_for(&self.caller).await? {
-            listing.push(&user_view(&known.user)).await?;
+            listing.push(&user_view(&known.user, shown_hash)).await?;
         }
         Ok(())
     }
 
     pub(super) async fn list_users(&self) -> Answered {
         let mut listing = self.listing(&[], "[");
-        self.push_users(&mut listing).await?;
+        self.push_users(&mut listing, REDACTED_HASH).await?;
         listing.write("]");
         Ok(Answer::Listed(listing))
     }
 
     pub(super) async fn show_user(&self, name: &str) -> Answered {
         self.check_administrator().await?;
-        Ok(Answer::Json(user_view(&self.amqp.service.user_for(&self.caller, name).await?.user)))
+        Ok(Answer::Json(user_view(
+            &self.amqp.service.user_for(&self.caller, name).await?.user,
+            REDACTED_HASH,
+        )))
     }
 
     /// Creates or changes a user, and returns whether it is new.
@@ -122,7 +138,7 @@ impl Call {
         if let Some(text) = described.password.as_str().filter(|text| !text.is_empty()) {
             password = Some(service.password_for(&self.caller, name, text).await?);
         }
-        let hash = described.password_hash.as_deref().filter(|hash| !hash.is_empty());
+        let hash = described.new_hash();
         let edit = |user: &mut User, _| {
             if let Some(password) = &password {
                 user.credentials.set_password(password);
