@@ -1,6 +1,7 @@
 """RabbitMQ's users, permissions and policies, with its own tool and against RabbitMQ itself."""
 
 import collections
+import itertools
 import json
 import os
 import unittest
@@ -97,6 +98,19 @@ class Administration(Case):
             self.assertEqual(on.call("ann", "GET", "/api/whoami")[0], 200)
         rabbitmqadmin(on, "admin", "declare user name=ann password_hash= tags=")
         self.assertEqual(on.call("ann", "GET", "/api/whoami")[0], 401)
+
+    def test_a_tenant_at_its_metadata_limit_can_still_withdraw_access(self):
+        on = self.on
+        self.tool("declare user name=ann password= tags=")
+        self.tool("declare permission vhost=/ user=ann configure=.* write=.* read=.*")
+        on.admin("tenants set-limits shop --max-metadata-bytes 100")
+        rule = "rules add shop/eu --role ann --operation read --resource topic --name"
+        numbers = itertools.count()
+        wait_for(lambda: "maxMetadataBytesPerTenant" in on.attempt(f"admin {rule} t{next(numbers)}").stderr)
+        self.tool("declare permission vhost=/ user=ann configure=^orders write=^orders read=^orders")
+        self.tool("declare user name=ann password=another tags=")
+        on.admin(f"{rule} orders --deny")
+        self.assertEqual(on.call("owner", "PUT", "/api/users/bob", {"password": "new"})[0], 400)
 
     def test_a_policy_changes_the_ttl_and_the_dead_letters_of_a_queue_that_holds_messages(self):
         channel = self.channel()

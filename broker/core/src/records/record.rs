@@ -32,6 +32,11 @@ pub trait Record: Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync
     /// Returns the memory that the record takes on a broker, including whatever the protocol derives from it.
     fn memory_bytes(&self) -> usize;
 
+    /// Returns whether storing the record can take access away, so that it must work for a tenant at its limits.
+    fn can_withdraw_access(&self, _is_new: bool) -> bool {
+        false
+    }
+
     /// Returns whether the record contains something that may be moved into parts.
     fn embeds_parts(&self) -> bool {
         false

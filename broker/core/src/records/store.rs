@@ -20,6 +20,8 @@ use crate::namespace::{NamespaceStore, StoreError};
 const ATTEMPTS_MAX: usize = 100;
 /// Maximum number of parts that one transaction writes or deletes.
 const PARTS_PER_TRANSACTION: usize = 100;
+/// Number of bytes by which changes that withdraw access may exceed a tenant's limits on metadata and memory.
+const WITHDRAWAL_ALLOWANCE_BYTES: usize = 256 << 10;
 
 pub struct RecordStore {
     namespaces: NamespaceStore,
@@ -215,8 +217,10 @@ impl RecordStore {
     ) -> Result<Reserved, StoreError> {
         let after = Size::of(key, record, encoded);
         let account = self.accounts.of_tenant(namespace.tenant());
+        let is_new = before.records == 0;
+        let allowance = if record.can_withdraw_access(is_new) { WITHDRAWAL_ALLOWANCE_BYTES } else { 0 };
         let mut reserved = Reserved::default();
-        if let Some(limit) = T::LIMIT.filter(|_| after.records > before.records) {
+        if let Some(limit) = T::LIMIT.filter(|_| is_new) {
             reserved.counts.push(account.try_count(limit, 1)?);
         }
         if after.stored_bytes > before.stored_bytes {
@@ -229,11 +233,11 @@ impl RecordStore {
                 return Err(StoreError::Invalid(reason));
             }
             let growth = (after.stored_bytes - before.stored_bytes) as u64;
-            reserved.counts.push(account.try_count(Limit::MetadataBytes, growth)?);
+            reserved.counts.push(account.try_count_beyond(Limit::MetadataBytes, growth, allowance as u64)?);
         }
         if after.memory_bytes > before.memory_bytes {
-            reserved.memory =
-                Some(account.try_charge(Purpose::Definitions, after.memory_bytes - before.memory_bytes)?);
+            let growth = after.memory_bytes - before.memory_bytes;
+            reserved.memory = Some(account.try_charge_beyond(Purpose::Definitions, growth, allowance)?);
         }
         Ok(reserved)
     }

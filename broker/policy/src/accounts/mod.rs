@@ -183,9 +183,24 @@ impl Account {
         Ok(self.charge(purpose, bytes))
     }
 
+    /// Works like [`Self::try_charge`], but lets the account exceed its share by `allowance`.
+    pub fn try_charge_beyond(
+        &self,
+        purpose: Purpose,
+        bytes: usize,
+        allowance: usize,
+    ) -> Result<Charge, Refused> {
+        self.check_held(purpose, self.held(purpose).saturating_add(bytes).saturating_sub(allowance))?;
+        Ok(self.charge(purpose, bytes))
+    }
+
     /// Fails unless `bytes` more fit into the account's share and into the process.
     pub fn check_memory(&self, purpose: Purpose, bytes: usize) -> Result<(), Refused> {
-        if self.0.root.pools.is_exhausted(purpose, self.held(purpose).saturating_add(bytes), &self.0.total) {
+        self.check_held(purpose, self.held(purpose).saturating_add(bytes))
+    }
+
+    fn check_held(&self, purpose: Purpose, held: usize) -> Result<(), Refused> {
+        if self.0.root.pools.is_exhausted(purpose, held, &self.0.total) {
             return Err(Refused::Memory { owner: self.owner().clone(), purpose });
         }
         Ok(())
@@ -233,16 +248,25 @@ impl Account {
 
     /// Counts new objects if the limit allows them.
     pub fn try_count(&self, limit: Limit, number: u64) -> Result<Count, Refused> {
+        self.try_count_beyond(limit, number, 0)
+    }
+
+    /// Works like [`Self::try_count`], but lets the account exceed the limit by `allowance`.
+    pub fn try_count_beyond(&self, limit: Limit, number: u64, allowance: u64) -> Result<Count, Refused> {
         // The objects are counted first, so that concurrent callers cannot exceed the limit together.
         let count = self.count(limit, number);
-        self.check_count(limit, 0)?;
+        self.check_total(limit, self.counted(limit).saturating_sub(allowance))?;
         Ok(count)
     }
 
     /// Fails unless the limit allows `number` more objects.
     pub fn check_count(&self, limit: Limit, number: u64) -> Result<(), Refused> {
+        self.check_total(limit, self.counted(limit).saturating_add(number))
+    }
+
+    fn check_total(&self, limit: Limit, total: u64) -> Result<(), Refused> {
         let max = self.0.root.limits.read().of(self.owner(), limit);
-        if self.counted(limit).saturating_add(number) > max {
+        if total > max {
             return Err(Refused::Limit { owner: self.owner().clone(), limit, max });
         }
         Ok(())

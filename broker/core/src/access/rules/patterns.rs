@@ -78,6 +78,10 @@ impl Record for PatternGrant {
     const BYTES_MAX: usize = 16 << 10;
     const LIMIT: Option<Limit> = None;
 
+    fn can_withdraw_access(&self, is_new: bool) -> bool {
+        !is_new
+    }
+
     fn memory_bytes(&self) -> usize {
         let patterns = [&self.configure, &self.write, &self.read].map(|text| Pattern::memory_bytes(text));
         GRANT_BYTES + 2 * self.principal.len() + patterns.iter().sum::<usize>()

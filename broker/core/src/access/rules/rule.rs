@@ -158,6 +158,10 @@ impl Record for Rule {
     const BYTES_MAX: usize = 8 << 10;
     const LIMIT: Option<Limit> = None;
 
+    fn can_withdraw_access(&self, _is_new: bool) -> bool {
+        self.effect == Effect::Deny
+    }
+
     fn memory_bytes(&self) -> usize {
         RULE_BYTES + 3 * (self.principal.len() + self.name.len())
     }

@@ -155,6 +155,10 @@ impl Record for User {
     const BYTES_MAX: usize = 16 << 10;
     const LIMIT: Option<Limit> = None;
 
+    fn can_withdraw_access(&self, is_new: bool) -> bool {
+        !is_new
+    }
+
     fn memory_bytes(&self) -> usize {
         let keys = self
             .credentials
