@@ -137,6 +137,13 @@ class Users(unittest.TestCase):
         on.admin("namespaces grant-permission shop/eu --role clerk --actions consume")
         self.assertIn("revoke it there", on.attempt("admin topics revoke-permission shop/eu/t --role clerk").stderr)
 
+    def test_a_partition_lists_the_grants_of_its_topic(self):
+        on = self.enterContext(Stage()).with_users()
+        on.admin("topics create-partitioned-topic shop/eu/t -p 2")
+        on.admin("topics grant-permission shop/eu/t --role clerk --actions consume")
+        for topic in ("t", "t-partition-1"):
+            self.assertEqual(on.call("owner", "GET", f"/admin/v2/persistent/shop/eu/{topic}/permissions")[1], {"clerk": ["consume"]})
+
     def test_a_rule_that_denies_holds_for_a_deletion_and_for_an_escaped_name(self):
         on = self.enterContext(Stage()).with_users(PORTS)
         on.add_user("clerk")

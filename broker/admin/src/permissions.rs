@@ -166,11 +166,12 @@ fn granted_as(topic: &TopicName) -> TopicName {
     if topic.form() == Form::Regular { topic.clone() } else { topic.whole() }
 }
 
-/// Returns a topic's permissions merged with those of its namespace.
+/// Returns a topic's permissions merged with those of its namespace and its partitioned topic.
 async fn read_topic(service: Service, Topic(topic): Topic) -> AdminResult<JsonOf<ActionsByRole>> {
     let auth = auth(&service, topic.namespace()).await?;
     let mut granted = or_empty(&auth[NAMESPACE_GRANTS]);
-    if let Some(own) = auth[TOPIC_GRANTS][granted_as(&topic).as_str()].as_object() {
+    for name in [topic.whole(), granted_as(&topic)] {
+        let Some(own) = auth[TOPIC_GRANTS][name.as_str()].as_object() else { continue };
         for (role, actions) in own {
             let lists = [granted.get(role), Some(actions)].into_iter().flatten().filter_map(Value::as_array);
             let mut both: Vec<Value> = Vec::new();
