@@ -85,7 +85,9 @@ pub enum StartError {
 impl From<RegistrationError> for StartError {
     fn from(error: RegistrationError) -> Self {
         match error {
-            RegistrationError::Twin { .. } => StartError::Unwelcome(error.to_string()),
+            RegistrationError::Twin { .. } | RegistrationError::Forgotten(_) => {
+                StartError::Unwelcome(error.to_string())
+            }
             RegistrationError::Metadata(error) => StartError::Metadata(error),
         }
     }
@@ -261,6 +263,7 @@ impl Bookie {
             env: env.clone(),
             shards: shards.clone(),
             bookie: identity.bookie.clone(),
+            instance: identity.instance,
             service: ServiceInfo { host, port, tls: config.tls.is_some(), rack: config.rack.clone() },
             ttl: config.lease_ttl,
             mode: shards.watch_mode(),

@@ -1,6 +1,6 @@
 //! Keeps the bookie registered in the metadata store, as writable or read-only, while it serves requests.
 //! When the engine starts to reject adds, the registration must change to read-only without a
-//! delay. A registration never replaces that of a running copy of the bookie.
+//! delay. A registration never replaces that of a running copy of the bookie, and needs the bookie's own cookie.
 
 use std::io;
 use std::time::Duration;
@@ -13,8 +13,10 @@ use magnetar_proto_bookkeeper::BookieId;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::cookie;
 use crate::engine::Mode;
 use crate::error::FatalError;
+use crate::identity::InstanceId;
 use crate::shards::Shards;
 
 /// Delay before a failed registration is retried. The delay is short compared with the lease, and long enough
@@ -34,6 +36,7 @@ pub(crate) struct Announcement {
     pub(crate) env: Environment,
     pub(crate) shards: Shards,
     pub(crate) bookie: BookieId,
+    pub(crate) instance: InstanceId,
     pub(crate) service: ServiceInfo,
     pub(crate) ttl: Duration,
     pub(crate) mode: watch::Receiver<Mode>,
@@ -46,6 +49,11 @@ pub(crate) enum RegistrationError {
          this is that bookie at a new address, start it again when its old session has expired"
     )]
     Twin { bookie: BookieId, address: String },
+    #[error(
+        "the cluster no longer knows the data directories of bookie {0}, because the bookie was forgotten or replaced, or \
+         the metadata store has lost its record"
+    )]
+    Forgotten(BookieId),
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
@@ -83,6 +91,10 @@ impl Announcement {
         let address = self.service.address();
         loop {
             let seen = check_has_no_twin(&self.metadata, &self.env, &self.bookie, &address).await?;
+            let known = cookie::known_instance(&self.metadata, &self.bookie).await?;
+            if known != Some(self.instance.to_string()) {
+                return Err(RegistrationError::Forgotten(self.bookie.clone()));
+            }
             let is_read_only = self.mode.borrow_and_update().is_read_only();
             if seen.replace(&self.metadata, &self.service, is_read_only, lease.id()).await? {
                 return Ok(());
@@ -122,10 +134,10 @@ impl Announcement {
         true
     }
 
-    /// Stops the bookie, because readers would look at its copy for the entries that it accepts.
-    fn give_way(&self, twin: &RegistrationError) {
+    /// Stops the bookie, because readers would not find the entries that it accepts.
+    fn give_way(&self, refusal: &RegistrationError) {
         for shard in self.shards.all() {
-            shard.fail(FatalError::journal(io::Error::other(twin.to_string())));
+            shard.fail(FatalError::journal(io::Error::other(refusal.to_string())));
         }
     }
 
@@ -151,14 +163,14 @@ impl Announcement {
             lease = loop {
                 match self.register().await {
                     Ok(lease) => break lease,
-                    Err(twin @ RegistrationError::Twin { .. }) => return self.give_way(&twin),
-                    Err(error) => {
+                    Err(RegistrationError::Metadata(error)) => {
                         tracing::warn!(
                             bookie = %self.bookie,
                             %error,
                             "could not register the bookie in the metadata store; retrying"
                         )
                     }
+                    Err(refusal) => return self.give_way(&refusal),
                 }
                 tokio::select! {
                     _ = &mut stopped => return,

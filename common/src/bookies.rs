@@ -110,19 +110,22 @@ pub async fn register_read_only(
     delete_if_exists(store, &layout::bookie(id)).await
 }
 
-/// The registrations of one bookie as they were read at some time.
+/// The registrations and the cookie of one bookie as they were read at some time.
 #[doc(hidden)]
 pub struct SeenRegistration {
     id: BookieId,
     writable: Option<Value>,
     read_only: Option<Value>,
+    cookie: Expect,
 }
 
 impl SeenRegistration {
     pub async fn read(store: &SharedMetadata, id: &BookieId) -> Result<Self, MetadataError> {
         let writable = store.get(&layout::bookie(id)).await?;
         let read_only = store.get(&layout::bookie_read_only(id)).await?;
-        Ok(Self { id: id.clone(), writable, read_only })
+        let cookie = store.get(&layout::cookie(id)).await?;
+        let cookie = cookie.map_or(Expect::Missing, |cookie| Expect::Version(cookie.version));
+        Ok(Self { id: id.clone(), writable, read_only, cookie })
     }
 
     /// Returns the registered address, if there is one.
@@ -131,7 +134,7 @@ impl SeenRegistration {
         Some(ServiceInfo::decode(&self.id, registered.bytes.clone())?.address())
     }
 
-    /// Registers the bookie for the life of the lease. Returns false if the registrations have changed since they were read.
+    /// Registers the bookie for the life of the lease. Returns false if one of the records has changed since it was read.
     pub async fn replace(
         self,
         store: &SharedMetadata,
@@ -139,7 +142,7 @@ impl SeenRegistration {
         is_read_only: bool,
         lease: LeaseId,
     ) -> Result<bool, MetadataError> {
-        let mut ops = Vec::new();
+        let mut ops = vec![Op::Check { key: layout::cookie(&self.id), expect: self.cookie }];
         for (key, seen, is_wanted) in [
             (layout::bookie(&self.id), self.writable, !is_read_only),
             (layout::bookie_read_only(&self.id), self.read_only, is_read_only),

@@ -82,6 +82,15 @@ class Identity(unittest.TestCase):
         self.assertEqual(self.bookies["a"].wait(SOON), 1)
         self.assertIn("already running", (on.folder / "log").read_text())
 
+    def test_a_bookie_exits_if_it_was_forgotten_while_it_was_suspended(self):
+        on = self.on
+        bookie = on.bookie(self.etcd, "c", f"{QUICK} --session-timeout 3")
+        bookie.send_signal(signal.SIGSTOP)
+        wait_for(lambda: on.attempt(f"bookie forget c {self.etcd}").returncode == 0)
+        bookie.send_signal(signal.SIGCONT)
+        self.assertEqual(bookie.wait(SOON), 1)
+        self.assertIn("was forgotten", (on.folder / "log").read_text())
+
     def test_a_bookie_that_returns_from_a_snapshot_cuts_no_ledger_short(self):
         on = self.on
         self.send(VALUES[:20])
