@@ -144,6 +144,14 @@ class Repair(unittest.TestCase):
         (on.folder / "b0/journal").mkdir()
         self.assertRaisesRegex(AssertionError, "b0/journal is empty", self.start_bookie, 0)
 
+    def test_a_drained_bookie_without_auto_recovery_becomes_read_only(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        bookie = on.bookie(etcd, "b0", f"{QUICK} --no-auto-recovery")
+        self.assertEqual(metric(scrape(bookie), "bookie_SERVER_STATUS"), 1)
+        on.run(f"bookie drain b0 {etcd}")
+        wait_for(lambda: metric(scrape(bookie), "bookie_SERVER_STATUS") == 0)
+
     def test_a_restart_does_not_bring_back_the_ledgers_that_a_rebalance_has_moved(self):
         on = self.start()
         for _ in range(8):

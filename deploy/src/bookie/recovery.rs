@@ -8,7 +8,8 @@ use std::time::Duration;
 use anyhow::Context;
 use magnetar_bookie::Bookie;
 use magnetar_ledger::Client;
-use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings};
+use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings, watch_drain_request};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// Timeout for stopping auto-recovery. After it, other bookies take over the unfinished work when this
@@ -18,28 +19,32 @@ const STOP_MAX: Duration = Duration::from_secs(3);
 /// The running tasks. Dropping this value aborts them.
 pub(crate) struct Recovery {
     auto_recovery: Option<AutoRecovery>,
-    _reporter: JoinSet<()>,
+    draining: watch::Receiver<bool>,
+    _tasks: JoinSet<()>,
 }
 
 impl Recovery {
     /// Starts the tasks for a bookie that is already serving. Without `settings` it takes no part in auto-recovery, but
-    /// still reports its damage.
+    /// still reports its damage and follows drain requests.
     pub(crate) async fn start(
         client: Client,
         bookie: &Bookie,
         settings: Option<Settings>,
     ) -> anyhow::Result<Self> {
         let grace = settings.clone().unwrap_or_default().open_ledger_grace;
-        let mut reporter = JoinSet::new();
-        reporter
-            .spawn(DamageReporter::new(client.clone(), bookie.id().clone(), bookie.damage(), grace).run());
-        let mut auto_recovery = None;
-        if let Some(settings) = settings {
-            let started = AutoRecovery::start_for(client, bookie.id().clone(), settings).await;
-            let metrics = auto_recovery.insert(started.context("cannot start re-replication")?).metrics();
-            bookie.add_metrics(move || metrics.render());
-        }
-        Ok(Self { auto_recovery, _reporter: reporter })
+        let mut tasks = JoinSet::new();
+        tasks.spawn(DamageReporter::new(client.clone(), bookie.id().clone(), bookie.damage(), grace).run());
+        let id = bookie.id().clone();
+        let Some(settings) = settings else {
+            let (requested, draining) = watch::channel(false);
+            tasks.spawn(async move { watch_drain_request(&client, &id, &requested).await });
+            return Ok(Self { auto_recovery: None, draining, _tasks: tasks });
+        };
+        let started =
+            AutoRecovery::start_for(client, id, settings).await.context("cannot start re-replication")?;
+        let metrics = started.metrics();
+        bookie.add_metrics(move || metrics.render());
+        Ok(Self { draining: started.draining(), auto_recovery: Some(started), _tasks: tasks })
     }
 
     /// Stops the tasks, so that other bookies can take over their work immediately.
@@ -54,14 +59,12 @@ impl Recovery {
 
     /// Keeps the bookie read-only while an operator has requested a drain. Never returns.
     pub(super) async fn follow_draining(&self, bookie: &Bookie) {
-        if let Some(auto_recovery) = &self.auto_recovery {
-            let mut draining = auto_recovery.draining();
-            loop {
-                let wanted = *draining.borrow_and_update();
-                bookie.set_draining(wanted);
-                if draining.changed().await.is_err() {
-                    break;
-                }
+        let mut draining = self.draining.clone();
+        loop {
+            let wanted = *draining.borrow_and_update();
+            bookie.set_draining(wanted);
+            if draining.changed().await.is_err() {
+                break;
             }
         }
         std::future::pending().await

@@ -224,7 +224,8 @@ impl AutoRecovery {
 
 /// Watches for a request to drain this bookie, and publishes whether one exists. After a read error, the
 /// previous value stays in effect.
-async fn watch_drain_request(client: &Client, me: &BookieId, drain_requested: &watch::Sender<bool>) {
+#[doc(hidden)]
+pub async fn watch_drain_request(client: &Client, me: &BookieId, drain_requested: &watch::Sender<bool>) {
     let store = client.metadata_store();
     let clock = &client.env().clock;
     let key = layout::draining(me);

@@ -66,7 +66,7 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..), value_name = "SECONDS")]
     session_timeout: u64,
     /// Disable auto-recovery in this process: it does not detect lost bookies, re-replicate their ledgers,
-    /// run integrity checks on its own data, or become read-only when it is drained
+    /// or run integrity checks on its own data
     #[arg(long)]
     no_auto_recovery: bool,
     /// Time in seconds that a bookie may be unavailable before its ledgers are re-replicated; the elected
