@@ -3,6 +3,7 @@
 import shutil
 import socket
 import struct
+import threading
 import unittest
 
 from stage import SOON, Stage, metric, scrape, wait_for
@@ -151,6 +152,19 @@ class Repair(unittest.TestCase):
         self.assertEqual(metric(scrape(bookie), "bookie_SERVER_STATUS"), 1)
         on.run(f"bookie drain b0 {etcd}")
         wait_for(lambda: metric(scrape(bookie), "bookie_SERVER_STATUS") == 0)
+
+    def test_a_blocked_drain_gives_the_reason(self):
+        on = self.start()
+        on.send("t", ["stored"])
+        on.admin("topics unload t")
+        on.admin("bookies pause-recovery")
+        drain = on.spawn(f"bookie drain b0 {self.etcd}")
+        timeout = threading.Timer(SOON, drain.kill)
+        timeout.start()
+        self.addCleanup(timeout.cancel)
+        self.assertTrue(any("is paused" in line for line in drain.stdout))
+        on.admin("bookies resume-recovery")
+        self.assertTrue(any("add a bookie" in line for line in drain.stdout))
 
     def test_a_restart_does_not_bring_back_the_ledgers_that_a_rebalance_has_moved(self):
         on = self.start()

@@ -2,7 +2,11 @@
 //! the bookie, the auditor and the workers act on. The request stays until it is cancelled.
 
 use super::names::{self, NameError, UnknownBookie};
+use super::queue::Queue;
 use super::readmission;
+use crate::error::LedgerError;
+use crate::metadata;
+use magnetar_common::bookies::Bookies;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::ledger_scan::LedgerScan;
@@ -10,6 +14,7 @@ use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Value
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerState;
+use magnetar_proto_bookkeeper::underreplication::leader_path;
 use std::collections::BTreeSet;
 
 /// Maximum number of remaining ledgers that a progress report lists.
@@ -87,6 +92,39 @@ pub async fn progress(
     }
     progress.unreadable = walk.undecodable().len() as u64;
     Ok(progress)
+}
+
+/// Describes why a drain cannot finish, if the metadata shows a reason. Checks only the ledgers in `progress.examples`.
+#[doc(hidden)]
+pub async fn obstacle(
+    store: &SharedMetadata,
+    bookie: &BookieId,
+    progress: &Progress,
+) -> Result<Option<String>, LedgerError> {
+    if progress.ledgers == 0 {
+        return Ok(None);
+    }
+    if Queue::new(store.clone()).is_disabled().await? {
+        return Ok(Some("re-replication is paused; run `magnetar admin bookies resume-recovery`".to_owned()));
+    }
+    if store.get(&leader_path()).await?.is_none() {
+        return Ok(Some("no auditor is elected; some bookie must run without --no-auto-recovery".to_owned()));
+    }
+    let bookies = Bookies::read(store).await?;
+    let leaving = draining(store).await?;
+    for &ledger in &progress.examples {
+        let record = match metadata::read(store, ledger).await {
+            Ok(current) => current.metadata,
+            Err(LedgerError::NoSuchLedger(_)) => continue,
+            Err(error) => return Err(error),
+        };
+        for ensemble in record.segments.values().filter(|ensemble| ensemble.contains(bookie)) {
+            if bookies.writable().all(|(id, _)| ensemble.contains(id) || leaving.contains(id)) {
+                return Ok(Some(format!("no other writable bookie can take ledger {ledger}; add a bookie")));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// An error from removing a bookie's identity with [`forget`].

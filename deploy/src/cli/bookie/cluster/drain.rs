@@ -52,7 +52,10 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     let mut last_line = String::new();
     loop {
         let progress = drain::progress(&store, &env.clock, &bookie).await?;
-        let line = text(&bookie, &progress);
+        let mut line = text(&bookie, &progress);
+        if let Some(obstacle) = drain::obstacle(&store, &bookie, &progress).await? {
+            line.push_str(&format!("\nblocked: {obstacle}"));
+        }
         if line != last_line {
             print_line(&line);
             last_line = line;
