@@ -259,6 +259,16 @@ class Features(unittest.TestCase):
         on.text("/admin/v2/persistent/public/default/t/maxMessageSize", 1_000)
         self.assertEqual(self.refusal(lambda: client.send("t", "x" * 5_000, TIMER_DELAY_SEC=60)).code, 13)
 
+    def test_retries_and_dead_letters_arrive_in_topics_that_a_pulsar_consumer_has_created(self):
+        on, client = self.start()
+        client.create("t")
+        client.send("t", "failed")
+        on.text("/admin/v2/namespaces/public/default/autoTopicCreation", {"allowAutoTopicCreation": True, "topicType": "partitioned", "defaultNumPartitions": 2})
+        for topic, level in (("%DLQ%g", -1), ("%RETRY%g", 1)):
+            watcher = on.client.subscribe(topic, "watcher")
+            client.request(36, group="g", offset=0, originTopic="t", delayLevel=level)
+            self.assertEqual(receive(watcher, 1)[0].data(), b"failed")
+
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()
         client.create("t")

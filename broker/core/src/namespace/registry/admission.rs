@@ -19,6 +19,8 @@ use crate::namespace::policies::{PartitionedTopicMetadata, Policies};
 /// The name suffixes of clients' dead-letter and retry topics, which are always auto-created without
 /// partitions.
 const UNPARTITIONED_SUFFIXES: [&str; 2] = ["-DLQ", "-RETRY"];
+/// The name prefixes of the same topics of RocketMQ's groups, which do not work with partitions.
+const UNPARTITIONED_PREFIXES: [&str; 2] = ["%DLQ%", "%RETRY%"];
 
 /// The reason for a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +73,8 @@ impl TopicRegistry {
         if !(create && self.may_create(&policies)) {
             return Err(LoadError::NotFound(topic.clone()));
         }
-        let is_always_plain = UNPARTITIONED_SUFFIXES.iter().any(|suffix| topic.local().ends_with(suffix));
+        let is_always_plain = UNPARTITIONED_SUFFIXES.iter().any(|suffix| topic.local().ends_with(suffix))
+            || UNPARTITIONED_PREFIXES.iter().any(|prefix| topic.local().starts_with(prefix));
         match partitions_at_creation(&policies) {
             partitions if partitions > 0 && !is_always_plain => {
                 self.create_partitions(topic, partitions).await
