@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use magnetar_broker_message::{Expansion, contents};
 use magnetar_common::runtime::spawn_blocking;
 use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::frame::FRAME_PADDING;
 use magnetar_proto_pulsar::{batch, entry};
 use magnetar_proto_rocketmq::message::{Message, NO_HOST};
 use magnetar_proto_rocketmq::properties::{self, KEYS, ORDER_KEY, WAIT};
@@ -33,6 +34,8 @@ pub(crate) const REGION: &str = "MSG_REGION";
 
 /// Maximum size of a message's properties. It leaves room for those that the broker adds.
 pub(crate) const PROPERTY_BYTES_MAX: usize = properties::BYTES_MAX - 512;
+/// Size by which an entry may exceed the largest body. The rest of the padding is for what the broker adds.
+const METADATA_ALLOWANCE_BYTES: usize = FRAME_PADDING - 2_048;
 
 /// Maximum number of bodies that are decompressed at the same time.
 const INFLATING_MAX: usize = 2;
@@ -153,6 +156,19 @@ pub(crate) fn parts(
         },
         body,
     )
+}
+
+/// Checks that an entry fits a frame of Pulsar's protocol. A larger one would make a Pulsar consumer reconnect for ever.
+/// The plain size counts too, because retries and dead letters are stored without compression.
+pub(crate) fn check_size(metadata: &MessageMetadata, body: &[u8], body_bytes_max: usize) -> Outcome {
+    let body_bytes = body.len().max(metadata.uncompressed_size.unwrap_or(0) as usize);
+    let bytes_max = body_bytes_max + METADATA_ALLOWANCE_BYTES;
+    if prost::Message::encoded_len(metadata) + body_bytes > bytes_max {
+        return Err(Kind::TooLarge.because(format_args!(
+            "the body and the properties together are larger than {bytes_max} bytes"
+        )));
+    }
+    Ok(())
 }
 
 pub(crate) fn of_batch(messages: Vec<Message>, now_ms: u64) -> Bytes {

@@ -101,6 +101,7 @@ impl Client {
         let (log, source, due_ms) = match (half_of, due_ms) {
             (None, None) => {
                 let (metadata, body) = entries::parts(message, compression, now_ms);
+                entries::check_size(&metadata, &body, rocket.service.config.max_message_bytes)?;
                 return append(rocket, partition, entry::build(&metadata, &body), id).await;
             }
             (None, Some(due_ms)) => (Log::Delayed, Source::Delayed, due_ms),
@@ -116,9 +117,9 @@ impl Client {
                 return Err(Kind::IllegalMessage.because("a half message cannot be delayed"));
             }
         };
-        let (ledger, entry) =
-            Box::pin(rocket.hold(log, partition, entries::parts(message, compression, now_ms), due_ms))
-                .await?;
+        let (metadata, body) = entries::parts(message, compression, now_ms);
+        entries::check_size(&metadata, &body, rocket.service.config.max_message_bytes)?;
+        let (ledger, entry) = Box::pin(rocket.hold(log, partition, (metadata, body), due_ms)).await?;
         // The Java client reads the broker's name from the handle.
         let handle = || {
             BASE64_URL_SAFE.encode(format!(

@@ -269,6 +269,14 @@ class Features(unittest.TestCase):
             client.request(36, group="g", offset=0, originTopic="t", delayLevel=level)
             self.assertEqual(receive(watcher, 1)[0].data(), b"failed")
 
+    def test_a_message_that_would_not_fit_a_pulsar_consumers_frame_is_refused(self):
+        _, client = self.start()
+        client.create("t")
+        largest = "x" * (5 << 20)
+        client.send("t", largest, note="x" * 7_000)
+        self.assertEqual(self.refusal(lambda: client.send("t", largest, note="x" * 20_000)).code, 13)
+        self.assertEqual(self.refusal(lambda: client.send("t", largest, note="x" * 20_000, TIMER_DELAY_SEC=60)).code, 13)
+
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()
         client.create("t")
