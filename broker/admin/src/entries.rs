@@ -10,7 +10,9 @@ use axum::response::IntoResponse;
 use magnetar_broker_message::contents::open_within;
 use magnetar_broker_message::{Entry, Expansion, Form};
 use magnetar_broker_topic::timestamp::iso8601;
-use magnetar_broker_topic::{Handle, InternalStats, LedgerInternalStats, PeekedEntry};
+use magnetar_broker_topic::{
+    Handle, InternalStats, LedgerInternalStats, PeekedEntry, StartPosition, TopicError,
+};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_pulsar::api::MessageMetadata;
 use magnetar_proto_pulsar::{entry, message};
@@ -32,6 +34,10 @@ const HEADER_BYTES_MAX: usize = 256 << 10;
 /// Size of the chunks in which a payload is streamed, so that the HTTP server never copies the whole payload
 /// into its own buffer.
 const CHUNK_BYTES: usize = 64 << 10;
+
+/// The subscription of a JMS queue. A `QueueBrowser` relies on a peek to create it, as in Apache Pulsar. A peek
+/// creates no other subscription, because one with a mistyped name would keep messages for ever.
+const JMS_QUEUE: &str = "jms-queue";
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -58,6 +64,12 @@ async fn peek(
     Last(n): Last<u64>,
 ) -> AdminResult<Payload> {
     let handle = targets::load(&service, &topic).await?;
+    if subscription == JMS_QUEUE && service.may_create_subscription(&topic).await? {
+        match handle.create_subscription(JMS_QUEUE, StartPosition::Earliest, BTreeMap::new()).await {
+            Ok(()) | Err(TopicError::Exists(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
     let found = handle.peek_as(&subscription, n, Form::Uncompressed).await?;
     let entry = found.ok_or_else(|| AdminError::not_found(format!("message {n} of the backlog")))?;
     entry_response(&handle, entry).await

@@ -39,6 +39,7 @@ public class Jms {
         all.put("transacted-send", Jms::transactedSend);
         all.put("transacted-receive", Jms::transactedReceive);
         all.put("request-reply", Jms::requestReply);
+        all.put("browse-before-first-consumer", Jms::browseBeforeFirstConsumer);
         return all;
     }
 
@@ -225,6 +226,19 @@ public class Jms {
             equal("request-1", reply.getJMSCorrelationID(), "correlation id");
         }
         replies.delete();
+    }
+
+    void browseBeforeFirstConsumer() throws Exception {
+        JMSContext context = context();
+        Queue queue = context.createQueue(name);
+        context.createProducer().send(queue, "first").send(queue, "second");
+        List<String> bodies = new ArrayList<>();
+        try (QueueBrowser browser = context.createBrowser(queue)) {
+            Enumeration<?> messages = browser.getEnumeration();
+            while (messages.hasMoreElements()) bodies.add(((Message) messages.nextElement()).getBody(String.class));
+        }
+        equal(List.of("first", "second"), bodies, "browsed messages");
+        expect(context.createConsumer(queue), "first", "second");
     }
 
     JMSContext context() {
