@@ -40,6 +40,20 @@ def topic_id(on, topic):
     return str(on.kafka_admin().describe_topics(rdkafka.TopicCollection([topic]))[topic].result(SOON).topic_id)
 
 
+def open_transaction(on, topic, key):
+    producer = rdkafka.Producer(on.settings({"transactional.id": f"{topic}-{key}"}))
+    producer.init_transactions(SOON)
+    producer.begin_transaction()
+    producer.produce(topic, key=key, value=key)
+    assert producer.flush(SOON) == 0
+    return producer
+
+
+def compact(on, topic):
+    on.admin(f"topics compact {topic}")
+    wait_for(lambda: call(on, "GET", f"persistent/public/default/{topic}-partition-0/compaction")["status"] == "SUCCESS")
+
+
 class Standalone(Case):
     def test_a_kafka_consumer_stops_a_deletion_without_force(self):
         on = self.on
@@ -73,6 +87,23 @@ class Standalone(Case):
         self.assertEqual((on.payloads("t"), on.bounds("t")[0]), (["open"], 3))
         producer.commit_transaction(SOON)
         wait_for(lambda: values(on.read("t")) == ["open"])
+
+    def test_a_truncation_of_a_compacted_topic_keeps_the_records_of_open_transactions(self):
+        on = self.on
+        on.create("table", cleanup_policy="compact")
+        on.produce("table", [{"key": "a", "value": "old"}])
+        compact(on, "table")
+        on.produce("table", [{"key": "a", "value": "newer"}])
+        first = open_transaction(on, "table", "a")
+        second = open_transaction(on, "table", "b")
+        on.admin("topics truncate table")
+        first.commit_transaction(SOON)
+        wait_for(lambda: "a" in values(on.read("table")))
+        compact(on, "table")
+        second.commit_transaction(SOON)
+        wait_for(lambda: "b" in values(on.read("table")))
+        on.admin("topics unload table")
+        self.assertEqual(values(on.read("table")), ["a", "b"])
 
     def test_clients_of_a_deleted_partitioned_topic_do_not_recreate_its_partitions(self):
         on = self.on

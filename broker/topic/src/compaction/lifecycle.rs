@@ -430,14 +430,14 @@ impl Topic {
         Ok(())
     }
 
-    /// Deletes the compacted ledger, and moves the compaction cursor to the end of the log.
+    /// Deletes the compacted ledger, and moves the compaction cursor to the last readable entry.
     pub(crate) async fn forget_compacted(&mut self) -> Result<(), TopicError> {
-        let list = self.base.log.ledgers();
-        let (Some(compaction), Some(last)) = (self.compaction.as_deref_mut(), list.last_confirmed()) else {
-            return Ok(());
-        };
+        let Some(compaction) = self.compaction.as_deref_mut() else { return Ok(()) };
         compaction.stop();
-        compaction.cursor.ack_cumulative(last, None, list);
+        // A load takes the cursor's position as the horizon, so the cursor must not pass an open transaction.
+        if let Some(last) = self.base.readable_up_to() {
+            compaction.cursor.ack_cumulative(last, None, self.base.log.ledgers());
+        }
         let former = compaction.compacted.take();
         compaction.leftovers.extend(former.iter().map(Compacted::ledger));
         compaction.name(None, Duration::ZERO);
