@@ -105,6 +105,18 @@ class Standalone(Case):
         on.admin("topics unload table")
         self.assertEqual(values(on.read("table")), ["a", "b"])
 
+    def test_a_truncation_deletes_compacted_records_when_the_log_has_only_an_open_transaction(self):
+        on = self.on
+        on.create("trimmed", cleanup_policy="compact")
+        on.produce("trimmed", [{"key": "old", "value": "old"}])
+        compact(on, "trimmed")
+        wait_for(lambda: on.admin("topics stats-internal trimmed-partition-0")["numberOfEntries"] == 0)
+        producer = open_transaction(on, "trimmed", "open")
+        on.admin("topics truncate trimmed")
+        producer.commit_transaction(SOON)
+        wait_for(lambda: "open" in values(on.read("trimmed")))
+        self.assertEqual(values(on.read("trimmed")), ["open"])
+
     def test_clients_of_a_deleted_partitioned_topic_do_not_recreate_its_partitions(self):
         on = self.on
         call(on, "PUT", "namespaces/public/parts")

@@ -14,7 +14,12 @@ impl Topic {
     pub(crate) async fn truncate(&mut self) -> Result<(), TopicError> {
         self.base.log.stored()?;
         self.handle_pending_log_events();
-        let Some(last) = self.base.readable_up_to() else { return Ok(()) };
+        let Some(last) = self.base.readable_up_to() else {
+            // The compacted ledger may still have messages whose log was trimmed.
+            self.forget_compacted().await?;
+            self.publish_bounds();
+            return Ok(());
+        };
         self.publish_bounds();
         let end_index = self.base.index.as_ref().map(|index| index.stable_end());
 
