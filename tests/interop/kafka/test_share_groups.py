@@ -1,9 +1,12 @@
 """Kafka's share consumer and its tools. MAGNETAR_KAFKA names the folder that pom.xml has filled."""
 
+import os
 import pathlib
+import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from site_of_kafka import Case, wait_for
+import confluent_kafka as rdkafka
+from site_of_kafka import Case, Site, wait_for
 
 SHARER = str(pathlib.Path(__file__).with_name("Sharer.java"))
 
@@ -38,6 +41,22 @@ class Sharing(Case):
         self.assertEqual(self.consume("mixed", 3), ["0:crash:1"])
         # The member ends after the fetch that has its one record.
         self.assertEqual(self.consume("mixed", 1), ["0:crash:2"])
+
+    @unittest.skipUnless(os.environ.get("MAGNETAR_TEST_FULL"), "takes a minute; see tests/run full")
+    def test_a_busy_member_keeps_its_subscription_from_expiring_after_a_move(self):
+        on = self.enterContext(Site()).broker()
+        on.admin("namespaces set-subscription-expiration-time public/default -t 1")
+        on.create("slow")
+        on.admin("topics create-subscription slow -s busy")
+        on.produce("slow", ["long job"])
+        member = self.enterContext(rdkafka.ShareConsumer(on.settings({"group_id": "busy"})))
+        member.subscribe(["slow"])
+        wait_for(lambda: len(member.poll(1)))
+        on.admin("topics unload slow")
+        on.admin("topics create-subscription slow -s unused")
+        subscriptions = lambda: list(on.admin("topics stats slow-partition-0")["subscriptions"])
+        wait_for(lambda: "unused" not in subscriptions(), seconds=120)
+        self.assertEqual(subscriptions(), ["busy"])
 
     def test_a_group_cannot_take_the_name_of_one_of_the_brokers_cursors(self):
         self.on.create("guarded")

@@ -18,6 +18,7 @@ use magnetar_proto_kafka::messages::share_group_heartbeat_response::{
 };
 use magnetar_proto_kafka::{Code, text, uuid};
 
+use super::renewal::renew_if_due;
 use super::settings::ShareGroup;
 use crate::context::{Context, DESCRIPTION_AGE_MAX, Operation};
 use crate::error::{KafkaError, error_fields};
@@ -101,6 +102,9 @@ impl Context {
         let member =
             ShareMember { client_id: client_id(header), host: self.host(), names, topics: topics.clone() };
         let member_epoch = coordinator.share_heartbeat(group, ShareHeartbeat { id, epoch, member }).await?;
+        for topic in &topics {
+            renew_if_due(&self.handler.kafka, self.topic(&topic.name)?, name);
+        }
         let assignment = (member_epoch > 0 && (is_full || member_epoch != epoch)).then(|| {
             Box::new(Assignment {
                 topic_partitions: topics.iter().map(partitions).collect(),

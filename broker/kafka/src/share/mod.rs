@@ -9,11 +9,13 @@ mod leases;
 mod membership;
 mod offsets;
 mod queue;
+mod renewal;
 mod settings;
 
 pub(crate) use fetching::ShareSessions;
 pub(crate) use offsets::{PEER_PATH, serve_peer};
 pub(crate) use queue::Queues;
+pub(crate) use renewal::Renewals;
 pub(crate) use settings::{ShareGroup, record_type};
 
 /// The name and the level of the feature with which a cluster announces share groups.

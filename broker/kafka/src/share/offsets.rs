@@ -42,7 +42,7 @@ use crate::state::{Kafka, TopicDescription};
 pub(crate) const PEER_PATH: &str = "/admin/v2/kafka-share-groups";
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-enum Action {
+pub(super) enum Action {
     Describe,
     Reset(u64),
     Delete,
@@ -57,7 +57,7 @@ struct Call {
 
 /// The first offset that a group has not finished, and the number of offsets from there on.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-struct Progress {
+pub(super) struct Progress {
     start: u64,
     lag: u64,
 }
@@ -114,32 +114,32 @@ fn for_retry(error: KafkaError) -> KafkaError {
     error.with_retriable_code(Code::CoordinatorLoadInProgress)
 }
 
-impl Context {
-    /// Performs an action on some partitions of a topic, each at its owner.
-    async fn at_owners(
-        &self,
-        topic: &TopicDescription,
-        group: &str,
-        actions: Vec<(i32, Action)>,
-    ) -> Vec<(i32, Result<Option<Progress>, KafkaError>)> {
-        let at_owner = |number: i32, action: Action| async move {
-            let partition = topic.partition(number).ok_or(Code::UnknownTopicOrPartition)?;
-            let Some(owner) = self.service.remote_owner(&partition).await? else {
-                return perform(&self.handler.kafka, &partition, group, action).await;
-            };
-            let call = Call { partition: partition.to_string(), group: group.into(), action };
-            let body = serde_json::to_vec(&call).expect("a call has only string keys");
-            let answer = self.service.call_broker(&owner, Method::POST, PEER_PATH, body).await;
-            answer
-                .map_err(|error| error.to_string())
-                .and_then(|answer| answer.json())
-                .map_err(|reason| KafkaError::new(RETRIABLE, reason))
+/// Performs an action on some partitions of a topic, each at its owner.
+pub(super) async fn at_owners(
+    kafka: &Kafka,
+    topic: &TopicDescription,
+    group: &str,
+    actions: Vec<(i32, Action)>,
+) -> Vec<(i32, Result<Option<Progress>, KafkaError>)> {
+    let at_owner = |number: i32, action: Action| async move {
+        let partition = topic.partition(number).ok_or(Code::UnknownTopicOrPartition)?;
+        let Some(owner) = kafka.service.remote_owner(&partition).await? else {
+            return perform(kafka, &partition, group, action).await;
         };
-        let numbered =
-            |(number, action)| async move { (number, at_owner(number, action).await.map_err(for_retry)) };
-        stream::iter(actions).map(numbered).buffered(TOPICS_AT_A_TIME).collect().await
-    }
+        let call = Call { partition: partition.to_string(), group: group.into(), action };
+        let body = serde_json::to_vec(&call).expect("a call has only string keys");
+        let answer = kafka.service.call_broker(&owner, Method::POST, PEER_PATH, body).await;
+        answer
+            .map_err(|error| error.to_string())
+            .and_then(|answer| answer.json())
+            .map_err(|reason| KafkaError::new(RETRIABLE, reason))
+    };
+    let numbered =
+        |(number, action)| async move { (number, at_owner(number, action).await.map_err(for_retry)) };
+    stream::iter(actions).map(numbered).buffered(TOPICS_AT_A_TIME).collect().await
+}
 
+impl Context {
     /// Returns a topic whose subscription of this group the client may change.
     async fn shared_topic(&self, name: &str, group: &str) -> Result<TopicDescription, KafkaError> {
         let topic = self.topic(name)?;
@@ -208,7 +208,8 @@ impl Context {
                 }
                 (Ok(topic), numbers) => {
                     let numbers = numbers.unwrap_or_else(|| (0..topic.partitions()).collect());
-                    self.at_owners(
+                    at_owners(
+                        &self.handler.kafka,
                         topic,
                         &group,
                         numbers.into_iter().map(|number| (number, Action::Describe)).collect(),
@@ -265,7 +266,7 @@ impl Context {
                 let outcomes = match &topic {
                     Ok(topic) => {
                         self.add_share_topics(name, &[requested.topic_name.as_str()]).await?;
-                        self.at_owners(topic, name, actions).await
+                        at_owners(&self.handler.kafka, topic, name, actions).await
                     }
                     Err(error) => {
                         actions.into_iter().map(|(number, _)| (number, Err(error.clone()))).collect()
@@ -303,7 +304,7 @@ impl Context {
     /// Deletes a group's subscriptions on a topic, and then the topic from the group's record.
     async fn leave_topic(&self, group: &str, topic: &TopicDescription) -> Result<(), KafkaError> {
         let actions = (0..topic.partitions()).map(|number| (number, Action::Delete)).collect();
-        for (_, outcome) in self.at_owners(topic, group, actions).await {
+        for (_, outcome) in at_owners(&self.handler.kafka, topic, group, actions).await {
             outcome?;
         }
         let name = self.short_name(&topic.name);

@@ -24,6 +24,7 @@ pub(crate) struct State {
     live_namespaces: purge::LiveNamespaces,
     pub(crate) coordinators: Coordinators,
     pub(crate) share_queues: crate::share::Queues,
+    pub(crate) share_renewals: crate::share::Renewals,
     pub(crate) mirrors: crate::mirror::Mirrors,
     /// A lock per namespace, so that only one request at a time is counted against its topics' limits.
     pub(crate) admissions: KeyedLocks<NamespaceName, ()>,
