@@ -58,6 +58,15 @@ pub(crate) enum RegistrationError {
     Metadata(#[from] MetadataError),
 }
 
+impl FatalError {
+    /// Returns the reason if the bookie has stopped because it may not register. The released enum has no variant for that.
+    #[doc(hidden)]
+    pub fn refused_registration(&self) -> Option<String> {
+        let FatalError::Journal(error) = self else { return None };
+        Some(error.get_ref()?.downcast_ref::<RegistrationError>()?.to_string())
+    }
+}
+
 /// Reads the bookie's registration. Fails if it names a running process that may be this bookie too, such as the original of
 /// a cloned disk.
 pub(crate) async fn check_has_no_twin(
@@ -135,9 +144,10 @@ impl Announcement {
     }
 
     /// Stops the bookie, because readers would not find the entries that it accepts.
-    fn give_way(&self, refusal: &RegistrationError) {
+    fn give_way(&self, refusal: RegistrationError) {
+        let error = FatalError::journal(io::Error::other(refusal));
         for shard in self.shards.all() {
-            shard.fail(FatalError::journal(io::Error::other(refusal.to_string())));
+            shard.fail(error.clone());
         }
     }
 
@@ -170,7 +180,7 @@ impl Announcement {
                             "could not register the bookie in the metadata store; retrying"
                         )
                     }
-                    Err(refusal) => return self.give_way(&refusal),
+                    Err(refusal) => return self.give_way(refusal),
                 }
                 tokio::select! {
                     _ = &mut stopped => return,

@@ -89,7 +89,9 @@ class Identity(unittest.TestCase):
         wait_for(lambda: on.attempt(f"bookie forget c {self.etcd}").returncode == 0)
         bookie.send_signal(signal.SIGCONT)
         self.assertEqual(bookie.wait(SOON), 1)
-        self.assertIn("was forgotten", (on.folder / "log").read_text())
+        log = (on.folder / "log").read_text()
+        self.assertIn("was forgotten", log)
+        self.assertNotIn("check the bookie's disk", log)
 
     def test_a_bookie_that_returns_from_a_snapshot_cuts_no_ledger_short(self):
         on = self.on

@@ -119,7 +119,7 @@ impl Role {
         tokio::select! {
             () = signals.received() => {}
             () = self.recovery.follow_draining(&self.bookie) => {}
-            error = self.bookie.failed() => anyhow::bail!("{error}; check the bookie's disk, then restart it"),
+            error = self.bookie.failed() => anyhow::bail!(exit_reason(&error)),
         }
         signals.exit_on_second_signal();
         tracing::info!("stopping");
@@ -135,4 +135,10 @@ impl Role {
         }
         Ok(())
     }
+}
+
+fn exit_reason(error: &magnetar_bookie::FatalError) -> String {
+    error
+        .refused_registration()
+        .unwrap_or_else(|| format!("{error}; check the bookie's disk, then restart it"))
 }
