@@ -174,6 +174,15 @@ class Users(unittest.TestCase):
                          for broker, home in zip(brokers, ("public/default", "public/other"))]
                 self.assertIn(sorted(call.result()[0] for call in calls), ([204, 409], [409, 409]))
 
+    def test_parallel_grants_in_one_namespace_all_succeed(self):
+        on = self.enterContext(Stage()).with_users()
+        roles = [f"role{number}" for number in range(100)]
+        path = "/admin/v2/namespaces/shop/eu/permissions"
+        with concurrent.futures.ThreadPoolExecutor(20) as pool:
+            statuses = set(pool.map(lambda role: on.call("admin", "POST", f"{path}/{role}", ["produce"])[0], roles))
+        self.assertEqual(statuses, {204})
+        self.assertCountEqual(on.call("admin", "GET", path)[1], roles)
+
     def broker_with_clerk(self):
         on = self.enterContext(Stage())
         etcd = on.etcd()

@@ -10,9 +10,9 @@ use super::error::StoreError;
 use super::marks::Target;
 use super::written;
 
-/// Maximum number of compare-and-set attempts for one update. Only operators and auto-creation change
-/// records, so this many consecutive conflicts indicate a fault.
-const UPDATE_ATTEMPTS: usize = 16;
+/// Maximum number of compare-and-set attempts for one update. Each conflict means that another update has succeeded, and
+/// tools such as Terraform send ten changes of one namespace at a time.
+const UPDATE_ATTEMPTS: usize = 200;
 
 #[derive(Clone)]
 pub(super) struct Records {
