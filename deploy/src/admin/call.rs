@@ -194,8 +194,10 @@ impl Call {
     }
 }
 
+/// Reads a response as text. One that is not UTF-8, such as a message's payload, gets escapes.
 fn read(body: ureq::Body) -> Result<String> {
-    Ok(body.into_with_config().limit(RESPONSE_BYTES_MAX).read_to_string()?)
+    let bytes = body.into_with_config().limit(RESPONSE_BYTES_MAX).read_to_vec()?;
+    Ok(String::from_utf8(bytes).unwrap_or_else(|error| magnetar_common::text::for_terminal(error.as_bytes())))
 }
 
 fn transport_error(url: &str, error: &ureq::Error) -> anyhow::Error {

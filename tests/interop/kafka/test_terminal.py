@@ -56,6 +56,11 @@ class Terminal(unittest.TestCase):
         self.assertIn("é\\u001b[2J\\rb\tc\\x9b\n", self.shown("client browse orders -o raw"))
         self.assertIn("title\\u0007\\u009b", self.shown("client browse orders -o json"))
 
+    def test_a_peek_escapes_bytes_that_are_not_text(self):
+        self.on.admin("topics create-subscription peeked -s s")
+        self.on.send("peeked", [PAYLOAD])
+        self.assertIn("c\\x9b", self.shown("admin topics peek-messages peeked -s s -n 1"))
+
     def test_an_admin_answer_is_escaped_for_a_terminal(self):
         self.on.admin("tenants create acme --allowed-clusters standalone --admin-roles a\u202eb")
         self.assertIn("a\\u202eb", self.shown("admin tenants get acme --output json"))
