@@ -9,6 +9,7 @@ use crate::object_stores::Settings;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "object-stores")]
+#[command(next_help_heading = "Object stores")]
 pub(super) struct Args {
     /// Object stores for offloading and backups, comma-separated: a directory, or a bucket as in
     /// NAME=s3://bucket?region=eu-west-1&credentials=file:PATH; every broker needs the same ones [default: none]
