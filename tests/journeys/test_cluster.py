@@ -2,7 +2,7 @@
 
 import unittest
 
-from stage import Stage, receive, wait_for
+from stage import TOPICS, Stage, receive, wait_for
 
 PARTITIONS = 16
 
@@ -50,6 +50,20 @@ class Cluster(unittest.TestCase):
         some = ",".join(letter["id"] for letter in self.on.browse("t-s-DLQ -s dead-letters -n 4"))
         self.assertEqual([self.on.admin(line)["entries"] for line in (f"{replay} -m {some}", replay)], [4, 8])
         self.assertEqual(sorted(int(message.data()) for message in receive(consumer, 12)), list(range(12)))
+
+    def test_a_count_or_a_message_id_is_refused_for_a_whole_partitioned_topic(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 4")
+        on.admin("topics create-subscription t -s s")
+        on.send("t", "abcdefgh")
+        ledger = max(int(message["id"].split(":")[0]) for message in on.browse("t"))
+        message = {"ledgerId": ledger, "entryId": 0}
+        calls = {"resetcursor": message, "expireMessages": message, "skip/1": {}, "skipByMessageIds": {"messageIds": [message]}}
+        for call, body in calls.items():
+            status = on.open(f"{TOPICS}/t/subscription/s/{call}", body).status
+            self.assertEqual((status, on.backlog("t", "s")), (405, 8), call)
+        on.admin("topics reset-cursor t -s s -m latest")
+        self.assertEqual(on.backlog("t", "s"), 0)
 
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")

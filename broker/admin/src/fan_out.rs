@@ -6,13 +6,26 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::access::Caller;
-use magnetar_broker_core::namespace::{Located, LookupOptions};
+use magnetar_broker_core::namespace::{LoadError, Located, LookupOptions};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::{PeerAnswer, topic_path};
+use magnetar_broker_topic::StartPosition;
 use magnetar_common::topic_name::TopicName;
 
 use super::error::{AdminError, AdminResult};
+use super::message_id::MessageId;
 use super::targets;
+
+/// Returns whether the request moves a cursor by a count or a message id, which is valid in one partition only.
+fn needs_one_partition(path: &[&str], body: &[u8]) -> bool {
+    match path {
+        ["subscription", _, "skip", _] | ["subscription", _, "skipByMessageIds" | "expireMessages"] => true,
+        ["subscription", _, "resetcursor"] => serde_json::from_slice::<MessageId>(body).is_ok_and(|id| {
+            !matches!(id.start(), Ok(StartPosition::Earliest | StartPosition::Latest) | Err(_))
+        }),
+        _ => false,
+    }
+}
 
 /// Repeats a request for every partition; `rest` is the part of the path after the topic name. Returns the
 /// first error response, if any. A 404 or 409 counts as an error only if no partition succeeded, because such
@@ -26,6 +39,10 @@ pub(super) async fn to_partitions(
     let (head, body) = request.into_parts();
     let body = to_bytes(body, super::BODY_BYTES_MAX).await;
     let body = body.map_err(|error| AdminError::bad_request(error.to_string()))?;
+    let segments: Vec<&str> = rest.trim_end_matches('/').split('/').collect();
+    if needs_one_partition(&segments, &body) {
+        return Err(LoadError::Partitioned(topic.clone()).into());
+    }
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let caller = head.extensions.get::<Caller>();
     let call = |partition: TopicName| {
