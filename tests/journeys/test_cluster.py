@@ -65,6 +65,19 @@ class Cluster(unittest.TestCase):
         on.admin("topics reset-cursor t -s s -m latest")
         self.assertEqual(on.backlog("t", "s"), 0)
 
+    def test_a_refused_unsubscribe_keeps_the_backlog_of_every_partition(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 4")
+        on.admin("topics create-subscription t -s s")
+        on.send("t", "abcdefgh")
+        consumer = on.client.subscribe("t-partition-2", "s")
+        for line in ("topics unsubscribe t -s s", "namespaces unsubscribe public/default -s s"):
+            self.assertIn("has consumers connected", on.attempt(f"admin {line}").stderr)
+            self.assertEqual(on.backlog("t", "s"), 8, line)
+        consumer.close()
+        on.admin("topics unsubscribe t -s s")
+        self.assertEqual(on.admin("topics subscriptions t"), [])
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

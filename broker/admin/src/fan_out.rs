@@ -1,18 +1,19 @@
 //! Forwards a request about a partitioned topic to the owner of each partition.
 
 use axum::body::to_bytes;
-use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::extract::{FromRequestParts, Request};
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::namespace::{LoadError, Located, LookupOptions};
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::peers::{PeerAnswer, topic_path};
+use magnetar_broker_core::service::{BrokerService, partitions};
 use magnetar_broker_topic::StartPosition;
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{TopicName, decode};
 
 use super::error::{AdminError, AdminResult};
+use super::extract::Params;
 use super::message_id::MessageId;
 use super::targets;
 
@@ -36,12 +37,22 @@ pub(super) async fn to_partitions(
     rest: &str,
     request: Request,
 ) -> AdminResult<Response> {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     let body = to_bytes(body, super::BODY_BYTES_MAX).await;
     let body = body.map_err(|error| AdminError::bad_request(error.to_string()))?;
     let segments: Vec<&str> = rest.trim_end_matches('/').split('/').collect();
     if needs_one_partition(&segments, &body) {
         return Err(LoadError::Partitioned(topic.clone()).into());
+    }
+    if head.method == Method::DELETE
+        && let ["subscription", name] = segments[..]
+        && let Some(name) = decode(name)
+    {
+        let params = Params::from_request_parts(&mut head, &()).await?;
+        if !params.flag("force") {
+            let topics = targets::expand(service, topic).await?;
+            partitions::check_no_consumers(service, topics, &name).await?;
+        }
     }
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let caller = head.extensions.get::<Caller>();

@@ -11,7 +11,7 @@ use magnetar_broker_core::controller::Request;
 use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::namespace::{Owner, topic_list};
 use magnetar_broker_core::service::peers::topic_path;
-use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
+use magnetar_broker_core::service::{BrokerService, THIS_BROKER, partitions};
 use magnetar_broker_topic::Handle;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, encode};
@@ -128,6 +128,9 @@ async fn on_each(
     }
     let mut topics = targets::stored(service, name).await?;
     topics.retain(|topic| !is_internal(topic));
+    if let (Removal::Subscription, Some(subscription)) = (what, &subscription) {
+        partitions::check_no_consumers(service, topics.clone(), subscription).await?;
+    }
     let located = stream::iter(topics).map(|topic| async move {
         let owner = service.remote_owner(&topic).await?;
         Ok::<_, AdminError>((topic, owner))

@@ -221,6 +221,10 @@ async fn remove(
     params: Params,
 ) -> AdminResult<NoContent> {
     let force = params.flag("force");
+    if !force && topic.partition().is_none() {
+        let topics = targets::expand(&service, &topic).await?;
+        partitions::check_no_consumers(&service, topics, &name).await?;
+    }
     let delete =
         move |topic: Handle, name: String| async move { topic.delete_subscription(&name, force).await };
     on_each(&service, &topic, Selection::Named(name), delete).await

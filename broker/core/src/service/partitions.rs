@@ -191,6 +191,38 @@ pub(crate) async fn has_clients(service: &BrokerService, partition: &TopicName) 
         || stats.kafka.is_some_and(|index| index.consumers > own_readers))
 }
 
+/// Fails if the subscription has a consumer in one of the partitions. A deletion calls this first, so that a
+/// refusal in one partition does not follow the deletion in the others. Topics that are no partitions are skipped.
+#[magnetar_common::boxed]
+pub async fn check_no_consumers(
+    service: &BrokerService,
+    topics: Vec<TopicName>,
+    subscription: &str,
+) -> Result<(), ChangeError> {
+    stream::iter(topics)
+        .map(|topic| check_no_consumers_in(service, topic, subscription))
+        .buffer_unordered(TOPICS_AT_A_TIME)
+        .try_collect()
+        .await
+}
+
+async fn check_no_consumers_in(
+    service: &BrokerService,
+    topic: TopicName,
+    subscription: &str,
+) -> Result<(), ChangeError> {
+    if topic.partition().is_none() || !service.store.topic_exists(&topic).await? {
+        return Ok(());
+    }
+    let subscriptions = stats(service, &topic).await?.subscriptions;
+    if subscriptions.get(subscription).is_some_and(|found| !found.consumers.is_empty()) {
+        let reason =
+            format!("subscription '{subscription}' has consumers connected; close them, or use --force");
+        return Err(TopicError::InUse(reason).into());
+    }
+    Ok(())
+}
+
 async fn stats(service: &BrokerService, partition: &TopicName) -> Result<Stats, ChangeError> {
     let stats = match service.remote_owner(partition).await? {
         Some(owner) => match service
