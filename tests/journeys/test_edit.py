@@ -2,9 +2,10 @@
 
 import json
 
+import confluent_kafka as rdkafka
 import pulsar
 from schemas import FIELD, ORDERS, Protobuf, avro
-from stage import Case, receive
+from stage import SOON, Case, Stage, receive
 
 
 class Edit(Case):
@@ -18,6 +19,20 @@ class Edit(Case):
         found = (copy.data(), copy.partition_key(), copy.properties(), copy.event_timestamp())
         self.assertEqual(found, (b"y", "k", {"b": "2", "c": "3"}, 5))
         self.assertEqual(self.on.payloads("copied"), ["x", "y", "y"])
+
+    def test_a_copy_of_a_kafka_record_has_its_own_key_value_and_headers(self):
+        on = self.enterContext(Stage()).broker("standalone --kafka-port 0")
+        consumer = on.client.subscribe("records", "s")
+        producer = rdkafka.Producer({"bootstrap.servers": on.process.told["kafka"], "linger.ms": 1000})
+        for value in "xy":
+            producer.produce("records", value, key="k", headers={"a": "1"})
+        self.assertEqual(producer.flush(SOON), 0)
+        first, second = on.browse("records")
+        on.run(f"client send records --edit {first['id']} -p a=2")
+        found = lambda message: (message.data(), message.partition_key(), message.properties())
+        self.assertEqual(found(receive(consumer, 3)[2]), (b"x", "k", {"a": "2"}))
+        on.run(f"client send records --edit {second['id']} -m z")
+        self.assertEqual(found(receive(consumer, 1)[0]), (b"z", "k", {"a": "1"}))
 
     def test_what_an_editor_saves_is_encoded_by_the_schema(self):
         for topic, schema, value, changed in [

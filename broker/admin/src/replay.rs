@@ -190,7 +190,8 @@ impl<'a> Replay<'a> {
         if self.history.is_aborted(id.position) {
             return Err(AdminError::precondition(format!("{id} belongs to an aborted transaction")));
         }
-        let stored = self.history.entry(id.position).await?.ok_or_else(|| missing(self.topic, id))?.bytes;
+        let stored =
+            self.history.converted_entry(id.position).await?.ok_or_else(|| missing(self.topic, id))?;
         let no_letter =
             || AdminError::precondition(format!("{id} is not a dead letter: it names no original topic"));
         let all = self.letters(&stored).await?.ok_or_else(no_letter)?;

@@ -41,9 +41,9 @@ pub(super) async fn copy(
         if history.is_aborted(change.id.position) {
             return Err(AdminError::precondition(format!("{} belongs to an aborted transaction", change.id)));
         }
-        let original = history.entry(change.id.position).await?.ok_or_else(|| missing(topic, change.id))?;
-        let stored =
-            service.store_here(topic, browser.changed(topic, original.bytes, change).await?, None).await;
+        let original =
+            history.converted_entry(change.id.position).await?.ok_or_else(|| missing(topic, change.id))?;
+        let stored = service.store_here(topic, browser.changed(topic, original, change).await?, None).await;
         let position = stored.map_err(|reason| AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason))?;
         Ok(Copied {
             id: Id { partition: topic.partition(), ..position.parse().map_err(AdminError::internal)? },

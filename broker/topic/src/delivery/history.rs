@@ -184,6 +184,14 @@ impl History {
         Ok(self.finder().read_at_or_after(position).await?.filter(|entry| entry.position == position))
     }
 
+    /// Returns the bytes of an entry in Pulsar's format, whichever protocol has stored it.
+    #[magnetar_common::boxed]
+    pub async fn converted_entry(&self, position: Position) -> Result<Option<Bytes>, TopicError> {
+        let Some(entry) = self.entry(position).await? else { return Ok(None) };
+        let mut converted = self.converter.convert_for_request(&[entry], Form::Pulsar).await?;
+        Ok(converted.pop().map(|entry| entry.bytes))
+    }
+
     /// Returns the last entry before a position.
     #[magnetar_common::boxed]
     pub async fn entry_before(&self, position: Position) -> Result<Option<Entry>, TopicError> {
