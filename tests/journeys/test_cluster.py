@@ -2,6 +2,7 @@
 
 import unittest
 
+import pulsar
 from stage import TOPICS, Stage, receive, wait_for
 
 PARTITIONS = 16
@@ -77,6 +78,23 @@ class Cluster(unittest.TestCase):
         consumer.close()
         on.admin("topics unsubscribe t -s s")
         self.assertEqual(on.admin("topics subscriptions t"), [])
+
+    def test_a_chunked_message_stays_whole_as_a_dead_letter_and_in_its_replay(self):
+        on = self.on
+        self.spread("spread")
+        owner = lambda topic: on.admin(f"topics lookup {topic}")["httpUrl"]
+        partitions = (f"spread-partition-{number}" for number in range(PARTITIONS))
+        consumer = on.client.subscribe("t", "s", pulsar.ConsumerType.Shared)
+        remote = next(partition for partition in partitions if owner(partition) != owner("t"))
+        payload = bytes(11_000_000)
+        on.client.create_producer("t", chunking_enabled=True).send(payload)
+        receive(consumer, 1)
+        for target in (remote, "spread"):
+            on.admin(f"topics set-dead-letter-policy t -c 0 --dead-letter-topic {target}")
+            consumer.redeliver_unacknowledged_messages()
+            wait_for(lambda: on.backlog("t", "s") == 0)
+            self.assertEqual(on.admin(f"topics replay-dead-letters {target} -s dead-letters")["entries"], 3)
+            self.assertEqual(len(receive(consumer, 1)[0].data()), len(payload))
 
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")

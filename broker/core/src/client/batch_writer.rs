@@ -87,7 +87,7 @@ impl BatchWriter {
             failures.push(count.as_ref().err().cloned());
             match count {
                 Ok(0) => routed.push((topic, entry)),
-                Ok(count) => routed.push((topic.with_partition(crc32c(&entry) % count), entry)),
+                Ok(count) => routed.push((topic.with_partition(partition_for(&entry, *count)), entry)),
                 Err(_) => {}
             }
         }
@@ -103,6 +103,15 @@ impl BatchWriter {
     pub async fn close(self) {
         join_all(self.open.into_values().map(|open| open.producer.close())).await;
     }
+}
+
+/// Chooses one of `count` partitions. A retry gets the same one, and so do all chunks of a message.
+pub(crate) fn partition_for(entry: &Bytes, count: u32) -> u32 {
+    let hash = match summarize_entry(entry).ok().and_then(|summary| summary.chunk) {
+        Some(chunk) => crc32c(&chunk.uuid),
+        None => crc32c(entry),
+    };
+    hash % count
 }
 
 struct WrittenGroup {

@@ -21,6 +21,7 @@ mod window;
 
 pub use admission::{Admitted, check_writable};
 pub use batch_writer::BatchWriter;
+pub(crate) use batch_writer::partition_for;
 pub use consumer::{Consumer, ConsumerOptions};
 pub use error::ClientError;
 pub use producer::{EntrySchema, Producer, ProducerEvent, ProducerOptions, Stored};

@@ -13,14 +13,15 @@ use magnetar_broker_topic::transactions::{
 };
 use magnetar_broker_topic::{DeadLetterWriter, GroupOffsets, Origin};
 use magnetar_common::topic_name::{TopicName, encode};
-use magnetar_proto_base::checksum::crc32c;
 use magnetar_proto_pulsar::message::summarize_entry;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::BrokerService;
 use super::peers::topic_path;
-use crate::client::{BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions};
+use crate::client::{
+    BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions, partition_for,
+};
 use crate::namespace::Purpose;
 use crate::transactions;
 
@@ -190,8 +191,7 @@ impl BrokerService {
             self.topics.partitions_for_use(topic, true).await.map_err(|error| error.to_string())?;
         let topic = match partitions {
             0 => topic.clone(),
-            // A retry chooses the same partition.
-            n => topic.with_partition(crc32c(&entry) % n),
+            n => topic.with_partition(partition_for(&entry, n)),
         };
         let owner = self.remote_owner(&topic).await.map_err(|error| error.to_string())?;
         let Some(owner) = owner else { return self.store_here(&topic, entry, subscription).await };

@@ -14,14 +14,12 @@ use magnetar_proto_pulsar::api::command_lookup_topic_response::LookupType;
 use magnetar_proto_pulsar::api::{self, ServerError};
 
 use super::connection::{Connection, Member};
-use super::{Lane, Relay, Traffic};
+use super::{Lane, PADDING_BYTES, Relay, Traffic};
 use crate::client::ClientError;
 use crate::service::peers::PeerClient;
 
 const QUIC_SCHEME: &str = "pulsar+quic://";
 const REDIRECTS_MAX: usize = 10;
-/// Number of bytes by which an entry may exceed the size of a message. Brokers leave twice as much for the metadata.
-const PADDING_BYTES: usize = 5 << 10;
 
 pub(crate) struct ForeignCluster {
     pub(crate) peers: PeerClient,
