@@ -34,6 +34,12 @@ class Edit(Case):
         on.run(f"client send records --edit {second['id']} -m z")
         self.assertEqual(found(receive(consumer, 1)[0]), (b"z", "k", {"a": "1"}))
 
+    def test_a_non_persistent_dead_letter_topic_is_refused(self):
+        self.on.admin("topics create kept")
+        for scope in ("topics set-dead-letter-policy kept -s s", "topics set-dead-letter-policy kept"):
+            done = self.on.attempt(f"admin {scope} -c 0 --dead-letter-topic non-persistent://public/default/lost")
+            self.assertIn("must be persistent", done.stderr)
+
     def test_what_an_editor_saves_is_encoded_by_the_schema(self):
         for topic, schema, value, changed in [
             ("avro", avro(), ORDERS[1], ORDERS[1] | {"id": -8}),

@@ -8,6 +8,7 @@ use axum::response::NoContent;
 use magnetar_broker_core::access::{Caller, Permission, Scope};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::policies::{DEAD_LETTER_POLICIES, DeadLetterPolicy};
+use magnetar_common::topic_name::Domain;
 use magnetar_proto_pulsar::entry;
 use serde_json::{Map, Value};
 
@@ -63,7 +64,7 @@ async fn write(
     Ok(NoContent)
 }
 
-/// Checks that the caller may produce to the dead-letter topic named in `policy`. The check is needed here
+/// Checks that the dead-letter topic in `policy` is persistent. The caller must be allowed to produce to it,
 /// because the broker later writes dead letters with its own permissions.
 pub(super) async fn check_target(
     service: &BrokerService,
@@ -73,6 +74,11 @@ pub(super) async fn check_target(
     if let Ok(DeadLetterPolicy { dead_letter_topic: Some(target), .. }) =
         serde_json::from_value(policy.clone())
     {
+        if target.0.domain() == Domain::NonPersistent {
+            return Err(AdminError::precondition(
+                "a dead-letter topic must be persistent, or its messages would be lost",
+            ));
+        }
         service.access.check(caller, &Permission::Produce(Scope::Topic(target.0))).await?;
     }
     Ok(())
