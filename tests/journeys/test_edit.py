@@ -40,6 +40,17 @@ class Edit(Case):
             done = self.on.attempt(f"admin {scope} -c 0 --dead-letter-topic non-persistent://public/default/lost")
             self.assertIn("must be persistent", done.stderr)
 
+    def test_an_exclusive_subscription_redelivers_a_chunked_message_whole(self):
+        consumer = self.on.client.subscribe("chunked", "s")
+        self.on.admin("topics set-dead-letter-policy chunked -c 0")
+        producer = self.on.client.create_producer("chunked", chunking_enabled=True)
+        sizes = [6_000_000, 1]
+        for size in sizes:
+            producer.send(bytes(size))
+        receive(consumer, 2)
+        consumer.redeliver_unacknowledged_messages()
+        self.assertEqual(len(receive(consumer, 1)[0].data()), sizes[0])
+
     def test_what_an_editor_saves_is_encoded_by_the_schema(self):
         for topic, schema, value, changed in [
             ("avro", avro(), ORDERS[1], ORDERS[1] | {"id": -8}),

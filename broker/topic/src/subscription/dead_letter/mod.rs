@@ -81,6 +81,10 @@ impl Subscription {
         {
             return Verdict::Deliver;
         }
+        // These subscriptions count a redelivery against the first chunk only, which would leave without the others.
+        if self.kind.is_single() && entry.summary.chunk.as_ref().is_some_and(|chunk| chunk.total > 1) {
+            return Verdict::Deliver;
+        }
         let limit = cx.topic.policies.dead_letters.of(&cx.topic.name, &self.name);
         let Some((max, target)) = limit.filter(|(max, _)| redeliveries > *max) else {
             return Verdict::Deliver;
