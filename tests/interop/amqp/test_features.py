@@ -56,6 +56,15 @@ class Features(Case):
         on.admin(f"topics unload {queue}")
         self.assertEqual(self.drain(self.channel(), queue), ["p0", "p2", "kafka"])
 
+    def test_headers_count_towards_the_size_of_a_message(self):
+        _, ch = self.start()
+        queue = self.queue(ch)
+        largest = "x" * (5 << 20)
+        self.send(ch, queue, [largest], headers={"trace": "y" * 1_000})
+        with self.refused(406, "with its stored headers"):
+            self.send(ch, queue, [largest], headers={"trace": "y" * 5_000})
+        self.assertEqual(self.count(self.channel(), queue), 1)
+
     def test_a_queue_and_its_topic_are_deleted_together_unless_others_use_the_topic(self):
         on, ch = self.start()
         on.admin("topics create older")
