@@ -65,6 +65,14 @@ class Features(Case):
             self.send(ch, queue, [largest], headers={"trace": "y" * 5_000})
         self.assertEqual(self.count(self.channel(), queue), 1)
 
+    def test_a_copy_that_no_bookie_can_store_is_refused_and_its_original_stays(self):
+        on, ch = self.start()
+        source, target = self.queue(ch), self.queue(ch)
+        on.send(source, ["x" * (6 << 20)], compression_type=pulsar.CompressionType.LZ4)
+        moved = on.attempt(f"admin queues move {source} --to {target}")
+        self.assertIn("that a bookie stores", moved.stdout + moved.stderr)
+        self.assertEqual(len(Inbox(ch, source).bodies(1)[0]), 6 << 20)
+
     def test_a_queue_and_its_topic_are_deleted_together_unless_others_use_the_topic(self):
         on, ch = self.start()
         on.admin("topics create older")

@@ -15,6 +15,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_kafka::batch::Header;
 use magnetar_proto_kafka::batch::is_transactional;
 use magnetar_proto_pulsar::entry::{MAGIC_BROKER_METADATA, headers_and_payload};
+use magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE;
 use magnetar_proto_pulsar::message::{Summary, summarize_entry};
 use magnetar_proto_pulsar::stamp::Stamp;
 use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
@@ -39,6 +40,10 @@ use crate::upkeep::millis;
 
 /// The dummy position in the receipts of a non-persistent topic.
 const NON_PERSISTENT_POSITION: Position = Position::new(LedgerId(0), EntryId(0));
+
+/// Maximum size of a stored entry: a bookie's default frame limit, less 1 KiB for the stamp and the request. A bookie answers
+/// a larger frame by closing the connection, which other topics share.
+const STORED_BYTES_MAX: usize = MAX_MESSAGE_SIZE + (63 << 10);
 
 /// A published message or a marker that waits to become durable.
 pub(super) struct InFlight {
@@ -558,6 +563,13 @@ fn check(
     }
     encryption.check_entry(summary.is_encrypted, &base.policies)?;
     let size = publish.headers_and_payload.len();
+    // A copy that the broker makes, such as a dead letter, can be larger than the message that a client has sent.
+    if size > STORED_BYTES_MAX && base.log.is_stored() {
+        let text = format!(
+            "a message of {size} bytes is larger than the {STORED_BYTES_MAX} bytes that a bookie stores"
+        );
+        return Err(TopicError::NotAllowed(text));
+    }
     // Chunks are exempt, because clients size them by the connection's limit and not by the topic's.
     if !publish.is_chunk && base.policies.message_bytes_max.is_some_and(|max| size > max) {
         let text =
