@@ -5,20 +5,16 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use magnetar_broker_core::access::user_of;
+use magnetar_broker_core::client::METADATA_ALLOWANCE_BYTES;
 use magnetar_proto_amqp::properties::{Properties, Property};
 use magnetar_proto_amqp::table;
 use magnetar_proto_amqp::{Table, Value};
-use magnetar_proto_pulsar::frame::FRAME_PADDING;
 
 use crate::exception::{Code, Exception};
 use crate::host::Host;
 use crate::message::{BLIND_KEYS, Message, expiration_ms};
 use crate::topology::{Queue, Route};
 use crate::{names, replies};
-
-/// Size by which an entry may exceed the largest body. The rest of a Pulsar frame's padding is for what the broker adds,
-/// such as the headers of a dead letter. Pulsar's Java client cannot read past an entry that exceeds the frame.
-const METADATA_ALLOWANCE_BYTES: usize = FRAME_PADDING / 2;
 
 /// A message that is ready to go to its queues.
 pub(crate) struct Publication {

@@ -6,10 +6,10 @@
 use std::io::Read;
 
 use bytes::{Bytes, BytesMut};
+use magnetar_broker_core::client::METADATA_ALLOWANCE_BYTES;
 use magnetar_broker_message::{Expansion, contents};
 use magnetar_common::runtime::spawn_blocking;
 use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
-use magnetar_proto_pulsar::frame::FRAME_PADDING;
 use magnetar_proto_pulsar::{batch, entry};
 use magnetar_proto_rocketmq::message::{Message, NO_HOST};
 use magnetar_proto_rocketmq::properties::{self, KEYS, ORDER_KEY, WAIT};
@@ -34,8 +34,6 @@ pub(crate) const REGION: &str = "MSG_REGION";
 
 /// Maximum size of a message's properties. It leaves room for those that the broker adds.
 pub(crate) const PROPERTY_BYTES_MAX: usize = properties::BYTES_MAX - 512;
-/// Size by which an entry may exceed the largest body. The rest of the padding is for what the broker adds.
-const METADATA_ALLOWANCE_BYTES: usize = FRAME_PADDING - 2_048;
 
 /// Maximum number of bodies that are decompressed at the same time.
 const INFLATING_MAX: usize = 2;

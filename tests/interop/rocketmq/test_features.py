@@ -273,7 +273,7 @@ class Features(unittest.TestCase):
         _, client = self.start()
         client.create("t")
         largest = "x" * (5 << 20)
-        client.send("t", largest, note="x" * 7_000)
+        client.send("t", largest, note="x" * 4_000)
         self.assertEqual(self.refusal(lambda: client.send("t", largest, note="x" * 20_000)).code, 13)
         self.assertEqual(self.refusal(lambda: client.send("t", largest, note="x" * 20_000, TIMER_DELAY_SEC=60)).code, 13)
 

@@ -26,3 +26,7 @@ pub use consumer::{Consumer, ConsumerOptions};
 pub use error::ClientError;
 pub use producer::{EntrySchema, Producer, ProducerEvent, ProducerOptions, Stored};
 pub(crate) use relay::{ForeignCluster, ForeignProducer, Relay};
+
+/// Number of bytes by which an entry may exceed the largest message. The rest of a Pulsar frame's padding is for what the
+/// broker adds, such as the headers of a dead letter. Pulsar's Java client cannot read past an entry that exceeds the frame.
+pub const METADATA_ALLOWANCE_BYTES: usize = magnetar_proto_pulsar::frame::FRAME_PADDING / 2;

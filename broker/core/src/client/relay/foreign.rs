@@ -14,8 +14,8 @@ use magnetar_proto_pulsar::api::command_lookup_topic_response::LookupType;
 use magnetar_proto_pulsar::api::{self, ServerError};
 
 use super::connection::{Connection, Member};
-use super::{Lane, PADDING_BYTES, Relay, Traffic};
-use crate::client::ClientError;
+use super::{Lane, Relay, Traffic};
+use crate::client::{ClientError, METADATA_ALLOWANCE_BYTES};
 use crate::service::peers::PeerClient;
 
 const QUIC_SCHEME: &str = "pulsar+quic://";
@@ -211,7 +211,7 @@ impl ForeignProducer {
     /// Refuses an entry for which the broker would close the connection of all its producers.
     pub(crate) fn check_size(&self, entry: &Bytes) -> Result<(), ClientError> {
         let bytes_max = self.member.connection.message_bytes_max();
-        if entry.len() > bytes_max + PADDING_BYTES {
+        if entry.len() > bytes_max + METADATA_ALLOWANCE_BYTES {
             Err(ClientError::TooLarge { bytes: entry.len(), bytes_max })
         } else {
             Ok(())

@@ -40,9 +40,6 @@ const TENANT_CONNECTIONS_MAX: usize = 32;
 /// could accept the other's entries.
 const BUDGET_DIVISOR: usize = 32;
 
-/// Number of bytes by which an entry may exceed the size of a message. Brokers leave twice as much for the metadata.
-const PADDING_BYTES: usize = 5 << 10;
-
 /// How long a topic's owner is cached, so that a series of requests needs only one lookup.
 const OWNER_TTL: Duration = Duration::from_secs(1);
 const OWNERS_MAX: usize = 4_096;

@@ -11,9 +11,9 @@ use magnetar_common::topic_name::{TopicName, encode};
 use magnetar_proto_pulsar::{Command, api};
 
 use super::connection::{Listener, Member};
-use super::{PADDING_BYTES, Traffic, connection_to};
+use super::{Traffic, connection_to};
 use crate::client::attachment::Incarnation;
-use crate::client::{ClientError, EntrySchema, ProducerOptions};
+use crate::client::{ClientError, EntrySchema, METADATA_ALLOWANCE_BYTES, ProducerOptions};
 use crate::namespace::{LoadError, Owner};
 use crate::service::BrokerService;
 use crate::service::peers::topic_path;
@@ -74,7 +74,7 @@ impl RemoteProducer {
         if let Some(subscription) = options.subscription.as_ref().filter(|_| needs_admin_call) {
             create_subscription(service, owner, topic, subscription).await?;
         }
-        let entry_bytes_max = member.connection.message_bytes_max() + PADDING_BYTES;
+        let entry_bytes_max = member.connection.message_bytes_max() + METADATA_ALLOWANCE_BYTES;
         Ok((RemoteProducer { member, entry_bytes_max }, name))
     }
 
