@@ -43,6 +43,17 @@ class Migration(unittest.TestCase):
         on.run(f"migrate finish {flags}")
         self.assertEqual(texts(receive(on.client.subscribe(TOPIC, "lagging"), 1)), ["m0"])
 
+    def test_a_topic_keeps_its_exception_from_the_ttl_of_its_namespace(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        moving.prepare(source, "old")
+        flags = moving.start(self, source, on)
+        ttl = f"/admin/v2/persistent/{TOPIC}/messageTTL"
+        source.text(ttl, 0)
+        source.text("/admin/v2/namespaces/shop/eu/messageTTL", 1)
+        on.run(f"migrate finish {flags}")
+        self.assertEqual(on.text(f"{ttl}?applied=true"), "0")
+        self.assertEqual(texts(receive(on.client.subscribe(TOPIC, "lagging"), 70)), numbered(range(30, 100)))
+
     def test_a_message_that_was_not_replicated_keeps_the_migration_from_finishing(self):
         source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
         self.assertIn("both clusters are named", on.attempt(f"migrate plan --from {on.http}").stderr)

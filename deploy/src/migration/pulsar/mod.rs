@@ -371,7 +371,7 @@ impl Source for PulsarSource {
         report.notes.push(NOT_COPIED.into());
         for name in survey.topics.keys() {
             policies::copy_of_topic(&self.source.rest, &self.target.rest, &topic_path(name)?)
-                .with_context(|| format!("cannot copy the retention of {name}"))?;
+                .with_context(|| format!("cannot copy the policies of {name}"))?;
         }
         policies::apply_deferred(&self.source_policies()?, &self.target.rest, &self.namespace_path(""))?;
         report.groups =

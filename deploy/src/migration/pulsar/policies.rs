@@ -72,7 +72,7 @@ pub(super) fn not_copied(policies: &Value) -> Vec<String> {
         .iter()
         .filter(|name| is_set(&policies[**name]))
         .map(|name| format!("the policy {name} is not copied"));
-    let always = "topic-level policies other than retention and compaction, the brokers' defaults, functions, scalable topics and non-persistent topics are not copied";
+    let always = "topic-level policies other than retention, expiry and compaction, the brokers' defaults, functions, scalable topics and non-persistent topics are not copied";
     left_out.chain([always.to_owned()]).collect()
 }
 
@@ -85,14 +85,22 @@ pub(super) fn apply_deferred(policies: &Value, target: &Rest, path: &str) -> Res
     if is_set(&policies[retention]) { Ok(()) } else { target.remove(format!("{path}/{suffix}")) }
 }
 
-/// Gives the topic at `path` the retention and the compaction threshold that it has of its own in the source.
+/// Reads a topic's policy in the source. Returns `null` if it is not set.
+fn read_of_topic(source: &Rest, path: &str) -> Result<Value> {
+    // A source responds with 405 if it has no topic-level policies, and with 404 if its release lacks this one.
+    match Refused::tolerate(404, Refused::tolerate(405, source.text(path)))? {
+        Some(Some(text)) if !text.trim().is_empty() => Ok(serde_json::from_str(&text)?),
+        _ => Ok(Value::Null),
+    }
+}
+
+/// Gives the topic at `path` its own compaction threshold, and its exceptions from the namespace's deferred policies.
 pub(super) fn copy_of_topic(source: &Rest, target: &Rest, path: &str) -> Result<()> {
-    for suffix in ["compactionThreshold", "retention"] {
+    for suffix in ["compactionThreshold"].into_iter().chain(DEFERRED.map(|(_, suffix)| suffix)) {
         let path = format!("{path}/{suffix}");
-        // A source without topic-level policies responds with 405.
-        let text = Refused::tolerate(405, source.text(&path))?.unwrap_or_default();
-        if !text.trim().is_empty() {
-            target.set(path, serde_json::from_str(&text)?)?;
+        let value = read_of_topic(source, &path)?;
+        if !value.is_null() {
+            target.set(path, value)?;
         }
     }
     Ok(())
