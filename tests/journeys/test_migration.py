@@ -54,6 +54,19 @@ class Migration(unittest.TestCase):
         self.assertEqual(on.text(f"{ttl}?applied=true"), "0")
         self.assertEqual(texts(receive(on.client.subscribe(TOPIC, "lagging"), 70)), numbered(range(30, 100)))
 
+    def test_a_migration_does_not_start_while_the_source_would_skip_retained_messages(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        moving.prepare(source, "old")
+        start = f"migrate start --from {source.http} --namespace shop/eu"
+        namespace = "/admin/v2/namespaces/shop/eu"
+        source.text(f"{namespace}/messageTTL", 3600)
+        self.assertIn("its message TTL would", on.attempt(start).stderr)
+        source.text(f"{namespace}/messageTTL", 4 * 3600)
+        source.text(f"{namespace}/backlogQuota", {"limitSize": 1 << 20, "policy": "consumer_backlog_eviction"})
+        self.assertIn("its backlog quota would", on.attempt(start).stderr)
+        source.text(f"{namespace}/backlogQuota", {"limitSize": 1 << 20, "policy": "producer_exception"})
+        moving.start(self, source, on)
+
     def test_a_message_that_was_not_replicated_keeps_the_migration_from_finishing(self):
         source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
         self.assertIn("both clusters are named", on.attempt(f"migrate plan --from {on.http}").stderr)

@@ -161,7 +161,16 @@ impl PulsarSource {
         let mut report = survey.report(|partition| {
             (partition.link.as_ref().map_or(partition.entries, |link| link.backlog), None)
         });
+        let of_namespace = self.source_policies()?;
         for topic in &mut report.topics {
+            if survey.topics[&topic.topic].has_unlinked_messages()
+                && let Some(policy) =
+                    policies::dropping_policy(&self.source.rest, &topic_path(&topic.topic)?, &of_namespace)?
+            {
+                topic.problem = Some(format!(
+                    "its {policy} would make the source skip retained messages; turn that policy off there until the copy has caught up"
+                ));
+            }
             let here = Refused::tolerate(
                 404,
                 self.target.rest.get::<Value>(&format!("{}/partitions", topic_path(&topic.topic)?)),
@@ -174,7 +183,7 @@ impl PulsarSource {
             survey.partitions().flat_map(|partition| partition.positions.keys().cloned()).collect();
         report.notes.push(NOT_COPIED.into());
         report.notes.extend(self.other_origin(survey)?);
-        report.notes.extend(policies::not_copied(&self.source_policies()?));
+        report.notes.extend(policies::not_copied(&of_namespace));
         if Refused::tolerate(404, self.target.rest.text(&self.namespace_path("")))?.is_some() {
             report
                 .notes

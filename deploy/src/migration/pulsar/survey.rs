@@ -60,6 +60,13 @@ fn has_items(list: &Value) -> bool {
     list.as_array().is_some_and(|items| !items.is_empty())
 }
 
+impl Topic {
+    /// Returns whether a partition has messages, and no replicator to the target yet.
+    pub(super) fn has_unlinked_messages(&self) -> bool {
+        self.partitions.iter().any(|partition| partition.entries > 0 && partition.link.is_none())
+    }
+}
+
 impl Partition {
     fn read(source: &Rest, name: &TopicName, target: &str) -> Result<Partition> {
         let path = topic_path(name.as_str())?;
