@@ -67,6 +67,14 @@ class Migration(unittest.TestCase):
         source.text(f"{namespace}/backlogQuota", {"limitSize": 1 << 20, "policy": "producer_exception"})
         moving.start(self, source, on)
 
+    def test_a_topic_that_is_left_out_for_its_name_is_reported(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        moving.prepare(source, "old")
+        source.send("shop/eu/__audit", ["kept there"])
+        flags = moving.start(self, source, on)
+        for verb in ("plan", "finish"):
+            self.assertIn("shop/eu/__audit is not copied", on.run(f"migrate {verb} {flags}"))
+
     def test_a_message_that_was_not_replicated_keeps_the_migration_from_finishing(self):
         source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
         self.assertIn("both clusters are named", on.attempt(f"migrate plan --from {on.http}").stderr)

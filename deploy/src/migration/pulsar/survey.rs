@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
+use magnetar_broker_core::namespace::topic_list::is_system;
 use magnetar_broker_topic::replication::{PREFIX, is_replicator};
 use magnetar_broker_topic::{SourcePosition, is_internal_cursor};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
@@ -19,6 +20,8 @@ const COMPACTED: &str = "it is compacted, and the messages that only its compact
 pub(super) struct Survey {
     /// The topics by their full names.
     pub(super) topics: BTreeMap<String, Topic>,
+    /// The users' topics that are not replicated because of their names.
+    left_out: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -138,7 +141,8 @@ impl Partition {
 
 impl Survey {
     pub(super) fn take(source: &Rest, namespace: &NamespaceName, target: &str) -> Result<Survey> {
-        let list = |suffix: &str| -> Result<Vec<TopicName>> {
+        let mut left_out = BTreeSet::new();
+        let mut list = |suffix: &str| -> Result<Vec<TopicName>> {
             let path = format!(
                 "/admin/v2/persistent/{}/{}{suffix}",
                 encode(namespace.tenant()),
@@ -149,6 +153,11 @@ impl Survey {
                 .iter()
                 .map(|name| name.parse().with_context(|| format!("cannot move topic {name}")))
                 .collect::<Result<_>>()?;
+            for topic in &topics {
+                if topic.local().starts_with("__") && !is_system(topic) {
+                    left_out.insert(topic.without_partition().to_string());
+                }
+            }
             Ok(topics
                 .into_iter()
                 .filter(|topic| topic.domain() == Domain::Persistent && !topic.local().starts_with("__"))
@@ -170,7 +179,7 @@ impl Survey {
             let whole = Some(name.without_partition().to_string()).filter(|whole| topics.contains_key(whole));
             topics.entry(whole.unwrap_or_else(|| name.to_string())).or_default().partitions.push(partition);
         }
-        Ok(Survey { topics })
+        Ok(Survey { topics, left_out })
     }
 
     pub(super) fn partitions(&self) -> impl Iterator<Item = &Partition> {
@@ -189,6 +198,8 @@ impl Survey {
             ),
             ..TopicReport::default()
         };
-        Report { topics: self.topics.iter().map(line).collect(), ..Report::default() }
+        let note = |name: &String| format!("{name} is not copied, because its name starts with __");
+        let notes = Vec::from_iter(self.left_out.iter().map(note));
+        Report { topics: self.topics.iter().map(line).collect(), notes, ..Report::default() }
     }
 }
