@@ -75,6 +75,15 @@ class Migration(unittest.TestCase):
         for verb in ("plan", "finish"):
             self.assertIn("shop/eu/__audit is not copied", on.run(f"migrate {verb} {flags}"))
 
+    def test_a_namespace_keeps_the_default_retention_of_its_source(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        moving.prepare(source, "old")
+        source.admin("namespaces remove-retention shop/eu")
+        for setting in ("defaultRetentionTimeInMinutes/180", "defaultRetentionSizeInMB/1024"):
+            source.text(f"/admin/v2/brokers/configuration/{setting}", {})
+        on.run(f"migrate finish {moving.start(self, source, on)}")
+        moving.check_definitions_and_backlog(self, on)
+
     def test_a_message_that_was_not_replicated_keeps_the_migration_from_finishing(self):
         source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
         self.assertIn("both clusters are named", on.attempt(f"migrate plan --from {on.http}").stderr)

@@ -63,6 +63,23 @@ impl Cluster {
         Ok(Cluster { rest, name, settings })
     }
 
+    fn number(&self, setting: &str) -> Option<i64> {
+        let value = &self.settings[setting];
+        value.as_i64().or_else(|| value.as_str()?.parse().ok())
+    }
+
+    /// Returns the brokers' default retention as a policy, unless it keeps nothing.
+    fn default_retention(&self) -> Option<Value> {
+        let limit = |setting: &str| self.number(setting).filter(|limit| *limit != 0);
+        match (limit("defaultRetentionTimeInMinutes"), limit("defaultRetentionSizeInMB")) {
+            (None, None) => None,
+            (time, size) => Some(json!({
+                "retentionTimeInMinutes": time.unwrap_or(-1),
+                "retentionSizeInMB": size.unwrap_or(-1),
+            })),
+        }
+    }
+
     fn record_path(&self) -> String {
         format!("/admin/v2/clusters/{}", encode(&self.name))
     }
@@ -128,11 +145,19 @@ impl PulsarSource {
         )
     }
 
+    /// Returns the namespace's policies in the source, with the default retention if it has none of its own.
     fn source_policies(&self) -> Result<Value> {
-        self.source
+        let mut policies: Value = self
+            .source
             .rest
             .get(&self.namespace_path(""))
-            .with_context(|| format!("cannot read namespace {} in the source", self.namespace))
+            .with_context(|| format!("cannot read namespace {} in the source", self.namespace))?;
+        if policies["retention_policies"].is_null()
+            && let Some(retention) = self.source.default_retention()
+        {
+            policies["retention_policies"] = retention;
+        }
+        Ok(policies)
     }
 
     fn survey(&self) -> Result<Survey> {
@@ -140,8 +165,7 @@ impl PulsarSource {
     }
 
     fn can_redirect(&self) -> bool {
-        let setting = &self.source.settings[CHECK_SETTING];
-        setting.as_u64().or_else(|| setting.as_str()?.parse().ok()) > Some(0)
+        self.source.number(CHECK_SETTING) > Some(0)
     }
 
     /// Returns a warning if the source may hold messages of a third cluster, which it never passes on.

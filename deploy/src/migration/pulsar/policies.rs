@@ -72,7 +72,7 @@ pub(super) fn not_copied(policies: &Value) -> Vec<String> {
         .iter()
         .filter(|name| is_set(&policies[**name]))
         .map(|name| format!("the policy {name} is not copied"));
-    let always = "topic-level policies other than retention, expiry and compaction, the brokers' defaults, functions, scalable topics and non-persistent topics are not copied";
+    let always = "topic-level policies other than retention, expiry and compaction, the brokers' defaults other than retention, functions, scalable topics and non-persistent topics are not copied";
     left_out.chain([always.to_owned()]).collect()
 }
 
