@@ -101,6 +101,16 @@ class Features(Case):
             self.assertEqual(sorted(Inbox(ch, queue).bodies(2)), ["delayed", "now"])
             self.assertGreaterEqual(time.time(), began + 0.99)
 
+    def test_a_purge_and_a_deletion_count_the_delayed_messages(self):
+        _, ch = self.start()
+        ch.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        ch.queue_bind(queue := self.queue(ch), "later")
+        self.send(ch, "", ["delayed"], "later", headers={"x-delay": 3_600_000})
+        self.assertEqual(self.drain(ch, queue), [])
+        with self.refused(406, "not empty"):
+            self.channel().queue_delete(queue, if_empty=True)
+        self.assertEqual(ch.queue_purge(queue).method.message_count, 1)
+
     def test_messages_that_an_operator_removes_leave_the_queue(self):
         on, ch = self.start()
         for verb, left in (("clear-backlog", []), ("skip -n 10", range(10, 20))):

@@ -162,8 +162,12 @@ impl Task {
         request: Request,
         status: QueueStatus,
     ) -> Result<(), Closed> {
-        let counts = self.counts(status);
+        let mut counts = self.counts(status);
         let is_deletion = matches!(request, Request::Delete { .. });
+        // These requests discard the delayed messages too.
+        if is_deletion || matches!(request, Request::Purge) {
+            counts.ready += status.delayed;
+        }
         let has_dead_letters = is_deletion && status.leaving > 0 && !self.await_dead_letters().await;
         let refuse =
             |state| Err(Code::PreconditionFailed.because(format_args!("{} {state}", self.queue.describe())));

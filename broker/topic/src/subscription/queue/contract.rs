@@ -234,4 +234,6 @@ pub struct QueueStatus {
     pub credit: u64,
     /// Number of messages whose dead letters are not stored yet.
     pub leaving: u64,
+    /// Number of entries that are known to wait for their delivery time.
+    pub delayed: u64,
 }

@@ -414,6 +414,7 @@ impl Subscription {
             unacknowledged: pool.unacked.into(),
             credit: served.map(|member| member.permits.max(0).unsigned_abs()).fold(0, u64::saturating_add),
             leaving: (queue.leaving.len() + self.dead_letters.len()) as u64,
+            delayed: self.delayed.len() as u64,
         }
     }
 }
