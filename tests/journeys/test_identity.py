@@ -74,12 +74,13 @@ class Identity(unittest.TestCase):
 
     def test_a_bookie_exits_if_its_clone_has_started_while_it_was_suspended(self):
         on = self.on
-        self.copy_while_running("a", "clone")
-        self.bookies["a"].send_signal(signal.SIGSTOP)
-        places = "--bookie-id a --journal-dir clone/journal --ledger-dir clone/ledgers"
+        self.bookies["c"] = original = on.bookie(self.etcd, "c", f"{QUICK} --session-timeout 3")
+        self.copy_while_running("c", "clone")
+        original.send_signal(signal.SIGSTOP)
+        places = "--bookie-id c --journal-dir clone/journal --ledger-dir clone/ledgers"
         wait_for(lambda: on.spawn(f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places} {QUICK}").stdout.readline())
-        self.bookies["a"].send_signal(signal.SIGCONT)
-        self.assertEqual(self.bookies["a"].wait(SOON), 1)
+        original.send_signal(signal.SIGCONT)
+        self.assertEqual(original.wait(SOON), 1)
         self.assertIn("already running", (on.folder / "log").read_text())
 
     def test_a_bookie_exits_if_it_was_forgotten_while_it_was_suspended(self):
