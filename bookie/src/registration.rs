@@ -1,6 +1,6 @@
 //! Keeps the bookie registered in the metadata store, as writable or read-only, while it serves requests.
 //! When the engine starts to reject adds, the registration must change to read-only without a
-//! delay. A registration never replaces that of a running copy of the bookie, and needs the bookie's own cookie.
+//! delay. A registration never replaces that of a reachable copy of the bookie, and needs the bookie's own cookie.
 
 use std::io;
 use std::time::Duration;
