@@ -96,6 +96,27 @@ class Cluster(unittest.TestCase):
             self.assertEqual(on.admin(f"topics replay-dead-letters {target} -s dead-letters")["entries"], 3)
             self.assertEqual(len(receive(consumer, 1)[0].data()), len(payload))
 
+    def test_a_deleted_partition_keeps_its_subscriptions(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 2")
+        on.admin("topics create-subscription t -s s")
+        on.send("t-partition-0", ["deleted"])
+        on.admin("topics delete t-partition-0")
+        on.send("t-partition-0", ["kept"])
+        self.assertEqual(on.backlog("t", "s"), 1)
+        self.assertEqual(receive(on.client.subscribe("t", "s"), 1)[0].data(), b"kept")
+
+    def test_an_inactive_partition_is_kept_for_its_subscriptions(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 2")
+        on.admin("topics create-subscription t -s s")
+        on.send("t-partition-0", "a")
+        on.admin("namespaces set-inactive-topic-policies public/default -t 1s -m delete_when_subscriptions_caught_up")
+        on.admin("topics create-subscription witness -s s")
+        wait_for(lambda: "witness" not in on.run("admin topics list public/default"))
+        on.send("t-partition-1", "b")
+        self.assertEqual(on.backlog("t", "s"), 2)
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

@@ -197,6 +197,13 @@ impl TopicPolicies {
         if replication::stays_local(topic) {
             self.replication = None;
         }
+        // A subscription outlives one deleted partition, and would miss the next messages in it.
+        if topic.partition().is_some()
+            && let Some(rule) = &mut self.inactive
+            && rule.keeps == super::Keeps::Backlogs
+        {
+            rule.keeps = super::Keeps::Subscriptions;
+        }
         match topic.form() {
             Form::Segment => TopicPolicies { inactive: None, subscription_expiry: None, ..self },
             Form::Regular | Form::Scalable => self,
