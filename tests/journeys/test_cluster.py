@@ -117,6 +117,21 @@ class Cluster(unittest.TestCase):
         on.send("t-partition-1", "b")
         self.assertEqual(on.backlog("t", "s"), 2)
 
+    def test_no_read_of_a_partitioned_topic_answers_for_one_partition_only(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 3")
+        on.admin("topics create-subscription t -s s")
+        on.admin("topics create-subscription t-partition-1 -s other")
+        on.send("t", "abc", each=lambda number: {"partition_key": str(number)})
+        reads = ("lastMessageId", "internalStats", "examinemessage", "messageid/0", "subscription/s/position/1")
+        statuses = {on.open(f"{TOPICS}/t/{read}").status for read in reads}
+        statuses.add(on.open(f"{TOPICS}/t/subscription/s/analyzeBacklog", {"ledgerId": 0, "entryId": 0}).status)
+        names = on.admin("topics subscriptions t")
+        on.admin("topics compact t-partition-1")
+        wait_for(lambda: on.admin("topics compaction-status t-partition-1")["status"] == "SUCCESS")
+        compaction = on.admin("topics compaction-status t")["status"]
+        self.assertEqual((statuses, names, compaction), ({405}, ["other", "s"], "SUCCESS"))
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

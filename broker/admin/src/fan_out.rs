@@ -1,5 +1,8 @@
 //! Forwards a request about a partitioned topic to the owner of each partition.
 
+use std::collections::BTreeSet;
+
+use axum::Json;
 use axum::body::to_bytes;
 use axum::extract::{FromRequestParts, Request};
 use axum::http::{Method, StatusCode};
@@ -11,21 +14,40 @@ use magnetar_broker_core::service::peers::{PeerAnswer, topic_path};
 use magnetar_broker_core::service::{BrokerService, partitions};
 use magnetar_broker_topic::StartPosition;
 use magnetar_common::topic_name::{TopicName, decode};
+use serde_json::Value;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::Params;
 use super::message_id::MessageId;
 use super::targets;
 
-/// Returns whether the request moves a cursor by a count or a message id, which is valid in one partition only.
+/// Returns whether the request or its response has a count or a message id, which is valid in one partition only.
 fn needs_one_partition(path: &[&str], body: &[u8]) -> bool {
     match path {
+        ["lastMessageId" | "internalStats" | "examinemessage" | "backlogSize"] => true,
+        ["messageid", _] | ["ledger", _, "entry", _] => true,
+        ["subscription", _, "analyzeBacklog"] | ["subscription", _, "position", _] => true,
         ["subscription", _, "skip", _] | ["subscription", _, "skipByMessageIds" | "expireMessages"] => true,
         ["subscription", _, "resetcursor"] => serde_json::from_slice::<MessageId>(body).is_ok_and(|id| {
             !matches!(id.start(), Ok(StartPosition::Earliest | StartPosition::Latest) | Err(_))
         }),
         _ => false,
     }
+}
+
+/// Returns the subscriptions that any of the partitions has.
+fn all_subscriptions(responses: &[&PeerAnswer]) -> AdminResult<Response> {
+    let mut names = BTreeSet::new();
+    for response in responses {
+        names.extend(response.json::<Vec<String>>().map_err(AdminError::internal)?);
+    }
+    Ok(Json(names).into_response())
+}
+
+/// Ranks the status of a compaction or an offload, so that the highest one stands for all partitions.
+fn significance(response: &PeerAnswer) -> Option<usize> {
+    let body: Value = response.json().ok()?;
+    ["NOT_RUN", "SUCCESS", "ERROR", "RUNNING"].into_iter().position(|status| body["status"] == status)
 }
 
 /// Repeats a request for every partition; `rest` is the part of the path after the topic name. Returns the
@@ -77,7 +99,14 @@ pub(super) async fn to_partitions(
         .await?;
     let already = |status: u16| matches!(status, 404 | 409);
     let failed = responses.iter().find(|response| response.status >= 400 && !already(response.status));
-    let done = responses.iter().find(|response| response.status < 300);
+    let succeeded = Vec::from_iter(responses.iter().filter(|response| response.is_success()));
+    let done = match segments[..] {
+        ["subscriptions"] if failed.is_none() && !succeeded.is_empty() => {
+            return all_subscriptions(&succeeded);
+        }
+        ["compaction" | "offload"] => succeeded.into_iter().max_by_key(|response| significance(response)),
+        _ => succeeded.first().copied(),
+    };
     let response = failed.or(done).or(responses.first());
     let response = response.ok_or_else(|| AdminError::not_found(format!("a partition of {topic}")))?;
     let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
