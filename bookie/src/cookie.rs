@@ -117,7 +117,9 @@ impl IdentityClaim {
         let stamp = move |storage: &Arc<dyn Storage>| {
             // Every loss is recorded before any directory counts as initialised.
             for shard in &shards {
-                if has_lost_all || (is_known && is_readmitted && !shard.has_journal()) {
+                if is_known {
+                    shard.admit_journal(&**storage, is_readmitted)?;
+                } else if has_lost_all {
                     shard.mark_data_lost(&**storage)?;
                 }
             }

@@ -94,6 +94,32 @@ class Identity(unittest.TestCase):
         self.assertIn("was forgotten", log)
         self.assertNotIn("check the bookie's disk", log)
 
+    def test_a_replaced_journal_disk_is_refused_until_the_bookie_is_readmitted(self):
+        on = self.on
+        journal = on.folder / "c/journal"
+
+        def start_and_stop():
+            bookie = on.bookie(self.etcd, "c", QUICK)
+            bookie.terminate()
+            bookie.wait()
+
+        def exchange(removed, mounted):
+            journal.rename(on.folder / removed)
+            (on.folder / mounted).rename(journal)
+
+        start_and_stop()
+        journal.rename(on.folder / "first")
+        on.run(f"bookie readmit c {self.etcd}")
+        start_and_stop()
+        exchange("second", "first")
+        self.assertRaisesRegex(AssertionError, "c/journal: this journal was replaced", start_and_stop)
+        on.run(f"bookie readmit c {self.etcd}")
+        start_and_stop()
+        exchange("first", "second")
+        self.assertRaises(AssertionError, start_and_stop)
+        exchange("second", "first")
+        start_and_stop()
+
     def test_a_bookie_that_returns_from_a_snapshot_cuts_no_ledger_short(self):
         on = self.on
         self.send(VALUES[:20])

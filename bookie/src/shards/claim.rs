@@ -5,8 +5,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use magnetar_common::storage::Storage;
+use magnetar_common::storage::{Storage, is_full};
 
+use super::generation;
 use super::layout::{ShardDirs, count_in};
 use crate::identity::{self, DataDir, FoundIdentity, Identity, IdentityError, Locks};
 
@@ -15,6 +16,7 @@ use crate::identity::{self, DataDir, FoundIdentity, Identity, IdentityError, Loc
 pub(crate) struct ShardClaim {
     shard: ShardDirs,
     dirs: Vec<DataDir>,
+    /// Whether [`inspect`] has found an identity file in the journal directory.
     has_journal: bool,
 }
 
@@ -43,9 +45,45 @@ impl ShardClaim {
         self.dirs.iter().any(|dir| dir.may_be_new)
     }
 
-    /// Returns whether [`inspect`] has found an identity file in the journal directory.
-    pub(crate) fn has_journal(&self) -> bool {
-        self.has_journal
+    /// Fails if the journal is not the one that the shard used last, unless the bookie is readmitted. In that case, records
+    /// the loss and starts a new generation.
+    pub(crate) fn admit_journal(
+        &self,
+        storage: &dyn Storage,
+        is_readmitted: bool,
+    ) -> Result<(), IdentityError> {
+        let journal = &self.dirs[0];
+        let read = |dir: &DataDir| generation::read(storage, &dir.path).map_err(|error| dir.io(error));
+        let mut newest = 0;
+        for dir in &self.dirs {
+            newest = read(dir)?.max(newest);
+        }
+        if !self.has_journal || read(journal)? < newest {
+            if !is_readmitted {
+                let reason = "this journal was replaced by another one, and lacks the writes since then; mount the \
+                     newer journal disk. If that disk is lost, run `magnetar bookie readmit` with the bookie's id, or \
+                     start a standalone with --readmit";
+                return Err(unusable(&journal.path, reason.into()));
+            }
+            self.mark_data_lost(storage)?;
+            newest = newest.saturating_add(1);
+            generation::write(storage, &journal.path, newest).map_err(|error| journal.io(error))?;
+        }
+        // The journal comes first, so that an interrupted start never leaves it behind the ledger directories.
+        for dir in &self.dirs[1..] {
+            if read(dir)? == newest {
+                continue;
+            }
+            match generation::write(storage, &dir.path, newest) {
+                Ok(()) => {}
+                Err(error) if is_full(&error) => tracing::warn!(
+                    dir = %dir.path.display(),
+                    "could not record the journal's replacement on a full disk; retrying at the next start"
+                ),
+                Err(error) => return Err(dir.io(error)),
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn mark_data_lost(&self, storage: &dyn Storage) -> Result<(), IdentityError> {

@@ -4,6 +4,7 @@
 //! The bookie is read-only while any shard is, and has failed once any shard has.
 
 pub(crate) mod claim;
+mod generation;
 pub(crate) mod layout;
 mod reports;
 
