@@ -132,6 +132,18 @@ class Cluster(unittest.TestCase):
         compaction = on.admin("topics compaction-status t")["status"]
         self.assertEqual((statuses, names, compaction), ({405}, ["other", "s"], "SUCCESS"))
 
+    def test_a_cursor_moves_by_the_ids_that_browse_prints(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 2")
+        on.admin("topics create-subscription t -s s")
+        on.send("t-partition-1", "abcde", batch=5)
+        ids = {message["payload"]: message["id"] for message in on.browse("t")}
+        on.admin(f"topics reset-cursor t -s s -m {ids['b']}")
+        on.admin(f"topics skip-by-id t -s s -m {ids['c']},{ids['d']}")
+        self.assertIn("is not in", on.attempt(f"admin topics reset-cursor t-partition-0 -s s -m {ids['b']}").stderr)
+        self.assertIn("no message 40", on.attempt(f"admin topics skip-by-id t -s s -m {ids['b']},{ids['e']}0").stderr)
+        self.assertEqual([message.data() for message in receive(on.client.subscribe("t", "s"), 2)], [b"b", b"e"])
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

@@ -99,14 +99,11 @@ struct Skipped {
 }
 
 impl MessageIds {
-    /// Returns the positions of the listed entries. Returns 412 if an id selects a single message of a batch.
-    pub(super) fn positions(&self) -> AdminResult<Vec<Position>> {
-        let position = |id: &Skipped| match id.batch_index {
-            None | Some(..0) => Ok(Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id))),
-            Some(_) => Err(AdminError::precondition(format!(
-                "{}:{} can be skipped only together with its whole batch; omit batchIndex",
-                id.ledger_id, id.entry_id
-            ))),
+    /// Returns the position of each listed entry, and the index of the message if only one of a batch is meant.
+    pub(super) fn positions(&self) -> Vec<(Position, Option<u32>)> {
+        let position = |id: &Skipped| {
+            let index = id.batch_index.and_then(|index| u32::try_from(index).ok());
+            (Position::new(LedgerId(id.ledger_id), EntryId(id.entry_id)), index)
         };
         self.message_ids.iter().map(position).collect()
     }

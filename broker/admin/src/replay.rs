@@ -265,7 +265,7 @@ impl<'a> Replay<'a> {
 }
 
 /// Returns an ack set in which every message of a batch except `index` is marked as unacknowledged.
-fn all_but(index: u32, count: u32) -> Vec<u64> {
+pub(super) fn all_but(index: u32, count: u32) -> Vec<u64> {
     let mut set = vec![0; count.div_ceil(64) as usize];
     for other in (0..count).filter(|other| *other != index) {
         set[other as usize / 64] |= 1 << (other % 64);

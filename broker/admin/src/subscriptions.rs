@@ -10,15 +10,17 @@ use axum::response::NoContent;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::partitions;
 use magnetar_broker_core::service::peers::topic_path;
-use magnetar_broker_topic::{Handle, SeekTarget, SourcePosition, StartPosition, TopicError};
+use magnetar_broker_topic::{Acked, Handle, SeekTarget, SourcePosition, StartPosition, TopicError};
 use magnetar_common::topic_name::TopicName;
 use magnetar_common::topic_name::encode;
+use magnetar_proto_base::ids::Position;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{JsonBody, Last, OptionalBody, Params, Subscription, Topic, check_new_subscription};
 use super::message_id::{MessageId, MessageIds, start_in_batch};
+use super::replay::all_but;
 use super::routes::Requirement::{Consume, ConsumeAll};
 use super::routes::{get, post, put};
 use super::subscription_changes::{self, Selection};
@@ -259,9 +261,29 @@ async fn skip_ids(
     Subscription(name): Subscription,
     body: JsonBody<MessageIds>,
 ) -> AdminResult<NoContent> {
-    let ids = body.json()?.positions()?;
-    targets::load(&service, &topic).await?.skip_ids(&name, ids).await?;
+    let ids = body.json()?.positions();
+    let topic = targets::load(&service, &topic).await?;
+    let mut skipped = Vec::new();
+    for (position, index) in ids {
+        skipped.push(acknowledgement(&topic, position, index).await?);
+    }
+    topic.skip_messages(&name, skipped).await?;
     Ok(NoContent)
+}
+
+/// Builds the acknowledgement of a whole entry, or of the message with this index in its batch.
+async fn acknowledgement(topic: &Handle, position: Position, index: Option<u32>) -> AdminResult<Acked> {
+    let Some(index) = index else { return Ok(Acked { position, remaining: Vec::new(), batch_size: None }) };
+    let count = match topic.read(position).await? {
+        Some(entry) => entries::messages_in(&entry)?,
+        None => 0,
+    };
+    if index >= count {
+        let reason = format!("there is no message {index} in entry {position}, so no messages were skipped");
+        return Err(AdminError::precondition(reason));
+    }
+    let remaining = if count > 1 { all_but(index, count) } else { Vec::new() };
+    Ok(Acked { position, remaining, batch_size: Some(count) })
 }
 
 async fn reset_to_time(

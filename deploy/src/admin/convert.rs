@@ -1,6 +1,7 @@
 //! Parses the argument values of admin commands: durations, sizes, message ids and numbers.
 
 use anyhow::{Context, Result, ensure};
+use magnetar_broker_admin::browse::Id;
 use serde_json::{Value, json};
 
 use super::verb::Values;
@@ -75,6 +76,16 @@ pub(super) fn message_id(text: &str) -> Result<Value> {
         }
     };
     Ok(json!({"ledgerId": ledger, "entryId": entry, "partitionIndex": -1}))
+}
+
+/// Works like [`message_id`], and also accepts "ledger:entry:partition:index", as `client browse` prints it.
+pub(super) fn full_message_id(text: &str) -> Result<Value> {
+    let Ok(id) = text.parse::<Id>() else { return message_id(text) };
+    let mut fields = message_id(&id.position.to_string())?;
+    if let Some(index) = id.index {
+        fields["batchIndex"] = index.into();
+    }
+    Ok(fields)
 }
 
 /// Parses an integer into a JSON request body.

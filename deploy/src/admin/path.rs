@@ -1,6 +1,7 @@
 //! Builds REST API paths from command-line arguments.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use magnetar_broker_admin::browse::Id;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -65,6 +66,7 @@ fn segment(name: &str, values: &Values) -> Result<String> {
     let value = values.get(argument)?;
     Ok(match name {
         "topic" => topic(value)?,
+        "topic:of-ids" => partition_of_ids(value, &values.all("messageId"))?,
         "topic:name" => {
             let path = topic(value)?;
             path.split_once('/').map_or_else(String::new, |(_domain, rest)| rest.to_owned())
@@ -103,6 +105,19 @@ fn topic(text: &str) -> Result<String> {
         namespace.local(),
         encode(topic.local())
     ))
+}
+
+/// Works like [`topic`], but returns the partition that the message ids name, if they name one.
+fn partition_of_ids(text: &str, ids: &[&str]) -> Result<String> {
+    let Ok(mut name) = text.parse::<TopicName>() else { return topic(text) };
+    for id in ids.iter().filter_map(|id| id.parse::<Id>().ok()) {
+        name = id.place(&name);
+        ensure!(
+            id.partition.is_none() || id.partition == name.partition(),
+            "message {id} is not in {name}; use one command for each partition"
+        );
+    }
+    topic(name.as_str())
 }
 
 /// Returns a topic's full REST path, starting with `/admin/v2`.

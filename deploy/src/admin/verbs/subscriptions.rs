@@ -4,7 +4,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::TOPIC;
-use crate::admin::convert::message_id;
+use crate::admin::convert::{full_message_id, message_id};
 use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post, put};
 
 const SUBSCRIPTION: Arg = option("subscription", Some('s'), "Name of the subscription").required();
@@ -14,7 +14,7 @@ fn position(values: &Values) -> Result<Option<Value>> {
 }
 
 fn positions(values: &Values) -> Result<Option<Value>> {
-    let ids: Vec<Value> = values.all("messageId").into_iter().map(message_id).collect::<Result<_>>()?;
+    let ids: Vec<Value> = values.all("messageId").into_iter().map(full_message_id).collect::<Result<_>>()?;
     Ok(Some(json!({"type": "messageId", "messageIds": ids})))
 }
 
@@ -71,13 +71,17 @@ pub(super) const VERBS: &[Verb] = &[
     ),
     post(
         "skip-by-id",
-        "/{topic}/subscription/{subscription}/skipByMessageIds",
+        "/{topic:of-ids}/subscription/{subscription}/skipByMessageIds",
         &[
             TOPIC,
             SUBSCRIPTION,
-            option("messageId", Some('m'), "Message id as ledger:entry; may be repeated or comma-separated")
-                .required()
-                .many(),
+            option(
+                "messageId",
+                Some('m'),
+                "Message id from `client browse`; may be repeated or comma-separated",
+            )
+            .required()
+            .many(),
         ],
         "Skip individual messages, for example to cancel delayed messages",
     )
@@ -89,7 +93,11 @@ pub(super) const VERBS: &[Verb] = &[
             TOPIC,
             SUBSCRIPTION,
             option("time", Some('t'), "Move to this publish time, given as a duration before now, e.g. 2h"),
-            option("messageId", Some('m'), "Move to this message: ledger:entry, earliest or latest"),
+            option(
+                "messageId",
+                Some('m'),
+                "Move to this message: an id from `client browse`, earliest or latest",
+            ),
             option(
                 "now",
                 None,
@@ -98,8 +106,8 @@ pub(super) const VERBS: &[Verb] = &[
         ],
         "Move a subscription's cursor to a time or a message",
     )
-    .or("messageId", "/{topic}/subscription/{subscription}/resetcursor")
-    .body(position),
+    .or("messageId", "/{topic:of-ids}/subscription/{subscription}/resetcursor")
+    .body(|values| values.find("messageId").map(full_message_id).transpose()),
     post(
         "expire-messages",
         "/{topic}/subscription/{subscription}/expireMessages/{expireTime:seconds}",
