@@ -269,6 +269,22 @@ fn is_ours(storage: &dyn Storage, dirs: &[DataDir], dir: &DataDir) -> Result<boo
     Ok(false)
 }
 
+/// Returns the role that a directory had, if it has the identity file of that role and of none of its configured ones.
+/// Blocks on disk I/O.
+pub(crate) fn former_role(storage: &dyn Storage, dirs: &[DataDir], dir: &DataDir) -> Option<String> {
+    if is_ours(storage, dirs, dir).ok()? {
+        return None;
+    }
+    storage.list(&dir.path).ok()?.iter().find_map(|name| {
+        let role = name.strip_suffix(".identity")?;
+        if role == "journal" {
+            return Some("a journal directory".to_owned());
+        }
+        let at: u32 = role.strip_prefix("ledgers-")?.parse().ok()?;
+        Some(format!("number {} in --ledger-dir", u64::from(at) + 1))
+    })
+}
+
 /// Returns an error if a directory holds another program's files. Runs before the bookie writes anything to
 /// the directories. Blocks on disk I/O.
 pub(crate) fn reject_foreign_dirs(storage: &dyn Storage, dirs: &[DataDir]) -> Result<(), IdentityError> {

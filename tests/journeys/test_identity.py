@@ -120,6 +120,15 @@ class Identity(unittest.TestCase):
         exchange("second", "first")
         start_and_stop()
 
+    def test_a_swapped_directory_is_refused_with_its_former_place(self):
+        bookie = self.on.bookie(self.etcd, "c", QUICK, ("one", "two"))
+        bookie.terminate()
+        bookie.wait()
+        role = f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0"
+        for journal, ledgers in (("c/journal", "c/two,c/one"), ("c/two", "c/one,c/journal")):
+            started = self.on.attempt(f"{role} --journal-dir {journal} --ledger-dir {ledgers}")
+            self.assertIn("c/two: it was number 2 in --ledger-dir", started.stderr)
+
     def test_a_bookie_that_returns_from_a_snapshot_cuts_no_ledger_short(self):
         on = self.on
         self.send(VALUES[:20])

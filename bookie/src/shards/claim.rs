@@ -129,6 +129,19 @@ impl ShardClaim {
         Ok(incomplete)
     }
 
+    /// Fails if a directory is listed in another place than the one for which it was initialised.
+    fn check_order(&self, storage: &dyn Storage) -> Result<(), IdentityError> {
+        for dir in &self.dirs {
+            if let Some(role) = identity::former_role(storage, &self.dirs, dir) {
+                let reason = format!(
+                    "it was {role}; mount and list the directories in the order of the bookie's first start"
+                );
+                return Err(unusable(&dir.path, reason));
+            }
+        }
+        Ok(())
+    }
+
     /// Adds the likely remedy to an error about a shard's folder.
     fn explain(&self, error: IdentityError) -> IdentityError {
         match error {
@@ -138,12 +151,6 @@ impl ShardClaim {
                     "it does not belong with {}; list this bookie's journal directories in the order of its first start",
                     other.display()
                 ),
-            ),
-            IdentityError::NotOurs { dir } if self.folders().any(|(folder, _)| folder.path == dir) => unusable(
-                &dir,
-                "it lacks the identity file for its place in --ledger-dir; list the ledger directories in the order of \
-                 the bookie's first start"
-                    .into(),
             ),
             error => error,
         }
@@ -167,6 +174,7 @@ pub(crate) fn inspect(
             return Err(IdentityError::Missing { dir: disk.to_owned() });
         }
         shard.dirs = identity::present(&**storage, std::mem::take(&mut shard.dirs));
+        shard.check_order(&**storage)?;
         identity::reject_foreign_dirs(&**storage, &shard.dirs).map_err(|error| shard.explain(error))?;
     }
     let mut locks = Vec::new();
