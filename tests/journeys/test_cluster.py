@@ -144,6 +144,12 @@ class Cluster(unittest.TestCase):
         self.assertIn("no message 40", on.attempt(f"admin topics skip-by-id t -s s -m {ids['b']},{ids['e']}0").stderr)
         self.assertEqual([message.data() for message in receive(on.client.subscribe("t", "s"), 2)], [b"b", b"e"])
 
+    def test_commands_for_a_namespace_say_that_they_leave_kafka_groups_alone(self):
+        for verb, advice in (("clear-backlog", "readers reset"), ("unsubscribe", "readers delete")):
+            done = self.on.attempt(f"admin namespaces {verb} public/default -s g")
+            self.assertEqual((done.returncode, done.stdout), (0, ""))
+            self.assertIn(advice, done.stderr)
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

@@ -31,6 +31,7 @@ pub(crate) struct Request {
     /// The command's name for error messages, e.g. "topics stats".
     what: String,
     call: Call,
+    note: Option<&'static str>,
 }
 
 impl Request {
@@ -38,6 +39,9 @@ impl Request {
     /// does not retry.
     pub(crate) fn run(&self, rest: &Rest, output: Output) -> anyhow::Result<String> {
         let response = rest.send(&self.call).map_err(|error| error.context(self.what.clone()))?;
+        if let Some(note) = self.note {
+            crate::output::note(note);
+        }
         Ok(output.text(&response))
     }
 }
@@ -81,7 +85,7 @@ impl FromArgMatches for Request {
         let call = verb
             .call(of_verb)
             .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{what}: {error}")))?;
-        Ok(Request { what, call })
+        Ok(Request { what, call, note: verb.note })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -26,6 +26,8 @@ pub(super) struct Verb {
     pub(super) instead: Option<(&'static str, &'static str)>,
     /// The name of the argument without which the command only shows what it would do, by a GET of the same path.
     pub(super) confirmation: Option<&'static str>,
+    /// A line for standard error after a success, which names what the command has left out.
+    pub(super) note: Option<&'static str>,
 }
 
 /// One command-line argument of an admin command.
@@ -127,7 +129,8 @@ macro_rules! methods {
                 let method = Method::$method;
                 let query = &[];
                 let instead = None;
-                Verb { name, about, method, path, args, query, body: empty, instead, confirmation: None }
+                let confirmation = None;
+                Verb { name, about, method, path, args, query, body: empty, instead, confirmation, note: None }
             }
         )*
     };
@@ -151,6 +154,10 @@ impl Verb {
 
     pub(super) const fn confirmed_by(self, name: &'static str) -> Self {
         Verb { confirmation: Some(name), ..self }
+    }
+
+    pub(super) const fn note(self, note: &'static str) -> Self {
+        Verb { note: Some(note), ..self }
     }
 
     pub(super) fn command(&self) -> Command {

@@ -99,11 +99,13 @@ pub(super) const VERBS: &[Verb] = &[
         &[NAMESPACE, SUBSCRIPTION],
         "Skip the backlog of all subscriptions in a namespace, or of those with the given name. Kafka's consumer groups need `readers reset`",
     )
-    .or("sub", "/namespaces/{namespace}/clearBacklog/{sub}"),
+    .or("sub", "/namespaces/{namespace}/clearBacklog/{sub}")
+    .note("Kafka consumer groups, if any, keep their lag; move them with `magnetar admin readers reset`"),
     post(
         "unsubscribe",
         "/namespaces/{namespace}/unsubscribe/{sub}",
         &[NAMESPACE, SUBSCRIPTION.required()],
         "Delete a subscription from every topic of a namespace. Kafka's consumer groups need `readers delete`",
-    ),
+    )
+    .note("Kafka consumer groups, if any, are kept; delete them with `magnetar admin readers delete`"),
 ];
