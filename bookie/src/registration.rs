@@ -8,6 +8,7 @@ use std::time::Duration;
 use magnetar_common::Environment;
 use magnetar_common::bookie_check;
 use magnetar_common::bookies::{SeenRegistration, ServiceInfo};
+use magnetar_common::layout;
 use magnetar_common::metadata::{Lease, MetadataError, SharedMetadata};
 use magnetar_proto_bookkeeper::BookieId;
 use tokio::sync::{oneshot, watch};
@@ -24,6 +25,8 @@ use crate::shards::Shards;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time that another process with the same id has to answer.
 const TWIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum number of consecutive attempts to write a registration that changes concurrently.
+const ATTEMPTS_MAX: usize = 8;
 
 /// A handle to the task that keeps the bookie registered.
 pub(crate) struct Registration {
@@ -98,7 +101,7 @@ impl Announcement {
     /// Registers the bookie under `lease`, as writable or read-only according to its current mode.
     async fn announce(&mut self, lease: &Lease) -> Result<(), RegistrationError> {
         let address = self.service.address();
-        loop {
+        for _ in 0..ATTEMPTS_MAX {
             let seen = check_has_no_twin(&self.metadata, &self.env, &self.bookie, &address).await?;
             let known = cookie::known_instance(&self.metadata, &self.bookie).await?;
             if known != Some(self.instance.to_string()) {
@@ -109,6 +112,7 @@ impl Announcement {
                 return Ok(());
             }
         }
+        Err(MetadataError::Conflict { key: layout::bookie(&self.bookie) }.into())
     }
 
     /// Acquires a new lease and registers the bookie under it.
