@@ -267,6 +267,8 @@ impl Bookie {
             service: ServiceInfo { host, port, tls: config.tls.is_some(), rack: config.rack.clone() },
             ttl: config.lease_ttl,
             mode: shards.watch_mode(),
+            is_guarded: is_repairable,
+            displaced: None,
         };
         let registration = match announcement.start().await {
             Ok(registration) => registration,

@@ -1,6 +1,9 @@
 //! Keeps the bookie registered in the metadata store, as writable or read-only, while it serves requests.
 //! When the engine starts to reject adds, the registration must change to read-only without a
 //! delay. A registration never replaces that of a reachable copy of the bookie, and needs the bookie's own cookie.
+//!
+//! A copy that cannot reach its original takes it for crashed, and replaces its registration. The original has the newer
+//! data, so it writes its registration again. The copy then sees that the session that it displaced is alive, and stops.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +12,7 @@ use magnetar_common::Environment;
 use magnetar_common::bookie_check;
 use magnetar_common::bookies::{SeenRegistration, ServiceInfo};
 use magnetar_common::layout;
-use magnetar_common::metadata::{Lease, MetadataError, SharedMetadata};
+use magnetar_common::metadata::{Lease, MetadataError, SharedMetadata, Value, Watch};
 use magnetar_proto_bookkeeper::BookieId;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -43,6 +46,36 @@ pub(crate) struct Announcement {
     pub(crate) service: ServiceInfo,
     pub(crate) ttl: Duration,
     pub(crate) mode: watch::Receiver<Mode>,
+    /// Whether the bookie restores a registration that was replaced or removed during its session. A program that embeds
+    /// a bookie may register it at another address.
+    pub(crate) is_guarded: bool,
+    /// The last registration of another session that this process has replaced.
+    pub(crate) displaced: Option<Value>,
+}
+
+/// Whether the bookie has already been registered under a lease.
+#[derive(Clone, Copy)]
+enum Session {
+    New,
+    Established,
+}
+
+/// Watches on both registration keys of a bookie.
+struct KeyWatches {
+    writable: Watch,
+    read_only: Watch,
+}
+
+impl KeyWatches {
+    /// Resolves when a key may have changed, and never once the store is closed. Cancel-safe.
+    async fn changed(&mut self) {
+        tokio::select! {
+            biased;
+            Some(_) = self.writable.next() => {}
+            Some(_) = self.read_only.next() => {}
+            else => std::future::pending::<()>().await,
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -99,16 +132,31 @@ pub(crate) async fn check_has_no_twin(
 
 impl Announcement {
     /// Registers the bookie under `lease`, as writable or read-only according to its current mode.
-    async fn announce(&mut self, lease: &Lease) -> Result<(), RegistrationError> {
+    async fn announce(&mut self, lease: &Lease, session: Session) -> Result<(), RegistrationError> {
         let address = self.service.address();
         for _ in 0..ATTEMPTS_MAX {
-            let seen = check_has_no_twin(&self.metadata, &self.env, &self.bookie, &address).await?;
+            let seen = match session {
+                Session::New => check_has_no_twin(&self.metadata, &self.env, &self.bookie, &address).await?,
+                Session::Established => SeenRegistration::read(&self.metadata, &self.bookie).await?,
+            };
+            let foreign = seen.record().filter(|record| record.lease != Some(lease.id())).cloned();
+            // An equal or older version comes from a restored metadata store, and not from a running process.
+            if let (Some(now), Some(displaced)) = (&foreign, &self.displaced)
+                && now.lease == displaced.lease
+                && now.version > displaced.version
+            {
+                let address = seen.address().unwrap_or_default();
+                return Err(RegistrationError::Twin { bookie: self.bookie.clone(), address });
+            }
             let known = cookie::known_instance(&self.metadata, &self.bookie).await?;
             if known != Some(self.instance.to_string()) {
                 return Err(RegistrationError::Forgotten(self.bookie.clone()));
             }
             let is_read_only = self.mode.borrow_and_update().is_read_only();
             if seen.replace(&self.metadata, &self.service, is_read_only, lease.id()).await? {
+                if foreign.is_some() {
+                    self.displaced = foreign;
+                }
                 return Ok(());
             }
         }
@@ -118,12 +166,12 @@ impl Announcement {
     /// Acquires a new lease and registers the bookie under it.
     async fn register(&mut self) -> Result<Lease, RegistrationError> {
         let lease = self.metadata.grant_lease(self.ttl).await?;
-        self.announce(&lease).await?;
+        self.announce(&lease, Session::New).await?;
         Ok(lease)
     }
 
-    /// Registers the bookie, and spawns a task that registers it again whenever its mode changes or its lease
-    /// is lost.
+    /// Registers the bookie, and spawns a task that registers it again whenever its mode changes, or its lease
+    /// or its registration is lost.
     pub(crate) async fn start(mut self) -> Result<Registration, RegistrationError> {
         let lease = self.register().await?;
         let (stop, stopped) = oneshot::channel();
@@ -131,20 +179,24 @@ impl Announcement {
         Ok(Registration { stop, task })
     }
 
-    /// Announces a new mode. Returns false if the write may or may not have been applied. Registering under a new
-    /// lease overwrites it in either case.
-    async fn announce_change(&mut self, lease: &Lease) -> bool {
-        if let Err(error) = self.announce(lease).await {
-            tracing::warn!(
-                bookie = %self.bookie,
-                %error,
-                "could not update the bookie's registration with its new mode; registering under a new lease"
-            );
-            return false;
+    /// Resolves once the bookie is not registered under `lease`, and never without watches. Cancel-safe.
+    async fn taken(&self, lease: &Lease, watches: Option<&mut KeyWatches>) {
+        let Some(watches) = watches else { return std::future::pending().await };
+        loop {
+            let Ok(seen) = SeenRegistration::read(&self.metadata, &self.bookie).await else {
+                self.env.clock.sleep(RETRY_DELAY).await;
+                continue;
+            };
+            if seen.record().and_then(|record| record.lease) != Some(lease.id()) {
+                tracing::warn!(
+                    bookie = %self.bookie,
+                    registered_address = ?seen.address(),
+                    "the bookie's registration was removed, or replaced by another process; trying to restore it"
+                );
+                return;
+            }
+            watches.changed().await;
         }
-        let mode = *self.mode.borrow();
-        tracing::info!(bookie = %self.bookie, %mode, "updated the bookie registration");
-        true
     }
 
     /// Stops the bookie, because readers would not find the entries that it accepts.
@@ -156,19 +208,37 @@ impl Announcement {
     }
 
     async fn keep_registered(mut self, mut lease: Lease, mut stopped: oneshot::Receiver<()>) {
+        let mut watches = self.is_guarded.then(|| KeyWatches {
+            writable: self.metadata.watch(&layout::bookie(&self.bookie)),
+            read_only: self.metadata.watch(&layout::bookie_read_only(&self.bookie)),
+        });
         loop {
             let mut mode = self.mode.clone();
-            tokio::select! {
+            let has_lease = tokio::select! {
+                biased;
                 _ = &mut stopped => {
                     lease.revoke().await;
                     return;
                 }
-                Ok(()) = mode.changed() => {
-                    if self.announce_change(&lease).await {
+                () = lease.lost() => false,
+                Ok(()) = mode.changed() => true,
+                () = self.taken(&lease, watches.as_mut()) => true,
+            };
+            if has_lease {
+                match self.announce(&lease, Session::Established).await {
+                    Ok(()) => {
+                        let mode = *self.mode.borrow();
+                        tracing::info!(bookie = %self.bookie, %mode, "updated the bookie registration");
                         continue;
                     }
+                    // The write may or may not have been applied. A new lease overwrites it in either case.
+                    Err(RegistrationError::Metadata(error)) => tracing::warn!(
+                        bookie = %self.bookie,
+                        %error,
+                        "could not update the bookie's registration; registering under a new lease"
+                    ),
+                    Err(refusal) => return self.give_way(refusal),
                 }
-                () = lease.lost() => {}
             }
             tracing::warn!(
                 bookie = %self.bookie,

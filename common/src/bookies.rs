@@ -128,9 +128,14 @@ impl SeenRegistration {
         Ok(Self { id: id.clone(), writable, read_only, cookie })
     }
 
+    /// Returns the registration, if there is one.
+    pub fn record(&self) -> Option<&Value> {
+        self.writable.as_ref().or(self.read_only.as_ref())
+    }
+
     /// Returns the registered address, if there is one.
     pub fn address(&self) -> Option<String> {
-        let registered = self.writable.as_ref().or(self.read_only.as_ref())?;
+        let registered = self.record()?;
         Some(ServiceInfo::decode(&self.id, registered.bytes.clone())?.address())
     }
 

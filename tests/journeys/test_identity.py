@@ -62,6 +62,18 @@ class Identity(unittest.TestCase):
             started = self.on.attempt(f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 {places}")
             self.assertIn("already running", started.stderr)
 
+    def test_a_clone_that_cannot_reach_its_original_exits(self):
+        on = self.on
+        unreachable = f"127.0.0.1:{on.closed_port()}"
+        self.bookies["c"] = original = on.bookie(self.etcd, "c", f"{QUICK} --advertise {unreachable}")
+        self.copy_while_running("c", "clone")
+        places = "--bookie-id c --journal-dir clone/journal --ledger-dir clone/ledgers"
+        for address in ("127.0.0.1", unreachable):
+            clone = on.spawn(f"bookie {self.etcd} --bind 127.0.0.1 --port 0 --http-port 0 --advertise {address} {places} {QUICK}")
+            self.assertIn(f"already running at {unreachable}", clone.communicate(timeout=SOON)[1])
+        self.assertIn("is registered", on.attempt(f"bookie readmit c {self.etcd}").stderr)
+        self.assertIsNone(original.poll())
+
     def test_only_one_of_the_copies_that_start_together_runs(self):
         on = self.on
         self.bookies["a"].terminate()
