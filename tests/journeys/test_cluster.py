@@ -150,6 +150,13 @@ class Cluster(unittest.TestCase):
             self.assertEqual((done.returncode, done.stdout), (0, ""))
             self.assertIn(advice, done.stderr)
 
+    def test_a_policy_for_one_partition_is_refused(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 4")
+        on.text(f"{TOPICS}/t/messageTTL?messageTTL=600", 600)
+        status = on.open(f"{TOPICS}/t-partition-1/messageTTL", 1).status
+        self.assertEqual((status, on.text(f"{TOPICS}/t-partition-0/messageTTL")), (412, "600"))
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

@@ -21,6 +21,9 @@ use super::extract::Params;
 use super::message_id::MessageId;
 use super::targets;
 
+/// The query parameter that marks a request to a partition as a part of a request to its whole topic.
+pub(super) const WHOLE_TOPIC: &str = "magnetarWholeTopic";
+
 /// Returns whether the request or its response has a count or a message id, which is valid in one partition only.
 fn needs_one_partition(path: &[&str], body: &[u8]) -> bool {
     match path {
@@ -76,7 +79,7 @@ pub(super) async fn to_partitions(
             partitions::check_no_consumers(service, topics, &name).await?;
         }
     }
-    let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let query = head.uri.query().map(|query| format!("&{query}")).unwrap_or_default();
     let caller = head.extensions.get::<Caller>();
     let call = |partition: TopicName| {
         let method = head.method.clone();
@@ -85,11 +88,12 @@ pub(super) async fn to_partitions(
         async move {
             let located = service.ownership.locate(&partition, LookupOptions::default()).await?;
             let (Located::Serves(owner) | Located::Ask { broker: owner, .. }) = located;
-            let path = format!("{}/{rest}{query}", topic_path(&partition));
-            service
-                .call_broker_for(caller, &owner, method, path.trim_end_matches('/'), body)
-                .await
-                .map_err(AdminError::from)
+            let path = format!(
+                "{}/{}?{WHOLE_TOPIC}=true{query}",
+                topic_path(&partition),
+                rest.trim_end_matches('/')
+            );
+            service.call_broker_for(caller, &owner, method, &path, body).await.map_err(AdminError::from)
         }
     };
     let responses: Vec<PeerAnswer> = stream::iter(targets::expand(service, topic).await?)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, MatchedPath};
+use axum::http::Method;
 use axum::http::request::Parts;
 use axum::response::NoContent;
 use axum::{Extension, Json};
@@ -14,12 +15,14 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_broker_topic::policies::{Kind, POLICIES, Policy};
 use magnetar_common::bookies::Bookies;
+use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::error::{AdminError, AdminResult, not_implemented};
 use super::extract::{InPath, JsonBody, Last, Namespace, OptionalBody, Params, Topic};
+use super::fan_out::WHOLE_TOPIC;
 use super::responses::{JsonOf, OrNoContent};
 use super::routes::Requirement::TenantAdmin;
 use super::routes::{delete, get, post, put};
@@ -79,11 +82,29 @@ impl FromRequestParts<Arc<BrokerService>> for Level {
         let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
         if route.contains("{topic}") {
             let Topic(topic) = Topic::from_request_parts(parts, service).await?;
+            if parts.method != Method::GET {
+                let params = Params::from_request_parts(parts, service).await?;
+                check_whole_topic(service, &topic, &params).await?;
+            }
             return Ok(Level::Topic(topic));
         }
         let Namespace(name) = Namespace::from_request_parts(parts, service).await?;
         Ok(Level::Namespace(name))
     }
+}
+
+/// Refuses a change of policies that names one partition, because it would apply to all partitions.
+async fn check_whole_topic(service: &BrokerService, topic: &TopicName, params: &Params) -> AdminResult<()> {
+    if topic.partition().is_none() || params.flag(WHOLE_TOPIC) {
+        return Ok(());
+    }
+    let whole = topic.without_partition();
+    // A broker of an earlier release forwards a change of the whole topic without the parameter.
+    let version = format_version::read(&service.metadata).await.map_err(StoreError::from)?;
+    if version < FormatVersion::NEWEST || service.store.partitions(&whole).await?.is_none() {
+        return Ok(());
+    }
+    Err(AdminError::precondition(format!("a partition has no policies of its own; change those of {whole}")))
 }
 
 impl Level {
@@ -336,7 +357,8 @@ async fn remove(service: Service, level: Level, Last(path): Last<String>) -> Adm
 
 /// Removes all policies of the topic, so that the namespace's apply. Kafka's topic id is stored beside them and must stay,
 /// because committed offsets are valid only with it.
-async fn remove_all(service: Service, Topic(topic): Topic) -> AdminResult<NoContent> {
+async fn remove_all(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
+    check_whole_topic(&service, &topic, &params).await?;
     let keep_only_id = |own: &mut Map<String, Value>| {
         let id = own.get(OWN_PROPERTY).and_then(|kafka| kafka.get("id")).cloned();
         *own = Map::from_iter(id.map(|id| (OWN_PROPERTY.to_owned(), json!({ "id": id }))));
