@@ -157,6 +157,14 @@ class Cluster(unittest.TestCase):
         status = on.open(f"{TOPICS}/t-partition-1/messageTTL", 1).status
         self.assertEqual((status, on.text(f"{TOPICS}/t-partition-0/messageTTL")), (412, "600"))
 
+    def test_an_expiry_up_to_a_message_keeps_the_rest_of_its_batch(self):
+        on = self.on
+        on.admin("topics create-subscription t -s s")
+        on.send("t", "abcdef", batch=3)
+        ledger = int(on.browse("t")[0]["id"].split(":")[0])
+        on.text(f"{TOPICS}/t/subscription/s/expireMessages", {"ledgerId": ledger, "entryId": 0, "batchIndex": 1})
+        self.assertEqual(receive(on.client.subscribe("t", "s"), 1)[0].data(), b"c")
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

@@ -51,13 +51,18 @@ impl MessageId {
         }
     }
 
+    pub(super) fn batch_index(&self) -> Option<u32> {
+        let MessageId::Id(fields) = self else { return None };
+        u32::try_from(fields.batch_index?).ok()
+    }
+
     /// Returns the entry's position and the index of the first message to deliver from its batch, or `None`
     /// if the id has no batch index.
     pub(super) fn in_batch(&self) -> Option<(Position, u32)> {
-        let MessageId::Id(IdFields { ledger_id, entry_id, batch_index, is_excluded, .. }) = self else {
+        let MessageId::Id(IdFields { ledger_id, entry_id, is_excluded, .. }) = self else {
             return None;
         };
-        let index = batch_index.and_then(|index| u32::try_from(index).ok())?;
+        let index = self.batch_index()?;
         let position = Position::new(LedgerId::from_wire(*ledger_id)?, EntryId::from_wire(*entry_id)?);
         Some((position, index + u32::from(*is_excluded)))
     }
@@ -119,14 +124,19 @@ fn after(start: StartPosition, excluded: bool) -> StartPosition {
     }
 }
 
-/// Returns the start position for message `first` of a batch of `size` messages, or the position after the
-/// batch if `first` is out of range.
-pub(super) fn start_in_batch(position: Position, first: u32, size: u32) -> StartPosition {
+/// Returns the ack set of a batch of `size` messages, of which those from `first` on are unacknowledged.
+pub(super) fn ack_set_from(first: u32, size: u32) -> Vec<u64> {
     let wanted = |word: u32| {
         let bits = (0..64).filter(|bit| (first..size).contains(&(word * 64 + bit)));
         bits.fold(0, |set, bit| set | 1_u64 << bit)
     };
-    let ack_set = if first == 0 { Vec::new() } else { (0..size.div_ceil(64)).map(wanted).collect() };
+    (0..size.div_ceil(64)).map(wanted).collect()
+}
+
+/// Returns the start position for message `first` of a batch of `size` messages, or the position after the
+/// batch if `first` is out of range.
+pub(super) fn start_in_batch(position: Position, first: u32, size: u32) -> StartPosition {
+    let ack_set = if first == 0 { Vec::new() } else { ack_set_from(first, size) };
     after(StartPosition::At { position, ack_set }, first >= size)
 }
 

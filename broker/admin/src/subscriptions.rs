@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{JsonBody, Last, OptionalBody, Params, Subscription, Topic, check_new_subscription};
-use super::message_id::{MessageId, MessageIds, start_in_batch};
+use super::message_id::{MessageId, MessageIds, ack_set_from, start_in_batch};
 use super::replay::all_but;
 use super::routes::Requirement::{Consume, ConsumeAll};
 use super::routes::{get, post, put};
@@ -345,9 +345,23 @@ async fn expire_up_to(
     Subscription(name): Subscription,
     body: JsonBody<MessageId>,
 ) -> AdminResult<NoContent> {
-    if let Some((last, included)) = body.json()?.entry()? {
-        targets::load(&service, &topic).await?.expire_up_to(&name, last, included).await?;
+    let id = body.json()?;
+    let Some((last, mut included)) = id.entry()? else { return Ok(NoContent) };
+    let topic = targets::load(&service, &topic).await?;
+    if let Some(index) = id.batch_index()
+        && let Some(entry) = topic.read(last).await?
+    {
+        let size = entries::messages_in(&entry)?;
+        let first_kept = index + u32::from(included);
+        included = first_kept >= size;
+        if (1..size).contains(&first_kept) {
+            let remaining = ack_set_from(first_kept, size);
+            topic
+                .skip_messages(&name, vec![Acked { position: last, remaining, batch_size: Some(size) }])
+                .await?;
+        }
     }
+    topic.expire_up_to(&name, last, included).await?;
     Ok(NoContent)
 }
 
