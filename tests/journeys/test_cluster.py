@@ -165,6 +165,17 @@ class Cluster(unittest.TestCase):
         on.text(f"{TOPICS}/t/subscription/s/expireMessages", {"ledgerId": ledger, "entryId": 0, "batchIndex": 1})
         self.assertEqual(receive(on.client.subscribe("t", "s"), 1)[0].data(), b"c")
 
+    def test_readers_are_listed_while_their_bundles_have_no_owner(self):
+        on = self.on
+        self.spread("t")
+        on.admin("topics create-subscription t -s s")
+        for broker in (self.other, on.process):
+            broker.terminate()
+            broker.wait()
+        for _ in range(2):
+            on.broker(f"broker {self.etcd} --lease 20")
+        self.assertEqual(on.admin("readers list t")["problems"], [])
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

@@ -73,7 +73,14 @@ pub(crate) async fn at_owner<T: DeserializeOwned>(
     topic: &TopicName,
     work: Work,
 ) -> AdminResult<T> {
-    let Some(owner) = service.remote_owner(topic).await? else {
+    let mut remote = service.remote_owner(topic).await?;
+    // A request to `PATH` is not redirected, so a bundle without an owner must be assigned first.
+    if remote.is_some()
+        && let Some(owner) = service.serving(topic).await
+    {
+        remote = (owner.http_url != service.advertised.http_url).then_some(owner);
+    }
+    let Some(owner) = remote else {
         return serde_json::from_value(Box::pin(perform(service, topic, work)).await?)
             .map_err(AdminError::internal);
     };
