@@ -153,6 +153,24 @@ class Repair(unittest.TestCase):
         on.run(f"bookie drain b0 {etcd}")
         wait_for(lambda: metric(scrape(bookie), "bookie_SERVER_STATUS") == 0)
 
+    def test_a_bookie_is_not_forgotten_by_force_while_the_other_replica_has_just_crashed(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        flags = "--journal-segment 8MiB --journal-limit 16MiB"
+        stopped, crashed = (on.bookie(etcd, name, flags) for name in ("b0", "b1"))
+        on.broker(f"broker {etcd} --ensemble 2 --write-quorum 2 --ack-quorum 2")
+        on.admin("topics create-subscription t -s s")
+        on.send("t", ["stored"])
+        on.admin("topics unload t")
+        stopped.terminate()
+        stopped.wait()
+        crashed.kill()
+        crashed.wait()
+        refused = on.attempt(f"bookie forget b0 --force {etcd}")
+        self.assertIn("b1 is registered but does not respond", refused.stderr, refused.stdout)
+        on.bookie(etcd, "b1", flags)
+        on.run(f"bookie forget b0 --force {etcd}")
+
     def test_a_blocked_drain_gives_the_reason(self):
         on = self.start()
         on.send("t", ["stored"])

@@ -20,6 +20,7 @@ use crate::reused_ids;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
+use magnetar_common::bookies::Bookies;
 use magnetar_common::ledger_scan::LedgerScan;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest};
@@ -72,13 +73,20 @@ impl Loss {
 #[magnetar_common::boxed]
 pub async fn find<'a>(client: &'a Client, select: Select<'a>) -> Result<Vec<Loss>, LedgerError> {
     let suspicions = Suspicions::read(client).await?;
+    let bookies = client.directory().now();
     let mut scan = LedgerScan::new(client.metadata_store().clone(), client.env().clock.clone());
     let mut losses = Vec::new();
+    let mut responding = BTreeSet::new();
     while let Some(page) = scan.next().await? {
         let mut searches = Vec::new();
         for (ledger, record) in page {
-            if suspicions.is_at_risk(ledger, &record) && select(&record).is_some() {
+            if select(&record).is_none() {
+                continue;
+            }
+            if suspicions.is_at_risk(ledger, &record) {
                 searches.push(examine(client, ledger, record));
+            } else {
+                check_survivors(client, &bookies, ledger, &record, &mut responding).await?;
             }
         }
         let found: Vec<Loss> = stream::iter(searches).buffered(CONCURRENCY_MAX).try_collect().await?;
@@ -86,6 +94,32 @@ pub async fn find<'a>(client: &'a Client, select: Select<'a>) -> Result<Vec<Loss
             .extend(found.into_iter().filter(|loss| !loss.entries.is_empty() || loss.unknown_from.is_some()));
     }
     Ok(losses)
+}
+
+/// Fails if the ledger has an unregistered bookie and another one that does not respond. A bookie that has crashed stays
+/// registered until its session expires. The bookies in `responding` are not asked again.
+async fn check_survivors(
+    client: &Client,
+    bookies: &Bookies,
+    ledger: LedgerId,
+    record: &LedgerMetadata,
+    responding: &mut BTreeSet<BookieId>,
+) -> Result<(), LedgerError> {
+    let members = Vec::from_iter(record.segments.values().flatten());
+    if members.iter().all(|bookie| bookies.is_registered(bookie)) {
+        return Ok(());
+    }
+    for bookie in members {
+        if !bookies.is_registered(bookie) || responding.contains(bookie) {
+            continue;
+        }
+        let response = client.pool().get(bookie, ledger).read(ledger, None, Flags::NONE, None).await;
+        if !matches!(response, Some((Code::Ok | Code::NoEntry | Code::NoLedger | Code::Io, _))) {
+            return Err(not_responding(ledger, bookie));
+        }
+        responding.insert(bookie.clone());
+    }
+    Ok(())
 }
 
 async fn examine(client: &Client, ledger: LedgerId, record: LedgerMetadata) -> Result<Loss, LedgerError> {
