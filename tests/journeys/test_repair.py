@@ -171,6 +171,22 @@ class Repair(unittest.TestCase):
         on.bookie(etcd, "b1", flags)
         on.run(f"bookie forget b0 --force {etcd}")
 
+    def test_large_entries_that_follow_small_ones_are_copied_at_the_first_attempt(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        drained = on.bookie(etcd, "b0", QUICK)
+        on.broker(f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1")
+        on.admin("topics create-subscription t -s s")
+        sizes = [1] * 600 + [4_000_000] * 24
+        on.send("t", [bytes(size) for size in sizes])
+        on.admin("topics unload t")
+        on.bookie(etcd, "b1", QUICK)
+        on.run(f"bookie drain b0 {etcd}")
+        self.assertNotRegex((on.folder / "log").read_text(), "did not store entry")
+        drained.terminate()
+        consumer = on.client.subscribe("t", "s")
+        self.assertEqual([len(consumer.receive(SOON * 1000).data()) for _ in sizes], sizes)
+
     def test_a_blocked_drain_gives_the_reason(self):
         on = self.start()
         on.send("t", ["stored"])

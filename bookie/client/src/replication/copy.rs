@@ -19,7 +19,8 @@ use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::v2::{self, Flags, MasterKey};
 use magnetar_proto_bookkeeper::{BookieId, Code, master_key};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The flags for re-replication adds. A fenced ledger accepts them, and they have normal priority.
 const FLAGS: Flags = Flags { fencing: false, recovery_add: true, high_priority: false };
@@ -27,6 +28,8 @@ const FLAGS: Flags = Flags { fencing: false, recovery_add: true, high_priority: 
 const WINDOW_ENTRIES_MAX: usize = 256;
 /// Maximum number of bytes that are copied concurrently, estimated from the sizes of the previous entries.
 const WINDOW_BYTES: u64 = 4 << 20;
+/// Number of bytes beyond which the entries of an underestimated window are dropped on arrival, and read again later.
+const KEPT_BYTES_MAX: u64 = 2 * WINDOW_BYTES;
 
 /// An error that stopped the copying of entries. Entries that were already copied remain on the target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -111,15 +114,29 @@ impl<'a> EntryCopier<'a> {
         let mut copied = 0;
         let mut unreadable = None;
         let silent = Mutex::new(BTreeSet::new());
-        while entries.peek().is_some() {
+        let mut deferred: VecDeque<EntryId> = VecDeque::new();
+        while !deferred.is_empty() || entries.peek().is_some() {
             let fitting = self.window_bytes.min(WINDOW_BYTES) / average_bytes.max(1);
             let window = usize::try_from(fitting).unwrap_or(usize::MAX).clamp(1, WINDOW_ENTRIES_MAX);
-            let ids: Vec<EntryId> = entries.by_ref().take(window).collect();
-            let reads = ids.iter().map(|entry| self.read(*entry, ensemble, last_resort, to, &silent));
+            let retried = window.min(deferred.len());
+            let mut ids = Vec::from_iter(deferred.drain(..retried));
+            ids.extend(entries.by_ref().take(window - retried));
+            let received = AtomicU64::new(0);
+            let mut reads = Vec::with_capacity(ids.len());
+            for entry in &ids {
+                let read = self.read(*entry, ensemble, last_resort, to, &silent);
+                let received = &received;
+                reads.push(async move {
+                    let (head, payload) = read.await?;
+                    let before = received.fetch_add(payload.len() as u64, Ordering::Relaxed);
+                    Ok::<_, CopyError>((before < KEPT_BYTES_MAX).then_some((head, payload)))
+                });
+            }
             let mut bodies = Vec::with_capacity(ids.len());
             for (entry, read) in ids.iter().zip(join_all(reads).await) {
                 match read {
-                    Ok(body) => bodies.push((*entry, body)),
+                    Ok(Some(body)) => bodies.push((*entry, body)),
+                    Ok(None) => deferred.push_back(*entry),
                     Err(error) => drop(unreadable.get_or_insert(error)),
                 }
             }
@@ -130,6 +147,9 @@ impl<'a> EntryCopier<'a> {
                 bodies.iter().map(|(_, (head, payload))| (head.len() + payload.len()) as u64).sum();
             // The window grows slowly, because large entries may follow small ones.
             average_bytes = (bytes / bodies.len() as u64).max(average_bytes / 2);
+            if received.load(Ordering::Relaxed) >= KEPT_BYTES_MAX {
+                average_bytes = average_bytes.max(WINDOW_BYTES);
+            }
             copied += bodies.len() as u64;
             self.write(bodies, to).await?;
             self.metrics.bytes_written.add(bytes);
