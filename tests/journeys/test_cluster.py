@@ -176,6 +176,15 @@ class Cluster(unittest.TestCase):
             on.broker(f"broker {self.etcd} --lease 20")
         self.assertEqual(on.admin("readers list t")["problems"], [])
 
+    def test_an_unreachable_partition_is_the_reason_that_why_gives(self):
+        on = self.on
+        self.spread("t")
+        on.admin("topics create-subscription t -s s")
+        on.send("t", "a" * PARTITIONS)
+        self.other.kill()
+        self.other.wait()
+        self.assertIn("could not reach broker", on.admin("topics why t s")["because"])
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

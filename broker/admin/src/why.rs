@@ -110,10 +110,12 @@ async fn why(
             .pop()
             .map_or_else(|| Ok(stalled("no client has used any partition yet")), |(_, error)| error);
     }
+    let failed =
+        responses.iter().position(|(_, response)| response.as_ref().is_err_and(|error| error.is_transient()));
     let responses = responses
         .into_iter()
         .map(|(name, response)| (name, response.unwrap_or_else(|error| stalled(error.to_string()))));
-    Ok(merged(&responses.collect::<Vec<_>>()))
+    Ok(merged(&responses.collect::<Vec<_>>(), failed))
 }
 
 async fn diagnose_partition(
@@ -166,8 +168,8 @@ async fn bookie_shortage(service: &BrokerService, topic: &TopicName) -> Option<S
 }
 
 /// Merges the partitions' diagnoses. The result gives the reason of the worst-affected partition, and its
-/// evidence lists the reasons of all.
-fn merged(responses: &[(String, Why)]) -> Why {
+/// evidence lists the reasons of all. `failed` is the index of an unavailable partition, which is the worst.
+fn merged(responses: &[(String, Why)], failed: Option<usize>) -> Why {
     // An idle partition is not the cause of a problem while other partitions deliver messages.
     let is_delivered = responses.iter().any(|(_, why)| number(why, "deliveredMessages") > 0);
     let is_unused =
@@ -176,10 +178,9 @@ fn merged(responses: &[(String, Why)]) -> Why {
         let figures = ["backlogEntries", "deliveredMessages", "storedEntries"].map(|name| number(why, name));
         (!is_unused(why), !why.flowing, figures)
     };
-    let (name, worst) = responses
-        .iter()
-        .rev()
-        .max_by_key(|(_, why)| weight(why))
+    let (name, worst) = failed
+        .and_then(|index| responses.get(index))
+        .or_else(|| responses.iter().rev().max_by_key(|(_, why)| weight(why)))
         .expect("at least one partition was diagnosed");
     let because = if responses.iter().all(|(_, why)| why.because == worst.because) {
         format!("in each partition: {}", worst.because)
