@@ -185,6 +185,11 @@ class Cluster(unittest.TestCase):
         self.other.wait()
         self.assertIn("could not reach broker", on.admin("topics why t s")["because"])
 
+    def test_a_support_bundle_covers_a_partitioned_topic(self):
+        self.on.admin("topics create-partitioned-topic t -p 2")
+        self.on.send("t", "ab")
+        self.assertIn("(0 could not be collected)", self.on.run(f"bundle --topic t --ports {self.on.closed_port()}"))
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use flate2::write::GzEncoder;
 use magnetar_common::clock::{Clock, SystemClock};
+use serde_json::Value;
 
 use super::{doctor, units};
 use crate::admin::topic_path;
@@ -24,6 +25,7 @@ const BROKER_ENDPOINTS: [(&str, &str); 5] = [
     ("racks.json", "/admin/v2/bookies/racks-info"),
 ];
 const TOPIC_ENDPOINTS: [&str; 3] = ["why", "timeline", "internalStats"];
+const PARTITIONED_ENDPOINTS: [&str; 2] = ["why", "partitioned-internalStats"];
 const MACHINE_FILES: [&str; 4] = ["/proc/version", "/proc/loadavg", "/proc/meminfo", "/proc/self/limits"];
 
 #[derive(Debug, clap::Args)]
@@ -47,9 +49,12 @@ pub(super) async fn run(args: Args) -> Result<()> {
     let mut calls = Vec::from(BROKER_ENDPOINTS.map(|(name, path)| (name.to_owned(), path.to_owned())));
     for (number, topic) in (1..).zip(&args.topic) {
         let path = topic_path(topic)?;
-        calls.extend(
-            TOPIC_ENDPOINTS.map(|call| (format!("topic-{number}/{call}.json"), format!("{path}/{call}"))),
-        );
+        let record = tokio::task::block_in_place(|| rest.get::<Value>(&format!("{path}/partitions")));
+        let is_partitioned = record.is_ok_and(|record| record["partitions"].as_u64() > Some(0));
+        let endpoints: &[&str] = if is_partitioned { &PARTITIONED_ENDPOINTS } else { &TOPIC_ENDPOINTS };
+        for call in endpoints {
+            calls.push((format!("topic-{number}/{call}.json"), format!("{path}/{call}")));
+        }
     }
     let machine = MACHINE_FILES.map(|path| std::fs::read_to_string(path).unwrap_or_default()).join("\n");
     let mut files = vec![
