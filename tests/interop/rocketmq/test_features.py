@@ -277,6 +277,15 @@ class Features(unittest.TestCase):
         self.assertEqual(self.refusal(lambda: client.send("t", largest, note="x" * 20_000)).code, 13)
         self.assertEqual(self.refusal(lambda: client.send("t", largest, note="x" * 20_000, TIMER_DELAY_SEC=60)).code, 13)
 
+    def test_a_group_keeps_its_offset_in_its_retries_without_subscription_auto_creation(self):
+        on, client = self.start()
+        on.text("/admin/v2/namespaces/public/default/autoSubscriptionCreation", {"allowAutoSubscriptionCreation": False})
+        client.send("%RETRY%g", "retry")
+        self.assertIn("auto-creation", self.refusal(lambda: client.commit("%RETRY%g", 1, group="other")).remark)
+        client.commit("%RETRY%g", 1)
+        on.admin("namespaces unload public/default")
+        self.assertEqual(client.offset("%RETRY%g"), 1)
+
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()
         client.create("t")

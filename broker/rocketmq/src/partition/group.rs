@@ -15,10 +15,10 @@ use tokio::sync::Notify;
 use super::Partition;
 use super::popping::Engine;
 use super::reading::{Found, Purpose};
-use crate::Rocket;
 use crate::calls::{Answer, GroupWork, Pull, Pulled, Reply};
 use crate::failure::{Kind, Outcome};
 use crate::filter::STEPS_PER_TURN;
+use crate::{Rocket, names};
 
 /// Interval at which a group in use compares its offset with the subscription, although it has nothing to store.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -244,7 +244,9 @@ impl Group {
         // If this call fails or is cancelled, the next one must not take the move for an operator's.
         let existed = self.progress.lock().stored.take().is_some();
         if !existed && partition.topic.subscription_index(&self.name).await?.is_none() {
-            if !rocket.service.may_create_subscription(&partition.name).await? {
+            // A retry topic is created by its first message, so no administrator can subscribe its group beforehand.
+            let is_own_retries = names::group_of_retries(&partition.name) == Some(self.name.as_str());
+            if !is_own_retries && !rocket.service.may_create_subscription(&partition.name).await? {
                 return Err(Kind::NoGroup.because(format_args!("{} has no subscription {:?}, and its namespace does not allow subscription auto-creation", partition.name, self.name)));
             }
             rocket.service.count_outside_consumers(&partition.name, &partition.topic).await;
