@@ -286,6 +286,26 @@ class Features(unittest.TestCase):
         on.admin("namespaces unload public/default")
         self.assertEqual(client.offset("%RETRY%g"), 1)
 
+    def test_a_consumer_follows_a_reset_that_an_earlier_owner_has_made(self):
+        on, client = self.start()
+        client.create("t")
+        for number in range(3):
+            client.send("t", number)
+        for group in ("g", "h"):
+            client.commit("t", 3, group)
+        client.request(222, topic="t", group="g", timestamp=0)
+        on.admin("readers reset t h --offset 0 --execute")
+        client = self.restart(on)
+        client.commit("t", 3, "g")
+        for group in ("g", "h"):
+            moved, _ = client.request(11, accepted=(19, 21), topic="t", queueId=0, consumerGroup=group, queueOffset=3, commitOffset=3, sysFlag=5)
+            self.assertEqual((moved["nextBeginOffset"], client.bodies("t", group=group)), ("0", ["0", "1", "2"]))
+        # Neither a reset that was followed nor the consumer's own step back holds up later commits.
+        for offset in (2, 1, 3):
+            on.admin("topics unload t-partition-0")
+            client.commit("t", offset)
+            self.assertEqual(client.offset("t"), offset)
+
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()
         client.create("t")

@@ -213,12 +213,23 @@ impl Group {
     /// Compares the group with its subscription, and stores its offset if that has changed.
     pub(super) async fn store(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
         let _turn = self.storing.lock().await;
+        let is_reset = partition.topic.has_pending_reset(&self.name).await?;
         let current = partition.topic.subscription_index(&self.name).await?;
         let is_popping = self.engine.lock().is_some();
+        if is_reset && is_popping {
+            partition.topic.clear_pending_reset(&self.name).await?;
+        }
         let due = {
             let mut progress = self.progress.lock();
             progress.checked_at = Some(rocket.now());
             if progress.compare(current) {
+                self.changed.notify_waiters();
+            }
+            if is_reset
+                && progress.moved_to.is_none()
+                && let Some(offset) = current
+            {
+                progress.move_to(offset);
                 self.changed.notify_waiters();
             }
             if is_popping {
@@ -306,19 +317,31 @@ impl Group {
         Ok(offset)
     }
 
+    /// Returns the offset to which the group was moved, and accepts commits again.
+    async fn take_move(&self, partition: &Partition) -> Outcome<Option<u64>> {
+        let _turn = self.storing.lock().await;
+        partition.topic.clear_pending_reset(&self.name).await?;
+        Ok(self.progress.lock().moved_to.take())
+    }
+
     async fn pull(&self, rocket: &Rocket, partition: &Partition, pull: &Pull) -> Outcome<Reply> {
         let filter = pull.filter.parse()?;
         let mut bounds = partition.bounds();
         if pull.offset > bounds.end {
             bounds = partition.fresh_bounds().await?;
         }
-        let moved_to = {
+        let is_unchecked = self.progress.lock().checked_at.is_none();
+        if is_unchecked && partition.topic.has_pending_reset(&self.name).await? {
+            Box::pin(self.store(rocket, partition)).await?;
+        }
+        let has_moved = {
             let mut progress = self.progress.lock();
             if let Some(offset) = pull.commit {
                 progress.commit(offset);
             }
-            progress.moved_to.take()
+            progress.moved_to.is_some()
         };
+        let moved_to = if has_moved { self.take_move(partition).await? } else { None };
         // A consumer may wait at an offset behind an open transaction, which another protocol's tools have given it.
         let next = moved_to
             .unwrap_or(pull.offset)

@@ -131,6 +131,22 @@ impl Handle {
         self.reset_cursor(subscription, SeekTarget::Id(start)).await
     }
 
+    /// Returns whether the subscription was reset since the last [`Self::clear_pending_reset`], also by an earlier owner.
+    pub async fn has_pending_reset(&self, subscription: &str) -> Result<bool, TopicError> {
+        let name = subscription.to_owned();
+        self.run_sync(move |topic| Ok(topic.subscriptions.has_pending_reset(&name))).await
+    }
+
+    /// Records that a consumer has followed the subscription's reset. The cursor's next write makes that durable.
+    pub async fn clear_pending_reset(&self, subscription: &str) -> Result<(), TopicError> {
+        let name = subscription.to_owned();
+        self.run_sync(move |topic| {
+            topic.subscriptions.clear_pending_reset(&name, &topic.base.context(None));
+            Ok(())
+        })
+        .await
+    }
+
     /// Checks whether the entries with these positions and timestamps may be delivered for the subscription.
     pub async fn screen(
         &self,
@@ -239,7 +255,11 @@ impl IndexReader {
             },
         };
         match start {
-            _ if goes_back && may_go_back => topic.reset_cursor(subscription, SeekTarget::Id(start)).await,
+            _ if goes_back && may_go_back => {
+                topic.reset_cursor(subscription, SeekTarget::Id(start)).await?;
+                // The consumer has asked for this move itself.
+                topic.clear_pending_reset(subscription).await
+            }
             StartPosition::At { position, ack_set } if !goes_back && !ack_set.is_empty() => {
                 let entries = vec![Acked { position, remaining: ack_set, batch_size }];
                 topic.acknowledge_for(subscription, Acks { cumulative: false, entries }).await

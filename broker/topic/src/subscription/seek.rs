@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use magnetar_broker_log::cursor::Cursor;
 
-use super::Subscriptions;
 use super::state::dispatcher;
 use super::subscribing::cursor_at;
+use super::{Context, Subscriptions};
 use crate::base::Base;
 use crate::compaction::Compacted;
 use crate::delivery::Finder;
@@ -16,8 +16,26 @@ use crate::request::{SeekTarget, StartPosition};
 /// How long a non-durable subscription is kept for its reader to reconnect after a seek. Clients normally
 /// retry within a second.
 const SEEK_RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The cursor property that marks a reset which consumers that read by index have yet to follow. They keep their own
+/// offsets, and their next commit would undo the reset. The name is part of the stored format.
+const PENDING_RESET_PROPERTY: &str = "magnetar.reset";
 
 impl Subscriptions {
+    pub(crate) fn has_pending_reset(&self, name: &str) -> bool {
+        self.by_name.get(name).is_some_and(|subscription| {
+            subscription.cursor.properties().iter().any(|(key, _)| key == PENDING_RESET_PROPERTY)
+        })
+    }
+
+    pub(crate) fn clear_pending_reset(&mut self, name: &str, cx: &Context<'_>) {
+        if self.has_pending_reset(name)
+            && let Some(subscription) = self.by_name.get_mut(name)
+        {
+            subscription.cursor.set_properties(Vec::new());
+            subscription.note_change(cx);
+        }
+    }
+
     /// Returns whether the subscription reads the compacted ledger instead of the log.
     pub(crate) fn reads_compacted(&self, name: &str) -> bool {
         self.by_name.get(name).is_some_and(|subscription| subscription.read_compacted)
@@ -54,6 +72,9 @@ impl Subscriptions {
                 )
             }
         };
+        if base.log.ledgers().next_index().is_some() {
+            cursor.set_properties(vec![(PENDING_RESET_PROPERTY.to_owned(), 1)]);
+        }
         self.disconnect_consumers(name, &base.context(None));
         let Some(subscription) = self.by_name.get_mut(name) else {
             return Err(TopicError::SubscriptionNotFound(name.to_owned()));
