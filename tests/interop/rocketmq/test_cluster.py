@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import random
+import signal
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -78,6 +79,17 @@ class Cluster(unittest.TestCase):
         self.assertRaises(Refused, producer.pull, "t")
         producer.__exit__()
         self.assertEqual((leaving.wait(20), self.clients[1].bodies("t")), (0, ["before", "after"]))
+
+    def test_sends_and_pulls_go_on_at_every_broker_while_etcd_is_unavailable(self):
+        def send_and_pull():
+            for client in self.clients:
+                offset = int(client.send("t", "x")["queueOffset"])
+                self.assertEqual(wait_for(lambda: client.bodies("t", offset=offset)), ["x"])  # noqa: B023
+
+        send_and_pull()
+        self.on.etcd_process.send_signal(signal.SIGSTOP)
+        wait_for(lambda: (self.on.folder / "log").read_text().count("the broker's lease has expired") >= len(self.brokers))
+        send_and_pull()
 
     def test_kills_lose_no_acknowledged_message_and_show_no_rolled_back_one(self):
         acknowledged, stop, numbers = [], threading.Event(), itertools.count()

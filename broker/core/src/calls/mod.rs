@@ -78,7 +78,12 @@ impl BrokerService {
         let mut backoff = FOLLOW_BACKOFF;
         let mut waited = Duration::ZERO;
         loop {
-            let outcome = match self.relay_target(topic).await {
+            let target = if waited.is_zero() {
+                self.likely_relay_target(topic).await
+            } else {
+                self.relay_target(topic).await
+            };
+            let outcome = match target {
                 Ok(owner) => attempt(owner).await,
                 Err(error) => Err(error.into()),
             };

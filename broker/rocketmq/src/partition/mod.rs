@@ -74,15 +74,15 @@ impl Registry {
 
 impl Rocket {
     pub(crate) async fn work_here(&self, name: &TopicName, work: &Work, payload: &Bytes) -> Outcome<Reply> {
-        // A broker whose lease has expired does not know where the partition ends.
-        let partition =
-            match self.state.partitions.get(name).filter(|_| self.service.ownership.is_owned(name)) {
-                Some(partition) => partition,
-                None => match Box::pin(self.open_for(name, work)).await? {
-                    Ok(partition) => partition,
-                    Err(reply) => return Ok(reply),
-                },
-            };
+        let may_serve =
+            |open: &Arc<Partition>| self.service.ownership.is_owned(name) || open.is_safe_without_lease(work);
+        let partition = match self.state.partitions.get(name).filter(may_serve) {
+            Some(partition) => partition,
+            None => match Box::pin(self.open_for(name, work)).await? {
+                Ok(partition) => partition,
+                Err(reply) => return Ok(reply),
+            },
+        };
         partition.is_used.store(true, Ordering::Relaxed);
         match work {
             Work::Append => partition.begin_append(self, payload.clone()).await?.await.map(Reply::from),
@@ -212,6 +212,16 @@ impl Partition {
     fn bounds(&self) -> Bounds {
         let bounds = self.bounds.borrow();
         Bounds { start: bounds.start, end: bounds.stable }
+    }
+
+    /// Returns whether work is correct even if another broker has taken the partition. That broker has fenced this one's
+    /// writes, and stored messages never change. The end of the partition, its locks and its pops may be outdated here.
+    fn is_safe_without_lease(&self, work: &Work) -> bool {
+        match work {
+            Work::Append | Work::OfGroup(_, GroupWork::Wait { offset: Some(_), .. }) => true,
+            Work::OfGroup(_, GroupWork::Pull(pull)) => pull.offset <= self.bounds().end,
+            _ => false,
+        }
     }
 
     /// Returns bounds that include every message whose receipt was sent before the call.

@@ -77,9 +77,11 @@ struct KnownOwner {
 }
 
 impl Relay {
-    /// Removes the topic's cached owner, so that the next attempt does a lookup.
+    /// Expires the topic's cached owner, so that the next attempt does a lookup.
     pub(super) fn forget_owner(&self, topic: &TopicName) {
-        self.owners.lock().remove(topic);
+        if let Some(known) = self.owners.lock().get_mut(topic) {
+            known.expires_at = Duration::ZERO;
+        }
     }
 
     fn known_owner(&self, topic: &TopicName, now: Duration) -> Option<Owner> {
@@ -132,6 +134,26 @@ impl BrokerService {
     /// Makes the next [`Self::relay_target`] look the topic up again.
     pub fn forget_relay_target(&self, topic: &TopicName) {
         self.relay.forget_owner(topic);
+    }
+
+    /// Works like [`Self::relay_target`], but returns the last known owner while the metadata store is unavailable, and
+    /// `None` while the topic is still open here. The caller must be ready for that broker's refusal.
+    pub(crate) async fn likely_relay_target(&self, topic: &TopicName) -> Result<Option<Owner>, ClientError> {
+        if self.ownership.is_owned(topic) || self.topics.get(topic).is_some() {
+            return Ok(None);
+        }
+        if let Some(owner) = self.relay.known_owner(topic, self.clock.now()) {
+            return Ok(Some(owner));
+        }
+        let last = self.relay.owners.lock().get(topic).map(|known| known.owner.clone());
+        let lookup = Box::pin(self.relay_target(topic));
+        if last.is_none() {
+            return lookup.await;
+        }
+        match self.unless_silent(lookup).await {
+            Err(_) | Ok(Err(ClientError::Store(StoreError::Metadata(_)))) => Ok(last),
+            Ok(found) => found,
+        }
     }
 
     /// Returns the broker that serves the topic, or `None` if it is this one. A bundle without an owner is assigned first.
