@@ -1,6 +1,7 @@
 """RocketMQ together with the other protocols, permissions, restarts, deletion and backups."""
 
 import json
+import shutil
 import ssl
 import time
 import unittest
@@ -305,6 +306,26 @@ class Features(unittest.TestCase):
             on.admin("topics unload t-partition-0")
             client.commit("t", offset)
             self.assertEqual(client.offset("t"), offset)
+
+    def test_a_queue_that_cannot_be_read_keeps_no_pop_from_the_other_queues(self):
+        store = self.enterContext(Stage()).folder / "store"
+        store.mkdir()
+        on, client = self.start(f"--object-store {store}")
+        on.admin("namespaces set-offload-policies public/default --size 0 --lag 0")
+        client.create("t", 2)
+        client.send("t", "offloaded")
+        on.admin("topics unload t-partition-0")
+        wait_for(lambda: on.admin("topics stats-internal t-partition-0")["ledgers"][0].get("bookkeeperDeleted"))
+        on.process.terminate()
+        on.process.wait()
+        hidden = store.rename(store.with_name("hidden"))
+        store.mkdir()
+        _, client = self.start(f"--object-store {store}", on)
+        client.send("t", "readable", queue=1)
+        self.assertEqual(client.pop("t"), [])
+        self.assertIn(b"readable", client.request(200050, topic="t", consumerGroup="g", queueId=-1, invisibleTime=60_000)[1])
+        shutil.copytree(hidden, store, dirs_exist_ok=True)
+        self.assertEqual([message.body for message in wait_for(lambda: client.pop("t"))], ["offloaded"])
 
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()

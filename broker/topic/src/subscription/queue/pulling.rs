@@ -90,10 +90,13 @@ impl Subscription {
 
     /// Replies to the pulls that have messages, and to the others too unless `keeps_waiting` is true for them.
     pub(super) fn answer_pulls(&mut self, keeps_waiting: impl Fn(&PullTerms) -> bool, cx: &Context<'_>) {
+        let has_read_failed = self.reads.deadline().is_some();
         let queue = self.queue_mut();
         let mut answered = std::mem::take(&mut queue.pulled);
         for pull in std::mem::take(&mut queue.pulls) {
-            if pull.taken.is_empty() && keeps_waiting(&pull.terms) {
+            // A client that pulls with a deadline watches an unreadable queue, and goes on with its other queues.
+            let gives_up = has_read_failed && pull.terms.invisible_for.is_some();
+            if pull.taken.is_empty() && keeps_waiting(&pull.terms) && !gives_up {
                 queue.pulls.push_back(pull);
             } else {
                 answered.push(pull);
