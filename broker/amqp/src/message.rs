@@ -6,12 +6,13 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use magnetar_broker_message::{Entry, Expansion, contents};
+use magnetar_broker_message::{Entry, Expansion, compression, contents};
 use magnetar_broker_topic::Traits;
 use magnetar_proto_amqp::properties::{Kind, NAMED, Properties, Property};
 use magnetar_proto_amqp::{ShortString, Table, Value, table};
-use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata, SingleMessageMetadata};
+use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto_pulsar::entry;
+use magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE;
 
 /// The names of the entry's properties. They are part of the stored format.
 const PREFIX: &str = "amqp.";
@@ -104,13 +105,21 @@ impl Message {
         for (name, value) in headers.into_iter().filter(|(name, _)| !is_reserved(name.as_str())) {
             properties.extend(table::as_text(value).map(|text| property(name.as_str(), text.to_owned())));
         }
-        let metadata = MessageMetadata {
+        let mut metadata = MessageMetadata {
             producer_name: "amqp".into(),
             publish_time: now_ms,
             deliver_at_time: (delay_ms > 0).then(|| (now_ms + delay_ms).cast_signed()),
             properties,
             ..MessageMetadata::default()
         };
+        // Such a body was compressed by another protocol's producer. Its dead letter or moved copy must fit a frame too.
+        if self.body.len() > MAX_MESSAGE_SIZE
+            && let Some(compressed) = compression::deflate(CompressionType::Lz4, self.body.clone())
+        {
+            metadata.compression = Some(CompressionType::Lz4 as i32);
+            metadata.uncompressed_size = Some(self.body.len() as u32);
+            return entry::build(&metadata, &compressed);
+        }
         entry::build(&metadata, &self.body)
     }
 

@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import json
+import os
 import socket
 import time
 import urllib.error
@@ -65,13 +66,24 @@ class Features(Case):
             self.send(ch, queue, [largest], headers={"trace": "y" * 5_000})
         self.assertEqual(self.count(self.channel(), queue), 1)
 
-    def test_a_copy_that_no_bookie_can_store_is_refused_and_its_original_stays(self):
+    def test_the_dead_letter_of_a_large_compressed_message_fits_into_a_frame(self):
+        on, ch = self.start()
+        target = self.queue(ch)
+        source = self.queue(ch, message_ttl=0, dead_letter_exchange="", dead_letter_routing_key=target)
+        size = (5 << 20) + 30_000
+        on.send(source, ["x" * size], compression_type=pulsar.CompressionType.LZ4)
+        self.assertEqual(len(Inbox(ch, target).bodies(1)[0]), size)
+        self.assertLess(on.admin(f"topics stats {target}")["bytesInCounter"], 5 << 20)
+
+    def test_a_copy_that_fits_into_no_frame_is_refused_and_its_original_stays(self):
         on, ch = self.start()
         source, target = self.queue(ch), self.queue(ch)
-        on.send(source, ["x" * (6 << 20)], compression_type=pulsar.CompressionType.LZ4)
+        # Zstandard shrinks this text, and the broker's LZ4 does not.
+        body = base64.b64encode(os.urandom(4 << 20))[:(5 << 20) + 20_000]
+        on.send(source, [body], compression_type=pulsar.CompressionType.ZSTD)
         moved = on.attempt(f"admin queues move {source} --to {target}")
-        self.assertIn("that a bookie stores", moved.stdout + moved.stderr)
-        self.assertEqual(len(Inbox(ch, source).bodies(1)[0]), 6 << 20)
+        self.assertIn("that fit into a frame", moved.stdout + moved.stderr)
+        self.assertEqual(len(Inbox(ch, source).bodies(1)[0]), len(body))
 
     def test_a_queue_and_its_topic_are_deleted_together_unless_others_use_the_topic(self):
         on, ch = self.start()

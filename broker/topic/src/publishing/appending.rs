@@ -15,7 +15,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_kafka::batch::Header;
 use magnetar_proto_kafka::batch::is_transactional;
 use magnetar_proto_pulsar::entry::{MAGIC_BROKER_METADATA, headers_and_payload};
-use magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE;
+use magnetar_proto_pulsar::frame::MAX_FRAME_SIZE;
 use magnetar_proto_pulsar::message::{Summary, summarize_entry};
 use magnetar_proto_pulsar::stamp::Stamp;
 use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
@@ -41,9 +41,9 @@ use crate::upkeep::millis;
 /// The dummy position in the receipts of a non-persistent topic.
 const NON_PERSISTENT_POSITION: Position = Position::new(LedgerId(0), EntryId(0));
 
-/// Maximum size of a stored entry: a bookie's default frame limit, less 1 KiB for the stamp and the request. A bookie answers
-/// a larger frame by closing the connection, which other topics share.
-const STORED_BYTES_MAX: usize = MAX_MESSAGE_SIZE + (63 << 10);
+/// Maximum size of a stored entry: a Pulsar frame, less 1 KiB for the stamp and the command. Pulsar's Java client cannot
+/// read past a larger frame. A bookie's default limit is higher.
+const STORED_BYTES_MAX: usize = MAX_FRAME_SIZE - (1 << 10);
 
 /// A published message or a marker that waits to become durable.
 pub(super) struct InFlight {
@@ -566,7 +566,7 @@ fn check(
     // A copy that the broker makes, such as a dead letter, can be larger than the message that a client has sent.
     if size > STORED_BYTES_MAX && base.log.is_stored() {
         let text = format!(
-            "a message of {size} bytes is larger than the {STORED_BYTES_MAX} bytes that a bookie stores"
+            "a message of {size} bytes is larger than the {STORED_BYTES_MAX} bytes that fit into a frame"
         );
         return Err(TopicError::NotAllowed(text));
     }
