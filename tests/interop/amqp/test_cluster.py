@@ -14,7 +14,7 @@ class Cluster(Case):
     def setUp(self):
         self.on = on = self.enterContext(Stage())
         etcd = on.etcd()
-        on.bookie(etcd, "b0")
+        self.bookie = on.bookie(etcd, "b0")
         quorums = "--ensemble 1 --write-quorum 1 --ack-quorum 1"
         self.line = f"broker {etcd} --bind 127.0.0.1 --broker-port 0 --http-port 0 --amqp-port 0 --lease 3 {quorums}"
         self.brokers = [on.serve(self.line) for _ in range(3)]
@@ -103,6 +103,23 @@ class Cluster(Case):
         os.waitpid(paused.pid, os.WUNTRACED)
         channel.queue_bind(queue, "amq.direct", "key")
         self.assertEqual(len(self.on.admin("brokers list standalone")), 3)
+
+    def test_a_move_neither_expires_nor_drops_the_messages_of_a_waiting_consumer(self):
+        channel = self.channel(url_of(self.brokers[0]))
+        for arguments in ({"message_ttl": 0}, {"max_length": 1}):
+            with self.subTest(arguments):
+                dead = self.queue(channel)
+                queue = self.queue(channel, dead_letter_exchange="", dead_letter_routing_key=dead, **arguments)
+                owner, front, _ = self.owner_first(queue)
+                self.on.connect(owner)
+                publisher = self.channel(url_of(owner))
+                inbox = Inbox(self.channel(url_of(front)), queue, auto_ack=True)
+                front.send_signal(signal.SIGSTOP)
+                threading.Timer(1, front.send_signal, [signal.SIGCONT]).start()
+                self.on.admin(f"topics unload {queue}")
+                self.send(publisher, queue, range(3))
+                wait_for(lambda inbox=inbox, dead=dead: len(inbox.poll()) + self.count(channel, dead) >= 3)
+                self.assertEqual(self.drain(channel, dead), [])
 
     def test_a_planned_move_stores_and_delivers_each_message_once(self):
         queue = self.queue(self.channel(url_of(self.brokers[0])))

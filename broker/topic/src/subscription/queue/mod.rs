@@ -52,6 +52,12 @@ pub(super) struct Queue {
     /// The names of the earlier owner's holders that have not resumed yet, and the time until which they may.
     awaited: BTreeSet<u64>,
     awaited_until: Duration,
+    /// Whether the earlier owner has left holders, and deliveries have not begun again.
+    is_resuming: bool,
+    /// The time at which they began again, in ms since 1970, or 0.
+    resumed_ms: u64,
+    /// Whether a message has had a time to live of 0.
+    has_seen_zero_ttl: bool,
     opening: Opening,
     /// The only consumer that is served, if the queue has a single active consumer.
     active: Option<ConsumerId>,
@@ -117,6 +123,13 @@ fn lease_holder(holder: u64) -> ConsumerId {
 impl Queue {
     pub(super) fn has_opened(&self) -> bool {
         self.opening != Opening::Unneeded
+    }
+
+    /// Returns whether the next owner could discard a message because a consumer has not returned yet.
+    fn discards_without_consumer(&self) -> bool {
+        self.has_seen_zero_ttl
+            || self.options.message_ttl_ms == Some(0)
+            || (self.options.drops_head && self.options.limit.is_set())
     }
 
     pub(super) fn holder_names(&self) -> Vec<u64> {
@@ -260,6 +273,9 @@ impl Subscriptions {
             client,
             epoch: 0,
             holders: BTreeMap::new(),
+            is_resuming: !history.holders.is_empty(),
+            resumed_ms: 0,
+            has_seen_zero_ttl: false,
             awaited: std::mem::take(&mut history.holders).into_iter().collect(),
             awaited_until: base.now() + RESUME_TIMEOUT,
             opening: Opening::Unneeded,
@@ -328,7 +344,9 @@ impl Subscription {
     /// Turns the queue back into a plain subscription, whose cursor keeps what the next queue must know.
     pub(super) fn detach_queue(&mut self, cx: &Context<'_>) {
         let Some(queue) = self.queue.take() else { return };
-        let is_expected = self.dispatcher.pool().unacked > 0 || queue.options.has_single_active_consumer;
+        let is_expected = self.dispatcher.pool().unacked > 0
+            || queue.options.has_single_active_consumer
+            || queue.discards_without_consumer();
         if let Some(history) = &mut self.history {
             history.holders = if is_expected {
                 queue.holder_names()

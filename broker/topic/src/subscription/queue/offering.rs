@@ -6,7 +6,7 @@ use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::entry;
 
-use super::prefetch::Reservation;
+use super::prefetch::{OVERTIME_MS, Reservation};
 use super::{Exit, LEASE_BYTES, Opening, PullTerms, Stage, Traits, count_parts, has_part};
 use crate::delivery::{Runs, after};
 use crate::dispatch::{ConsumerId, Leases, MessageId, Part, Ranking};
@@ -37,6 +37,9 @@ impl Subscription {
         self.choose_active();
         self.end_overdue_leases(cx);
         let queue = self.queue_mut();
+        if !is_opening && std::mem::take(&mut queue.is_resuming) {
+            queue.resumed_ms = cx.now_ms;
+        }
         queue.has_seen_head = false;
         queue.wakes_at = None;
         loop {
@@ -232,6 +235,7 @@ impl Subscription {
         if !has_consumer {
             self.review_reservation(cx);
         }
+        self.queue_mut().has_seen_zero_ttl |= traits.ttl_ms == Some(0);
         let queue = self.queue();
         let due_ms = entry.time_ms().max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
         let ttl_ms = traits.ttl_ms.into_iter().chain(queue.options.message_ttl_ms).min();
@@ -247,7 +251,11 @@ impl Subscription {
         }
         let has_room = !has_consumer && (overflows || ttl_ms == Some(0)) && self.room_in_prefetches() > 0;
         let is_awaited = (taker.is_some() || has_room) && is_new;
-        let awaited_until_ms = if is_awaited { due_ms.min(cx.now_ms) + IMMEDIATE_MS } else { 0 };
+        // Neither a move nor the read after it counts against a message for which a consumer was waiting.
+        let offered_ms =
+            if has_consumer && due_ms <= queue.resumed_ms { cx.now_ms } else { queue.resumed_ms };
+        let offered_ms = offered_ms.clamp(due_ms, due_ms.saturating_add(OVERTIME_MS));
+        let awaited_until_ms = if is_awaited { offered_ms.min(cx.now_ms) + IMMEDIATE_MS } else { 0 };
         let expires_ms = ttl_ms.map(|ttl_ms| {
             let at_ms =
                 if ttl_ms == 0 { due_ms.max(awaited_until_ms) } else { due_ms.saturating_add(ttl_ms) };

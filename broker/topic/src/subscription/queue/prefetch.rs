@@ -9,7 +9,7 @@ use crate::subscription::state::Subscription;
 /// Maximum number of messages that are reserved. RabbitMQ buffers about as many for a channel.
 const RESERVED_MAX: u64 = 256;
 /// Time by which a reserved message may outlive its time to live. It limits the effect of a client that never reads again.
-const OVERTIME_MS: u64 = 30_000;
+pub(super) const OVERTIME_MS: u64 = 30_000;
 
 /// The next messages of a queue, which count as delivered.
 #[derive(Clone, Copy)]
