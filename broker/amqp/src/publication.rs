@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use magnetar_broker_core::access::user_of;
-use magnetar_broker_core::client::METADATA_ALLOWANCE_BYTES;
+use magnetar_broker_core::client::check_entry_size;
 use magnetar_proto_amqp::properties::{Properties, Property};
 use magnetar_proto_amqp::table;
 use magnetar_proto_amqp::{Table, Value};
@@ -124,12 +124,8 @@ impl Host {
             let own = blind_keys.as_deref().map(|keys| (BLIND_KEYS, keys));
             message.to_entry_with(own.as_slice(), &headers, self.amqp.service.clock.unix_ms(), delay_ms)
         };
-        let bytes_max = self.amqp.service.config.max_message_bytes + METADATA_ALLOWANCE_BYTES;
-        if entry.len() > bytes_max {
-            return refuse(format!(
-                "message size {} with its stored headers is larger than max size {bytes_max}",
-                entry.len()
-            ));
+        if let Err(error) = check_entry_size(entry.len(), self.amqp.service.config.max_message_bytes) {
+            return refuse(format!("the message is too large with its stored headers: {error}"));
         }
         Ok(Publication { message, queues, entry, is_reply })
     }

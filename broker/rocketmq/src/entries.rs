@@ -6,7 +6,7 @@
 use std::io::Read;
 
 use bytes::{Bytes, BytesMut};
-use magnetar_broker_core::client::METADATA_ALLOWANCE_BYTES;
+use magnetar_broker_core::client::check_entry_size;
 use magnetar_broker_message::{Expansion, contents};
 use magnetar_common::runtime::spawn_blocking;
 use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
@@ -160,12 +160,7 @@ pub(crate) fn parts(
 /// The plain size counts too, because retries and dead letters are stored without compression.
 pub(crate) fn check_size(metadata: &MessageMetadata, body: &[u8], body_bytes_max: usize) -> Outcome {
     let body_bytes = body.len().max(metadata.uncompressed_size.unwrap_or(0) as usize);
-    let bytes_max = body_bytes_max + METADATA_ALLOWANCE_BYTES;
-    if prost::Message::encoded_len(metadata) + body_bytes > bytes_max {
-        return Err(Kind::TooLarge.because(format_args!(
-            "the body and the properties together are larger than {bytes_max} bytes"
-        )));
-    }
+    check_entry_size(prost::Message::encoded_len(metadata) + body_bytes, body_bytes_max)?;
     Ok(())
 }
 

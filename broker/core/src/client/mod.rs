@@ -29,4 +29,10 @@ pub(crate) use relay::{ForeignCluster, ForeignProducer, Relay};
 
 /// Number of bytes by which an entry may exceed the largest message. The rest of a Pulsar frame's padding is for what the
 /// broker adds, such as the headers of a dead letter. Pulsar's Java client cannot read past an entry that exceeds the frame.
-pub const METADATA_ALLOWANCE_BYTES: usize = magnetar_proto_pulsar::frame::FRAME_PADDING / 2;
+const METADATA_ALLOWANCE_BYTES: usize = magnetar_proto_pulsar::frame::FRAME_PADDING / 2;
+
+/// Checks the size of a new entry, including its metadata, against a broker's maximum message size.
+pub fn check_entry_size(bytes: usize, message_bytes_max: usize) -> Result<(), ClientError> {
+    let bytes_max = message_bytes_max + METADATA_ALLOWANCE_BYTES;
+    if bytes > bytes_max { Err(ClientError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
+}
