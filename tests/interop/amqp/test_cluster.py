@@ -94,6 +94,24 @@ class Cluster(Case):
         front.send_signal(signal.SIGCONT)
         self.assertEqual(inbox.bodies(1), ["kept"])
 
+    def test_a_queue_that_moves_is_not_deleted_before_its_consumer_has_followed(self):
+        for kind in ({"auto_delete": True}, {"arguments": {"x-expires": 1_000}}):
+            with self.subTest(kind):
+                queue = self.name()
+                owner, front, _ = self.owner_first(queue)
+                self.on.connect(owner)
+                near, far = self.channel(url_of(owner)), self.channel(url_of(front))
+                far.queue_declare(queue, durable=True, **kind)
+                inbox = Inbox(far, queue)
+                leaving = Inbox(near, queue)
+                front.send_signal(signal.SIGSTOP)
+                threading.Timer(2, front.send_signal, [signal.SIGCONT]).start()
+                self.on.admin(f"topics unload {queue}")
+                self.send(near, queue, ["kept"])
+                near.basic_cancel(leaving.tag)
+                wait_for(lambda inbox=inbox: inbox.poll() or not inbox.channel.consumer_tags)
+                self.assertEqual([body for _, _, body in inbox], [b"kept"])
+
     def test_a_binding_is_confirmed_only_when_a_paused_broker_knows_it_or_has_left(self):
         paused = self.on.serve(self.line.replace("--lease 3", "--lease 8"))
         wait_for(lambda: len(self.on.admin("brokers list standalone")) == 4)

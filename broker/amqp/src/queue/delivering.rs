@@ -33,7 +33,7 @@ const CHARGED_BYTES_MIN: usize = 2 << 10;
 pub(super) struct Engine {
     pub(super) events: InProcess,
     pub(super) key: ConsumerKey,
-    opened: QueueOpened,
+    pub(super) opened: QueueOpened,
     converter: Converter,
     /// The commands that [`Self::flush`] sends, and the epoch that they will have.
     pub(super) commands: Vec<QueueCommand>,
@@ -82,6 +82,7 @@ fn options_of(queue: &Queue, dead_letters: Option<DeadLetters>) -> QueueOptions 
         drops_head: settings.overflow == Overflow::DropHead,
         failed_attempts_max: settings.delivery_limit,
         has_single_active_consumer: settings.has_single_active_consumer,
+        is_deleted_when_unused: queue.record.auto_delete || settings.expires_ms.is_some(),
         describe: message::traits,
         dead_letters: dead_letters.map(|target| Arc::new(target) as _),
     }

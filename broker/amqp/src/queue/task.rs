@@ -64,7 +64,8 @@ pub(super) struct Task {
     pub(super) rate: PublishRate,
     /// The time of the last consumer, get or declaration.
     pub(super) used_at: Duration,
-    /// The time until which a consumer whose broker has fallen silent may return.
+    /// Number of clients that may return after a move or after their broker has fallen silent, and the time until which they may.
+    awaited_clients: usize,
     awaited_until: Duration,
     /// Whether the last deletion has waited in vain for the dead letters.
     has_stuck_letters: bool,
@@ -108,6 +109,7 @@ impl Task {
             engine = Some(Engine::attach(amqp, queue, &log.topic, dead_letters.clone()).await?);
         }
         let now = amqp.service.clock.now();
+        let awaited_clients = engine.as_ref().map_or(0, |engine| engine.opened.awaited_holders);
         Ok(Task {
             amqp: amqp.clone(),
             queue: Arc::clone(queue),
@@ -122,7 +124,8 @@ impl Task {
             is_admitting: false,
             rate: PublishRate::new(now),
             used_at: now,
-            awaited_until: now,
+            awaited_clients,
+            awaited_until: if awaited_clients > 0 { now + RETURN_TIMEOUT } else { now },
             has_stuck_letters: false,
             delete_at: None,
             left_at: now,
@@ -231,6 +234,9 @@ impl Task {
         }
         match input {
             Input::Join(id, sink, resumption) => {
+                if resumption.consumers > 0 {
+                    self.awaited_clients = self.awaited_clients.saturating_sub(1);
+                }
                 let mut holder = Holder::default();
                 if let Some(engine) = &mut self.engine {
                     engine.resume(id, &mut holder, resumption);
@@ -244,6 +250,10 @@ impl Task {
                     self.engine.as_mut().is_some_and(|engine| engine.leave(id, client.holder));
                 // A client cancels its consumers before it leaves, so this one has lost its tunnel and may return.
                 if had_consumers || !client.streams.is_empty() {
+                    if self.awaited_until <= self.left_at {
+                        self.awaited_clients = 0;
+                    }
+                    self.awaited_clients += 1;
                     self.awaited_until = self.left_at + RETURN_TIMEOUT;
                     self.on_consumer_left();
                 }
@@ -288,7 +298,9 @@ impl Task {
             }
             (Command::Settle { .. }, None) => {}
             (Command::Resume(spec), _) => {
-                self.awaited_until = Duration::ZERO;
+                if self.awaited_clients == 0 {
+                    self.awaited_until = Duration::ZERO;
+                }
                 if Box::pin(self.add_consumer(id, &spec)).await?.is_err() {
                     self.send(id, Event::Cancelled { consumer: spec.id });
                 }

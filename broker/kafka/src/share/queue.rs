@@ -73,6 +73,7 @@ pub(super) async fn options(
         drops_head: false,
         failed_attempts_max: group.failed_attempts_max(has_policy),
         has_single_active_consumer: false,
+        is_deleted_when_unused: false,
         describe: |_| Traits::default(),
         dead_letters: None,
     })

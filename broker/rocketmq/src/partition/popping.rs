@@ -174,6 +174,7 @@ impl Group {
             drops_head: false,
             failed_attempts_max: Some(retries_max),
             has_single_active_consumer: false,
+            is_deleted_when_unused: false,
             describe: |_| Traits::default(),
             dead_letters: Some(Arc::new(dead_letters)),
         };

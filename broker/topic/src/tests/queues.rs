@@ -34,6 +34,7 @@ fn plain() -> QueueOptions {
         drops_head: true,
         failed_attempts_max: None,
         has_single_active_consumer: false,
+        is_deleted_when_unused: false,
         describe,
         dead_letters: None,
     }

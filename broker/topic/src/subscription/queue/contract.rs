@@ -27,6 +27,8 @@ pub struct QueueOptions {
     /// Number of failed attempts that a message survives. `None` leaves that to the dead-letter policy.
     pub failed_attempts_max: Option<u32>,
     pub has_single_active_consumer: bool,
+    /// Whether the protocol deletes the queue when it has no consumer. Its next owner must then know of idle holders too.
+    pub is_deleted_when_unused: bool,
     /// Reads the priority and the time to live that a message has in the protocol's own terms.
     pub describe: fn(&Entry) -> Traits,
     /// The protocol's target for dead letters. Without one, rejected and exhausted messages follow the dead-letter policy.
@@ -95,6 +97,8 @@ pub struct QueueOpened {
     pub generation: u64,
     /// The last entry that may have been delivered before although its count is 0, because an owner has crashed.
     pub doubtful_through: Option<Position>,
+    /// Number of the earlier owner's holders that may return.
+    pub awaited_holders: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -128,6 +128,7 @@ impl Queue {
     /// Returns whether the next owner could discard a message because a consumer has not returned yet.
     fn discards_without_consumer(&self) -> bool {
         self.has_seen_zero_ttl
+            || self.options.is_deleted_when_unused
             || self.options.message_ttl_ms == Some(0)
             || (self.options.drops_head && self.options.limit.is_set())
     }
@@ -265,8 +266,11 @@ impl Subscriptions {
                 ..QueueHistory::default()
             })
         });
-        let opened =
-            QueueOpened { generation: history.generation, doubtful_through: history.doubtful_through };
+        let opened = QueueOpened {
+            generation: history.generation,
+            doubtful_through: history.doubtful_through,
+            awaited_holders: history.holders.len(),
+        };
         subscription.queue = Some(Box::new(Queue {
             key,
             id,
