@@ -1,6 +1,7 @@
 """A publisher, a consumer and their queue on three brokers. MAGNETAR_CHAOS_ROUNDS asks for more kills than one."""
 
 import concurrent.futures
+import datetime
 import os
 import signal
 import threading
@@ -172,6 +173,24 @@ class Cluster(Case):
             self.send(standby.channel, queue, [6])
             self.assertEqual(standby.bodies(1), ["6"], stop)
             self.brokers = [first, second, self.on.serve(self.line)]
+
+    def test_a_stream_answers_while_a_consumer_searches_slow_storage_for_a_time(self):
+        channel = self.channel(url_of(self.brokers[0]))
+        queue = self.queue(channel, queue_type="stream")
+        since = datetime.datetime.now(datetime.UTC)
+        self.send(channel, queue, range(3))
+        self.on.admin(f"topics unload {queue}")
+        self.assertEqual(self.count(channel, queue), 3)
+        channel.basic_qos(prefetch_count=10)
+        self.bookie.send_signal(signal.SIGSTOP)
+        timeout = threading.Timer(10, self.bookie.send_signal, [signal.SIGCONT])
+        timeout.start()
+        self.addCleanup(timeout.cancel)
+        inbox = Inbox(channel, queue, arguments={"x-stream-offset": since})
+        self.assertEqual(self.count(channel, queue), 3)
+        self.assertTrue(timeout.is_alive(), "the stream has waited for the bookie")
+        self.bookie.send_signal(signal.SIGCONT)
+        self.assertEqual(inbox.bodies(3), ["0", "1", "2"])
 
     def test_bindings_replies_and_transactions_work_through_any_broker(self):
         first, second, third = (self.channel(url_of(broker)) for broker in self.brokers)

@@ -223,7 +223,7 @@ impl Task {
         }
     }
 
-    /// Adds a consumer, and returns its first offset if it reads the log as a stream.
+    /// Adds a consumer, and returns its first offset if it reads the log as a stream from a known place.
     pub(super) async fn add_consumer(
         &mut self,
         id: ClientId,
@@ -245,7 +245,7 @@ impl Task {
                     StreamConsumer::start(&self.amqp, &self.queue, &self.log.topic, sink, spec.id, offset)
                         .await?;
                 client.streams.insert(spec.id, stream);
-                Ok(Some(first))
+                Ok(first)
             }
             _ => Err(Code::PreconditionFailed.because("x-stream-offset needs a durable queue")),
         };

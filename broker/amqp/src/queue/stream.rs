@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use magnetar_broker_message::{Entry, Form};
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
@@ -18,6 +19,8 @@ use crate::topology::Queue;
 /// Maximum size of one read from the topic, normally and while the tenant's memory is scarce.
 const READ_BYTES: usize = 256 << 10;
 const SCARCE_READ_BYTES: usize = 16 << 10;
+/// Delay before a failed read or search is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The queue's handle to a stream consumer. Dropping it ends the consumer.
 pub(super) struct StreamConsumer {
@@ -37,7 +40,8 @@ struct Reading {
 }
 
 impl StreamConsumer {
-    /// Starts a consumer without credit, and returns it with its first offset.
+    /// Starts a consumer without credit, and returns it with its first offset if that is known. A time is searched in the
+    /// consumer's own task, because a slow read would hold up the queue's other clients.
     pub(super) async fn start(
         amqp: &Amqp,
         queue: &Arc<Queue>,
@@ -45,18 +49,16 @@ impl StreamConsumer {
         sink: Sink,
         consumer: u64,
         offset: StreamOffset,
-    ) -> Result<(Self, u64), TopicError> {
+    ) -> Result<(Self, Option<u64>), TopicError> {
         let mut reader = topic.index_reader().await?;
         let bounds = reader.bounds().ok_or_else(TopicError::closed)?;
         let next = match offset {
             StreamOffset::First => bounds.start,
             StreamOffset::Last => bounds.stable.saturating_sub(1),
-            StreamOffset::Next => bounds.stable,
+            StreamOffset::Next | StreamOffset::Since(_) => bounds.stable,
             StreamOffset::At(offset) => offset.min(bounds.end),
-            StreamOffset::Since(unix_ms) => {
-                reader.first_since(unix_ms).await?.map_or(bounds.stable, |(offset, _)| offset)
-            }
         };
+        let since_ms = if let StreamOffset::Since(unix_ms) = offset { Some(unix_ms) } else { None };
         let (allowed, receiver) = watch::channel(0);
         let mut ended = receiver.clone();
         let mut reading = Reading {
@@ -74,7 +76,7 @@ impl StreamConsumer {
             let failed = tokio::select! {
                 biased;
                 _ = ended.wait_for(|_| false) => return,
-                Err(error) = reading.run() => error,
+                Err(error) = reading.run(since_ms) => error,
             };
             // The consumer of a topic that has closed is resumed at the topic's next owner.
             if !reading.reader.topic().is_closed() {
@@ -82,7 +84,7 @@ impl StreamConsumer {
                 reading.sink.send(Event::Cancelled { consumer });
             }
         });
-        Ok((StreamConsumer { allowed }, next))
+        Ok((StreamConsumer { allowed }, since_ms.is_none().then_some(next)))
     }
 
     pub(super) fn set_credit(&self, total: u64) {
@@ -91,7 +93,27 @@ impl StreamConsumer {
 }
 
 impl Reading {
-    async fn run(&mut self) -> Result<Infallible, TopicError> {
+    /// Moves back to the first message that was published at or after a time, if there is one.
+    async fn rewind_to(&mut self, unix_ms: u64) -> Result<(), TopicError> {
+        let clock = Arc::clone(&self.amqp.service.clock);
+        loop {
+            let found = self.reader.first_since(unix_ms).await;
+            match found {
+                Ok(first) => {
+                    self.next = first.map_or(self.next, |(offset, _)| self.next.min(offset));
+                    return Ok(());
+                }
+                Err(error) if self.reader.topic().is_closed() => return Err(error),
+                // The bookies or the object store may come back.
+                Err(_) => clock.sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    async fn run(&mut self, since_ms: Option<u64>) -> Result<Infallible, TopicError> {
+        if let Some(unix_ms) = since_ms {
+            self.rewind_to(unix_ms).await?;
+        }
         loop {
             self.wait_for_credit().await?;
             let bounds = self.reader.bounds().ok_or_else(TopicError::closed)?;
@@ -121,7 +143,7 @@ impl Reading {
                 Ok(Read::Gap(end)) => self.next = end,
                 Ok(Read::Wait(until)) => clock.sleep(until.saturating_sub(clock.now())).await,
                 // The bookies or the object store may come back.
-                Err(TopicError::Persistence(_)) => clock.sleep(std::time::Duration::from_secs(1)).await,
+                Err(TopicError::Persistence(_)) => clock.sleep(RETRY_DELAY).await,
                 Err(error) => return Err(error),
             }
         }
