@@ -266,6 +266,21 @@ class Features(Case):
             ch.queue_delete("events")
             self.assertNotIn("retentionTimeInMinutes", on.text(path))
 
+    def test_a_stream_on_an_older_topic_deletes_nothing_that_a_kafka_group_holds(self):
+        on, ch = self.start("--kafka-port 0")
+        on.admin("topics create events")
+        group = rdkafka.Consumer({"bootstrap.servers": on.process.told["kafka"], "group.id": "g"})
+        self.addCleanup(group.close)
+        start = rdkafka.TopicPartition("events", 0, 0)
+        self.assertEqual(group.get_watermark_offsets(start, SOON), (0, 0))
+        group.commit(offsets=[start], asynchronous=False)
+        on.send("events", ["x" * 100_000] * 30)
+        ch.queue_declare("events", durable=True, arguments={"x-queue-type": "stream", "x-max-length-bytes": 1 << 20})
+        # A topic applies its retention when it is loaded.
+        on.admin("topics unload events")
+        self.assertEqual(self.count(ch, "events"), 30)
+        self.assertEqual(group.get_watermark_offsets(start, SOON), (0, 30))
+
     def test_a_deleted_virtual_host_closes_its_connections(self):
         on, _ = self.start()
         on.admin("namespaces create public/gone")

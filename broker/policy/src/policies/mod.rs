@@ -30,5 +30,5 @@ pub use read::{UNREAD_MEGABYTES_DEFAULT, pulsar_retention};
 pub use replicas::RequestedReplicas;
 pub use replication::{REPLICATOR_PREFIX, Replication};
 pub use source::{Fixed, PolicyError, PolicySource};
-pub use table::{POLICIES, Policy, TopicPolicies};
+pub use table::{LENT_RETENTION, POLICIES, Policy, TopicPolicies};
 pub use values::{AgeQuota, Inactive, Keeps, QuotaAction, RESOURCE_GROUP, ResourceGroup, StorageQuota};

@@ -146,6 +146,11 @@ pub(super) fn is_set(records: &Records<'_>, property: &str) -> bool {
         .any(|record| record.get(property).is_some_and(|value| !value.is_null()))
 }
 
+/// Returns whether the topic's retention is still the one that a stream has set.
+pub(super) fn is_lent(records: &Records<'_>, property: &str) -> bool {
+    records.topic.get(super::LENT_RETENTION).is_some_and(|lent| records.topic.get(property) == Some(lent))
+}
+
 /// A time of 0 turns the retention off. A size that is missing or 0 selects the default.
 pub(super) fn unread_retention(records: &Records<'_>, property: &str) -> Option<Retention> {
     let mut retention = pulsar_retention(records.namespace.get(property)?);

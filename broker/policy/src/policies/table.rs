@@ -24,6 +24,9 @@ use super::values::{AgeQuota, Inactive, QuotaAction, ResourceGroup, StorageQuota
 /// The property in which the brokers' settings pass the retention of unread messages. No record stores it.
 const UNREAD_RETENTION: &str = "unread_retention";
 
+/// The property of a topic's record that holds a copy of the retention that an AMQP stream has set there.
+pub const LENT_RETENTION: &str = "magnetarStreamRetention";
+
 /// The storage property, value type and admin API paths of one policy.
 pub struct Policy {
     /// The policy's property name, which is the same in namespace and topic records.
@@ -83,6 +86,9 @@ policies! {
         retention: Retention = retention("retention_policies"), Retention, "retention", "retention";
         /// Whether the topic, its namespace or the brokers set a retention, even one that keeps nothing.
         has_retention: bool = is_set("retention_policies");
+        /// Whether the retention is that of a stream which was declared on the existing topic. It deletes only whole
+        /// ledgers, and none that a consumer group needs.
+        is_retention_lent: bool = is_lent("retention_policies");
         /// The retention that applies while a topic without a retention policy has no subscription.
         unread_retention: Option<Retention> = unread_retention(UNREAD_RETENTION);
         /// The message TTL. An older entry is acknowledged for every subscription and never delivered.
@@ -265,7 +271,8 @@ impl TopicPolicies {
     pub fn retention_limits(&self) -> Option<Retention> {
         let Retention { time, size_bytes } = self.retention;
         let keeps_nothing = time == Some(Duration::ZERO) || size_bytes == Some(0);
-        (!keeps_nothing && (time.is_some() || size_bytes.is_some())).then_some(self.retention)
+        let has_limit = time.is_some() || size_bytes.is_some();
+        (has_limit && !keeps_nothing && !self.is_retention_lent).then_some(self.retention)
     }
 
     /// Returns the lowest backlog age that triggers an action: the message TTL or the backlog age quota.

@@ -62,7 +62,8 @@ impl Default for Groups {
 impl Base {
     /// Returns the state of the groups, if they hold this topic's messages.
     fn holding_groups(&self) -> Option<&Groups> {
-        let is_held = !self.policies.has_retention && self.env.group_offsets.is_some();
+        let has_own_retention = self.policies.has_retention && !self.policies.is_retention_lent;
+        let is_held = !has_own_retention && self.env.group_offsets.is_some();
         self.index.as_ref().filter(|_| is_held).map(|index| &index.groups)
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_message::Expansion;
+use magnetar_broker_topic::policies::LENT_RETENTION;
 use magnetar_broker_topic::{Converter, Handle, MemoryLog, TopicError};
 use magnetar_common::topic_name::TopicName;
 use serde_json::{Map, Value, json};
@@ -19,9 +20,8 @@ use crate::message::{self, Decoded};
 use crate::names::SUBSCRIPTION;
 use crate::topology::{Home, Queue, QueueKind};
 
-/// The topic's policy, and the key beside it that holds a copy of the value that a stream has set there.
+/// The property of the topic's retention policy.
 const RETENTION: &str = "retention_policies";
-const LENT_RETENTION: &str = "magnetarStreamRetention";
 /// The expansion limit for decoding an entry in the queue's task. Larger entries are decoded on a worker thread.
 const INLINE_DECODING_BYTES: usize = 512 << 10;
 
