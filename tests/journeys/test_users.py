@@ -1,11 +1,13 @@
 """Stored users and rules from the command line: the first start, tenants, a cluster, backups, and secrets."""
 
+import base64
 import concurrent.futures
 import json
 import signal
 import sys
 import tarfile
 import unittest
+import urllib.request
 
 import confluent_kafka as rdkafka
 import pika
@@ -230,6 +232,35 @@ class Users(unittest.TestCase):
         on.admin("namespaces grant-permission public/other --role anyone --actions consume")
         on.etcd_process.send_signal(signal.SIGSTOP)
         works()
+
+    def test_a_user_keeps_its_permissions_until_the_deletion_of_its_home_succeeds(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        on.bookie(etcd, "b")
+        on.run("token keys . --algorithm HS256")
+        on.token, on.variables["MAGNETAR_TOKEN_FILE"] = on.token_of("root"), "root.jwt"
+        security = "--auth-token-secret secret.key --superusers root --auth-own-token root.jwt"
+        on.broker(f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --amqp-port 0 {security}")
+        on.admin("tenants create branch --allowed-clusters standalone")
+        on.admin("namespaces create branch/home")
+        on.add_user("root", "--role root", home="public/default")
+        on.add_user("ann", home="branch/home")
+        permission = "/api/permissions/%2F/ann"
+        self.assertLess(on.call("root", "PUT", permission, {"configure": ".*", "write": ".*", "read": ".*"})[0], 300)
+
+        def write_mark(version):
+            record = {"key": "/magnetar/deletions/branch", "value": json.dumps({"version": version, "mode": "forced"})}
+            body = json.dumps({name: base64.b64encode(text.encode()).decode() for name, text in record.items()})
+            urllib.request.urlopen(etcd.split("etcd:")[1] + "/v3/kv/put", body.encode(), SOON).close()
+
+        write_mark(version=99)
+        self.assertIn("cannot read a deletion mark", on.attempt("admin tenants delete branch --force").stderr)
+        self.assertEqual(on.call("root", "GET", permission)[0], 200)
+        # A broker that dies at the start of a deletion leaves this mark, and the leader resumes from it.
+        write_mark(version=1)
+        wait_for(lambda: "branch" not in on.admin("tenants list") and on.call("root", "GET", "/api/users/ann")[0] == 404)
+        on.add_user("ann", home="public/default")
+        self.assertEqual(on.call("root", "GET", permission)[0], 404)
 
     def test_no_change_but_its_deletion_takes_the_superuser_away(self):
         on = self.enterContext(Stage()).with_users("--amqp-port 0")

@@ -70,8 +70,7 @@ async fn remove(
         service.check_has_no_users(&name).await?;
     }
     let target = Target::Namespace(name);
-    let users = service.users_deleted_with(&caller, &target).await?;
-    service.remove_pattern_grants_of(&caller, &users).await?;
+    service.check_may_delete_homes(&caller, &target).await?;
     service.delete(&target, is_forced).await?;
     Ok(NoContent)
 }

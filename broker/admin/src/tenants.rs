@@ -57,11 +57,7 @@ async fn remove(
     params: Params,
 ) -> AdminResult<NoContent> {
     let target = Target::Tenant(name);
-    let is_forced = params.flag("force");
-    let users = service.users_deleted_with(&caller, &target).await?;
-    if is_forced {
-        service.remove_pattern_grants_of(&caller, &users).await?;
-    }
-    service.delete(&target, is_forced).await?;
+    service.check_may_delete_homes(&caller, &target).await?;
+    service.delete(&target, params.flag("force")).await?;
     Ok(NoContent)
 }

@@ -74,6 +74,10 @@ impl BrokerService {
     /// Deletes the data that is stored under the target's name, and then the target's record and the mark.
     async fn finish(self: &Arc<Self>, mark: &Mark) -> Result<(), StoreError> {
         let finished = async {
+            if let Target::Namespace(home) = &mark.target {
+                // This needs the users, which are among the belongings.
+                self.remove_pattern_grants_of_home(home, &mark.fence()).await?;
+            }
             self.remove_belongings(&mark.target, mark.mode, &mark.fence()).await?;
             self.store.finish(mark).await
         };

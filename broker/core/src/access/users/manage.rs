@@ -6,10 +6,12 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::NamespaceName;
 
 use super::directory::KnownUser;
 use super::record::{PASSWORD_BYTES_MAX, Password, User, check_name, short_name, tenant_role};
+use crate::access::rules::PatternGrant;
 use crate::access::scram::new_salt;
 use crate::access::{Caller, Denied, LOADING_TIMEOUT, Permission, user_of};
 use crate::jobs::within;
@@ -101,15 +103,10 @@ impl BrokerService {
         }
     }
 
-    /// Returns the users that a deletion takes with it. Fails if the caller may not delete one, or if one is a superuser.
-    pub async fn users_deleted_with(
-        &self,
-        caller: &Caller,
-        target: &Target,
-    ) -> Result<Vec<Arc<KnownUser>>, UserError> {
+    /// Fails if a deletion would take a user with it that the caller may not delete, or that is a superuser.
+    pub async fn check_may_delete_homes(&self, caller: &Caller, target: &Target) -> Result<(), UserError> {
         self.access.wait_for_copies().await?;
         let is_superuser = self.administered_by(caller).includes(None).await?;
-        let mut users = Vec::new();
         for known in self.access.users.all() {
             let is_deleted = match target {
                 Target::Tenant(tenant) => known.home.tenant() == tenant,
@@ -126,31 +123,51 @@ impl BrokerService {
                     known.home, known.user.name
                 ))));
             }
-            users.push(known);
         }
-        Ok(users)
+        Ok(())
     }
 
-    /// Removes RabbitMQ's permissions of users that are deleted, in the tenants that the caller administers. A role that
-    /// another user has too keeps them.
+    /// Removes RabbitMQ's permissions, in all namespaces, of the users whose home is marked for deletion. A role keeps
+    /// them if a user that stays has it too.
     #[magnetar_common::boxed]
-    pub async fn remove_pattern_grants_of(
+    pub(crate) async fn remove_pattern_grants_of_home(
         &self,
-        caller: &Caller,
-        deleted: &[Arc<KnownUser>],
+        home: &NamespaceName,
+        fence: &Op,
     ) -> Result<(), StoreError> {
-        let names = BTreeSet::from_iter(deleted.iter().map(|known| &known.user.name));
-        let mut roles = BTreeSet::from_iter(deleted.iter().map(|known| &known.user.role));
-        for other in self.access.users.all() {
-            if !names.contains(&other.user.name) {
-                roles.remove(&other.user.role);
+        self.access.wait_for_copies().await?;
+        let users = self.access.users.all();
+        let mut roles = BTreeSet::new();
+        for known in &users {
+            if known.home == *home {
+                roles.insert(known.user.role.as_str());
             }
         }
-        let mut administered = self.administered_by(caller);
-        for role in roles {
-            for namespace in self.namespaces_with_rules() {
-                if administered.includes(Some(namespace.tenant())).await? {
-                    self.remove_pattern_grant(&namespace, role).await?;
+        for other in &users {
+            let role = other.user.role.as_str();
+            if other.home != *home
+                && roles.contains(role)
+                && self.store.mark_of(&Target::Namespace(other.home.clone())).await?.is_none()
+            {
+                roles.remove(role);
+            }
+        }
+        if roles.is_empty() {
+            return Ok(());
+        }
+        for namespace in self.namespaces_with_rules() {
+            let tenant = namespace.tenant();
+            for grant in self.pattern_grants(&namespace).await? {
+                let name = grant.principal.as_str();
+                let role = if self.access.is_user_name_in(tenant, name) {
+                    tenant_role(tenant, name)
+                } else {
+                    name.to_owned()
+                };
+                if roles.contains(role.as_str()) {
+                    let key = key_of::<PatternGrant>(&namespace, name);
+                    self.store.remove(&key, fence).await?;
+                    self.records.refresh(&key).await?;
                 }
             }
         }
@@ -327,9 +344,17 @@ impl BrokerService {
     #[magnetar_common::boxed]
     pub async fn delete_user(&self, caller: &Caller, name: &str) -> Result<(), UserError> {
         let known = self.user_for(caller, name).await?;
-        let is_superuser = self.administered_by(caller).includes(None).await?;
+        let mut administered = self.administered_by(caller);
+        let is_superuser = administered.includes(None).await?;
         check_controlled(&known.user, known.home.tenant(), is_superuser)?;
-        self.remove_pattern_grants_of(caller, std::slice::from_ref(&known)).await?;
+        let role = &known.user.role;
+        if !self.access.users.all().iter().any(|other| other.user.role == *role && other.user.name != name) {
+            for namespace in self.namespaces_with_rules() {
+                if administered.includes(Some(namespace.tenant())).await? {
+                    self.remove_pattern_grant(&namespace, role).await?;
+                }
+            }
+        }
         let delete = |stored: &mut Option<User>| {
             let user = stored.take().ok_or_else(|| not_found(name))?;
             check_controlled(&user, known.home.tenant(), is_superuser)
