@@ -215,6 +215,12 @@ class Administration(Case):
         self.assertEqual(self.on.call("owner", "POST", "/api/definitions", {"users": users})[0], 400)
         self.assertEqual(self.listed("users", "name"), [("owner",)])
 
+    def test_an_import_refuses_a_user_with_limits(self):
+        for query, maximum, status, stored in (("", 0, 400, 404), ("?skip-users=true", 0, 200, 404), ("", -1, 200, 200)):
+            users = [{"name": "ann", "password": "long enough", "tags": "", "limits": {"max-connections": maximum}}]
+            self.assertEqual(self.on.call("owner", "POST", f"/api/definitions{query}", {"users": users})[0], status)
+            self.assertEqual(self.on.call("owner", "GET", "/api/users/ann")[0], stored)
+
     def test_the_definitions_of_a_rabbitmq_bring_its_users_with_their_passwords(self):
         rabbit = self.enterContext(Rabbit()).start()
         for line in (

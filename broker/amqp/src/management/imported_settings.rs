@@ -82,6 +82,12 @@ impl Call {
         for user in listed.users {
             if takes_users && user.name != GUEST && !self.is_superuser_name(&user.name).await? {
                 user.check(&user.name)?;
+                if user.has_limits() {
+                    return Err(invalid(format_args!(
+                        "user '{}' has limits, which Magnetar does not enforce; remove them, or add ?skip-users=true",
+                        user.name
+                    )));
+                }
                 if self.role_of(&user.name).await?.is_none() && self.amqp.service.has_user(&user.name).await?
                 {
                     return Err(invalid(format_args!(

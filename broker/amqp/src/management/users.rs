@@ -29,6 +29,8 @@ pub(super) struct DescribedUser {
     password_hash: Option<String>,
     /// A list, or one string with commas.
     tags: Value,
+    /// Maximum numbers of connections and channels. A negative one means no limit.
+    limits: Value,
 }
 
 #[derive(Deserialize)]
@@ -48,6 +50,10 @@ impl DescribedUser {
             self.password = Value::from("");
         }
         self
+    }
+
+    pub(super) fn has_limits(&self) -> bool {
+        self.limits.as_object().is_some_and(|limits| limits.values().any(Value::is_u64))
     }
 
     fn new_hash(&self) -> Option<&str> {
