@@ -139,6 +139,17 @@ class Users(unittest.TestCase):
         on.admin("namespaces grant-permission shop/eu --role clerk --actions consume")
         self.assertIn("revoke it there", on.attempt("admin topics revoke-permission shop/eu/t --role clerk").stderr)
 
+    def test_a_role_and_a_subscription_may_be_named_subscription(self):
+        on = self.enterContext(Stage()).with_users()
+        path = "/admin/v2/namespaces/shop/eu/permissions"
+        on.admin("namespaces grant-permission shop/eu --role subscription --actions consume")
+        self.assertEqual(on.call("owner", "GET", path)[1], {"subscription": ["consume"]})
+        on.admin("namespaces revoke-permission shop/eu --role subscription")
+        self.assertEqual(on.call("owner", "GET", path)[1], {})
+        on.call("owner", "POST", f"{path}/subscription/subscription", ["ann", "bob"])
+        on.call("owner", "DELETE", f"{path}/subscription/ann")
+        self.assertEqual(on.call("owner", "GET", f"{path}/subscription")[1], {"subscription": ["bob"]})
+
     def test_a_partition_lists_the_grants_of_its_topic(self):
         on = self.enterContext(Stage()).with_users()
         on.admin("topics create-partitioned-topic shop/eu/t -p 2")

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use axum::http::Method;
 use axum::response::NoContent;
 use magnetar_broker_core::access::users::{short_name, tenant_role};
 use magnetar_broker_core::service::BrokerService;
@@ -15,12 +16,14 @@ use super::extract::{JsonBody, Last, Namespace, Subscription, Topic};
 use super::policies::{change, object_at, property_of};
 use super::responses::JsonOf;
 use super::routes::Requirement::TenantAdmin;
-use super::routes::{delete, get, post};
+use super::routes::{delete, get, post, undescribed};
 use super::{Routes, Service};
 
 pub(super) const NAMESPACE_GRANTS: &str = "namespace_auth";
 pub(super) const TOPIC_GRANTS: &str = "destination_auth";
 pub(super) const SUBSCRIPTION_GRANTS: &str = "subscription_auth_roles";
+/// A fixed path segment that is also a valid name of a role or a subscription.
+const KEYWORD: &str = "subscription";
 
 type ActionsByRole = BTreeMap<String, Vec<Action>>;
 
@@ -36,6 +39,16 @@ pub(super) fn namespace_routes() -> Routes {
         )
         // Pulsar's tools omit the `subscription/` segment from this path.
         .route(&format!("{path}/{{subscription}}/{{role}}"), delete(TenantAdmin, revoke_subscription))
+        // The router prefers the fixed segment `subscription`, also if a role or a subscription has that name.
+        .route(&format!("{path}/subscription"), undescribed(&[Method::POST], TenantAdmin, grant_keyword_role))
+        .route(
+            &format!("{path}/subscription"),
+            undescribed(&[Method::DELETE], TenantAdmin, revoke_keyword_role),
+        )
+        .route(
+            &format!("{path}/subscription/{{subscription}}"),
+            undescribed(&[Method::DELETE], TenantAdmin, revoke_keyword_subscription),
+        )
 }
 
 pub(super) fn topic_routes() -> Routes {
@@ -158,6 +171,26 @@ async fn revoke_subscription(
         subscription_grants.retain(|_, roles| roles.as_array().is_some_and(|roles| !roles.is_empty()));
     })
     .await
+}
+
+async fn grant_keyword_role(
+    service: Service,
+    namespace: Namespace,
+    body: JsonBody<Vec<Action>>,
+) -> AdminResult<NoContent> {
+    grant_namespace(service, namespace, Last(KEYWORD.to_owned()), body).await
+}
+
+async fn revoke_keyword_role(service: Service, namespace: Namespace) -> AdminResult<NoContent> {
+    revoke_namespace(service, namespace, Last(KEYWORD.to_owned())).await
+}
+
+async fn revoke_keyword_subscription(
+    service: Service,
+    namespace: Namespace,
+    role: Last<String>,
+) -> AdminResult<NoContent> {
+    revoke_subscription(service, namespace, Subscription(KEYWORD.to_owned()), role).await
 }
 
 /// Returns the name under which a topic's permissions are stored. A partition has its own; a segment uses
