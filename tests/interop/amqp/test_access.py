@@ -112,6 +112,25 @@ class Administration(Case):
         on.admin(f"{rule} orders --deny")
         self.assertEqual(on.call("owner", "PUT", "/api/users/bob", {"password": "new"})[0], 400)
 
+    def test_deny_rules_exceed_the_metadata_limit_by_at_most_256_kib(self):
+        on, path, numbers = self.on, "/admin/v2/namespaces/shop/eu/rules", itertools.count()
+        on.admin("tenants set-limits shop --max-metadata-bytes 100")
+
+        def is_refused(effect):
+            rule = {"principal": "ann", "resource": "topic", "name": f"{next(numbers):0900}", "operation": "read", "effect": effect}
+            status, answer = on.call("owner", "POST", path, rule)
+            if status >= 300:
+                self.assertIn("maxMetadataBytesPerTenant", answer["reason"])
+            return status >= 300
+
+        wait_for(lambda: is_refused("allow"))
+        self.assertTrue(any(is_refused("deny") for _ in range(300)))
+        # Each rule takes a little more than 1 KiB with its key.
+        rules = on.call("owner", "GET", path)[1]
+        self.assertIn(len(rules), range(220, 257))
+        on.admin(f"rules remove shop/eu {rules[-1]['id']}")
+        self.assertEqual([is_refused(effect) for effect in ("allow", "deny", "deny")], [True, False, True])
+
     def test_a_policy_changes_the_ttl_and_the_dead_letters_of_a_queue_that_holds_messages(self):
         channel = self.channel()
         queue, letters = self.queue(channel), channel.queue_declare("letters", durable=True).method.queue
