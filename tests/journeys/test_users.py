@@ -20,6 +20,7 @@ from site_of_rocketmq import Refused
 
 PORTS = "--kafka-port 0 --amqp-port 0 --rocketmq-port 0"
 KEY_SECRET = "the-secret-of-a-key"
+EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 
 
 def amqp(process, user, password=None):
@@ -37,6 +38,26 @@ def is_closed(connection):
 def set_key(on, user):
     (on.folder / "key.txt").write_text(KEY_SECRET)
     on.admin(f"users set-access-key {user} {user}-key --secret-file key.txt")
+
+
+class Cluster(Stage):
+    """Brokers with etcd. The superuser `root` has a token and a password."""
+
+    def start(self, brokers=1):
+        self.metadata = self.etcd()
+        self.bookie(self.metadata, "b")
+        self.run("token keys . --algorithm HS256")
+        self.token, self.variables["MAGNETAR_TOKEN_FILE"] = self.token_of("root"), "root.jwt"
+        security = "--auth-token-secret secret.key --superusers root --auth-own-token root.jwt"
+        line = f"broker {self.metadata} --ensemble 1 --write-quorum 1 --ack-quorum 1 --lease 60 --amqp-port 0 {security}"
+        self.brokers = [self.broker(line).process for _ in range(brokers)]
+        wait_for(lambda: len(self.admin("brokers list standalone")) == brokers)
+        self.add_user("root", "--role root", home="public/default")
+        return self
+
+    def put_record(self, key, value):
+        body = {name: base64.b64encode(text.encode()).decode() for name, text in (("key", key), ("value", json.dumps(value)))}
+        urllib.request.urlopen(self.metadata.split("etcd:")[1] + "/v3/kv/put", json.dumps(body).encode(), SOON).close()
 
 
 class Users(unittest.TestCase):
@@ -245,33 +266,29 @@ class Users(unittest.TestCase):
         works()
 
     def test_a_user_keeps_its_permissions_until_the_deletion_of_its_home_succeeds(self):
-        on = self.enterContext(Stage())
-        etcd = on.etcd()
-        on.bookie(etcd, "b")
-        on.run("token keys . --algorithm HS256")
-        on.token, on.variables["MAGNETAR_TOKEN_FILE"] = on.token_of("root"), "root.jwt"
-        security = "--auth-token-secret secret.key --superusers root --auth-own-token root.jwt"
-        on.broker(f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --amqp-port 0 {security}")
+        on = self.enterContext(Cluster()).start()
         on.admin("tenants create branch --allowed-clusters standalone")
         on.admin("namespaces create branch/home")
-        on.add_user("root", "--role root", home="public/default")
         on.add_user("ann", home="branch/home")
         permission = "/api/permissions/%2F/ann"
-        self.assertLess(on.call("root", "PUT", permission, {"configure": ".*", "write": ".*", "read": ".*"})[0], 300)
-
-        def write_mark(version):
-            record = {"key": "/magnetar/deletions/branch", "value": json.dumps({"version": version, "mode": "forced"})}
-            body = json.dumps({name: base64.b64encode(text.encode()).decode() for name, text in record.items()})
-            urllib.request.urlopen(etcd.split("etcd:")[1] + "/v3/kv/put", body.encode(), SOON).close()
-
-        write_mark(version=99)
+        self.assertEqual(on.call("root", "PUT", permission, EVERYTHING)[0], 201)
+        on.put_record("/magnetar/deletions/branch", {"version": 99, "mode": "forced"})
         self.assertIn("cannot read a deletion mark", on.attempt("admin tenants delete branch --force").stderr)
         self.assertEqual(on.call("root", "GET", permission)[0], 200)
         # A broker that dies at the start of a deletion leaves this mark, and the leader resumes from it.
-        write_mark(version=1)
+        on.put_record("/magnetar/deletions/branch", {"version": 1, "mode": "forced"})
         wait_for(lambda: "branch" not in on.admin("tenants list") and on.call("root", "GET", "/api/users/ann")[0] == 404)
         on.add_user("ann", home="public/default")
         self.assertEqual(on.call("root", "GET", permission)[0], 404)
+
+    def test_a_user_with_a_damaged_record_can_be_deleted(self):
+        on = self.enterContext(Cluster()).start()
+        for kind in ("pattern-grants", "users"):
+            on.add_user("ann", home="public/default")
+            self.assertEqual(on.call("root", "PUT", "/api/permissions/%2F/ann", EVERYTHING)[0], 201)
+            on.put_record(f"/magnetar/routing/public/default/{kind}/ann", "damaged")
+            on.admin("users delete ann")
+            self.assertEqual(on.call("ann", "GET", "/api/whoami")[0], 401)
 
     def test_no_change_but_its_deletion_takes_the_superuser_away(self):
         on = self.enterContext(Stage()).with_users("--amqp-port 0")

@@ -8,7 +8,7 @@ use super::patterns::PatternGrant;
 use super::rule::Rule;
 use crate::access::users::short_name;
 use crate::namespace::{SYSTEM_TENANT, StoreError};
-use crate::records::key_of;
+use crate::records::{Record, key_of};
 use crate::service::BrokerService;
 
 impl BrokerService {
@@ -46,8 +46,17 @@ impl BrokerService {
     /// Deletes a rule, even if it is unreadable. Returns false if it does not exist.
     #[magnetar_common::boxed]
     pub async fn remove_rule(&self, namespace: &NamespaceName, id: &str) -> Result<bool, StoreError> {
-        let key = key_of::<Rule>(namespace, id);
-        match self.records.set::<Rule>(namespace, &key, None).await {
+        self.remove_access_record::<Rule>(namespace, id).await
+    }
+
+    /// Deletes a record, even if it is unreadable. Returns false if it does not exist.
+    pub(in crate::access) async fn remove_access_record<T: Record>(
+        &self,
+        namespace: &NamespaceName,
+        name: &str,
+    ) -> Result<bool, StoreError> {
+        let key = key_of::<T>(namespace, name);
+        match self.records.set::<T>(namespace, &key, None).await {
             Err(StoreError::Corrupt { .. }) => {
                 self.records.delete(std::slice::from_ref(&key)).await?;
                 self.records.refresh(&key).await.map(|()| true)
@@ -80,8 +89,7 @@ impl BrokerService {
         principal: &str,
     ) -> Result<bool, StoreError> {
         let had_other = self.remove_pattern_grant_of_short_name(namespace, principal).await?;
-        let key = key_of::<PatternGrant>(namespace, principal);
-        Ok(self.records.set::<PatternGrant>(namespace, &key, None).await? || had_other)
+        Ok(self.remove_access_record::<PatternGrant>(namespace, principal).await? || had_other)
     }
 
     /// Deletes the permissions under `NAME` that apply to the tenant's user with the role `tenant:TENANT/NAME`.
@@ -95,7 +103,7 @@ impl BrokerService {
         else {
             return Ok(false);
         };
-        self.records.set::<PatternGrant>(namespace, &key_of::<PatternGrant>(namespace, name), None).await
+        self.remove_access_record::<PatternGrant>(namespace, name).await
     }
 
     /// Checks that users, rules and policies can be stored in a namespace, and will be enforced.

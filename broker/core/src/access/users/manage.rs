@@ -359,7 +359,13 @@ impl BrokerService {
             let user = stored.take().ok_or_else(|| not_found(name))?;
             check_controlled(&user, known.home.tenant(), is_superuser)
         };
-        self.records.change(&known.home, &known.key(), None, delete).await.map(drop)
+        let deleted = self.records.change(&known.home, &known.key(), None, delete).await;
+        if matches!(deleted, Err(UserError::Store(StoreError::Corrupt { .. }))) {
+            // The brokers still accept the last readable version of the user.
+            self.remove_access_record::<User>(&known.home, name).await?;
+            return Ok(());
+        }
+        deleted.map(drop)
     }
 }
 
