@@ -290,6 +290,18 @@ class Users(unittest.TestCase):
             on.admin("users delete ann")
             self.assertEqual(on.call("ann", "GET", "/api/whoami")[0], 401)
 
+    def test_a_user_can_be_deleted_while_the_deletion_of_another_namespace_waits(self):
+        on = self.enterContext(Cluster()).start(brokers=2)
+        on.admin("namespaces create public/old")
+        on.admin("topics create-partitioned-topic public/old/wide -p 16")
+        on.admin("topics create-subscription public/old/wide -s s")
+        on.add_user("ann", home="public/default")
+        self.assertEqual(on.call("root", "PUT", "/api/permissions/old/ann", EVERYTHING)[0], 201)
+        on.brokers[0].send_signal(signal.SIGSTOP)
+        on.put_record("/magnetar/deletions/public%2Fold", {"version": 1, "mode": "forced"})
+        on.admin("users delete ann")
+        self.assertEqual(on.call("ann", "GET", "/api/whoami")[0], 401)
+
     def test_no_change_but_its_deletion_takes_the_superuser_away(self):
         on = self.enterContext(Stage()).with_users("--amqp-port 0")
         clerk = on.add_user("clerk", "--administrator", home="public/default")

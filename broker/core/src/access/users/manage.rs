@@ -15,7 +15,7 @@ use crate::access::rules::PatternGrant;
 use crate::access::scram::new_salt;
 use crate::access::{Caller, Denied, LOADING_TIMEOUT, Permission, user_of};
 use crate::jobs::within;
-use crate::namespace::{StoreError, Target};
+use crate::namespace::{Mode, StoreError, Target};
 use crate::records::key_of;
 use crate::service::BrokerService;
 
@@ -350,8 +350,14 @@ impl BrokerService {
         let role = &known.user.role;
         if !self.access.users.all().iter().any(|other| other.user.role == *role && other.user.name != name) {
             for namespace in self.namespaces_with_rules() {
-                if administered.includes(Some(namespace.tenant())).await? {
-                    self.remove_pattern_grant(&namespace, role).await?;
+                if administered.includes(Some(namespace.tenant())).await?
+                    && let Err(error) = self.remove_pattern_grant(&namespace, role).await
+                {
+                    // A namespace that is being deleted refuses changes, and takes its permissions with it.
+                    let mark = self.store.mark_of(&Target::Namespace(namespace.clone())).await?;
+                    if mark.is_none_or(|mark| mark.mode != Mode::Forced) {
+                        return Err(error.into());
+                    }
                 }
             }
         }
