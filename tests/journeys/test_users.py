@@ -302,6 +302,16 @@ class Users(unittest.TestCase):
         on.admin("users delete ann")
         self.assertEqual(on.call("ann", "GET", "/api/whoami")[0], 401)
 
+    def test_a_client_with_an_http_url_and_a_token_reaches_unassigned_topics(self):
+        on = self.enterContext(Cluster()).start(brokers=2)
+        on.admin("namespaces grant-permission public/default --role clerk --actions produce")
+        on.admin("topics create-partitioned-topic wide -p 16")
+        logger = pulsar.FileLogger(pulsar.LoggerLevel.Warn, str(on.folder / "client.log"))
+        client = pulsar.Client(on.http, pulsar.AuthenticationToken(on.token_of("clerk")), logger=logger)
+        self.addCleanup(client.shutdown)
+        client.create_producer("wide").send(b"a")
+        self.assertEqual(on.payloads("wide"), ["a"])
+
     def test_no_change_but_its_deletion_takes_the_superuser_away(self):
         on = self.enterContext(Stage()).with_users("--amqp-port 0")
         clerk = on.add_user("clerk", "--administrator", home="public/default")

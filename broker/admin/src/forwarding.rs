@@ -65,7 +65,9 @@ pub(super) async fn forward(
         .unwrap_or(&service.advertised.http_url);
     // A script's request is always proxied, because a browser would block a cross-origin redirect.
     if !service.ownership.is_shared()
-        || (uses_advertised_host(&request, own) && !request.headers().contains_key(SCRIPT_HEADER))
+        || (uses_advertised_host(&request, own)
+            && !request.headers().contains_key(SCRIPT_HEADER)
+            && !is_first_lookup_with_login(&request))
     {
         return keep_tls(next.run(request).await, is_encrypted);
     }
@@ -98,6 +100,15 @@ fn keep_tls(response: Response, is_encrypted: bool) -> Response {
             AdminError::new(StatusCode::BAD_GATEWAY, reason).into_response()
         }
     }
+}
+
+/// Returns whether a client begins a lookup with an Authorization header, which Pulsar's C++ client drops at a
+/// redirect. A forwarded lookup has an original principal, and a broker's own has the parameter `authoritative`.
+fn is_first_lookup_with_login(request: &Request) -> bool {
+    request.uri().path().starts_with("/lookup/")
+        && request.headers().contains_key(header::AUTHORIZATION)
+        && !request.headers().contains_key(ORIGINAL_PRINCIPAL)
+        && !request.uri().query().unwrap_or_default().contains("authoritative=")
 }
 
 /// Returns whether the request's Host header matches this broker's advertised address.
