@@ -1,8 +1,11 @@
 """What the table of routes cannot show: rights within an answer, and over its time."""
 
 import base64
+import json
+import time
 import unittest
 
+import pulsar
 from schemas import ORDERS, avro
 from stage import SOON, TOPICS, Stage, wait_for
 
@@ -36,6 +39,28 @@ class Rights(unittest.TestCase):
     def test_following_ends_with_the_token(self):
         self.on.token_of("shop", "--expires-in 6s")
         self.assertIn("expired", self.follow("shop").communicate(timeout=2 * SOON)[1])
+
+    def test_a_client_that_replaces_its_token_just_after_the_expiry_keeps_its_connection(self):
+        first = self.on.token_of("shop", "--expires-in 5s")
+        expiry = json.loads(base64.urlsafe_b64decode(first.split(".")[1] + "=="))["exp"]
+        late_requests = []
+
+        def token():
+            if time.time() >= expiry:
+                late_requests.append(time.time())
+            return self.shop if len(late_requests) > 1 else first
+
+        def address():
+            return self.on.admin("topics stats shop/eu/orders")["publishers"][0]["address"]
+
+        logger = pulsar.FileLogger(pulsar.LoggerLevel.Warn, str(self.on.folder / "client.log"))
+        client = pulsar.Client(self.on.service, pulsar.AuthenticationToken(token), logger=logger)
+        self.addCleanup(client.close)
+        producer = client.create_producer("shop/eu/orders")
+        before = address()
+        wait_for(lambda: len(late_requests) > 1)
+        producer.send(b"b")
+        self.assertEqual(address(), before)
 
     def test_a_summary_has_the_topics_of_its_tenant_only(self):
         for path in ("/admin/v2/tenants/shop/summary", "/admin/v2/namespaces/shop/eu/summary", "/console/topics?in=shop"):

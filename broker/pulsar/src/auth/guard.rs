@@ -5,6 +5,8 @@
 //! connection is closed when the session ends. After a permission is revoked, the client reconnects and
 //! reopens the producers and consumers that are still allowed.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_broker_core::session::{Permit, Renewal, Session};
@@ -19,6 +21,8 @@ use crate::wire::error::PulsarError;
 
 /// The AUTH_CHALLENGE data that asks a client for fresh credentials.
 const REFRESH: &[u8] = b"PULSAR_AUTH_REFRESH";
+/// Delay before a client that has responded with its old credentials is challenged again.
+const CHALLENGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reader's handle to the task that authorizes requests and renews credentials.
 pub(crate) struct Guard {
@@ -70,13 +74,21 @@ fn challenge(context: &Context, session: &Session) {
     });
 }
 
-/// Passes each AUTH_RESPONSE to the session, and returns when the session rejects one.
+/// Passes each AUTH_RESPONSE to the session, and returns when the session rejects new credentials.
 async fn renew(context: &Context, session: &Session, mut responses: mpsc::Receiver<api::AuthData>) {
     while let Some(response) = responses.recv().await {
         let mut login = session.current_login();
-        login.credentials = Credentials::of_method(login.credentials.method().0, response.auth_data());
+        let credentials = Credentials::of_method(login.credentials.method().0, response.auth_data());
+        let is_unchanged = credentials == login.credentials;
+        login.credentials = credentials;
         match session.renew(login).boxed().await {
             Ok(()) | Err(Rejected::Unavailable(_)) => {}
+            // An OAuth2 client counts a token's lifetime from its receipt, and so keeps it a little beyond its
+            // expiry. The session's timeout for the renewal ends these attempts.
+            Err(_) if is_unchanged && session.time_left() == Some(Duration::ZERO) => {
+                context.service.clock.sleep(CHALLENGE_INTERVAL).await;
+                challenge(context, session);
+            }
             Err(reason) => {
                 let peer = &context.outbound.client().address;
                 return tracing::info!(peer, %reason, "the client's renewed credentials were rejected; closing the connection");
