@@ -4,6 +4,8 @@ import os
 import struct
 import unittest
 
+from jwcrypto import jwk, jwt
+from jwcrypto.common import base64url_encode
 from site_of_kafka import Site
 from wire import Peer, frame
 
@@ -14,16 +16,25 @@ def plain(token):
 
 class Sessions(unittest.TestCase):
     def setUp(self):
-        self.on = self.enterContext(Site()).secured()
+        self.on = self.enterContext(Site()).secured("--auth-token-groups-claim groups")
         self.on.login = plain(self.on.token_of("shop"))
         self.on.create("orders")
 
-    def logged_in(self, token):
-        peer = Peer(self.on)
+    def authenticate(self, peer, token):
         peer.ask(frame(17, 1, b"\0\5PLAIN"))
         message = f"\0shop/eu\0token:{token}".encode()
-        self.assertEqual(peer.ask(frame(36, 0, struct.pack(">i", len(message)) + message))[4:6], b"\0\0")
+        return peer.ask(frame(36, 0, struct.pack(">i", len(message)) + message))
+
+    def logged_in(self, token):
+        peer = Peer(self.on)
+        self.assertEqual(self.authenticate(peer, token)[4:6], b"\0\0")
         return peer
+
+    def test_a_renewed_token_with_other_groups_closes_the_connection_without_a_final_error(self):
+        token = jwt.JWT({"alg": "HS256"}, {"sub": "shop", "groups": ["new"]})
+        token.make_signed_token(jwk.JWK(kty="oct", k=base64url_encode((self.on.folder / "secret.key").read_bytes())))
+        self.logged_in(token.serialize())
+        self.assertIsNone(self.authenticate(self.logged_in(self.on.token_of("shop")), token.serialize()))
 
     def test_announced_requests_of_a_role_without_grants_delay_no_tenant(self):
         token = self.on.token_of("nobody")

@@ -78,6 +78,11 @@ impl Caller {
     pub(crate) fn has_login_of(&self, other: &Caller) -> bool {
         self.direct == other.direct && self.principal() == other.principal()
     }
+
+    /// Returns whether the other caller has the same role, but its token lists other groups.
+    pub(crate) fn has_other_groups_than(&self, other: &Caller) -> bool {
+        self.direct.role == other.direct.role && self.direct.groups != other.direct.groups
+    }
 }
 
 /// Returns the name of the stored user that has logged in, if one has.

@@ -140,6 +140,10 @@ impl Session {
     /// Verifies a login for the session's role, and returns the expiry time of its credentials.
     async fn verify(&self, login: &Login) -> Result<Option<u64>, Rejected> {
         let (caller, expires_ms) = self.0.service.access.admit(login, &self.0.link).await?;
+        if caller.has_other_groups_than(&self.0.caller) {
+            // The token is valid, so the client must not get an error that it treats as final.
+            return Err(Rejected::Unavailable("a token with other groups needs a new connection"));
+        }
         if !caller.has_login_of(&self.0.caller) {
             return Err(Rejected::Invalid("renewed credentials must have the same role"));
         }
