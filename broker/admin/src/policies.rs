@@ -101,7 +101,7 @@ async fn check_whole_topic(service: &BrokerService, topic: &TopicName, params: &
     let whole = topic.without_partition();
     // A broker of an earlier release forwards a change of the whole topic without the parameter.
     let version = format_version::read(&service.metadata).await.map_err(StoreError::from)?;
-    if version < FormatVersion::NEWEST || service.store.partitions(&whole).await?.is_none() {
+    if version < FormatVersion::ACCESS_RULES || service.store.partitions(&whole).await?.is_none() {
         return Ok(());
     }
     Err(AdminError::precondition(format!("a partition has no policies of its own; change those of {whole}")))
