@@ -2,7 +2,9 @@
 
 import unittest
 
+import confluent_kafka as rdkafka
 import pulsar
+import records
 from stage import TOPICS, Stage, receive, wait_for
 
 PARTITIONS = 16
@@ -14,8 +16,8 @@ class Cluster(unittest.TestCase):
         self.etcd = on.etcd()
         local = f"{self.etcd} --bind 127.0.0.1 --http-port 0"
         self.bookies = [on.serve(f"bookie {local} --port 0 --bookie-id b{n} --journal-dir j{n} --ledger-dir l{n}") for n in range(3)]
-        self.other = on.serve(f"broker {local} --broker-port 0 --lease 20")
-        on.broker(f"broker {self.etcd} --lease 20")
+        self.other = on.serve(f"broker {local} --broker-port 0 --kafka-port 0 --lease 20")
+        on.broker(f"broker {self.etcd} --kafka-port 0 --lease 20")
         wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
 
     def spread(self, topic):
@@ -189,6 +191,20 @@ class Cluster(unittest.TestCase):
         self.on.admin("topics create-partitioned-topic t -p 2")
         self.on.send("t", "ab")
         self.assertIn("(0 could not be collected)", self.on.run(f"bundle --topic t --ports {self.on.closed_port()}"))
+
+    def test_a_kafka_group_that_commits_before_any_fetch_has_a_lag_and_holds_its_messages(self):
+        on = self.on
+        self.spread("t")
+        on.admin("topics create-subscription t -s s")
+        on.send("t", ["old"] * PARTITIONS)
+        group = records.consumer(on, "g")
+        self.addCleanup(group.close)
+        group.commit(offsets=[rdkafka.TopicPartition("t", 0, 1), rdkafka.TopicPartition("t", 1, 0)], asynchronous=False)
+        self.assertIn(f"{PARTITIONS - 1} messages are waiting", on.admin("topics why t g")["because"])
+        on.send("t", ["new"] * PARTITIONS)
+        on.admin("topics clear-backlog t -s s")
+        wait_for(lambda: on.payloads("t-partition-0") == ["new"])
+        self.assertEqual(on.payloads("t").count("old"), PARTITIONS - 1)
 
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")

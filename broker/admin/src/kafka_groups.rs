@@ -1,5 +1,5 @@
 //! Lists the Kafka consumer groups of a topic with their lag, reports its durability, and serves the broker-to-broker requests that
-//! purge and count groups.
+//! purge and count groups and that index partitions for them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -72,6 +72,7 @@ pub(super) async fn offsets_at_owner(
 
 pub(super) fn broker_routes() -> Routes {
     Routes::new()
+        .route("/kafka/index", for_brokers(Method::POST, index))
         .route("/kafka/purge", for_brokers(Method::POST, purge))
         .route("/kafka/usage", for_brokers(Method::POST, usage))
 }
@@ -85,6 +86,14 @@ impl From<GroupsError> for AdminError {
             }
         }
     }
+}
+
+/// Indexes a partition that this broker owns, before a group's first commit in its topic.
+async fn index(service: Service, body: Body) -> AdminResult<StatusCode> {
+    let name = body.json::<String>()?;
+    let partition = name.parse::<TopicName>().map_err(|error| AdminError::bad_request(error.to_string()))?;
+    targets::load(&service, &partition).await?.index().await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn purge(service: Service, body: Body) -> AdminResult<StatusCode> {

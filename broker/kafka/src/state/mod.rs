@@ -4,6 +4,7 @@
 mod backup;
 mod catalog;
 mod coordination;
+mod indexing;
 mod purge;
 mod usage;
 

@@ -1,0 +1,114 @@
+//! Indexes a topic's partitions before a group's first commit in it.
+//!
+//! Only an indexed partition has offsets, reports a lag and keeps its messages for groups. A group can commit before any
+//! Kafka client has used the partition.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use axum::http::Method;
+use futures::stream::{self, StreamExt};
+use magnetar_broker_core::client::ClientError;
+use magnetar_broker_core::jobs::within;
+use magnetar_broker_core::namespace::Owner;
+use magnetar_common::topic_name::TopicName;
+use magnetar_proto_kafka::Code;
+
+use super::Kafka;
+use crate::context::DESCRIPTION_AGE_MAX;
+use crate::groups::Partition;
+
+/// The admin API path on which an owner indexes a partition. The request is the partition's name as a JSON string.
+const PATH: &str = "/admin/v2/kafka/index";
+
+/// Maximum time for which a commit waits. Indexing that has begun continues while the client retries.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for which a partition that moves or is being counted is retried.
+const RETRY_TIME: Duration = Duration::from_secs(1);
+const CONCURRENCY: usize = 16;
+
+const RETRY: Code = Code::CoordinatorLoadInProgress;
+
+struct Target {
+    partition: TopicName,
+    /// Whether groups hold the partition's messages. Otherwise its retention does, and the index only serves the lag.
+    is_held: bool,
+    /// Whether the commit fails without this partition's index.
+    is_required: bool,
+}
+
+impl Kafka {
+    /// Indexes the partitions of `topics`. Returns a retriable code if a partition in `committed` would not keep its messages.
+    /// The failure of another partition is only logged, so that it does not stop the group in the healthy ones.
+    pub(crate) async fn index_for_commit(
+        &self,
+        topics: &BTreeSet<TopicName>,
+        committed: &BTreeSet<Partition>,
+    ) -> Result<(), Code> {
+        let mut targets = Vec::new();
+        for topic in topics {
+            let described = self.describe(topic, DESCRIPTION_AGE_MAX).await.map_err(|_| RETRY)?;
+            let Some(described) = described else { continue };
+            let is_held = !self.service.policies.of(topic).await.map_err(|_| RETRY)?.has_retention;
+            for number in 0..described.partitions() {
+                let Some(partition) = described.partition(number) else { continue };
+                let is_required = is_held && committed.contains(&(topic.clone(), number));
+                targets.push(Target { partition, is_held, is_required });
+            }
+        }
+        targets.sort_by_key(|target| !target.is_required);
+
+        let mut required = targets.iter().filter(|target| target.is_required).count();
+        let mut failure = None;
+        let index_all = async {
+            let mut outcomes = stream::iter(targets)
+                .map(|target: Target| async move {
+                    let outcome = self.index_target(&target).await;
+                    (target, outcome)
+                })
+                .buffer_unordered(CONCURRENCY);
+            while let Some((target, outcome)) = outcomes.next().await {
+                match outcome {
+                    Ok(()) => required -= usize::from(target.is_required),
+                    Err(error) => failure = Some(format!("{}: {error}", target.partition)),
+                }
+            }
+        };
+        if within(&self.service.clock, TIMEOUT, index_all).await.is_none() {
+            failure = Some(format!("not finished within {TIMEOUT:?}"));
+        }
+        if let Some(reason) = failure {
+            tracing::warn!(%reason, "could not index every partition for a Kafka group; the next fetch from each indexes it");
+        }
+        if required == 0 { Ok(()) } else { Err(RETRY) }
+    }
+
+    async fn index_target(&self, target: &Target) -> Result<(), ClientError> {
+        let service = &self.service;
+        let partition = &target.partition;
+        // Loading a partition that was never used would create it.
+        if !target.is_held
+            && service.topics.get(partition).is_none()
+            && !service.store.topic_exists(partition).await?
+        {
+            return Ok(());
+        }
+        let attempt = |owner: Option<Owner>| self.index_at(owner, partition);
+        service.at_owner(partition, RETRY_TIME, ClientError::is_retriable, attempt).await
+    }
+
+    async fn index_at(&self, owner: Option<Owner>, partition: &TopicName) -> Result<(), ClientError> {
+        let Some(owner) = owner else {
+            self.service.topics.get_or_load(partition, false).await?.index().await?;
+            return Ok(());
+        };
+        let body = serde_json::Value::from(partition.as_str()).to_string();
+        let reason = match self.service.call_broker(&owner, Method::POST, PATH, body).await {
+            // An owner of an earlier release does not have the path.
+            Ok(answer) if answer.is_success() || matches!(answer.status, 404 | 405) => return Ok(()),
+            Ok(answer) => String::from_utf8_lossy(&answer.body).into_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(ClientError::Unreachable { address: owner.http_url, reason })
+    }
+}
