@@ -5,6 +5,7 @@ import unittest
 import confluent_kafka as rdkafka
 import pulsar
 import records
+from s3 import S3
 from stage import TOPICS, Stage, receive, wait_for
 
 PARTITIONS = 16
@@ -205,6 +206,23 @@ class Cluster(unittest.TestCase):
         on.admin("topics clear-backlog t -s s")
         wait_for(lambda: on.payloads("t-partition-0") == ["new"])
         self.assertEqual(on.payloads("t").count("old"), PARTITIONS - 1)
+
+    def test_top_and_doctor_report_an_object_store_that_fails_at_any_broker(self):
+        on, first = self.on, self.on.process
+        s3 = S3(on)
+        third = on.broker(f"broker {self.etcd} {s3.flag('store')}").process
+        wait_for(lambda: len(on.connect(first).admin("brokers list standalone")) == 3)
+        self.assertNotIn("object store", on.run("admin top"))
+        with s3.failing(403):
+            self.assertNotEqual(on.connect(third).attempt("backup list").returncode, 0)
+            self.assertRegex(on.text("/metrics/"), r"magnetar_object_store_failing.* 1")
+            for broker in (third, first):
+                self.assertIn("An object store is failing", on.connect(broker).run("admin top"))
+                doctor = on.attempt("doctor")
+                self.assertRegex(doctor.stdout, "FAIL +cluster +An object store is failing")
+                self.assertEqual(doctor.returncode, 1)
+        on.connect(third).run("backup list")
+        self.assertNotIn("object store", on.connect(first).run("admin top"))
 
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::OriginalUri;
 use axum::http::{Method, StatusCode};
 use axum::{Extension, Json};
-use futures::future::{join, join4};
+use futures::future::{join, join5};
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::balance::BrokerRecord;
 use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
@@ -17,9 +17,9 @@ use magnetar_common::runtime::spawn_blocking;
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Params, Tenant};
 use super::routes::Requirement::{List, Metrics, TenantAdmin};
-use super::routes::get;
+use super::routes::{for_brokers, get};
 use super::{Routes, Service, brokers, targets};
-use crate::survey::{Broker, Overview, Storage, Summary, SummaryQuery};
+use crate::survey::{Broker, Overview, Storage, Summary, SummaryQuery, object_stores};
 
 const ROWS_DEFAULT: usize = 50;
 const ROWS_MAX: usize = 1_000;
@@ -37,6 +37,7 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/broker-stats/overview", get(Metrics, overview).query(&["limit", "match", "sort", "whole"]))
         .wrapped(|router| router.layer(Extension(StorageCache::default())))
+        .route("/broker-stats/failing-stores", for_brokers(Method::GET, failing_stores))
         .route(
             "/broker-stats/summary",
             get(Metrics, cluster_summary).query(&["limit", "match", "sort", "whole"]),
@@ -66,10 +67,27 @@ async fn overview(
         }
         last.0.clone()
     };
+    let stores = object_stores::reports(&service, other_brokers(&service, &params));
     let summary = cluster_summary(service.clone(), uri, params);
-    let (summary, storage, replicas, old) =
-        join4(summary, storage, service.recent_replicas(), super::transactions::alerts(&service)).await;
-    Ok(Json(Overview::new(summary?.0, storage, &replicas, old)))
+    let (summary, storage, replicas, stores, old) =
+        join5(summary, storage, service.recent_replicas(), stores, super::transactions::alerts(&service))
+            .await;
+    Ok(Json(Overview::new(summary?.0, storage, &replicas, &stores, old)))
+}
+
+async fn failing_stores(service: Service) -> Json<Vec<String>> {
+    Json(object_stores::failing(&service))
+}
+
+/// Returns the other brokers that a request covers.
+fn other_brokers(service: &BrokerService, params: &Params) -> Vec<BrokerRecord> {
+    let mut others = Vec::new();
+    if let Some(cluster) = service.cluster.as_ref().filter(|_| !params.flag(THIS_BROKER)) {
+        others.extend(
+            cluster.directory().now().values().filter(|broker| broker.broker_id != cluster.id()).cloned(),
+        );
+    }
+    others
 }
 
 async fn cluster_summary(service: Service, uri: OriginalUri, params: Params) -> AdminResult<Json<Summary>> {
@@ -133,14 +151,8 @@ async fn summary(
     uri: &OriginalUri,
     params: &Params,
 ) -> AdminResult<Json<Summary>> {
-    let mut others = Vec::new();
-    if let Some(cluster) = service.cluster.as_ref().filter(|_| !params.flag(THIS_BROKER)) {
-        others.extend(
-            cluster.directory().now().values().filter(|broker| broker.broker_id != cluster.id()).cloned(),
-        );
-    }
     let path = format!("/admin/v2/{of}/summary?{}&{THIS_BROKER}=true", uri.query().unwrap_or_default());
-    let others = stream::iter(others)
+    let others = stream::iter(other_brokers(service, params))
         .map(|broker| peer_summary(service, broker, &path))
         .buffer_unordered(CONCURRENT_BROKERS);
     let others = others.fold(Summary::default(), |all, one| ready(all.merge(one, &query)));

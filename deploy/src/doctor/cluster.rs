@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use magnetar_broker_admin::survey::{Broker, Overview};
+use magnetar_broker_admin::survey::{Alert, Broker, OBJECT_STORE_FAILING, Overview};
 use magnetar_broker_admin::upgrade::UpgradeStatus;
 use magnetar_broker_core::losses::Census;
 use magnetar_broker_core::namespace::UNREAD_TIME;
@@ -42,8 +42,7 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
     let answering: Vec<_> = summary.brokers.into_iter().filter(|broker| broker.error.is_none()).collect();
     let mut findings =
         vec![clocks(&answering, asked_ms, clock.unix_ms()), versions(rest.get("/admin/v2/upgrade"))];
-    findings
-        .extend(alerts.iter().map(|alert| Finding::new("cluster", &alert.what).warn_if(true, &alert.advice)));
+    findings.extend(alerts.iter().map(alert_finding));
     findings.extend(unread_messages(rest));
     findings.push(replicas(rest.get("/admin/v2/bookies/replicas")));
     findings.push(match rest.text("/admin/v2/brokers/health") {
@@ -53,6 +52,16 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
         ),
     });
     findings
+}
+
+/// Reports an alert as a warning. A failing object store is a failure, because no other check covers it.
+fn alert_finding(alert: &Alert) -> Finding {
+    let finding = Finding::new("cluster", &alert.what);
+    if alert.what == OBJECT_STORE_FAILING {
+        finding.fail(&alert.advice)
+    } else {
+        finding.warn_if(true, &alert.advice)
+    }
 }
 
 /// Returns no finding if the broker lacks the setting, or if the caller may not read it.

@@ -6,7 +6,7 @@ use magnetar_common::text::{age, count, size};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Bookie, BookieState, Row, Storage, Summary};
+use super::{Bookie, BookieState, Row, Storage, Summary, object_stores};
 
 /// Disk usage in percent at which a bookie raises an alert, early enough to act before it becomes read-only.
 const FULL_PERCENT: u64 = 85;
@@ -23,7 +23,12 @@ fn alert(what: impl Into<String>, advice: impl Into<String>) -> Alert {
     Alert { what: what.into(), advice: advice.into(), topic: None }
 }
 
-pub(super) fn of(summary: &Summary, storage: &Storage, replicas: &Result<Census, String>) -> Vec<Alert> {
+pub(super) fn of(
+    summary: &Summary,
+    storage: &Storage,
+    replicas: &Result<Census, String>,
+    stores: &[object_stores::Report],
+) -> Vec<Alert> {
     let mut alerts = Vec::new();
     alerts.extend(
         storage
@@ -41,6 +46,7 @@ pub(super) fn of(summary: &Summary, storage: &Storage, replicas: &Result<Census,
         alerts.extend(advice.map(|advice| alert(format!("Broker {} is not responding", broker.id), advice)));
     }
     alerts.extend(storage.bookies.iter().filter_map(bookie_alert));
+    alerts.extend(object_stores::alerts(stores, summary));
     match replicas {
         Ok(census) => alerts.extend(replica_alerts(census)),
         Err(reason) if storage.error.is_none() => alerts.push(alert(

@@ -5,6 +5,7 @@
 //! topic.
 
 mod alerts;
+pub(crate) mod object_stores;
 mod storage;
 mod summary;
 
@@ -13,6 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use alerts::Alert;
+pub use object_stores::OBJECT_STORE_FAILING;
 pub(crate) use storage::too_few_bookies;
 pub use storage::{Bookie, BookieState, Storage};
 pub use summary::{Broker, Row, Sort, Summary, Usage};
@@ -34,9 +36,10 @@ impl Overview {
         summary: Summary,
         storage: Storage,
         replicas: &Result<Census, String>,
+        stores: &[object_stores::Report],
         transactions: Vec<Alert>,
     ) -> Overview {
-        let mut alerts = alerts::of(&summary, &storage, replicas);
+        let mut alerts = alerts::of(&summary, &storage, replicas, stores);
         alerts.extend(transactions);
         let health = match &alerts[..] {
             [] => "All is well: every broker and bookie is responding, and no topic is blocked or throttled."

@@ -1,0 +1,87 @@
+//! Collects the brokers' failing object stores for the overview. It sends no request to a store.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::http::Method;
+use futures::stream::{self, StreamExt};
+use magnetar_broker_core::balance::BrokerRecord;
+use magnetar_broker_core::jobs::within;
+use magnetar_broker_core::service::BrokerService;
+
+use super::{Alert, Summary};
+
+/// The title of the alert for an object store whose latest request has failed.
+pub const OBJECT_STORE_FAILING: &str = "An object store is failing";
+
+const PEER_PATH: &str = "/admin/v2/broker-stats/failing-stores";
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+const CONCURRENT_BROKERS: usize = 16;
+
+pub(crate) struct Report {
+    broker: String,
+    /// The names of the broker's failing stores, or the reason why they are unknown.
+    failing: Result<Vec<String>, String>,
+}
+
+/// Returns the names of the stores to which this broker's latest request has failed.
+pub(crate) fn failing(service: &BrokerService) -> Vec<String> {
+    let stores = service.tier.iter().flat_map(|tier| tier.stores());
+    stores.filter(|store| store.health().is_failing).map(|store| store.info.name.clone()).collect()
+}
+
+/// Returns the reports of this broker and of `others`.
+pub(crate) async fn reports(service: &BrokerService, others: Vec<BrokerRecord>) -> Vec<Report> {
+    let mut reports: Vec<Report> = stream::iter(others)
+        .map(|broker| peer_report(service, broker))
+        .buffer_unordered(CONCURRENT_BROKERS)
+        .collect()
+        .await;
+    reports.push(Report { broker: crate::brokers::id(service).into(), failing: Ok(failing(service)) });
+    reports.sort_by(|a, b| a.broker.cmp(&b.broker));
+    reports
+}
+
+async fn peer_report(service: &BrokerService, broker: BrokerRecord) -> Report {
+    let addresses = broker.addresses();
+    let call = service.peers.call(&addresses, Method::GET, PEER_PATH, "");
+    let failing = match within(&service.clock, PEER_TIMEOUT, call).await {
+        // A broker of an earlier release does not have the path.
+        Some(Ok(answer)) if matches!(answer.status, 404 | 405) => Ok(Vec::new()),
+        Some(Ok(answer)) => answer.json::<Vec<String>>(),
+        Some(Err(error)) => Err(error.to_string()),
+        None => Err(format!("no response within {PEER_TIMEOUT:?}")),
+    };
+    Report { broker: broker.broker_id, failing }
+}
+
+pub(super) fn alerts(reports: &[Report], summary: &Summary) -> Vec<Alert> {
+    let mut by_store = BTreeMap::<&str, Vec<&str>>::new();
+    let mut unknown = Vec::new();
+    for Report { broker, failing } in reports {
+        match failing {
+            Ok(stores) => {
+                for store in stores {
+                    by_store.entry(store.as_str()).or_default().push(broker.as_str());
+                }
+            }
+            // A broker that does not respond at all has its own alert.
+            Err(_) if summary.brokers.iter().any(|known| known.id == *broker && known.error.is_some()) => {}
+            Err(reason) => unknown.push(Alert {
+                what: format!("The state of the object stores of broker {broker} is unknown"),
+                advice: format!("{reason}; check its log"),
+                topic: None,
+            }),
+        }
+    }
+    let failing = by_store.into_iter().map(|(store, brokers)| Alert {
+        what: OBJECT_STORE_FAILING.into(),
+        advice: format!(
+            "requests to store {store} fail, which stops offloading, backups and reads of offloaded ledgers; \
+             the error is in the log of {}",
+            brokers.join(", ")
+        ),
+        topic: None,
+    });
+    failing.chain(unknown).collect()
+}
