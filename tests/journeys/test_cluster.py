@@ -1,6 +1,9 @@
 """Two brokers, three bookies and etcd; everything is asked of one broker."""
 
+import json
 import unittest
+import urllib.request
+from base64 import b64encode
 
 import confluent_kafka as rdkafka
 import pulsar
@@ -223,6 +226,16 @@ class Cluster(unittest.TestCase):
                 self.assertEqual(doctor.returncode, 1)
         on.connect(third).run("backup list")
         self.assertNotIn("object store", on.connect(first).run("admin top"))
+
+    def test_a_policy_for_one_partition_is_refused_from_format_version_4_on(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 2")
+        put = self.etcd.removeprefix("--metadata etcd:") + "/v3/kv/put"
+        for version, status in ((b"3", 204), (b"4", 412)):
+            record = {"key": b64encode(b"/magnetar/format-version").decode(), "value": b64encode(version).decode()}
+            urllib.request.urlopen(put, json.dumps(record).encode()).close()
+            self.assertEqual(on.admin("upgrade status")["formatVersion"], int(version))
+            self.assertEqual(on.open(f"{TOPICS}/t-partition-1/messageTTL", 600).status, status)
 
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
