@@ -203,8 +203,9 @@ class Cluster(unittest.TestCase):
         on.send("t", ["old"] * PARTITIONS)
         group = records.consumer(on, "g")
         self.addCleanup(group.close)
-        group.commit(offsets=[rdkafka.TopicPartition("t", 0, 1), rdkafka.TopicPartition("t", 1, 0)], asynchronous=False)
-        self.assertIn(f"{PARTITIONS - 1} messages are waiting", on.admin("topics why t g")["because"])
+        # The group has read partition 0, and commits nothing in the last partition.
+        group.commit(offsets=[rdkafka.TopicPartition("t", n, int(n == 0)) for n in range(PARTITIONS - 1)], asynchronous=False)
+        self.assertIn(f"{PARTITIONS - 2} messages are waiting", on.admin("topics why t g")["because"])
         on.send("t", ["new"] * PARTITIONS)
         on.admin("topics clear-backlog t -s s")
         wait_for(lambda: on.payloads("t-partition-0") == ["new"])
