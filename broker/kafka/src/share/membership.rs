@@ -103,7 +103,7 @@ impl Context {
             ShareMember { client_id: client_id(header), host: self.host(), names, topics: topics.clone() };
         let member_epoch = coordinator.share_heartbeat(group, ShareHeartbeat { id, epoch, member }).await?;
         for topic in &topics {
-            renew_if_due(&self.handler.kafka, self.topic(&topic.name)?, name);
+            renew_if_due(&self.handler.kafka, &self.session.account(), self.topic(&topic.name)?, name);
         }
         let assignment = (member_epoch > 0 && (is_full || member_epoch != epoch)).then(|| {
             Box::new(Assignment {
